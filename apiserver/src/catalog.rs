@@ -420,7 +420,7 @@ impl Catalog {
             .map(|kind| format!("apis/{}", kind.resource.group))
             .collect();
         let is_kept = |name: &str| {
-            let path = name.strip_prefix("v3 ").and_then(|name| name.split_once(' ')).map(|(_, path)| path);
+            let path = name.split(' ').nth(2);
             path.is_some_and(|path| !groups.iter().any(|group| path.starts_with(group.as_str())))
         };
         let documents = self.documents.lock().expect("no panic while the lock is held");

@@ -5,20 +5,19 @@ use crate::identity::{Remotes, RequestHeader};
 use crate::remote::Kubelet;
 use access::Tree;
 use access::authn::Anonymous;
+use access::pki::Renewable;
 use access::seal::Keyring;
 use access::tokens::Signer;
 use futures::future::BoxFuture;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 /// Certificates of the HTTPS listener.
 #[derive(Debug)]
 pub struct Tls {
-    /// The serving certificate chain, starting with the leaf.
-    pub chain: Vec<CertificateDer<'static>>,
-    /// Private key of the leaf.
-    pub key: PrivateKeyDer<'static>,
+    /// The serving certificate. The owner of the configuration renews it.
+    pub certificate: Renewable,
     /// Authorities that client certificates are accepted from.
     pub client_roots: Vec<CertificateDer<'static>>,
 }

@@ -185,7 +185,7 @@ fn tls_config(tls: &Tls, proxies: &[CertificateDer<'static>]) -> Result<ServerCo
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
-        .with_single_cert(tls.chain.clone(), tls.key.clone_key())?;
+        .with_cert_resolver(Arc::new(tls.certificate.clone()));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
 }

@@ -3,18 +3,28 @@
 
 mod loopback;
 
-use apiserver::Local;
-use http::header::AUTHORIZATION;
-use loopback::{Loopback, client, must, send};
+use access::tokens::Signer;
+use apiserver::{Config, Local};
+use axum::body::Body;
+use http::Request;
+use http::header::{ACCEPT, AUTHORIZATION};
+use http_body_util::BodyExt as _;
+use loopback::{Loopback, client, client_of, must, send};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tower::ServiceExt as _;
 
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const SEA: &str = "/apis/sea.example.net/v1";
 
 /// An API server with one resource. `/whoami` returns the headers that name the user.
 fn answer(parts: &http::request::Parts, body: &Value) -> (u16, Value) {
+    if parts.uri.path() == "/openapi/v2" {
+        let schema = |name: &str| json!({"schema": {"$ref": format!("#/definitions/{name}")}});
+        let paths = json!({format!("{SEA}/tides"): schema("Tide"), "/apis/land.example.net/v1/hills": schema("Hill")});
+        return (200, json!({"swagger": "2.0", "paths": paths, "definitions": {"Tide": {"type": "object"}}}));
+    }
     let shown = |name: &str| -> Vec<&str> {
         parts.headers.get_all(name).iter().filter_map(|value| value.to_str().ok()).collect()
     };
@@ -59,6 +69,18 @@ async fn until(client: &Local, path: &str, holds: impl Fn(u16, &Value) -> bool) 
     }
 }
 
+/// The first version of a group in aggregated discovery.
+async fn discovered(client: &Local, group: &str) -> Value {
+    let media = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+    let request = Request::get("/apis").header(ACCEPT, media).body(Body::empty()).expect("a request");
+    let reply = client.clone().oneshot(request).await.expect("never fails");
+    let bytes = reply.into_body().collect().await.expect("a whole body").to_bytes();
+    let document: Value = serde_json::from_slice(&bytes).expect("JSON");
+    let mut groups = document["items"].as_array().into_iter().flatten();
+    let found = groups.find(|item| item["metadata"]["name"] == group);
+    found.map(|found| found["versions"][0].clone()).unwrap_or_default()
+}
+
 fn available(service: &Value) -> &Value {
     &service["status"]["conditions"][0]
 }
@@ -72,6 +94,18 @@ async fn requests_are_forwarded_with_the_identity_of_the_user() {
     assert_eq!(available(&service)["reason"], "Passed");
     let resources = until(&client, SEA, |code, _| code == 200).await;
     assert_eq!(resources["resources"][0]["name"], "tides");
+    let found = discovered(&client, "sea.example.net").await;
+    assert_eq!(found["freshness"], "Current", "clients find the resources of an available server");
+    assert_eq!(found["resources"][0]["resource"], "tides");
+    let tides = format!("{SEA}/tides");
+    let document = until(&client, "/openapi/v2", |_, all| all["paths"][&tides].is_object()).await;
+    assert_eq!(document["paths"][&tides]["schema"]["$ref"], "#/definitions/Tide");
+    assert_eq!(document["definitions"]["Tide"], json!({"type": "object"}));
+    assert!(
+        document["paths"]["/apis/land.example.net/v1/hills"].is_null(),
+        "another server may serve this group"
+    );
+    assert!(document["paths"]["/api/v1/pods"].is_object(), "the resources of the cluster remain");
     let user = must(&client, 200, "GET", &format!("{SEA}/whoami"), &Value::Null).await;
     assert_eq!(
         user,
@@ -88,6 +122,29 @@ async fn requests_are_forwarded_with_the_identity_of_the_user() {
     assert!(sea.connections.load(Ordering::Relaxed) <= connections + 1, "connections are reused");
     must(&client, 200, "DELETE", &path, &Value::Null).await;
     until(&client, SEA, |code, _| code == 404).await;
+}
+
+/// The API server measures nodes itself, until another server is registered for the group.
+#[tokio::test]
+async fn metrics_server_replaces_the_metrics_of_the_cluster() {
+    let mut config = Config::new(Signer::generate());
+    config.resource_metrics = true;
+    let client = client_of(config).await;
+    let metrics = "/apis/metrics.k8s.io/v1beta1";
+    let nodes = format!("{metrics}/nodes");
+    assert_eq!(must(&client, 200, "GET", &nodes, &Value::Null).await["kind"], "NodeMetricsList");
+    let other = Loopback::start(|_, _| (200, json!({"resources": [], "from": "metrics-server"}))).await;
+    let service =
+        json!({"metadata": {"name": "hook"}, "spec": {"type": "ExternalName", "externalName": "localhost"}});
+    must(&client, 201, "POST", "/api/v1/namespaces/default/services", &service).await;
+    let registration = json!({"metadata": {"name": "v1beta1.metrics.k8s.io"}, "spec": {
+        "group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 100, "versionPriority": 100,
+        "service": {"namespace": "default", "name": "hook", "port": other.port}, "insecureSkipTLSVerify": true}});
+    must(&client, 201, "POST", SERVICES, &registration).await;
+    until(&client, &nodes, |code, answer| code == 200 && answer["from"] == "metrics-server").await;
+    until(&client, metrics, |_, answer| answer["from"] == "metrics-server").await;
+    must(&client, 200, "DELETE", &format!("{SERVICES}/v1beta1.metrics.k8s.io"), &Value::Null).await;
+    until(&client, &nodes, |_, answer| answer["kind"] == "NodeMetricsList").await;
 }
 
 #[tokio::test]

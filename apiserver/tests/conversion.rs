@@ -187,7 +187,11 @@ async fn a_broken_webhook_blocks_neither_the_storage_version_nor_the_deletion_of
     let refused = until(&client, &a2, 500).await;
     let text = "conversion webhook for example.com/v1, Kind=Letter failed: out of ink";
     assert_eq!(refused["message"], text);
-    assert_eq!(must(&client, 500, "GET", V2, &Value::Null).await["message"], text);
+    // Informers list again after a while; a page, as kubectl reads it, shows the error at once.
+    let later = must(&client, 429, "GET", V2, &Value::Null).await;
+    assert_eq!((&later["message"], &later["details"]["retryAfterSeconds"]), (&json!(text), &json!(1)));
+    must(&client, 429, "GET", &format!("{V2}?limit=5&labelSelector=!a"), &Value::Null).await;
+    assert_eq!(must(&client, 500, "GET", &format!("{V2}?limit=5"), &Value::Null).await["message"], text);
     assert_eq!(must(&client, 200, "GET", &format!("{V1}/a"), &Value::Null).await["spec"]["text"], "a");
     // v2 becomes the storage version, so that the object is in the other one.
     let versions = must(&client, 200, "GET", DEFINITION, &Value::Null).await["spec"]["versions"].clone();

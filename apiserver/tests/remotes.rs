@@ -3,7 +3,7 @@
 
 use access::authn::Anonymous;
 use access::authn::configuration::AuthenticationConfiguration;
-use access::pki::{Authority, Issued};
+use access::pki::{Authority, Issued, Renewable};
 use access::tokens::Signer;
 use access::{UserInfo, groups};
 use apiserver::{ApiServer, Config, Remotes, Tls, TokenWebhook};
@@ -99,8 +99,7 @@ impl Server {
         let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a store");
         let mut config = Config::new(Signer::generate());
         config.tls = Some(Tls {
-            chain: vec![issued.certificate.clone()],
-            key: issued.key(),
+            certificate: Renewable::of(&issued).expect("a certificate with its key"),
             client_roots: vec![own.certificate().clone()],
         });
         config.remotes = remotes;

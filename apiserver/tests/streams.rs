@@ -1,7 +1,7 @@
 //! Requests that the API server forwards: the log of a pod, and the pages of an application behind the proxy
 //! of a node. The node agent and the application are mocks on loopback.
 
-use access::pki::Authority;
+use access::pki::{Authority, Renewable};
 use access::tokens::Signer;
 use access::{UserInfo, groups};
 use apiserver::{ApiServer, Config, Kubelet, Local};
@@ -111,8 +111,7 @@ async fn client() -> Local {
     let own = authority.client("apiserver", None, jiff::Timestamp::now()).expect("a certificate");
     let mut config = Config::new(Signer::generate());
     config.kubelet = Some(Kubelet {
-        chain: vec![own.certificate.clone()],
-        key: own.key(),
+        certificate: Renewable::of(&own).expect("a certificate with its key"),
         roots: vec![authority.certificate().clone()],
     });
     let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");

@@ -1,5 +1,6 @@
 //! The cases in the order in which they run. Later cases use the objects of earlier ones.
 
+mod custom;
 mod deployments;
 mod idle;
 mod kinds;
@@ -79,12 +80,14 @@ async fn loads(subject: &Subject, options: &Options, table: &mut Table) -> anyho
     .await;
     let deployments = async |table: &mut Table| deployments::deployments(subject, table).await;
     case(table, options, &LOADS[14..18], deployments).await;
-    case(table, options, &LOADS[18..], async |table| kinds::kinds(subject, table).await).await;
+    case(table, options, &LOADS[18..19], async |table| kinds::kinds(subject, table).await).await;
+    case(table, options, &LOADS[19..22], async |table| custom::objects(subject, table).await).await;
+    case(table, options, &LOADS[22..], async |table| custom::definitions(subject, table).await).await;
     Ok(())
 }
 
 /// The cases that share one server.
-const LOADS: [&str; 19] = [
+const LOADS: [&str; 25] = [
     "create_configmap_1k",
     "update_configmap_put",
     "get_configmap",
@@ -104,6 +107,12 @@ const LOADS: [&str; 19] = [
     "update_deployment_put",
     "patch_deployment_status",
     "kinds",
+    "create_custom",
+    "get_custom",
+    "list_custom",
+    "definition_served",
+    "definition_rss",
+    "create_custom_of_2000",
 ];
 
 async fn case(

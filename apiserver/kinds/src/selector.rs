@@ -1,5 +1,6 @@
 //! Validation of label and field selectors inside objects.
 
+pub use schema::selectors::labels::Selector;
 use serde_json::Value;
 
 use crate::field::{self, Error, Path};

@@ -106,7 +106,9 @@ pub fn same(left: Option<&Value>, right: Option<&Value>) -> bool {
         (None, None) => true,
         (Some(only), None) | (None, Some(only)) => is_empty(only),
         (Some(Value::Object(left)), Some(Value::Object(right))) => {
-            left.keys().chain(right.keys()).all(|key| {
+            // Each key once: comparing the common keys twice would double the work at every level.
+            let only_right = right.keys().filter(|key| !left.contains_key(*key));
+            left.keys().chain(only_right).all(|key| {
                 let (left, right) = (left.get(key), right.get(key));
                 same(left, right) || (holds_quantities(key) && same_quantities(left, right))
             })
@@ -205,6 +207,14 @@ mod tests {
         assert!(!same(Some(&json!({"b": {}})), Some(&right)));
         assert!(!same(Some(&json!({"a": 0})), Some(&right)));
         assert!(!same(Some(&json!([1])), Some(&json!([1, 2]))));
+    }
+
+    /// Schemas of definitions have 40 levels. A comparison that visits a common key twice at each level never ends.
+    #[test]
+    fn deep_trees_are_compared_once() {
+        let deep = |value: i64| (0..60).fold(json!(value), |inner, _| json!({"properties": inner}));
+        assert!(same(Some(&deep(1)), Some(&deep(1))));
+        assert!(!same(Some(&deep(1)), Some(&deep(2))));
     }
 
     #[test]

@@ -3,7 +3,9 @@
 
 mod documents;
 mod health;
+mod merge;
 mod openapi;
+mod pieces;
 
 use crate::catalog::Catalog;
 use crate::context::Context;
@@ -24,6 +26,9 @@ use schema::Tree;
 use serde_json::json;
 use std::sync::LazyLock;
 use tower::ServiceExt as _;
+
+pub(crate) use merge::{adapted, part};
+pub(crate) use openapi::built_in;
 
 /// The answer of a page.
 type Answer = Result<Reply, Failure>;

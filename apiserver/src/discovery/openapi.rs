@@ -1,10 +1,13 @@
 //! OpenAPI documents, as JSON and as protobuf. They are generated on first use and cached; the hash of a
 //! document is known without generating it.
 
+mod whole;
+
 use crate::catalog::Catalog;
 use crate::context::Context;
 use crate::encoding::negotiate::{self, PLAIN};
 use crate::encoding::reply::{self, Reply};
+use crate::remote::Described;
 use crate::status::{ApiError, ApiResult};
 use bytes::Bytes;
 use flate2::Compression;
@@ -13,12 +16,13 @@ use http::Method;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION, VARY};
 use k8s::tables::{self, Resource};
 use kinds::apiextensions::Objects;
-use schema::Tree;
 use schema::openapi::custom::{self, CustomResource};
-use schema::openapi::{gnostic, v2 as version_2};
+use schema::openapi::gnostic;
 use serde_json::{Map, json};
-use sha2::{Digest as _, Sha512};
 use std::io::Read as _;
+use std::sync::Arc;
+
+pub(crate) use whole::built_in;
 
 /// Paths without resources, each with a small document.
 const PATHS_WITHOUT_RESOURCES: [&str; 4] =
@@ -98,30 +102,21 @@ impl Packed {
 pub(super) fn v2(context: &Context) -> ApiResult<Reply> {
     let Some(encoding) = VERSION_2.choose(context.accept()) else { return Ok(not_acceptable()) };
     let catalog = &context.catalog;
-    let json = Packed(catalog.document("v2 json", || Packed::new(whole(catalog).to_string().as_bytes()).0));
-    let etag = catalog.document("v2 hash", || {
-        let digest = Sha512::digest(json.unpacked());
-        digest.iter().map(|byte| format!("{byte:02X}")).collect::<String>().into()
-    });
-    let body = match encoding {
-        Encoding::Json => json,
-        Encoding::Protobuf => {
-            Packed(catalog.document("v2 protobuf", || Packed::new(&gnostic::v2(&whole(catalog))).0))
-        }
+    let registered = context.server.registered.load();
+    // What other servers have said about their resources.
+    let others: Vec<Arc<Described>> =
+        registered.remotes.iter().filter_map(|service| service.described()).collect();
+    // The document is put together for each client that does not have it: its pieces are kept.
+    let make = match encoding {
+        Encoding::Json => whole::json,
+        Encoding::Protobuf => whole::protobuf,
     };
-    content(context, VERSION_2.name(encoding), &body, &String::from_utf8_lossy(&etag))
-}
-
-/// The one document of version 2.
-fn whole(catalog: &Catalog) -> Tree {
-    let paths = all_paths(catalog);
-    let resources: Vec<&Resource> = paths.iter().flat_map(|path| resources(catalog, path)).collect();
-    let plain: Vec<String> = paths.iter().map(|path| format!("/{path}/")).collect();
-    let plain: Vec<&str> = plain.iter().map(String::as_str).collect();
-    let mut document = version_2::document(&resources, &plain);
-    let kinds: Vec<&Objects> = paths.iter().flat_map(|path| custom(catalog, path)).collect();
-    custom::add_to_v2(&mut document, kinds.iter().copied().map(described));
-    document
+    content(
+        context,
+        VERSION_2.name(encoding),
+        || Packed(make(catalog, &others)),
+        &whole::etag(catalog, &others),
+    )
 }
 
 /// The custom resources of a group version, sorted by their names.
@@ -159,14 +154,19 @@ fn not_acceptable() -> Reply {
 }
 
 /// Responds with a document, or with status 304 if the client has it.
-fn content(context: &Context, media: &'static str, body: &Packed, etag: &str) -> ApiResult<Reply> {
+fn content(
+    context: &Context,
+    media: &'static str,
+    body: impl FnOnce() -> Packed,
+    etag: &str,
+) -> ApiResult<Reply> {
     let etag = HeaderValue::from_str(&format!("\"{etag}\""))
         .map_err(|error| ApiError::Internal(error.to_string()))?;
     let reading = matches!(context.method, Method::GET | Method::HEAD);
     let mut reply = if reading && context.headers.get(IF_NONE_MATCH) == Some(&etag) {
         reply::empty(304)
     } else {
-        let mut reply = body.reply(context);
+        let mut reply = body().reply(context);
         reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media));
         reply
     };
@@ -210,7 +210,7 @@ pub(super) fn v3(context: &Context, path: &str) -> ApiResult<Reply> {
         reply.headers_mut().insert(LOCATION, location);
         return Ok(reply);
     }
-    let mut reply = content(context, VERSION_3.name(encoding), &document(catalog, path, encoding), &hash)?;
+    let mut reply = content(context, VERSION_3.name(encoding), || document(catalog, path, encoding), &hash)?;
     if !requested.is_empty() {
         reply.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
     }

@@ -81,6 +81,18 @@ impl Selection {
         self.options.labels.is_everything() && self.options.fields.is_everything() && self.name.is_none()
     }
 
+    /// The answer to a list whose objects a conversion webhook cannot convert. Upstream reads lists from a cache of each
+    /// version, which is not ready as long as the webhook fails, so that clients try again. Only a page of all objects is
+    /// read from the store, and its error is final.
+    fn refused(&self, error: ApiError) -> ApiError {
+        match error {
+            ApiError::Plain(text) if self.options.limit == 0 || !self.is_whole() => {
+                ApiError::TooManyRequests { text, causes: Vec::new(), retry_after: 1 }
+            }
+            error => error,
+        }
+    }
+
     /// Whether an object is in the selected namespace.
     pub(super) fn in_scope(&self, key: &Key) -> bool {
         self.namespace.as_ref().is_none_or(|namespace| *namespace == key.namespace)
@@ -139,12 +151,13 @@ pub(super) async fn list(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply
     let accepted =
         context.negotiate(Offer { table: true, partial: true, partial_list: true, watch: false })?;
     let selection = Selection::new(context, kind, ListOptions::parse(&context.query, false)?)?;
-    let (mut items, meta) = select(context, &selection).await?;
+    let refused = |error| if kind.translation.is_some() { selection.refused(error) } else { error };
+    let (mut items, meta) = select(context, &selection).await.map_err(refused)?;
     if accepted.shape == Shape::Full {
         context.server.codec.check_readable(kind, &items)?;
     }
     if kind.translation.is_some() && !accepted.shape.is_metadata() {
-        items = conversion::all(&context.server, kind, items).await?;
+        items = conversion::all(&context.server, kind, items).await.map_err(refused)?;
     }
     if chunks::fits(accepted, &items) {
         return chunks::list(context, kind, accepted, items, &meta);

@@ -1,19 +1,16 @@
 //! TLS settings for connections to node agents and pods.
 
-use super::unverified;
-use access::pki::trusting;
+use access::pki::{Renewable, trusting};
 use rustls::ClientConfig;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
 
 /// The credentials for node agents.
 #[derive(Debug)]
 pub struct Kubelet {
-    /// The client certificate chain, starting with the leaf.
-    pub chain: Vec<CertificateDer<'static>>,
-    /// Private key of the leaf.
-    pub key: PrivateKeyDer<'static>,
+    /// The client certificate. The owner of the configuration renews it.
+    pub certificate: Renewable,
     /// CA certificates for the serving certificates of agents.
     pub roots: Vec<CertificateDer<'static>>,
 }
@@ -31,14 +28,15 @@ impl Agents {
     pub(crate) fn new(kubelet: Option<&Kubelet>) -> Self {
         let verified = kubelet
             .and_then(|kubelet| client_config(kubelet).map(|config| TlsConnector::from(Arc::new(config))));
-        let unverified = unverified::client_config(None).expect("a client without a certificate is valid");
+        let unverified = access::pki::unverified(None).expect("a client without a certificate is valid");
         Self { verified, unverified: TlsConnector::from(Arc::new(unverified)) }
     }
 }
 
 fn client_config(kubelet: &Kubelet) -> Option<ClientConfig> {
-    let client = (kubelet.chain.clone(), kubelet.key.clone_key());
-    trusting(kubelet.roots.iter().cloned(), Some(client))
-        .inspect_err(|error| tracing::error!(%error, "cannot use the client certificate for node agents"))
-        .ok()
+    let mut config = trusting(kubelet.roots.iter().cloned(), None)
+        .inspect_err(|error| tracing::error!(%error, "cannot connect to node agents"))
+        .ok()?;
+    config.client_auth_cert_resolver = Arc::new(kubelet.certificate.clone());
+    Some(config)
 }

@@ -1,6 +1,5 @@
 //! Requests to the servers behind APIServices. Connections are kept for the next request.
 
-use super::unverified;
 use access::pki::{ClientIdentity, connect_error, trusting};
 use axum::body::Body;
 use http::header::UPGRADE;
@@ -41,7 +40,7 @@ impl Backend {
         client: Option<ClientIdentity>,
     ) -> Result<Self, String> {
         let config = match bundle {
-            None => unverified::client_config(client).map_err(|error| error.to_string())?,
+            None => access::pki::unverified(client).map_err(|error| error.to_string())?,
             Some(bundle) => {
                 let roots = super::https::authorities(bundle).map_err(|error| error.to_string())?;
                 trusting(roots, client).map_err(|error| error.to_string())?

@@ -8,7 +8,6 @@ mod https;
 mod kubeconfig;
 mod registered;
 mod services;
-mod unverified;
 mod webhook;
 
 pub(crate) use agents::Agents;

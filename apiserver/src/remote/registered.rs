@@ -53,6 +53,10 @@ pub(crate) struct Described {
     pub(crate) resources: Tree,
     /// The URL of the OpenAPI v3 document, with its hash.
     pub(crate) openapi: Option<String>,
+    /// Its part of the OpenAPI document of version 2.
+    pub(crate) openapi_v2: Tree,
+    /// The hash of that part.
+    pub(crate) hash: String,
 }
 
 impl Registered {

@@ -93,8 +93,13 @@ async fn respond(
 
 /// A client with every permission of a new API server.
 pub async fn client() -> Local {
+    client_of(Config::new(Signer::generate())).await
+}
+
+/// The same with other settings.
+pub async fn client_of(config: Config) -> Local {
     let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
-    let api = ApiServer::new(Config::new(Signer::generate()), store);
+    let api = ApiServer::new(config, store);
     api.bootstrap().await;
     api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test")
 }

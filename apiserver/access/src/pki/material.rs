@@ -12,9 +12,17 @@ use super::{Authority, Issued, PkiError, Purpose};
 use crate::private_file;
 use crate::user::{groups, users};
 
-/// A certificate is renewed at a start of the server if it expires within this time. Servers restart more often than
-/// this, and clients that use the old certificate have time to get the new one.
+/// A certificate is renewed if it expires within this time, so that clients that use the old certificate have time to get the
+/// new one.
 const RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 90);
+
+/// Certificates that are older than this file are replaced by new ones.
+pub const ROTATE: &str = "rotate";
+/// The certificates that [`Material`] issues.
+const LEAVES: [&str; 6] =
+    ["apiserver", "admin", "controller-manager", "scheduler", "apiserver-kubelet-client", NODE];
+/// The server certificate of the node agent in the process of the server.
+const NODE: &str = "kubelet";
 
 /// The certificates and keys that a server needs for its API and as a client.
 pub struct Material {
@@ -100,6 +108,39 @@ impl Material {
             save(directory, wanted.file, &issued)?;
             Ok(issued)
         })
+    }
+
+    /// Like [`Material::load_or_create`], and replaces certificates that are older than the file [`ROTATE`].
+    pub fn renew(directory: &Path, identity: &Identity, now: Timestamp) -> Result<Material, PkiError> {
+        forget_rotated(directory, &LEAVES)?;
+        Material::load_or_create(directory, identity, now)
+    }
+
+    /// When the first certificate has to be renewed.
+    pub fn due(&self) -> Timestamp {
+        let issued =
+            [&self.serving, &self.admin, &self.controller_manager, &self.scheduler, &self.kubelet_client];
+        issued.into_iter().map(renewal_of).min().expect("a constant number of certificates")
+    }
+
+    /// Returns the server certificate of the node agent in this process. It is stored in `directory`, if there is one.
+    pub fn node_server(
+        &self,
+        directory: Option<&Path>,
+        node: &str,
+        names: &[String],
+        now: Timestamp,
+    ) -> Result<Issued, PkiError> {
+        let Some(directory) = directory else { return self.authority.node_server(node, names, now) };
+        let name = format!("system:node:{node}");
+        let authority = self.authority.certificate();
+        let wanted = Wanted { file: NODE, authority, name: &name, group: Some(groups::NODES), names };
+        if let Some(issued) = load(directory, NODE)?.filter(|issued| wanted.is_met_by(issued, now)) {
+            return Ok(issued);
+        }
+        let issued = self.authority.node_server(node, names, now)?;
+        save(directory, NODE, &issued)?;
+        Ok(issued)
     }
 
     fn complete(
@@ -216,6 +257,41 @@ pub(super) fn save(directory: &Path, name: &str, issued: &Issued) -> Result<(), 
         private_file::write(&path, content.as_bytes()).map_err(|source| PkiError::File { path, source })?;
     }
     Ok(())
+}
+
+/// When a certificate is renewed. One that cannot be read is renewed at once.
+pub(super) fn renewal_of(issued: &Issued) -> Timestamp {
+    issued.validity().map_or(Timestamp::UNIX_EPOCH, |(_, until)| renewal(until))
+}
+
+/// When a certificate of a server is renewed that expires at `until`.
+pub fn renewal(until: Timestamp) -> Timestamp {
+    until - RENEW_BEFORE
+}
+
+/// Removes the certificates that are older than the file [`ROTATE`], so that new ones are issued.
+pub(super) fn forget_rotated(directory: &Path, names: &[&str]) -> Result<(), PkiError> {
+    for name in names {
+        let (certificate, _) = paths(directory, name);
+        if is_rotated(directory, &certificate) {
+            remove_certificate(directory, name)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a certificate of a server is older than the file [`ROTATE`].
+pub fn any_rotated(directory: &Path) -> bool {
+    LEAVES.iter().chain(&["peer"]).any(|name| is_rotated(directory, &paths(directory, name).0))
+}
+
+/// Whether a certificate is older than the file [`ROTATE`] in a directory.
+pub fn is_rotated(directory: &Path, certificate: &Path) -> bool {
+    let modified = |path: &Path| std::fs::metadata(path).and_then(|file| file.modified()).ok();
+    match (modified(&directory.join(ROTATE)), modified(certificate)) {
+        (Some(asked), Some(written)) => written < asked,
+        _ => false,
+    }
 }
 
 /// Removes a certificate, but not its key.

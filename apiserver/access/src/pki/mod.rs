@@ -6,24 +6,30 @@
 //! an argument; only the keys depend on the system's random generator.
 
 mod authority;
+mod described;
 mod join;
 mod kubeconfig;
 mod material;
 mod peer;
+mod renewable;
 mod request;
 mod sign;
 mod tls;
 mod trust;
+mod unverified;
 
 pub use authority::{Authority, Issued, Purpose};
 pub(crate) use authority::{hex, pem};
+pub use described::Described;
 pub use join::{AgentToken, JoinToken};
 pub use kubeconfig::{Kubeconfig, kubeconfig};
-pub use material::{Identity, Material, serving_names};
+pub use material::{Identity, Material, ROTATE, any_rotated, is_rotated, renewal, serving_names};
 pub use peer::PeerMaterial;
+pub use renewable::Renewable;
 pub use request::CertificateRequest;
 pub use tls::{client_config, server_config};
 pub use trust::{ClientIdentity, connect_error, trusting};
+pub use unverified::unverified;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -10,15 +10,17 @@ use jiff::Timestamp;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ServerConfig};
 
-use super::material::{Wanted, load, remove_certificate, save};
+use super::material::{Wanted, forget_rotated, load, remove_certificate, renewal_of, save};
 use super::provider;
 use super::tls::{client_config, roots};
-use super::{Authority, Issued, PkiError, Purpose, hex};
+use super::{Authority, PkiError, Purpose, Renewable, hex};
 
 /// The certificate of a member and the authority that issued it.
 pub struct PeerMaterial {
     authority: Authority,
-    member: Issued,
+    member: Renewable,
+    /// When the certificate has to be renewed.
+    due: Timestamp,
 }
 
 impl PeerMaterial {
@@ -52,7 +54,26 @@ impl PeerMaterial {
                 issued
             }
         };
-        Ok(PeerMaterial { authority, member })
+        let due = renewal_of(&member);
+        Ok(PeerMaterial { authority, member: Renewable::of(&member)?, due })
+    }
+
+    /// When [`PeerMaterial::renew`] has to be called for the first time.
+    pub fn due(&self) -> Timestamp {
+        self.due
+    }
+
+    /// Issues a new certificate if the present one expires soon, is missing, or is older than the file `rotate`. All TLS
+    /// configurations of this value use it for new connections. Returns when the next certificate is due.
+    ///
+    /// # Errors
+    /// A file cannot be read or written.
+    pub fn renew(&self, directory: &Path, name: &str, now: Timestamp) -> Result<Timestamp, PkiError> {
+        forget_rotated(directory, &["peer"])?;
+        let next = PeerMaterial::load_or_create(directory, name, now)?;
+        let issued = load(directory, "peer")?.ok_or(PkiError::Request)?;
+        self.member.replace(&issued)?;
+        Ok(next.due)
     }
 
     /// Replaces the authority and this member's certificate. Members of the old authority and of the new one refuse each
@@ -77,7 +98,9 @@ impl PeerMaterial {
     /// # Errors
     /// TLS does not accept the certificate.
     pub fn client(&self) -> Result<ClientConfig, PkiError> {
-        client_config(self.authority.certificate(), Some(&self.member))
+        let mut config = client_config(self.authority.certificate(), None)?;
+        config.client_auth_cert_resolver = Arc::new(self.member.clone());
+        Ok(config)
     }
 
     /// Returns the TLS configuration for accepting calls, which only members can make.
@@ -90,6 +113,6 @@ impl PeerMaterial {
         Ok(ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
-            .with_single_cert(vec![self.member.certificate.clone()], self.member.key())?)
+            .with_cert_resolver(Arc::new(self.member.clone())))
     }
 }

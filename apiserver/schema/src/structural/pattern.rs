@@ -1,14 +1,21 @@
 //! Patterns of strings. Schemas are written for Go's regular expressions, whose syntax differs in details from that of the
 //! crate `regex`.
 
+use std::collections::HashSet;
 use std::iter::Peekable;
 use std::str::Chars;
-use std::sync::OnceLock;
+use std::sync::{LazyLock, Mutex, OnceLock, PoisonError};
 
 use regex::Regex;
 
 /// Maximum size of a compiled pattern in bytes.
 const BYTES_MAX: usize = 1 << 20;
+/// Most sources that are known to compile, and the longest of them: together at most 1 MiB.
+const KNOWN_MAX: usize = 4096;
+const KNOWN_BYTES_MAX: usize = 256;
+
+/// Sources that compile. Definitions repeat a few patterns hundreds of times, and every update checks all of them.
+static KNOWN: LazyLock<Mutex<HashSet<Box<str>>>> = LazyLock::new(Mutex::default);
 
 /// A pattern, which is compiled when it is first used: most definitions have many patterns and few objects.
 #[derive(Debug)]
@@ -37,7 +44,20 @@ impl Pattern {
 
     /// Why a source is no pattern.
     pub fn problem(source: &str) -> Option<String> {
-        compile(source).err().filter(|_| !names_category(source))
+        let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+        // Most parts of a schema have no pattern.
+        if source.is_empty() || known().contains(source) {
+            return None;
+        }
+        let problem = compile(source).err().filter(|_| !names_category(source));
+        if problem.is_none() && source.len() <= KNOWN_BYTES_MAX {
+            let mut known = known();
+            if known.len() >= KNOWN_MAX {
+                known.clear();
+            }
+            known.insert(source.into());
+        }
+        problem
     }
 }
 
@@ -168,6 +188,18 @@ mod tests {
         assert!(Pattern::problem("(").is_some());
         assert!(Pattern::problem("a{1000}{1000}{1000}").is_some());
         assert!(!Pattern::new("(").matches(""));
+    }
+
+    #[test]
+    fn each_source_is_compiled_once() {
+        let (short, long) = ("^a{7}$", format!("^{}$", "a".repeat(KNOWN_BYTES_MAX)));
+        for source in ["", short, &long, "(a{7}"] {
+            assert_eq!(Pattern::problem(source), Pattern::problem(source));
+        }
+        let known = KNOWN.lock().expect("no test fails while it holds the lock");
+        assert!(known.contains(short), "a pattern that compiles is known");
+        assert!(!known.contains(long.as_str()), "long patterns take too much memory");
+        assert!(!known.contains("(a{7}") && !known.contains(""));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Finds out whether the server behind an APIService answers, and writes that to its status.
 
-use super::RESOURCE;
+use super::{RESOURCE, describe};
 use crate::clock;
 use crate::connect::aggregated;
 use crate::custom::write_status;
@@ -58,6 +58,9 @@ impl Checked {
             return;
         }
         let condition = condition(server, service, remote).await;
+        if condition.status == "True" && !remote.is_available {
+            describe::introduce(server, service, remote).await;
+        }
         if note(server, service, &condition).await {
             self.last = Some((seen, Instant::now(), condition.status == "True"));
         }

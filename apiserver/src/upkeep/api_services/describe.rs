@@ -1,13 +1,16 @@
 //! Asks another server which resources it serves, for the discovery documents of this one.
 
+use crate::catalog::Catalog;
 use crate::connect::aggregated;
-use crate::remote::{ApiService, Backend, Described, Services};
+use crate::discovery;
+use crate::remote::{ApiService, Backend, Described, Origin, Services};
 use crate::state::State;
 use http::header::CONTENT_TYPE;
 use http_body_util::{BodyExt as _, Limited};
 use kinds::tree;
 use schema::Tree;
 use serde_json::{Map, json};
+use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -42,14 +45,9 @@ impl Asked {
         {
             return;
         }
-        let catalog = server.catalog();
-        let services =
-            Services { store: &server.store, codec: &server.codec, catalog: &catalog, seams: &server.seams };
-        let address = services.address(&remote.namespace, &remote.service, remote.port);
-        let found = match (&remote.backend, address) {
-            (Ok(backend), Ok(address)) => described(backend, &address, service).await,
-            (Err(why), _) => Err(why.clone()),
-            (_, Err(why)) => Err(why),
+        let found = match place(server, remote) {
+            Ok((backend, address)) => described(backend, &address, service, &server.catalog()).await,
+            Err(why) => Err(why),
         };
         self.last = Some((remote.spec.clone(), Instant::now(), found.is_ok()));
         match found {
@@ -61,29 +59,73 @@ impl Asked {
     }
 }
 
+/// Reads the resources of a server that is about to be reported as available: clients look for them at once.
+pub(super) async fn introduce(server: &Arc<State>, service: &ApiService, remote: &Origin) {
+    let found = match place(server, remote) {
+        Ok((backend, address)) => resources(backend, &address, service).await,
+        Err(why) => Err(why),
+    };
+    match found {
+        Ok(resources) => {
+            let known = remote.described.load_full().map(|known| (*known).clone()).unwrap_or_default();
+            remote.described.store(Some(Arc::new(Described { resources, ..known })));
+        }
+        Err(why) => {
+            tracing::debug!(service = %service.name, %why, "failed to read the resources of a new server")
+        }
+    }
+}
+
+/// How to connect to a server, and its address.
+fn place<'r>(server: &State, remote: &'r Origin) -> Result<(&'r Arc<Backend>, (String, u16)), String> {
+    let catalog = server.catalog();
+    let services =
+        Services { store: &server.store, codec: &server.codec, catalog: &catalog, seams: &server.seams };
+    let address = services.address(&remote.namespace, &remote.service, remote.port)?;
+    Ok((remote.backend.as_ref().map_err(Clone::clone)?, address))
+}
+
 async fn described(
     backend: &Arc<Backend>,
     address: &(String, u16),
     service: &ApiService,
+    catalog: &Catalog,
 ) -> Result<Described, String> {
     let ApiService { group, version, .. } = service;
     let own = format!("apis/{group}/{version}");
-    let resources = match read(backend, address, "/apis", AGGREGATED).await {
-        Ok((media, document)) if media.contains("apidiscovery.k8s.io") => {
-            aggregated_version(&document, group, version)
-        }
-        _ => {
-            let (_, list) = read(backend, address, &format!("/{own}"), "application/json").await?;
-            converted(&list)
-        }
-    };
+    let resources = resources(backend, address, service).await?;
     // A server without such documents is described by its resources alone.
     let index = read(backend, address, "/openapi/v3", "application/json").await.map(|(_, index)| index);
     let openapi = index.ok().and_then(|index| {
         let url = index.get("paths")?.get(&own)?.get("serverRelativeURL")?.as_str()?;
         url.starts_with(&format!("/openapi/v3/{own}")).then(|| url.to_owned())
     });
-    Ok(Described { resources, openapi })
+    let whole = read(backend, address, "/openapi/v2", "application/json").await;
+    let part = whole.map_or(Tree::Null, |(_, whole)| discovery::part(&whole, &format!("/{own}/")));
+    let hash = format!("{:X}", Sha256::digest(part.to_string()));
+    let known = service.described().filter(|known| known.hash == hash);
+    let adapted = || discovery::adapted(&discovery::built_in(catalog), part, &service.name);
+    let openapi_v2 = known.map_or_else(adapted, |known| known.openapi_v2.clone());
+    Ok(Described { resources, openapi, openapi_v2, hash })
+}
+
+/// The resources of a group version in the form of aggregated discovery.
+async fn resources(
+    backend: &Arc<Backend>,
+    address: &(String, u16),
+    service: &ApiService,
+) -> Result<Tree, String> {
+    let ApiService { group, version, .. } = service;
+    match read(backend, address, "/apis", AGGREGATED).await {
+        Ok((media, document)) if media.contains("apidiscovery.k8s.io") => {
+            Ok(aggregated_version(&document, group, version))
+        }
+        _ => {
+            let path = format!("/apis/{group}/{version}");
+            let (_, list) = read(backend, address, &path, "application/json").await?;
+            Ok(converted(&list))
+        }
+    }
 }
 
 /// Content type and content of a JSON document.

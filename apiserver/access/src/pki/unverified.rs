@@ -1,17 +1,22 @@
-//! TLS without verification of the server. The proxies to pods and services use
-//! it, as upstream's do: the cluster has no authority for the certificates of
-//! pods, and the credentials of the client are removed from the request.
+//! TLS without verification of the server: for the proxies to pods and Services, because the cluster has no authority for
+//! the certificates of pods, and for a host whose clock is in question, because validity depends on it. A caller sends no
+//! secret over such a connection.
 
-use access::pki::ClientIdentity;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use std::sync::Arc;
 
-/// A TLS client that accepts every certificate, and sends its own if the server asks for one.
-pub(super) fn client_config(client: Option<ClientIdentity>) -> Result<ClientConfig, Error> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+use super::{ClientIdentity, provider};
+
+/// The configuration of a client that accepts every certificate, and sends its own if the server asks for one.
+///
+/// # Errors
+/// The key does not belong to the certificate of the client.
+pub fn unverified(client: Option<ClientIdentity>) -> Result<ClientConfig, Error> {
+    let provider = provider();
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .expect("the provider supports the default versions")

@@ -1,0 +1,90 @@
+//! A certificate that is replaced while TLS uses it. Open connections keep the old one, and new connections get the new one.
+
+use std::sync::{Arc, RwLock};
+
+use rustls::SignatureScheme;
+use rustls::client::ResolvesClientCert;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+
+use super::{Issued, PkiError, provider};
+
+/// A certificate with its chain and key. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Renewable(Arc<RwLock<Arc<CertifiedKey>>>);
+
+impl Renewable {
+    /// Uses a certificate chain, which starts with the leaf, and the key of the leaf.
+    ///
+    /// # Errors
+    /// The key cannot be used, or it does not belong to the certificate.
+    pub fn new(
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+    ) -> Result<Renewable, PkiError> {
+        let certified = CertifiedKey::from_der(chain, key, &provider())?;
+        Ok(Renewable(Arc::new(RwLock::new(Arc::new(certified)))))
+    }
+
+    /// Uses a certificate without intermediate ones.
+    ///
+    /// # Errors
+    /// See [`Renewable::new`].
+    pub fn of(issued: &Issued) -> Result<Renewable, PkiError> {
+        Renewable::new(vec![issued.certificate.clone()], issued.key())
+    }
+
+    /// Replaces the leaf and its key. The rest of the chain stays.
+    ///
+    /// # Errors
+    /// See [`Renewable::new`]. The present certificate stays in use.
+    pub fn replace(&self, issued: &Issued) -> Result<(), PkiError> {
+        let mut chain = self.current().cert.clone();
+        chain.splice(..1, [issued.certificate.clone()]);
+        let certified = CertifiedKey::from_der(chain, issued.key(), &provider())?;
+        *self.0.write().expect("no panic while the lock is held") = Arc::new(certified);
+        Ok(())
+    }
+
+    fn current(&self) -> Arc<CertifiedKey> {
+        self.0.read().expect("no panic while the lock is held").clone()
+    }
+}
+
+impl ResolvesServerCert for Renewable {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.current())
+    }
+}
+
+impl ResolvesClientCert for Renewable {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.current())
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pki::Authority;
+
+    #[test]
+    fn the_leaf_is_replaced_and_the_chain_stays() {
+        let now = jiff::Timestamp::now();
+        let authority = Authority::create("kubernetes", now).expect("an authority");
+        let issue = || authority.server("a", &["a".to_owned()], now).expect("a certificate");
+        let (first, second) = (issue(), issue());
+        let chain = vec![first.certificate.clone(), authority.certificate().clone()];
+        let renewable = Renewable::new(chain, first.key()).expect("a certificate with its key");
+        let shared = renewable.clone();
+        renewable.replace(&second).expect("a certificate with its key");
+        assert_eq!(shared.current().cert, [second.certificate.clone(), authority.certificate().clone()]);
+        let chain = vec![first.certificate.clone()];
+        assert!(Renewable::new(chain, second.key()).is_err(), "the key of another certificate");
+    }
+}
