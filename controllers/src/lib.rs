@@ -17,6 +17,7 @@ mod daemonset;
 mod deployment;
 mod disruption;
 mod endpoints;
+mod ephemeral;
 mod garbage;
 mod hash;
 mod history;
@@ -106,6 +107,8 @@ pub enum Controller {
     StorageProtection,
     /// Binds claims to volumes.
     VolumeBinder,
+    /// Creates the claims of ephemeral volumes.
+    EphemeralVolume,
     /// Changes the number of replicas with the usage of pods.
     HorizontalPodAutoscaler,
     /// Signs the ConfigMap `cluster-info` for new nodes.
@@ -116,7 +119,7 @@ pub enum Controller {
 
 impl Controller {
     /// All controllers.
-    pub const ALL: [Controller; 26] = [
+    pub const ALL: [Controller; 27] = [
         Controller::Namespace,
         Controller::ServiceAccount,
         Controller::ServiceAccountToken,
@@ -140,11 +143,15 @@ impl Controller {
         Controller::ResourceQuota,
         Controller::StorageProtection,
         Controller::VolumeBinder,
+        Controller::EphemeralVolume,
         Controller::HorizontalPodAutoscaler,
         Controller::BootstrapSigner,
         Controller::TokenCleaner,
     ];
 }
+
+/// Time without a report after which a node is not ready, if no other one is chosen. Nodes report every 10 seconds.
+pub const NODE_GRACE: jiff::SignedDuration = jiff::SignedDuration::from_secs(40);
 
 /// Settings of the controllers.
 #[derive(Debug, Clone)]
@@ -159,6 +166,8 @@ pub struct Options {
     pub tokens: Option<Arc<dyn Tokens>>,
     /// The controllers to run.
     pub controllers: Vec<Controller>,
+    /// Time without a report after which a node is not ready.
+    pub node_grace: jiff::SignedDuration,
     /// Where the controllers count their work.
     pub metrics: Metrics,
 }
@@ -172,6 +181,7 @@ impl Options {
             certificates: None,
             tokens: None,
             controllers: Controller::ALL.to_vec(),
+            node_grace: NODE_GRACE,
             metrics: Metrics::default(),
         }
     }
@@ -302,7 +312,7 @@ fn start_nodes(
     wanted: &dyn Fn(Controller) -> bool,
 ) {
     if wanted(Controller::NodeLifecycle) {
-        node::start_lifecycle(starter, pods, nodes);
+        node::start_lifecycle(starter, pods, nodes, options.node_grace);
     }
     if wanted(Controller::NodeIpam) {
         node::start_ipam(starter, nodes, &options.cluster_cidrs);
@@ -324,8 +334,11 @@ fn start_storage(
     if wanted(Controller::VolumeBinder) {
         volumes::start(starter, storage);
     }
+    if wanted(Controller::EphemeralVolume) {
+        ephemeral::start(starter, pods, &storage.claims);
+    }
     let needs_volumes = wanted(Controller::StorageProtection) || wanted(Controller::VolumeBinder);
-    if needs_volumes || wanted(Controller::StatefulSet) {
+    if needs_volumes || wanted(Controller::StatefulSet) || wanted(Controller::EphemeralVolume) {
         starter.follow(&storage.claims, Source::all(&resources::CLAIMS));
     }
     if needs_volumes {

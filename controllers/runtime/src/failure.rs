@@ -19,6 +19,12 @@ pub fn is_not_found(error: &Error) -> bool {
     status(error).is_some_and(|status| status.code == 404)
 }
 
+/// The server has no such path. Unlike for a missing object, the answer is not a `Status`, or has no name.
+pub fn is_unserved(error: &Error) -> bool {
+    let named = |status: &Status| status.details.as_ref().is_some_and(|details| !details.name.is_empty());
+    is_not_found(error) && !status(error).is_some_and(named)
+}
+
 /// A precondition or the resource version did not match.
 pub fn is_conflict(error: &Error) -> bool {
     has_reason(error, "Conflict")

@@ -93,7 +93,7 @@ impl Resource {
 }
 
 /// Appends one escaped path segment or query value.
-pub(crate) fn push_segment(path: &mut String, segment: &str) {
+pub fn push_segment(path: &mut String, segment: &str) {
     for byte in segment.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~:".contains(&byte) {
             path.push(char::from(byte));

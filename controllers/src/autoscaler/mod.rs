@@ -1,9 +1,10 @@
 //! Changes the number of replicas of a workload with the usage of its pods.
 //!
-//! `proposal` computes a number for each metric and `limits` restricts its changes; both are pure. This shell reads
-//! the target and the metrics, and writes the result.
+//! `proposal` computes a number for each metric and `limits` restricts its changes; both are pure. `metrics` reads the
+//! metrics. This shell reads the target and writes the result.
 
 mod limits;
+mod metrics;
 mod proposal;
 mod status;
 #[cfg(test)]
@@ -15,6 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kinds::selector::Selector;
 use kinds::tree::str_at;
 use runtime::{
     Cache, Client, Key, Next, Queue, Reconcile, Recorder, Regarding, Resource, Severity, Source, View as _,
@@ -24,15 +26,18 @@ use serde_json::{Value, json};
 use values::quantity;
 
 use self::limits::{History, minimum};
-use self::proposal::{Tolerance, propose};
+use self::metrics::{Problem, Question, resource_of};
+use self::proposal::Tolerance;
 use self::status::Status;
-use self::view::{Autoscaler, Metric, Pod, PodMetrics, ResourceMetric, Spec, Target};
+use self::view::{Autoscaler, Pod, Spec, Target};
 use crate::views::Whole;
 use crate::{Starter, resources};
 
 const WORKERS: usize = 5;
 /// Time between two looks at the metrics.
 const PERIOD: Duration = Duration::from_secs(15);
+/// Attempts to write the number of replicas.
+const WRITES_MAX: u32 = 5;
 /// Relative difference from the target that causes no change by default.
 const TOLERANCE: f64 = 0.1;
 
@@ -43,6 +48,8 @@ struct Autoscalers {
     recorder: Recorder,
     scalers: Cache<Scaler>,
     histories: Mutex<BTreeMap<Key, History>>,
+    /// Selects the pods of each autoscaler's target, as far as its metrics were needed.
+    selectors: Mutex<BTreeMap<Key, Selector>>,
 }
 
 pub(crate) fn start(starter: &mut Starter<'_>) {
@@ -59,7 +66,8 @@ pub(crate) fn start(starter: &mut Starter<'_>) {
     let client = starter.client("horizontal-pod-autoscaler");
     let recorder = starter.recorder(&client, "horizontal-pod-autoscaler");
     let ready = vec![scalers.synced()];
-    let controller = Autoscalers { client, recorder, scalers, histories: Mutex::default() };
+    let controller =
+        Autoscalers { client, recorder, scalers, histories: Mutex::default(), selectors: Mutex::default() };
     starter.work(Arc::new(controller), queue, WORKERS, ready);
 }
 
@@ -71,6 +79,7 @@ impl Reconcile for Autoscalers {
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let Some(scaler) = self.scalers.get(key) else {
             self.histories.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
+            self.selectors.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
             return Ok(Next::Change);
         };
         let mut status = Status::of(&scaler.tree);
@@ -102,6 +111,12 @@ struct Proposed {
     failure: Option<Failure>,
 }
 
+impl Proposed {
+    fn failed(failure: Failure) -> Proposed {
+        Proposed { replicas: None, metric: String::new(), failure: Some(failure) }
+    }
+}
+
 impl Autoscalers {
     async fn scale(&self, scaler: &Scaler, status: &mut Status) -> Result<(), Failure> {
         let (spec, namespace) = (&scaler.spec, scaler.metadata.namespace.as_str());
@@ -113,7 +128,8 @@ impl Autoscalers {
         })?;
         let text = "the HPA controller was able to get the target's current scale";
         status.set("AbleToScale", true, "SucceededGetScale", text);
-        let current = replicas(&scale);
+        let current = replicas(&scale, "spec");
+        status.forget_metrics();
         let now = Timestamp::now();
         self.history(scaler, |history| history.begin(current, now));
         if current == 0 {
@@ -157,27 +173,8 @@ impl Autoscalers {
 
     /// Reads the scale of a target.
     async fn target(&self, namespace: &str, target: &Target) -> Result<(Resource, Value), String> {
-        let Target { api_version, kind, name } = target;
-        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-        let path =
-            if group.is_empty() { format!("/api/{version}") } else { format!("/apis/{group}/{version}") };
-        let unknown = || format!("no matches for kind {kind:?} in group {group:?}");
-        let served: Value = match self.client.get_path(&path).await {
-            Ok(served) => served,
-            Err(error) if failure::is_not_found(&error) => return Err(unknown()),
-            Err(error) => return Err(failure::message(&error)),
-        };
-        let served = served["resources"].as_array().into_iter().flatten();
-        let mut plurals = served.filter(|one| str_at(one, "kind") == kind).map(|one| str_at(one, "name"));
-        let plural = plurals.find(|name| !name.contains('/')).ok_or_else(unknown)?;
-        let resource = Resource {
-            group: group.to_owned().into(),
-            version: version.to_owned().into(),
-            plural: plural.to_owned().into(),
-            kind: kind.clone().into(),
-            namespaced: true,
-        };
-        let scale = self.client.get_path(&resource.path(namespace, name, "scale")).await;
+        let resource = resource_of(&self.client, target).await?;
+        let scale = self.client.get_path(&resource.path(namespace, &target.name, "scale")).await;
         Ok((resource, scale.map_err(|error| failure::message(&error))?))
     }
 
@@ -188,10 +185,7 @@ impl Autoscalers {
         (replicas, reason): (i32, &str),
         status: &mut Status,
     ) -> Result<(), Failure> {
-        let mut scale = scale.clone();
-        scale["spec"]["replicas"] = json!(replicas);
-        let place = (scaler.metadata.namespace.as_str(), scaler.spec.scale_target_ref.name.as_str(), "scale");
-        if let Err(error) = self.client.update(resource, place, &scale).await {
+        if let Err(error) = self.write_scale(scaler, (resource, scale), replicas).await {
             let why = failure::message(&error);
             let text = format!("the HPA controller was unable to update the target scale: {why}");
             status.set("AbleToScale", false, "FailedUpdateScale", &text);
@@ -205,35 +199,71 @@ impl Autoscalers {
         Ok(())
     }
 
+    /// Writes the number of replicas. Other controllers change the status of the target at the same time, so a
+    /// conflict is no failure.
+    async fn write_scale(
+        &self,
+        scaler: &Scaler,
+        (resource, scale): (&Resource, &Value),
+        replicas: i32,
+    ) -> Result<(), kube::Error> {
+        let (namespace, name) =
+            (scaler.metadata.namespace.as_str(), scaler.spec.scale_target_ref.name.as_str());
+        let mut scale = scale.clone();
+        for attempt in 1.. {
+            scale["spec"]["replicas"] = json!(replicas);
+            match self.client.update(resource, (namespace, name, "scale"), &scale).await {
+                Err(error) if failure::is_conflict(&error) && attempt < WRITES_MAX => {
+                    scale = self.client.get_path(&resource.path(namespace, name, "scale")).await?;
+                }
+                written => return written.map(drop),
+            }
+        }
+        Ok(())
+    }
+
     /// Asks all metrics. If some fail, the others can only add replicas.
     async fn propose(&self, scaler: &Scaler, scale: &Value, status: &mut Status) -> Proposed {
+        let pods = match self.pods(scaler, scale, status).await {
+            Ok(pods) => pods,
+            Err(why) => return Proposed::failed(("FailedComputeMetricsReplicas", why)),
+        };
+        let question = Question {
+            client: &self.client,
+            namespace: &scaler.metadata.namespace,
+            selector: str_at(scale, "status.selector"),
+            pods: &pods,
+            wanted: replicas(scale, "spec"),
+            current: replicas(scale, "status"),
+            tolerance: tolerance(&scaler.spec),
+        };
         let metrics = &scaler.spec.metrics;
         let (mut best, mut failed) = (None::<(i32, String)>, Vec::new());
         let mut current = Vec::new();
         for metric in metrics {
-            match self.ask(scaler, scale, metric).await {
-                Ok((replicas, name, value)) => {
-                    current.push(value);
-                    if best.as_ref().is_none_or(|(most, _)| replicas > *most) {
-                        best = Some((replicas, name));
+            match question.ask(metric).await {
+                Ok(answer) => {
+                    current.push(answer.status);
+                    if best.as_ref().is_none_or(|(most, _)| answer.replicas > *most) {
+                        best = Some((answer.replicas, answer.metric));
                     }
                 }
-                Err((reason, what, why)) => {
-                    self.event(scaler, Severity::Warning, reason, why.clone());
+                Err(problem) => {
+                    self.event(scaler, Severity::Warning, problem.reason, problem.why.clone());
                     current.push(json!({ "type": "" }));
-                    failed.push((reason, what, why));
+                    failed.push(problem);
                 }
             }
         }
         status.metrics(current);
-        let failure = failed.first().map(|(_, what, why)| {
-            let (bad, all) = (failed.len(), metrics.len());
-            let text = format!("invalid metrics ({bad} invalid out of {all}), first error is: {what}: {why}");
+        let failure = failed.first().map(|first| {
+            let (bad, all, first) = (failed.len(), metrics.len(), &first.whole);
+            let text = format!("invalid metrics ({bad} invalid out of {all}), first error is: {first}");
             ("FailedComputeMetricsReplicas", text)
         });
-        let enough = best.filter(|(most, _)| failed.is_empty() || *most >= replicas(scale));
+        let enough = best.filter(|(most, _)| failed.is_empty() || *most >= question.wanted);
         let Some((replicas, metric)) = enough else {
-            if let Some((reason, _, why)) = failed.first() {
+            if let Some(Problem { reason, why, .. }) = failed.first() {
                 let text = format!("the HPA was unable to compute the replica count: {why}");
                 status.set("ScalingActive", false, reason, &text);
             }
@@ -244,82 +274,53 @@ impl Autoscalers {
         Proposed { replicas: Some(replicas), metric, failure }
     }
 
-    /// The number of replicas that a metric proposes, its name and its part of the status. An error has the reason,
-    /// the failed operation and the cause.
-    async fn ask(
-        &self,
-        scaler: &Scaler,
-        scale: &Value,
-        metric: &Metric,
-    ) -> Result<(i32, String, Value), (&'static str, String, String)> {
-        let (field, reason, source) = match (&metric.resource, &metric.container_resource) {
-            (Some(source), _) => ("resource", "FailedGetResourceMetric", source),
-            (None, Some(source)) => ("containerResource", "FailedGetContainerResourceMetric", source),
-            (None, None) => {
-                let why = format!("metrics of type {} are not supported by this server yet", metric.r#type);
-                return Err(("InvalidMetricSourceType", "failed to get metric value".to_owned(), why));
-            }
+    /// The pods of the target. An error if another autoscaler has one of them too.
+    async fn pods(&self, scaler: &Scaler, scale: &Value, status: &mut Status) -> Result<Vec<Pod>, String> {
+        let text = str_at(scale, "status.selector");
+        if text.is_empty() {
+            let why = "selector is required";
+            self.event(scaler, Severity::Warning, "SelectorRequired", why.to_owned());
+            let text = "the HPA target's scale is missing a selector";
+            status.set("ScalingActive", false, "InvalidSelector", text);
+            return Err(why.to_owned());
+        }
+        let mut refuse = |reason: &str, why: String| {
+            self.event(scaler, Severity::Warning, reason, why.clone());
+            status.set("ScalingActive", false, reason, &why);
+            why
         };
-        let name = &source.name;
-        let is_average = source.target.average_value.is_some();
-        let proposal = self.resource(scaler, scale, source).await.map_err(|why| {
-            let what = if source.container.is_empty() {
-                format!("failed to get {name} resource metric value")
-            } else {
-                format!("failed to get {} container metric value", source.container)
-            };
-            let kind = if is_average { "usage" } else { "utilization" };
-            (reason, what, format!("failed to get {name} {kind}: {why}"))
+        let selector = Selector::parse(text).map_err(|error| {
+            let what = "couldn't convert selector into a corresponding internal selector object";
+            refuse("InvalidSelector", format!("{what}: {error}"))
         })?;
-        let format = if name == "memory" { quantity::Format::BinarySi } else { quantity::Format::DecimalSi };
-        let average = quantity::Quantity::new_milli(proposal.average, format).to_string();
-        let mut now = json!({ "averageValue": average });
-        if let Some(utilization) = proposal.utilization {
-            now["averageUtilization"] = json!(utilization);
-        }
-        let mut value = json!({ "type": metric.r#type, field: { "name": name, "current": now } });
-        if !source.container.is_empty() {
-            value[field]["container"] = json!(source.container);
-        }
-        let kind = if source.container.is_empty() { "resource" } else { "container resource" };
-        let text = if is_average {
-            format!("{name} resource")
-        } else {
-            format!("{name} {kind} utilization (percentage of request)")
-        };
-        Ok((proposal.replicas, text, value))
-    }
-
-    async fn resource(
-        &self,
-        scaler: &Scaler,
-        scale: &Value,
-        source: &ResourceMetric,
-    ) -> Result<proposal::Proposal, String> {
-        let namespace = scaler.metadata.namespace.as_str();
-        let selector = [("labelSelector", str_at(scale, "status.selector"))];
-        if selector[0].1.is_empty() {
-            return Err("selector is required".to_owned());
-        }
-        let usage = self.client.list::<PodMetrics>(&resources::POD_METRICS, namespace, &selector).await;
-        let usage = usage.map_err(|error| {
-            let why = if failure::is_not_found(&error) {
-                "the server could not find the requested resource (get pods.metrics.k8s.io)".to_owned()
-            } else {
-                failure::message(&error)
-            };
-            format!("unable to get metrics for resource {}: unable to fetch metrics from resource metrics API: {why}", source.name)
-        })?;
-        if usage.items.is_empty() {
-            let why = "no metrics returned from resource metrics API";
-            return Err(format!("unable to get metrics for resource {}: {why}", source.name));
-        }
-        let pods = self.client.list::<Pod>(&resources::PODS, namespace, &selector).await;
+        let namespace = &scaler.metadata.namespace;
+        let pods = self.client.list::<Pod>(&resources::PODS, namespace, &[("labelSelector", text)]).await;
         let pods = pods.map_err(|error| {
             format!("unable to get pods while calculating replica count: {}", failure::message(&error))
         })?;
-        let tolerance = tolerance(&scaler.spec);
-        propose(source, replicas(scale), (&pods.items, &usage.items), tolerance, Timestamp::now())
+        let users = self.select(scaler.metadata.key(), selector, &pods.items);
+        if users.len() > 1 {
+            let users: Vec<String> =
+                users.iter().map(|user| format!("{{{} {}}}", user.name, user.namespace)).collect();
+            let users = users.join(" ");
+            let why = format!("pods by selector {text} are controlled by multiple HPAs: [{users}]");
+            return Err(refuse("AmbiguousSelector", why));
+        }
+        Ok(pods.items)
+    }
+
+    /// Keeps the selector of an autoscaler, and returns all autoscalers that select one of the pods.
+    fn select(&self, scaler: Key, selector: Selector, pods: &[Pod]) -> Vec<Key> {
+        let mut selectors = self.selectors.lock().unwrap_or_else(PoisonError::into_inner);
+        let namespace = scaler.namespace.clone();
+        selectors.insert(scaler, selector);
+        let selects = |selector: &Selector| {
+            let matches =
+                |pod: &Pod| selector.matches(|key| pod.metadata.labels.get(key).map(String::as_str));
+            pods.iter().any(matches)
+        };
+        let mine = selectors.iter().filter(|(key, _)| key.namespace == namespace);
+        mine.filter(|(_, selector)| selects(selector)).map(|(key, _)| key.clone()).collect()
     }
 
     fn event(&self, scaler: &Scaler, severity: Severity, reason: &str, message: String) {
@@ -328,8 +329,9 @@ impl Autoscalers {
     }
 }
 
-fn replicas(scale: &Value) -> i32 {
-    scale["spec"]["replicas"].as_i64().and_then(|count| i32::try_from(count).ok()).unwrap_or(0)
+/// The number of replicas in a part of the scale.
+fn replicas(scale: &Value, part: &str) -> i32 {
+    scale[part]["replicas"].as_i64().and_then(|count| i32::try_from(count).ok()).unwrap_or(0)
 }
 
 fn tolerance(spec: &Spec) -> Tolerance {

@@ -12,6 +12,8 @@ const INITIALIZATION: SignedDuration = SignedDuration::from_mins(5);
 /// A pod that became unready within this time after its start was never ready.
 const READINESS_DELAY: SignedDuration = SignedDuration::from_secs(30);
 
+const NO_PODS: &str = "no pods returned by selector while calculating replica count";
+
 /// Relative differences from the target that cause no change.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Tolerance {
@@ -69,19 +71,76 @@ pub(super) fn propose(
             return Err(format!("invalid resource metric source: {why}"));
         }
     };
-    if pods.is_empty() {
-        return Err("no pods returned by selector while calculating replica count".to_owned());
+    let requests = || match target {
+        Target::Utilization(_) => requests(pods, metric),
+        Target::Average(_) => Ok(BTreeMap::new()),
+    };
+    compare(samples(metric, usage), (target, &metric.name), current, (pods, &requests), tolerance, now)
+}
+
+/// The proposal for a metric of which each pod has a value. `target` and the values are in thousandths.
+pub(super) fn propose_average(
+    target: i64,
+    current: i32,
+    (pods, values): (&[Pod], &BTreeMap<&str, i64>),
+    tolerance: Tolerance,
+) -> Result<Proposal, String> {
+    let sample = |value| Sample { value, timestamp: Timestamp::MIN, window: SignedDuration::ZERO };
+    let samples = values.iter().map(|(name, value)| (*name, sample(*value))).collect();
+    let none = || Ok(BTreeMap::new());
+    compare(samples, (Target::Average(target), ""), current, (pods, &none), tolerance, Timestamp::MIN)
+}
+
+/// The number of replicas for a value that all pods share.
+pub(super) fn propose_total(
+    value: i64,
+    target: i64,
+    current: i32,
+    pods: &[Pod],
+    tolerance: Tolerance,
+) -> Result<i32, String> {
+    let ratio = ratio(value, target);
+    if tolerance.covers(ratio) {
+        return Ok(current);
     }
-    let mut samples = samples(metric, usage);
-    let groups = Groups::of(pods, &samples, &metric.name, now);
+    if pods.is_empty() {
+        return Err(format!("unable to calculate ready pods: {NO_PODS}"));
+    }
+    let is_ready = |pod: &&Pod| {
+        pod.status.phase == "Running" && pod.ready_condition().is_some_and(|ready| ready.status == "True")
+    };
+    Ok(scaled(ratio, pods.iter().filter(is_ready).count()))
+}
+
+/// The number of replicas for a value of which each pod should have `target`, and the present share of a pod.
+pub(super) fn propose_share(value: i64, target: i64, replicas: i32, tolerance: Tolerance) -> (i32, i64) {
+    let share = value.div_euclid(i64::from(replicas.max(1)));
+    let share = share + i64::from(value.rem_euclid(i64::from(replicas.max(1))) > 0);
+    let all = target.saturating_mul(i64::from(replicas));
+    let same = replicas > 0 && tolerance.covers(ratio(value, all));
+    (if same { replicas } else { scaled(ratio(value, target), 1) }, share)
+}
+
+type Requests<'a> = BTreeMap<&'a str, i64>;
+
+/// `requests` is called only if there are samples.
+fn compare<'a>(
+    mut samples: Samples<'a>,
+    (target, resource): (Target, &str),
+    current: i32,
+    (pods, requests): (&'a [Pod], &dyn Fn() -> Result<Requests<'a>, String>),
+    tolerance: Tolerance,
+    now: Timestamp,
+) -> Result<Proposal, String> {
+    if pods.is_empty() {
+        return Err(NO_PODS.to_owned());
+    }
+    let groups = Groups::of(pods, &samples, resource, now);
     samples.retain(|name, _| !groups.ignored.contains(name) && !groups.unready.contains(name));
     if samples.is_empty() {
         return Err("did not receive metrics for targeted pods (pods might be unready)".to_owned());
     }
-    let requests = match target {
-        Target::Utilization(_) => requests(pods, metric)?,
-        Target::Average(_) => BTreeMap::new(),
-    };
+    let requests = requests()?;
     let usage = Usage::of(&samples, &requests, target)?;
     let proposal = |replicas| Proposal { replicas, utilization: usage.utilization, average: usage.average };
     let grows_with_unready = !groups.unready.is_empty() && usage.ratio > 1.0;
@@ -97,7 +156,12 @@ pub(super) fn propose(
     Ok(proposal(if tolerance.covers(assumed) || turns || contradicts { current } else { replicas }))
 }
 
-fn thousandths(text: &str) -> i64 {
+#[expect(clippy::cast_precision_loss, reason = "a ratio needs few digits")]
+fn ratio(value: i64, target: i64) -> f64 {
+    value as f64 / target as f64
+}
+
+pub(super) fn thousandths(text: &str) -> i64 {
     quantity::millis(text).and_then(|value| i64::try_from(value).ok()).unwrap_or(0)
 }
 
@@ -153,7 +217,7 @@ impl<'a> Groups<'a> {
     }
 
     /// Adds cautious values for the pods whose usage is unknown, so that they make a change smaller.
-    fn assume(&self, samples: &mut Samples<'a>, ratio: f64, requests: &BTreeMap<&str, i64>, target: Target) {
+    fn assume(&self, samples: &mut Samples<'a>, ratio: f64, requests: &Requests<'_>, target: Target) {
         let full = |name: &str| match target {
             Target::Utilization(percent) => requests.get(name).copied().unwrap_or(0) * percent.max(100) / 100,
             Target::Average(value) => value,
@@ -193,14 +257,13 @@ struct Usage {
 }
 
 impl Usage {
-    #[expect(clippy::cast_precision_loss, reason = "a ratio needs few digits")]
-    fn of(samples: &Samples<'_>, requests: &BTreeMap<&str, i64>, target: Target) -> Result<Usage, String> {
+    fn of(samples: &Samples<'_>, requests: &Requests<'_>, target: Target) -> Result<Usage, String> {
         let counted: Vec<(&&str, i64)> = samples.iter().map(|(name, sample)| (name, sample.value)).collect();
         let sum = |values: &[(&&str, i64)]| values.iter().map(|(_, value)| value).sum::<i64>();
         match target {
             Target::Average(value) => {
                 let average = sum(&counted) / i64::try_from(counted.len()).unwrap_or(1).max(1);
-                Ok(Usage { ratio: average as f64 / value as f64, utilization: None, average })
+                Ok(Usage { ratio: ratio(average, value), utilization: None, average })
             }
             Target::Utilization(percent) => {
                 let known: Vec<_> =
@@ -211,7 +274,7 @@ impl Usage {
                 }
                 let utilization = sum(&known) * 100 / requested;
                 let average = sum(&known) / i64::try_from(known.len()).unwrap_or(1).max(1);
-                let ratio = utilization as f64 / percent as f64;
+                let ratio = ratio(utilization, percent);
                 Ok(Usage { ratio, utilization: Some(utilization), average })
             }
         }
@@ -219,7 +282,7 @@ impl Usage {
 }
 
 /// The requests of each pod in thousandths.
-fn requests<'a>(pods: &'a [Pod], metric: &ResourceMetric) -> Result<BTreeMap<&'a str, i64>, String> {
+fn requests<'a>(pods: &'a [Pod], metric: &ResourceMetric) -> Result<Requests<'a>, String> {
     let mut all = BTreeMap::new();
     for pod in pods {
         let name = pod.metadata.name.as_str();

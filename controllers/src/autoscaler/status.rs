@@ -53,6 +53,13 @@ impl Status {
         self.0["currentMetrics"] = Value::Array(current);
     }
 
+    /// The values belong to a reconciliation in which the metrics were read.
+    pub(super) fn forget_metrics(&mut self) {
+        if let Some(metrics) = self.0.get_mut("currentMetrics") {
+            *metrics = Value::Null;
+        }
+    }
+
     pub(super) fn rescaled(&mut self, now: Timestamp) {
         self.0["lastScaleTime"] = time::format(now).into();
     }

@@ -4,6 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::limits::History;
+use super::metrics::Question;
 use super::proposal::{Proposal, Tolerance, propose};
 use super::view::{Pod, PodMetrics, ResourceMetric, Spec};
 
@@ -121,4 +122,117 @@ fn the_history_is_short() {
         history.limit(&spec, 1, 1, at(0) + SignedDuration::from_secs(second * 15));
     }
     assert!(format!("{history:?}").len() < 4000);
+}
+
+/// The answers of an API server by path and query.
+const ANSWERS: [(&str, &str); 7] = [
+    (
+        "/apis",
+        r#"{"groups": [{"name": "custom.metrics.k8s.io", "preferredVersion": {"version": "v9"}, "versions": [{"version": "v1beta2"}]}]}"#,
+    ),
+    (
+        "/apis/networking.k8s.io/v1",
+        r#"{"resources": [{"kind": "Ingress", "name": "ingresses"}, {"kind": "Ingress", "name": "ingresses/status"}]}"#,
+    ),
+    (
+        "/apis/custom.metrics.k8s.io/v1beta2/namespaces/a/pods/%2A/hits?labelSelector=app%3Dweb",
+        r#"{"metadata": {}, "items": [{"describedObject": {"name": "0"}, "value": "90"}, {"describedObject": {"name": "1"}, "value": "50"}]}"#,
+    ),
+    (
+        "/apis/custom.metrics.k8s.io/v1beta2/namespaces/a/ingresses.networking.k8s.io/main/hits?metricLabelSelector=verb%3DGET",
+        r#"{"metadata": {}, "items": [{"describedObject": {"name": "main"}, "value": "1500m"}]}"#,
+    ),
+    (
+        "/apis/custom.metrics.k8s.io/v1beta2/namespaces/a/metrics/hits",
+        r#"{"metadata": {}, "items": [{"describedObject": {"name": "a"}, "value": "7"}]}"#,
+    ),
+    (
+        "/apis/external.metrics.k8s.io/v1beta1/namespaces/a/queue?labelSelector=name%20in%20%28x%2Cy%29",
+        r#"{"metadata": {}, "items": [{"value": "10"}, {"value": "21"}]}"#,
+    ),
+    ("/apis/external.metrics.k8s.io/v1beta1/namespaces/a/empty", r#"{"metadata": {}, "items": []}"#),
+];
+
+/// Asks a metric of two ready pods. The result is the number of replicas, the name of the metric and its present value,
+/// or the whole failure.
+async fn ask(metric: Value) -> String {
+    let answer = |request: http::Request<kube::client::Body>| async move {
+        let path = request.uri().to_string();
+        let answer = ANSWERS.iter().find(|(known, _)| *known == path);
+        let (code, body) = answer.map_or((404, "404 page not found"), |(_, body)| (200, body));
+        let body = kube::client::Body::from(body.as_bytes().to_vec());
+        Ok::<_, std::convert::Infallible>(http::Response::builder().status(code).body(body).unwrap())
+    };
+    let pods: Vec<Pod> = from(json!([0, 1].map(|index| json!({
+        "metadata": { "name": index.to_string() },
+        "status": { "phase": "Running", "conditions": [{ "type": "Ready", "status": "True" }] },
+    }))));
+    let question = Question {
+        client: &runtime::Client::new(kube::Client::new(tower::service_fn(answer), "a")),
+        namespace: "a",
+        selector: "app=web",
+        pods: &pods,
+        wanted: 2,
+        current: 2,
+        tolerance: TOLERANCE,
+    };
+    match question.ask(&from(metric)).await {
+        Ok(answer) => {
+            let kind = answer.status["type"].as_str().unwrap().to_lowercase();
+            format!("{} by {}: {}", answer.replicas, answer.metric, answer.status[kind]["current"])
+        }
+        Err(problem) => {
+            assert!(problem.whole.ends_with(&problem.why), "{problem:?}");
+            format!("{}: {}", problem.reason, problem.whole)
+        }
+    }
+}
+
+#[tokio::test]
+async fn metrics_of_pods_and_objects_come_from_the_custom_metrics_api() {
+    let pods =
+        |name: &str| json!({ "pods": { "metric": { "name": name }, "target": { "averageValue": "35" } } });
+    assert_eq!(ask(pods("hits")).await, r#"4 by pods metric hits: {"averageValue":"70"}"#);
+    let missing = "FailedGetPodsMetric: failed to get pods metric value: unable to get metric lost: unable to fetch metrics from custom metrics API: the server could not find the requested resource (get pods.custom.metrics.k8s.io)";
+    assert_eq!(ask(pods("lost")).await, missing);
+    let ingress = json!({ "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "name": "main" });
+    let object = |object: &Value, selector: Value, target: Value| {
+        let metric = json!({ "name": "hits", "selector": selector });
+        ask(json!({ "object": { "describedObject": object, "metric": metric, "target": target } }))
+    };
+    let get = json!({ "matchLabels": { "verb": "GET" } });
+    let answer = object(&ingress, get.clone(), json!({ "value": "500m" })).await;
+    assert_eq!(answer, r#"6 by Ingress metric hits: {"value":"1500m"}"#);
+    let answer = object(&ingress, get, json!({ "averageValue": "500m" })).await;
+    let name = "external metric hits(&LabelSelector{MatchLabels:map[string]string{verb: GET,},MatchExpressions:[]LabelSelectorRequirement{},})";
+    assert_eq!(answer, format!(r#"3 by {name}: {{"averageValue":"750m"}}"#));
+    let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "name": "another" });
+    let answer = object(&namespace, Value::Null, json!({ "value": "7" })).await;
+    assert_eq!(answer, r#"2 by Namespace metric hits: {"value":"7"}"#);
+    let rocket = json!({ "apiVersion": "v7", "kind": "Rocket", "name": "r" });
+    let unknown = r#"FailedGetObjectMetric: failed to get object metric value: unable to get metric hits: unable to fetch metrics from custom metrics API: unable to map kind Rocket to resource: no matches for kind "Rocket" in group "" on Rocket a/r"#;
+    assert_eq!(object(&rocket, Value::Null, json!({ "value": "7" })).await, unknown);
+}
+
+#[tokio::test]
+async fn external_metrics_are_summed() {
+    let external = |name: &str, selector: Value, target: Value| {
+        ask(json!({ "external": { "metric": { "name": name, "selector": selector }, "target": target } }))
+    };
+    let names = json!({ "matchExpressions": [{ "key": "name", "operator": "In", "values": ["x", "y"] }] });
+    let name = "external metric queue(&LabelSelector{MatchLabels:map[string]string{},MatchExpressions:[]LabelSelectorRequirement{LabelSelectorRequirement{Key:name,Operator:In,Values:[x y],},},})";
+    let answer = external("queue", names.clone(), json!({ "averageValue": "10" })).await;
+    assert_eq!(answer, format!(r#"4 by {name}: {{"averageValue":"15500m"}}"#));
+    let answer = external("queue", names, json!({ "value": "10" })).await;
+    assert_eq!(answer, format!(r#"7 by {name}: {{"value":"31"}}"#));
+    let failed = |name: &str, why: &str| {
+        format!(
+            "FailedGetExternalMetric: failed to get {name} external metric value: failed to get {name} external metric: unable to get external metric a/{name}/nil: {why}"
+        )
+    };
+    let answer = external("empty", Value::Null, json!({ "averageValue": "10" })).await;
+    assert_eq!(answer, failed("empty", "no metrics returned from external metrics API"));
+    let answer = external("lost", Value::Null, json!({ "averageValue": "10" })).await;
+    let why = "unable to fetch metrics from external metrics API: the server could not find the requested resource (get lost.external.metrics.k8s.io)";
+    assert_eq!(answer, failed("lost", why));
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use runtime::{Metadata, View};
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::views::pod::{self, Condition};
 
@@ -45,6 +46,27 @@ pub(crate) struct Metric {
     pub(crate) r#type: String,
     pub(crate) resource: Option<ResourceMetric>,
     pub(crate) container_resource: Option<ResourceMetric>,
+    pub(crate) pods: Option<OtherMetric>,
+    pub(crate) object: Option<OtherMetric>,
+    pub(crate) external: Option<OtherMetric>,
+}
+
+/// A metric of pods, of an object, or of a system outside the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct OtherMetric {
+    pub(crate) metric: Identifier,
+    pub(crate) target: MetricTarget,
+    /// Only for the metric of an object.
+    pub(crate) described_object: Target,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub(crate) struct Identifier {
+    pub(crate) name: String,
+    /// A `LabelSelector`.
+    pub(crate) selector: Option<Value>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -59,6 +81,7 @@ pub(crate) struct ResourceMetric {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct MetricTarget {
+    pub(crate) value: Option<String>,
     pub(crate) average_value: Option<String>,
     pub(crate) average_utilization: Option<i64>,
 }
@@ -130,6 +153,14 @@ impl Pod {
     pub(crate) fn ready_condition(&self) -> Option<&Condition> {
         pod::condition(&self.status.conditions, "Ready")
     }
+}
+
+/// A value of custom.metrics.k8s.io or external.metrics.k8s.io.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct MetricValue {
+    pub(crate) described_object: Target,
+    pub(crate) value: String,
 }
 
 /// An object of metrics.k8s.io.

@@ -7,9 +7,7 @@ use values::time;
 use crate::views::Node;
 use crate::views::node::Taint;
 
-/// Time without a report after which a node's state is unknown.
-const GRACE: SignedDuration = SignedDuration::from_secs(50);
-/// The same for a node that has never reported its state.
+/// Time without a report after which the state of a node is unknown that has never reported it.
 const STARTUP_GRACE: SignedDuration = SignedDuration::from_secs(60);
 /// A zone is disrupted if at least this share of its nodes is not ready.
 const DISRUPTED_PERCENT: usize = 55;
@@ -24,6 +22,8 @@ pub(crate) struct View<'a> {
     pub(crate) node: &'a Node,
     /// The time of the last report by this process's clock, because the node's clock may be wrong.
     pub(crate) reported: Timestamp,
+    /// Time without a report after which the node's state is unknown.
+    pub(crate) grace: SignedDuration,
     /// Whether pods may be evicted if the node is not ready.
     pub(crate) may_evict: bool,
     pub(crate) now: Timestamp,
@@ -51,7 +51,7 @@ pub(crate) struct Plan {
 /// Decides the conditions and taints of one node.
 pub(crate) fn plan(view: &View<'_>) -> Plan {
     let node = view.node;
-    let grace = if node.condition("Ready").is_some() { GRACE } else { STARTUP_GRACE };
+    let grace = if node.condition("Ready").is_some() { view.grace } else { STARTUP_GRACE };
     let deadline = view.reported + grace;
     let is_silent = view.now >= deadline;
     let readiness = if is_silent { Readiness::Unknown } else { readiness(node) };
@@ -214,8 +214,13 @@ mod tests {
         };
         let node = node(ready, before.iter().map(taint).collect());
         let now = Timestamp::from_second(1000).unwrap();
-        let view =
-            View { node: &node, reported: Timestamp::from_second(1000 - silent).unwrap(), may_evict, now };
+        let view = View {
+            node: &node,
+            reported: Timestamp::from_second(1000 - silent).unwrap(),
+            grace: SignedDuration::from_secs(50),
+            may_evict,
+            now,
+        };
         let plan = plan(&view);
         let conditions: Vec<&str> = plan.conditions.iter().map(|c| c["type"].as_str().unwrap()).collect();
         let taints = plan.taints.map_or("same".to_owned(), |taints| {

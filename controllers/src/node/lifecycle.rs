@@ -56,9 +56,16 @@ struct Lifecycle {
     /// By name of the node. Nodes without a NoExecute taint have no entry.
     waits: Mutex<BTreeMap<String, Waits>>,
     next_eviction: Mutex<Timestamp>,
+    /// Time without a report after which a node is not ready.
+    grace: SignedDuration,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
+pub(crate) fn start(
+    starter: &mut Starter<'_>,
+    pods: &Cache<Pod>,
+    nodes: &Cache<Node>,
+    grace: SignedDuration,
+) {
     let queue = Queue::new();
     let leases = Cache::<Lease>::new();
     let changed = queue.clone();
@@ -100,6 +107,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<
         reports: Mutex::default(),
         waits: Mutex::default(),
         next_eviction: Mutex::new(Timestamp::MIN),
+        grace,
     });
     starter.work(controller, queue, 4, vec![nodes.synced(), pods.synced(), leases.synced()]);
 }
@@ -121,7 +129,9 @@ impl Reconcile for Lifecycle {
         }
         let report = self.report(&node, now);
         let hold = self.hold(&node, now);
-        let plan = health::plan(&View { node: &node, reported: report.at, may_evict: hold == Hold::No, now });
+        let view =
+            View { node: &node, reported: report.at, grace: self.grace, may_evict: hold == Hold::No, now };
+        let plan = health::plan(&view);
         self.write(&node, &plan).await?;
         // An agent that reports a problem itself is not silent.
         let claims_ready = node.condition("Ready").is_some_and(|ready| ready.status == "True");

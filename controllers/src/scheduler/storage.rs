@@ -13,6 +13,7 @@ use values::quantity;
 use super::filter::{Plugin, Rejection, selected};
 use super::snapshot::NodeState;
 use super::view::{Node, NodeSelector, Pod};
+use crate::ephemeral;
 use crate::views::{Named, Whole};
 use crate::volumes::{plan, provision};
 
@@ -153,12 +154,20 @@ impl<'a> Claims<'a> {
             exclusive: Vec::new(),
             provisioned: BTreeMap::new(),
         };
-        for key in pod.claims() {
+        for (key, is_ephemeral) in pod.volume_claims() {
             let name = &key.name;
-            let claim = storage.claims.get(&key);
-            let claim = claim.ok_or_else(|| format!("persistentvolumeclaim {name:?} not found"))?;
+            let claim = storage.claims.get(&key).ok_or_else(|| {
+                if is_ephemeral {
+                    let what = "waiting for ephemeral volume controller to create the persistentvolumeclaim";
+                    return format!("{what} {name:?}");
+                }
+                format!("persistentvolumeclaim {name:?} not found")
+            })?;
             if claim.metadata.deleting() {
                 return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
+            }
+            if is_ephemeral {
+                ephemeral::check_owner(&pod.metadata, &claim.metadata)?;
             }
             if strings_at(&claim.tree, "spec.accessModes").contains(&"ReadWriteOncePod") {
                 all.exclusive.push(key);

@@ -185,16 +185,22 @@ impl Pod {
         pod::condition(&self.status.conditions, kind)
     }
 
-    /// The claims that the pod's volumes refer to. The claim of an ephemeral volume has a derived name.
+    /// The claims that the pod's volumes refer to.
     pub(crate) fn claims(&self) -> impl Iterator<Item = Key> {
+        self.volume_claims().map(|(claim, _)| claim)
+    }
+
+    /// The claims that the pod's volumes refer to, and whether the volume is ephemeral. Such a claim has a derived
+    /// name.
+    pub(crate) fn volume_claims(&self) -> impl Iterator<Item = (Key, bool)> {
         let (namespace, pod) = (&self.metadata.namespace, &self.metadata.name);
         self.spec.volumes.iter().filter_map(move |volume| {
-            let name = match (&volume.persistent_volume_claim, &volume.ephemeral) {
-                (Some(source), _) => source.claim_name.clone(),
-                (None, Some(_)) => format!("{pod}-{}", volume.name),
+            let (name, is_ephemeral) = match (&volume.persistent_volume_claim, &volume.ephemeral) {
+                (Some(source), _) => (source.claim_name.clone(), false),
+                (None, Some(_)) => (format!("{pod}-{}", volume.name), true),
                 (None, None) => return None,
             };
-            Some(Key::new(namespace.clone(), name))
+            Some((Key::new(namespace.clone(), name), is_ephemeral))
         })
     }
 }

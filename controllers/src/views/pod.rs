@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 use runtime::{Metadata, View};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 
 use super::sets::PlacedAffinity;
@@ -33,11 +34,25 @@ pub(crate) struct PodSpec {
     pub(crate) init_containers: Vec<Container>,
     #[serde(deserialize_with = "runtime::exact")]
     pub(crate) tolerations: Vec<Toleration>,
+    /// The names of the volumes that have claims of their own.
+    #[serde(rename = "volumes", deserialize_with = "ephemeral")]
+    pub(crate) ephemeral_volumes: Box<[String]>,
 }
 
 fn single_node<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<str>>, D::Error> {
     let affinity = Option::<PlacedAffinity>::deserialize(deserializer)?;
     Ok(affinity.and_then(|affinity| affinity.node_affinity.single_node().map(Box::from)))
+}
+
+fn ephemeral<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<[String]>, D::Error> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Volume {
+        name: String,
+        ephemeral: Option<IgnoredAny>,
+    }
+    let volumes = Option::<Vec<Volume>>::deserialize(deserializer)?.unwrap_or_default();
+    Ok(volumes.into_iter().filter(|volume| volume.ephemeral.is_some()).map(|volume| volume.name).collect())
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]

@@ -1,0 +1,176 @@
+//! Creates the claims of ephemeral volumes. The garbage collector deletes them with their pods.
+
+use std::sync::Arc;
+
+use runtime::{
+    Cache, Client, Key, Metadata, Next, OwnerReference, Queue, Reconcile, Recorder, Regarding, Severity,
+    failure,
+};
+use serde_json::{Value, json};
+
+use crate::views::{Named, Pod, Whole};
+use crate::{Starter, resources};
+
+type Claim = Whole<Named>;
+
+struct Claims {
+    client: Client,
+    recorder: Recorder,
+    pods: Cache<Pod>,
+    claims: Cache<Claim>,
+}
+
+pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache<Claim>) {
+    let queue = Queue::new();
+    let created = queue.clone();
+    pods.on_change(move |change| {
+        // The volumes of a pod never change.
+        let is_old = |pod: &Pod| change.old.is_some_and(|old| old.metadata.uid == pod.metadata.uid);
+        let pod = change.new.filter(|pod| !pod.spec.ephemeral_volumes.is_empty() && !is_old(pod));
+        if let Some(pod) = pod {
+            created.add(pod.metadata.key());
+        }
+    });
+    let deleted = queue.clone();
+    claims.on_change(move |change| {
+        // A pod whose volume has another owner's claim tries again by itself.
+        let claim = &change.latest().metadata;
+        let owner = claim.controller().filter(|owner| change.new.is_none() && owner.kind == "Pod");
+        if let Some(pod) = owner {
+            deleted.add(Key::new(claim.namespace.as_str(), pod.name.as_str()));
+        }
+    });
+    let client = starter.client("ephemeral-volume-controller");
+    let recorder = starter.recorder(&client, "ephemeral_volume");
+    let controller = Claims { client, recorder, pods: pods.clone(), claims: claims.clone() };
+    starter.work(Arc::new(controller), queue, 1, vec![pods.synced(), claims.synced()]);
+}
+
+/// The name of the claim of an ephemeral volume.
+fn name(pod: &Metadata, volume: &str) -> String {
+    format!("{}-{volume}", pod.name)
+}
+
+/// An error if a claim has the name of an ephemeral volume's claim, but was not created for this pod.
+pub(crate) fn check_owner(pod: &Metadata, claim: &Metadata) -> Result<(), String> {
+    if claim.controller().is_some_and(|owner| owner.uid == pod.uid) {
+        return Ok(());
+    }
+    Err(format!("PVC {} was not created for pod {} (pod is not owner)", claim.key(), pod.key()))
+}
+
+impl Reconcile for Claims {
+    fn name(&self) -> &'static str {
+        "ephemeral-volume"
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        let Some(pod) = self.pods.get(key).filter(|pod| !pod.metadata.deleting()) else {
+            return Ok(Next::Change);
+        };
+        for volume in &pod.spec.ephemeral_volumes {
+            if let Err(why) = self.provide(&pod.metadata, volume).await {
+                let regarding = Regarding::new(&resources::PODS, &pod.metadata);
+                let text = format!("ephemeral volume {volume}: {why}");
+                self.recorder.event(regarding, Severity::Warning, "FailedBinding", text);
+                return Ok(Next::Retry);
+            }
+        }
+        Ok(Next::Change)
+    }
+}
+
+impl Claims {
+    /// Creates the claim of a volume unless it exists.
+    async fn provide(&self, pod: &Metadata, volume: &str) -> Result<(), String> {
+        let (namespace, name) = (pod.namespace.as_str(), name(pod, volume));
+        if let Some(claim) = self.claims.get(&Key::new(namespace, name.as_str())) {
+            return check_owner(pod, &claim.metadata);
+        }
+        // The cache does not contain the templates of claims.
+        let created = async {
+            let tree: Value = self.client.get(&resources::PODS, namespace, &pod.name).await?;
+            match claim(&tree, pod, volume) {
+                Some(claim) => {
+                    self.client.create(&resources::CLAIMS, (namespace, "", ""), &claim).await.map(drop)
+                }
+                None => Ok(()),
+            }
+        };
+        match created.await {
+            Err(error) if !failure::is_not_found(&error) && !failure::is_namespace_terminating(&error) => {
+                Err(format!("create PVC {name}: {}", failure::message(&error)))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The claim of a volume. `None` if another pod has the name of the pod now.
+fn claim(tree: &Value, pod: &Metadata, volume: &str) -> Option<Value> {
+    if tree["metadata"]["uid"] != pod.uid.as_str() {
+        return None;
+    }
+    let mut volumes = tree["spec"]["volumes"].as_array()?.iter();
+    let template = &volumes.find(|one| one["name"] == volume)?["ephemeral"]["volumeClaimTemplate"];
+    let mut metadata = json!({
+        "name": name(pod, volume),
+        "namespace": pod.namespace,
+        "ownerReferences": [OwnerReference::controlled_by("v1", "Pod", pod)],
+    });
+    for field in ["annotations", "labels"] {
+        if !template["metadata"][field].is_null() {
+            metadata[field] = template["metadata"][field].clone();
+        }
+    }
+    Some(json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolumeClaim",
+        "metadata": metadata,
+        "spec": template["spec"],
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_is_made_from_the_template_and_owned_by_its_pod() {
+        let pod = Metadata {
+            name: "web".to_owned(),
+            namespace: "a".to_owned(),
+            uid: "u".to_owned(),
+            ..Metadata::default()
+        };
+        let tree = json!({ "metadata": { "uid": "u" }, "spec": { "volumes": [
+            { "name": "other", "emptyDir": {} },
+            { "name": "data", "ephemeral": { "volumeClaimTemplate": {
+                "metadata": { "labels": { "size": "small" } }, "spec": { "accessModes": ["ReadWriteOnce"] },
+            } } },
+        ] } });
+        let made = claim(&tree, &pod, "data").unwrap();
+        assert_eq!(
+            made,
+            json!({
+                "apiVersion": "v1",
+                "kind": "PersistentVolumeClaim",
+                "metadata": {
+                    "name": "web-data",
+                    "namespace": "a",
+                    "labels": { "size": "small" },
+                    "ownerReferences": [{
+                        "apiVersion": "v1", "kind": "Pod", "name": "web", "uid": "u", "controller": true, "blockOwnerDeletion": true,
+                    }],
+                },
+                "spec": { "accessModes": ["ReadWriteOnce"] },
+            })
+        );
+        let made: Named = serde_json::from_value(made).unwrap();
+        assert_eq!(check_owner(&pod, &made.metadata), Ok(()));
+        let newer = Metadata { uid: "v".to_owned(), ..pod };
+        assert_eq!(claim(&tree, &newer, "data"), None);
+        let text = "PVC a/web-data was not created for pod a/web (pod is not owner)";
+        assert_eq!(check_owner(&newer, &made.metadata), Err(text.to_owned()));
+    }
+}
