@@ -1,6 +1,6 @@
 //! Communicates with the kernel. The nftables plane uses it through a trait, so that tests can record the commands.
 
-mod addresses;
+pub(crate) mod addresses;
 mod ipvs;
 pub(crate) mod netlink;
 mod nft;
@@ -9,6 +9,7 @@ mod settings;
 pub use addresses::{Device, Watch};
 pub use ipvs::Ipvs;
 pub use nft::Nft;
+pub(crate) use nft::tool;
 pub use settings::tune_connection_tracking;
 
 use std::future::Future;

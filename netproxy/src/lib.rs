@@ -4,7 +4,7 @@
 //! `watches` is the table of watched resources, and `inputs` collects their contents. `model` computes the frontends and
 //! backends of each Service, `diff` the Services that changed, and `compile` the objects that the kernel needs for them.
 //! `plane` applies them, and only `kernel` communicates with the kernel. `dns` answers queries for the names of Services.
-//! `routes` connects the pods of different nodes.
+//! `routes` connects the pods of different nodes. `vip` assigns an address that moves between hosts.
 //!
 //! *Invariant:* `model` and `diff` do not depend on how the kernel is programmed; `compile`, `model` and `diff` are pure.
 
@@ -20,9 +20,11 @@ pub mod plane;
 pub mod routes;
 mod run;
 mod uninstall;
+mod vip;
 mod watches;
 
 pub use metrics::Metrics;
 pub use mode::ProxyMode;
 pub use run::{Options, run, usable};
 pub use uninstall::uninstall;
+pub use vip::Vip;

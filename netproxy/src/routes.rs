@@ -1,145 +1,395 @@
 //! Routes between the pods of different nodes.
 //!
-//! Each node has a range of pod addresses and routes to the ranges of the other nodes, with their addresses as gateways.
-//! This needs nodes that share a network. Packets between pods and nodes keep their source addresses. Those that leave the
-//! cluster get the address of the node.
+//! Each node has a range of pod addresses, and each host of the cluster routes to the ranges of the other nodes. If a node
+//! shares a network with this host, its address is the gateway. Otherwise the packets travel through a VXLAN device. Both
+//! hosts make the same choice, because nodes publish their networks in an annotation. If the cluster encrypts packets between
+//! pods, all of them travel through a WireGuard device instead.
+//!
+//! Packets between pods keep their addresses. Those that leave the cluster get the address of the node.
 //!
 //! The loop remembers what the kernel has for each node, so that an event costs as much as the change that it contains.
 
+mod link;
 mod masquerade;
+mod overlay;
 mod reach;
+mod replies;
 mod table;
+mod underlay;
+mod wireguard;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Node;
-use runtime::{Event, Resource, Source, Watch};
+use k8s_openapi::api::core::v1::{Endpoints, Node};
+use runtime::{Event, PatchKind, Resource, Source, Watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::kernel::{Kernel as _, Nft};
 use crate::model::Range;
 pub(crate) use masquerade::TABLE as MASQUERADE_TABLE;
-use reach::{Reach, Route};
-use table::Table;
+use overlay::{Entry, Overlay};
+use reach::{Reach, Route, View, Way};
+use table::{Devices, Table};
+use underlay::Underlay;
+use wireguard::WireGuard;
 
 /// Pause before the next attempt after the kernel rejected a change.
 const RETRY: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
+/// Interval between two checks of the WireGuard device.
+const CHECK: Duration = Duration::from_secs(10);
 
 /// The configuration of the routes.
-#[derive(Debug, Clone)]
 pub struct Options {
-    /// The name of this node.
-    pub node: String,
+    /// The node on this host. A host without pods has none.
+    pub node: Option<OwnNode>,
+    /// The address at which the other hosts reach this one.
+    pub address: IpAddr,
     /// The ranges of all pods' addresses in the cluster in CIDR notation, one per address family.
     pub pod_cidrs: Vec<String>,
+    /// Whether packets between the pods of different nodes are encrypted.
+    pub encrypts: bool,
+    /// Whether the network drops packets with the addresses of pods even between neighbours, which then use VXLAN.
+    pub always_tunnels: bool,
+}
+
+/// The Node object of this host.
+pub struct OwnNode {
+    /// Its name.
+    pub name: String,
+    /// A client that may change it.
+    pub client: kube::Client,
 }
 
 /// Keeps the routes of this machine up to date until `stop`. They remain afterwards, so that pods can still be reached.
 pub async fn run(client: kube::Client, options: Options, stop: CancellationToken) {
     let source = Source::all(&Resource::of::<Node>());
-    let nodes = Watch::<Node>::new(runtime::Client::new(client), source);
-    let ranges = options.pod_cidrs.iter().filter_map(|range| Range::parse(range)).collect();
-    let routes = Routes { own: options.node, ranges, nodes: BTreeMap::new(), is_applied: false };
-    stop.run_until_cancelled(routes.follow(nodes)).await;
+    let client = runtime::Client::new(client);
+    let nodes = Watch::<Node>::new(client.clone(), source);
+    let source = Source::all(&Resource::of::<Endpoints>()).fields("metadata.name=kubernetes");
+    let servers = Watch::<Endpoints>::new(client, source);
+    let routes = match Routes::new(options) {
+        Ok(routes) => routes,
+        Err(error) => {
+            tracing::error!(%error, "cannot read the addresses of this host: it has no routes to pods");
+            return;
+        }
+    };
+    stop.run_until_cancelled(routes.follow(nodes, servers)).await;
 }
 
-/// Removes the routes of earlier runs.
+/// The size of the largest packet on the device with this address.
+///
+/// # Errors
+/// The kernel rejected a request.
+pub fn mtu(address: IpAddr) -> io::Result<u32> {
+    Underlay::read(address).map(|underlay| underlay.mtu)
+}
+
+/// Removes the routes and the devices of earlier runs.
 ///
 /// # Errors
 /// The kernel rejected a request.
 pub(crate) fn remove() -> io::Result<()> {
-    let mut table = Table::open()?;
+    Overlay::find()?.map(Overlay::remove).transpose()?;
+    wireguard::remove()?;
+    replies::route_to(Devices::default(), &BTreeSet::new())?;
+    let mut table = Table::open(Devices::default())?;
     let present = table.list()?;
     table.change(&present, &[])
 }
 
-struct Routes {
-    own: String,
+/// The routes of this machine.
+pub struct Routes {
+    own: Option<OwnNode>,
+    underlay: Underlay,
     /// The addresses of all pods.
     ranges: Vec<Range>,
     nodes: BTreeMap<String, Reach>,
+    encrypts: bool,
+    always_tunnels: bool,
+    /// The servers in other networks. Without a node, they send packets to the VXLAN device.
+    far_servers: BTreeSet<IpAddr>,
+    /// The devices that exist now.
+    devices: Devices,
+    wireguard: Option<WireGuard>,
     /// Whether the kernel has the routes of `nodes`.
     is_applied: bool,
+    /// Whether the Node object says what other hosts need to know.
+    is_published: bool,
 }
 
 impl Routes {
-    async fn follow(mut self, mut watch: Watch<Node>) {
+    /// Reads the addresses of this machine.
+    ///
+    /// # Errors
+    /// The kernel rejected a request.
+    pub fn new(options: Options) -> io::Result<Self> {
+        Ok(Self {
+            underlay: read_underlay(options.address, options.always_tunnels)?,
+            ranges: options.pod_cidrs.iter().filter_map(|range| Range::parse(range)).collect(),
+            nodes: BTreeMap::new(),
+            // Servers without a node have no key.
+            encrypts: options.encrypts && options.node.is_some(),
+            always_tunnels: options.always_tunnels,
+            far_servers: BTreeSet::new(),
+            devices: Devices::default(),
+            wireguard: None,
+            is_applied: false,
+            is_published: false,
+            own: options.node,
+        })
+    }
+
+    async fn follow(mut self, mut nodes: Watch<Node>, mut servers: Watch<Endpoints>) {
         let (mut pause, mut retry) = (RETRY, Instant::now());
+        let mut check = tokio::time::interval(CHECK);
         loop {
-            let event = tokio::select! {
-                event = watch.next() => event,
-                () = tokio::time::sleep_until(retry), if !self.is_applied && !self.nodes.is_empty() => {
-                    self.reset().await;
+            let result = tokio::select! {
+                event = nodes.next() => self.on(event).await,
+                event = servers.next(), if self.own.is_some() => match event {
+                    Event::Listed(found) => self.set_servers(&found).await,
+                    Event::Applied(found) => self.set_servers(&[found]).await,
+                    Event::Deleted(_) => Ok(()),
+                },
+                _ = check.tick(), if self.encrypts && self.is_applied => self.check_wireguard().await,
+                () = tokio::time::sleep_until(retry), if self.is_incomplete() => {
+                    self.replace_all().await
+                }
+            };
+            match &result {
+                Ok(()) if self.is_incomplete() => {}
+                Ok(()) => pause = RETRY,
+                Err(_) => {
+                    retry = Instant::now() + pause;
                     pause = (pause * 2).min(RETRY_MAX);
-                    retry = Instant::now() + pause;
-                    continue;
                 }
-            };
-            let changed = match event {
-                Event::Listed(nodes) => {
-                    self.nodes = nodes.iter().map(|node| self.reach(node)).collect();
-                    self.reset().await;
-                    retry = Instant::now() + pause;
-                    continue;
-                }
-                Event::Applied(node) => {
-                    let (name, reach) = self.reach(&node);
-                    let before = self.nodes.insert(name, reach.clone()).unwrap_or_default();
-                    (before, reach)
-                }
-                Event::Deleted(node) => {
-                    let (name, _) = self.reach(&node);
-                    (self.nodes.remove(&name).unwrap_or_default(), Reach::default())
-                }
-            };
-            if self.is_applied && changed.0 != changed.1 {
-                let result = self.change(&changed.0, &changed.1).await;
-                self.finish(result);
-                pause = RETRY;
-                retry = Instant::now() + pause;
             }
+            if self.gives_up(&result) {
+                return;
+            }
+            self.finish(result);
         }
+    }
+
+    /// Creates the WireGuard device again if the program that provided it has ended.
+    ///
+    /// # Errors
+    /// The kernel rejected a change.
+    pub async fn check_wireguard(&mut self) -> io::Result<()> {
+        let has_device = wireguard::exists()?;
+        if has_device { Ok(()) } else { self.replace_all().await }
+    }
+
+    /// Applies an event to the kernel.
+    ///
+    /// # Errors
+    /// The kernel rejected a change, or this host could not publish its networks. The next event or
+    /// [`Routes::replace_all`] repeats everything.
+    pub async fn on(&mut self, event: Event<Node>) -> io::Result<()> {
+        let (before, after) = match event {
+            Event::Listed(nodes) => {
+                self.underlay = read_underlay(self.underlay.address, self.always_tunnels)?;
+                self.nodes = nodes.iter().map(|node| self.reach(node)).collect();
+                return self.replace_all().await;
+            }
+            Event::Applied(node) => {
+                let (name, reach) = self.reach(&node);
+                (self.nodes.insert(name, reach.clone()).unwrap_or_default(), reach)
+            }
+            Event::Deleted(node) => {
+                (self.nodes.remove(&name_of(&node)).unwrap_or_default(), Reach::default())
+            }
+        };
+        // If the last change has failed, everything is repeated after a pause.
+        if !self.is_applied || before == after {
+            return Ok(());
+        }
+        if self.needs_vxlan() != self.devices.vxlan.is_some() || before.own != after.own {
+            return self.replace_all().await;
+        }
+        self.change(&before, &after).await
+    }
+
+    /// Learns the addresses of the servers from the endpoints of the `kubernetes` Service.
+    async fn set_servers(&mut self, endpoints: &[Endpoints]) -> io::Result<()> {
+        let found = endpoints.iter().filter(|found| found.metadata.namespace.as_deref() == Some("default"));
+        let subsets = found.flat_map(|found| found.subsets.iter().flatten());
+        let addresses = subsets.flat_map(|subset| subset.addresses.iter().flatten());
+        let addresses: Vec<IpAddr> = addresses.filter_map(|address| address.ip.parse().ok()).collect();
+        self.on_servers(&addresses).await
+    }
+
+    /// Prepares this host for packets from servers in other networks.
+    ///
+    /// # Errors
+    /// The kernel rejected a change.
+    pub async fn on_servers(&mut self, servers: &[IpAddr]) -> io::Result<()> {
+        let view = self.view();
+        let far: BTreeSet<IpAddr> =
+            servers.iter().copied().filter(|server| view.is_behind_tunnel(*server)).collect();
+        let has_changed = far != self.far_servers;
+        self.far_servers = far;
+        if has_changed && self.is_applied { self.replace_all().await } else { Ok(()) }
+    }
+
+    fn is_incomplete(&self) -> bool {
+        let is_complete = self.is_applied && self.is_published;
+        !is_complete && !self.nodes.is_empty()
+    }
+
+    fn needs_vxlan(&self) -> bool {
+        let is_used = self.nodes.values().any(|reach| !reach.entries.is_empty());
+        is_used || !self.far_servers.is_empty()
+    }
+
+    fn view(&self) -> View<'_> {
+        let own = self.own.as_ref().map(|own| own.name.as_str());
+        View { own, pods: &self.ranges, underlay: &self.underlay, encrypts: self.encrypts }
     }
 
     fn reach(&self, node: &Node) -> (String, Reach) {
-        let name = node.metadata.name.clone().unwrap_or_default();
-        let reach = Reach::of(node, name == self.own, &self.ranges);
-        (name, reach)
+        (name_of(node), self.view().reach(node))
     }
 
     /// Replaces everything that the kernel has.
-    async fn reset(&mut self) {
-        let result = self.replace_all().await;
-        self.finish(result);
-    }
-
-    async fn replace_all(&self) -> io::Result<()> {
-        let wanted: Vec<Route> = self.nodes.values().flat_map(|reach| reach.routes.iter().copied()).collect();
-        let mut table = Table::open()?;
+    ///
+    /// # Errors
+    /// The kernel rejected a change, or this host could not publish its networks.
+    pub async fn replace_all(&mut self) -> io::Result<()> {
+        self.is_applied = false;
+        self.devices.vxlan = self.prepare_vxlan()?;
+        self.prepare_wireguard().await?;
+        let mut wanted: Vec<Route> =
+            self.nodes.values().flat_map(|reach| reach.routes.iter().copied()).collect();
+        if self.encrypts {
+            // Packets are never sent in plain text: not for nodes without a key, and not while the device is missing.
+            let route =
+                |range: &Range, way| Route { to: range.first(), prefix: range.bits(), via: None, way };
+            let ways = [Way::WireGuard, Way::Nowhere];
+            wanted.extend(self.ranges.iter().flat_map(|range| ways.map(|way| route(range, way))));
+        }
+        let mut table = Table::open(self.devices)?;
         let stale: Vec<Route> = table.list()?.into_iter().filter(|route| !wanted.contains(route)).collect();
         table.change(&stale, &wanted)?;
-        let addresses = self.nodes.values().flat_map(|reach| reach.addresses.iter().copied()).collect();
-        Nft.apply(&masquerade::table(&self.ranges, &addresses)).await
+        if self.own.is_some() {
+            replies::route_to(self.devices, &self.far_servers)?;
+            let addresses = self.nodes.values().flat_map(|reach| reach.addresses.iter().copied()).collect();
+            Nft.apply(&masquerade::table(&self.ranges, &addresses)).await?;
+        }
+        self.is_applied = true;
+        self.is_published = false;
+        self.publish().await?;
+        self.is_published = true;
+        Ok(())
     }
 
-    async fn change(&self, before: &Reach, after: &Reach) -> io::Result<()> {
+    /// Creates the VXLAN device with its entries, or removes it if it is not needed. Returns its index.
+    fn prepare_vxlan(&self) -> io::Result<Option<u32>> {
+        if !self.needs_vxlan() {
+            Overlay::find()?.map(Overlay::remove).transpose()?;
+            return Ok(None);
+        }
+        let mut entries = self.server_entries();
+        entries.extend(self.nodes.values().flat_map(|reach| reach.entries.iter().copied()));
+        let mut overlay = Overlay::ensure(&self.underlay, self.first_addresses())?;
+        let present: BTreeSet<Entry> = overlay.list()?.into_iter().collect();
+        let [stale, missing] = [present.difference(&entries), entries.difference(&present)]
+            .map(|entries| entries.copied().collect::<Vec<Entry>>());
+        overlay.change(&stale, &missing)?;
+        Ok(Some(overlay.index()))
+    }
+
+    fn server_entries(&self) -> BTreeSet<Entry> {
+        self.far_servers.iter().flat_map(|server| Entry::of_tunnel(*server, *server)).collect()
+    }
+
+    async fn prepare_wireguard(&mut self) -> io::Result<()> {
+        if self.encrypts {
+            let wireguard = WireGuard::ensure(&self.underlay, self.first_addresses()).await?;
+            wireguard.set_peers(self.nodes.values().filter_map(|reach| reach.peer.as_ref())).await?;
+            self.devices.wireguard = Some(wireguard.index());
+            self.wireguard = Some(wireguard);
+        }
+        Ok(())
+    }
+
+    /// The first addresses of the ranges of this node's pods, which belong to the devices.
+    fn first_addresses(&self) -> &[IpAddr] {
+        let own = self.nodes.values().find_map(|reach| reach.own.as_ref());
+        own.map_or(&[], |own| &own.first)
+    }
+
+    /// Writes the networks and the key of this host into its Node object, unless it says them already.
+    async fn publish(&self) -> io::Result<()> {
+        let published = self.nodes.values().find_map(|reach| reach.own.as_ref());
+        let (Some(own), Some(published)) = (&self.own, published) else { return Ok(()) };
+        let networks: Vec<String> = self.underlay.networks().iter().map(ToString::to_string).collect();
+        let mut wanted = BTreeMap::from([(reach::NETWORKS, networks.join(","))]);
+        wanted.extend(self.wireguard.iter().map(|wireguard| (reach::KEY, wireguard.public_key.clone())));
+        if published.published == wanted {
+            return Ok(());
+        }
+        let patch = serde_json::json!({ "metadata": { "annotations": wanted } });
+        let client = runtime::Client::new(own.client.clone());
+        let patched =
+            client.patch(&Resource::of::<Node>(), ("", &own.name, ""), PatchKind::Merge, &patch).await;
+        patched.map(drop).map_err(|error| {
+            io::Error::other(format!("cannot publish the networks of node {}: {error}", own.name))
+        })
+    }
+
+    async fn change(&mut self, before: &Reach, after: &Reach) -> io::Result<()> {
+        self.is_applied = false;
+        let [stale, missing] =
+            [before.entries.difference(&after.entries), after.entries.difference(&before.entries)]
+                .map(|entries| entries.copied().collect::<Vec<Entry>>());
+        // A server may have been a node too.
+        let kept = self.server_entries();
+        let stale: Vec<Entry> = stale.into_iter().filter(|entry| !kept.contains(entry)).collect();
+        if (!stale.is_empty() || !missing.is_empty())
+            && let Some(mut overlay) = Overlay::find()?
+        {
+            overlay.change(&stale, &missing)?;
+        }
         let only = |one: &Reach, other: &Reach| -> Vec<Route> {
             one.routes.iter().filter(|route| !other.routes.contains(route)).copied().collect()
         };
-        Table::open()?.change(&only(before, after), &only(after, before))?;
-        match masquerade::change(&before.addresses, &after.addresses) {
-            Some(script) => Nft.apply(&script).await,
-            None => Ok(()),
+        Table::open(self.devices)?.change(&only(before, after), &only(after, before))?;
+        if before.peer != after.peer
+            && let Some(wireguard) = &self.wireguard
+        {
+            wireguard.set_peers(self.nodes.values().filter_map(|reach| reach.peer.as_ref())).await?;
         }
+        if self.own.is_some()
+            && let Some(script) = masquerade::change(&before.addresses, &after.addresses)
+        {
+            Nft.apply(&script).await?;
+        }
+        self.is_applied = true;
+        Ok(())
     }
 
-    fn finish(&mut self, result: io::Result<()>) {
-        self.is_applied = result.is_ok();
+    /// A server without pods works without routes to them, and may run without the permission to set any.
+    fn gives_up(&self, result: &io::Result<()>) -> bool {
+        let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+        let gives_up = self.own.is_none() && result.as_ref().is_err_and(is_refused);
+        if gives_up {
+            tracing::warn!(
+                "this server has no routes to pods, because it does not run as root: it does not reach webhooks, aggregated \
+                 APIs and the targets of `kubectl proxy` in pods"
+            );
+        }
+        gives_up
+    }
+
+    fn finish(&self, result: io::Result<()>) {
         match result {
+            Ok(()) if self.is_incomplete() => {}
             Ok(()) => {
                 tracing::debug!(nodes = self.nodes.len(), "routes to the pods of other nodes are up to date")
             }
@@ -148,4 +398,17 @@ impl Routes {
             }
         }
     }
+}
+
+/// A host that always tunnels has no network in common with others.
+fn read_underlay(address: IpAddr, always_tunnels: bool) -> io::Result<Underlay> {
+    let mut underlay = Underlay::read(address)?;
+    if always_tunnels {
+        underlay.interface = vec![(address, if address.is_ipv4() { 32 } else { 128 })];
+    }
+    Ok(underlay)
+}
+
+fn name_of(node: &Node) -> String {
+    node.metadata.name.clone().unwrap_or_default()
 }

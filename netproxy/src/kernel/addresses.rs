@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 
-use super::netlink::{Body, Netlink, Request, attribute, messages};
+use super::netlink::{Body, Netlink, Request, attribute, messages, number};
 
 const NEW_LINK: u16 = 16;
 const DEL_LINK: u16 = 17;
@@ -19,13 +19,17 @@ const LINK_INFO: u16 = 18;
 const INFO_KIND: u16 = 1;
 const ADDRESS: u16 = 1;
 const LOCAL: u16 = 2;
+const CACHE_INFO: u16 = 6;
 const FLAGS: u16 = 8;
 /// Disables IPv6 duplicate address detection: every node has the Services' addresses.
 const NO_DUPLICATE_DETECTION: u32 = 2;
+/// The address has no time limit.
+const PERMANENT: u32 = 0x80;
 const UP: u32 = 1;
 const NO_ARP: u32 = 0x80;
 const CREATE: u16 = 0x400;
 const EXCLUSIVE: u16 = 0x200;
+const REPLACE: u16 = 0x100;
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 const LINK_HEADER: usize = 16;
@@ -35,7 +39,7 @@ const GROUPS: [u32; 2] = [5, 9];
 
 /// The index of a network device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Device(u32);
+pub struct Device(pub(crate) u32);
 
 /// Returns the dummy device `name`, and creates it if it does not exist.
 ///
@@ -68,25 +72,34 @@ pub fn find_device(route: &mut Netlink, name: &str) -> io::Result<Option<Device>
 }
 
 /// Deletes a device.
-pub(super) fn remove_device(route: &mut Netlink, device: Device) -> io::Result<()> {
+pub(crate) fn remove_device(route: &mut Netlink, device: Device) -> io::Result<()> {
     send_one(route, Request { kind: DEL_LINK, flags: 0, body: link_header(device.0).to_vec() })
 }
 
 /// The request that assigns an address to a device.
-pub(super) fn add(device: Device, address: IpAddr) -> Request {
+pub(crate) fn add(device: Device, address: IpAddr) -> Request {
     Request { kind: NEW_ADDRESS, flags: CREATE | EXCLUSIVE, body: address_body(device, address) }
 }
 
 /// The request that removes an address from a device.
-pub(super) fn remove(device: Device, address: IpAddr) -> Request {
+pub(crate) fn remove(device: Device, address: IpAddr) -> Request {
     Request { kind: DEL_ADDRESS, flags: 0, body: address_body(device, address) }
 }
 
 /// Lists all addresses of this network namespace.
-pub(super) fn list(route: &mut Netlink) -> io::Result<Vec<(Device, IpAddr)>> {
+pub(crate) fn list(route: &mut Netlink) -> io::Result<Vec<(Device, IpAddr)>> {
     let answers =
         route.query(&Request { kind: GET_ADDRESS, flags: 0, body: vec![0; ADDRESS_HEADER] }, true)?;
     Ok(answers.iter().filter_map(|answer| decode(answer)).collect())
+}
+
+/// Whether this network namespace has an address without a time limit.
+pub(crate) fn is_permanent(route: &mut Netlink, address: IpAddr) -> io::Result<bool> {
+    let request = Request { kind: GET_ADDRESS, flags: 0, body: vec![0; ADDRESS_HEADER] };
+    let answers = route.query(&request, true)?;
+    let mut found = answers.iter().filter(|answer| decode(answer).is_some_and(|(_, own)| own == address));
+    Ok(found
+        .any(|answer| number(&answer[ADDRESS_HEADER..], FLAGS).is_some_and(|flags| flags & PERMANENT != 0)))
 }
 
 fn decode(message: &[u8]) -> Option<(Device, IpAddr)> {
@@ -101,7 +114,8 @@ fn decode(message: &[u8]) -> Option<(Device, IpAddr)> {
     Some((Device(read_u32(message, 4)?), address))
 }
 
-fn send_one(route: &mut Netlink, request: Request) -> io::Result<()> {
+/// Sends a request and returns its result.
+pub(crate) fn send_one(route: &mut Netlink, request: Request) -> io::Result<()> {
     route.send_requests(&[request])?.into_iter().next().unwrap_or(Ok(()))
 }
 
@@ -113,6 +127,14 @@ fn link_header(index: u32) -> [u8; LINK_HEADER] {
     header[8..12].copy_from_slice(&flags.to_ne_bytes());
     header[12..16].copy_from_slice(&flags.to_ne_bytes());
     header
+}
+
+/// The request that assigns an address for a number of seconds, or extends this time. The kernel then removes the address.
+pub(crate) fn lend(device: Device, address: IpAddr, seconds: u32) -> Request {
+    // Deprecated from the beginning, so that this host does not choose it as its source address.
+    let times = [0, seconds, 0, 0].map(u32::to_ne_bytes).concat();
+    let body = Body(address_body(device, address)).with(CACHE_INFO, &times);
+    Request { kind: NEW_ADDRESS, flags: CREATE | REPLACE, body: body.0 }
 }
 
 fn address_body(device: Device, address: IpAddr) -> Vec<u8> {

@@ -47,7 +47,8 @@ impl Kernel for Nft {
     }
 }
 
-fn tool(name: &str) -> Command {
+/// A command with an administrative tool. It is killed when the caller stops waiting for it.
+pub(crate) fn tool(name: &str) -> Command {
     let path = format!("{}:{TOOL_FOLDERS}", std::env::var("PATH").unwrap_or_default());
     let mut command = Command::new(name);
     command

@@ -21,6 +21,31 @@ impl Range {
         (bits <= bits_max).then_some(Self { address, bits })
     }
 
+    /// The range of the addresses that share their first `bits` with `address`.
+    pub fn around(address: IpAddr, bits: u8) -> Self {
+        let address = match address {
+            IpAddr::V4(address) => {
+                let mask = u32::MAX.checked_shl(32_u32.saturating_sub(bits.into())).unwrap_or(0);
+                IpAddr::V4((address.to_bits() & mask).into())
+            }
+            IpAddr::V6(address) => {
+                let mask = u128::MAX.checked_shl(128_u32.saturating_sub(bits.into())).unwrap_or(0);
+                IpAddr::V6((address.to_bits() & mask).into())
+            }
+        };
+        Self { address, bits }
+    }
+
+    /// The first address.
+    pub fn first(self) -> IpAddr {
+        self.address
+    }
+
+    /// The number of leading bits that are significant.
+    pub fn bits(self) -> u8 {
+        self.bits
+    }
+
     /// Whether the range contains `address`.
     pub fn contains(self, address: IpAddr) -> bool {
         let differing = match (self.address, address) {
@@ -54,6 +79,20 @@ mod tests {
         assert_eq!(read("fd00::/64"), Some("fd00::/64".to_owned()));
         for wrong in ["10.0.0.0", "10.0.0.0/33", "fd00::/129", "10.0.0/8", "x/8", ""] {
             assert_eq!(read(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn an_address_belongs_to_a_network() {
+        for (address, bits, expected) in [
+            ("10.1.2.3", 16, "10.1.0.0/16"),
+            ("10.1.2.3", 32, "10.1.2.3/32"),
+            ("10.1.2.3", 0, "0.0.0.0/0"),
+            ("fd00::1:2", 112, "fd00::1:0/112"),
+            ("fd00::1", 0, "::/0"),
+        ] {
+            let range = Range::around(address.parse().expect("an address"), bits);
+            assert_eq!(range.to_string(), expected);
         }
     }
 

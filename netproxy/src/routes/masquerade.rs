@@ -1,19 +1,22 @@
-//! The nftables table that gives packets from pods to addresses outside the cluster the address of the node. This module
-//! only computes scripts.
+//! The nftables table that gives packets from pods to addresses outside the cluster the address of the node, tells the
+//! pods at both ends of a connection how large packets may be, and marks the answers to servers in other networks. This module only computes scripts.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
+use super::{overlay, replies, wireguard};
 use crate::compile::nftables::syntax;
 use crate::model::{Family, Range};
 
 /// The name of the table.
 pub(crate) const TABLE: &str = "kontiki-masquerade";
 
-/// A script that replaces the table of each address family. `nodes` are the addresses of all nodes.
+/// A script that replaces the table of each address family. `nodes` are the addresses of the nodes in this network. Between
+/// different networks, routers may drop packets with the addresses of pods.
 pub(super) fn table(pods: &[Range], nodes: &BTreeSet<IpAddr>) -> String {
     let mut script = String::new();
+    let (vxlan, wireguard, mark) = (overlay::DEVICE, wireguard::DEVICE, replies::MARK);
     for range in pods {
         let family = range.family();
         let syntax = syntax(family);
@@ -32,6 +35,20 @@ table {ip} {TABLE} {{
     {ip} daddr {{ {range}, {multicast} }} return
     {ip} daddr @nodes return
     masquerade fully-random
+  }}
+  chain prerouting {{
+    type filter hook prerouting priority mangle;
+    iifname \"{vxlan}\" {ip} saddr != {range} ct state new ct mark set ct mark or {mark}
+    ct direction reply ct mark and {mark} == {mark} meta mark set meta mark or {mark}
+  }}
+  chain unmark {{
+    comment \"The packets of the device itself do not belong into it\"
+    type filter hook postrouting priority mangle;
+    meta mark and {mark} == {mark} meta mark set meta mark xor {mark}
+  }}
+  chain forward {{
+    type filter hook forward priority mangle;
+    oifname {{ \"{vxlan}\", \"{wireguard}\" }} tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
   }}
 }}
 "

@@ -1,62 +1,169 @@
 //! How the pods of a node are reached. This module only computes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
 
+use super::overlay::Entry;
+use super::underlay::Underlay;
+use super::wireguard::{self, Peer};
 use crate::model::{Family, Range};
+
+/// The annotation with the networks that a node is connected to, separated by commas.
+pub(super) const NETWORKS: &str = "kontiki.local/networks";
+
+/// The annotation with the key that packets for the pods of a node are encrypted with.
+pub(super) const KEY: &str = "kontiki.local/wireguard-key";
+
+/// How packets for the pods of a node leave this host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Way {
+    /// Unchanged, to a node in the same network.
+    Direct,
+    /// In packets of the VXLAN device.
+    Vxlan,
+    /// Encrypted by the WireGuard device.
+    WireGuard,
+    /// Not at all. This route is used while the WireGuard device does not exist.
+    Nowhere,
+}
 
 /// A route to the pods of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Route {
     pub(super) to: IpAddr,
     pub(super) prefix: u8,
-    pub(super) via: IpAddr,
+    /// The gateway. The WireGuard device needs none.
+    pub(super) via: Option<IpAddr>,
+    pub(super) way: Way,
 }
 
-/// The addresses of a node, and the routes to its pods.
+/// What this host has to know about a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Reach {
+    /// The addresses of the node that pods reach with their own addresses.
     pub(super) addresses: BTreeSet<IpAddr>,
     pub(super) routes: Vec<Route>,
+    /// The entries of the VXLAN device.
+    pub(super) entries: BTreeSet<Entry>,
+    /// How packets are encrypted, if the cluster does so.
+    pub(super) peer: Option<Peer>,
+    /// Set for the node on this host.
+    pub(super) own: Option<OwnNode>,
 }
 
-impl Reach {
+/// What the Node object of this host says.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct OwnNode {
+    /// The first address of each range of its pods.
+    pub(super) first: Vec<IpAddr>,
+    /// The annotations that other hosts read.
+    pub(super) published: BTreeMap<&'static str, String>,
+}
+
+/// The point of view: this host and the ranges of all pods.
+pub(super) struct View<'a> {
+    /// The name of the node on this host, if it has one.
+    pub(super) own: Option<&'a str>,
+    pub(super) pods: &'a [Range],
+    pub(super) underlay: &'a Underlay,
+    /// Whether packets between pods are encrypted.
+    pub(super) encrypts: bool,
+}
+
+impl View<'_> {
     /// This node's own pods need no route. A range that is not part of the pod network gets none either, because a node
     /// could otherwise redirect any packets to itself.
-    pub(super) fn of(node: &Node, is_own: bool, pods: &[Range]) -> Self {
-        let status = node.status.as_ref().and_then(|status| status.addresses.as_ref());
-        let listed = status.into_iter().flatten().filter(|address| address.type_ == "InternalIP");
-        let parsed = listed.filter_map(|address| address.address.parse().ok());
-        let is_used = |address: &IpAddr| pods.iter().any(|pods| pods.family() == Family::of(*address));
-        let gateways: Vec<IpAddr> = parsed.filter(is_used).collect();
+    pub(super) fn reach(&self, node: &Node) -> Reach {
+        let ranges = self.ranges(node);
+        let annotation = |name: &str| node.metadata.annotations.as_ref().and_then(|all| all.get(name));
+        let addresses = addresses(node);
+        let is_used = |address: &IpAddr| self.pods.iter().any(|pods| pods.family() == Family::of(*address));
+        if self.own.is_some() && self.own == node.metadata.name.as_deref() {
+            let published =
+                [NETWORKS, KEY].into_iter().filter_map(|name| Some((name, annotation(name)?.clone())));
+            let own = OwnNode {
+                first: ranges.iter().map(|range| range.first()).collect(),
+                published: published.collect(),
+            };
+            let addresses = addresses.into_iter().filter(is_used).collect();
+            return Reach { addresses, own: Some(own), ..Reach::default() };
+        }
+        let networks: Option<Vec<Range>> =
+            annotation(NETWORKS).map(|text| text.split(',').filter_map(Range::parse).collect());
+        let is_near = |address: &&IpAddr| self.shares_network(**address, networks.as_deref());
+        let near: Vec<IpAddr> = addresses.iter().filter(is_near).copied().collect();
+        let far = addresses.iter().find(|address| address.is_ipv4() == self.underlay.address.is_ipv4());
+        let mut reach =
+            Reach { addresses: near.iter().copied().filter(is_used).collect(), ..Reach::default() };
+        if self.encrypts {
+            let key = annotation(KEY).filter(|key| wireguard::is_key(key));
+            reach.peer =
+                key.zip(far).map(|(key, address)| Peer { key: key.clone(), address: *address, pods: ranges });
+            return reach;
+        }
+        for range in ranges {
+            let (to, prefix) = (range.first(), range.bits());
+            if let Some(via) = near.iter().find(|address| address.is_ipv4() == to.is_ipv4()) {
+                reach.routes.push(Route { to, prefix, via: Some(*via), way: Way::Direct });
+            } else if let Some(remote) = far {
+                // The first address of the range belongs to the VXLAN device of the node.
+                reach.routes.push(Route { to, prefix, via: Some(to), way: Way::Vxlan });
+                reach.entries.extend(Entry::of_tunnel(to, *remote));
+            }
+        }
+        reach
+    }
+
+    /// Whether packets from a server without a node come through the VXLAN device.
+    pub(super) fn is_behind_tunnel(&self, server: IpAddr) -> bool {
+        server.is_ipv4() == self.underlay.address.is_ipv4() && !self.shares_network(server, None)
+    }
+
+    /// Whether the address is in a network of this host, and this host in one of the networks of the address's node. A node
+    /// that has published none is judged by its address alone.
+    fn shares_network(&self, address: IpAddr, networks: Option<&[Range]>) -> bool {
+        let is_here = self.underlay.networks().iter().any(|network| network.contains(address));
+        let mut own = self.underlay.interface.iter().map(|(address, _)| *address);
+        is_here
+            && networks
+                .is_none_or(|networks| own.any(|own| networks.iter().any(|network| network.contains(own))))
+    }
+
+    fn ranges(&self, node: &Node) -> Vec<Range> {
         let spec = node.spec.as_ref();
         let mut ranges: Vec<&String> =
             spec.and_then(|spec| spec.pod_cidrs.as_ref()).into_iter().flatten().collect();
         if ranges.is_empty() {
             ranges.extend(spec.and_then(|spec| spec.pod_cidr.as_ref()));
         }
-        let route = |range: &&String| {
-            let (to, prefix) = range.split_once('/')?;
-            let (to, prefix): (IpAddr, u8) = (to.parse().ok()?, prefix.parse().ok()?);
-            let via = gateways.iter().find(|gateway| gateway.is_ipv4() == to.is_ipv4())?;
-            pods.iter().any(|pods| pods.contains(to)).then_some(Route { to, prefix, via: *via })
-        };
-        let routes = if is_own { Vec::new() } else { ranges.iter().filter_map(route).collect() };
-        Self { addresses: gateways.into_iter().collect(), routes }
+        let ranges = ranges.into_iter().filter_map(|range| Range::parse(range));
+        ranges.filter(|range| self.pods.iter().any(|pods| pods.contains(range.first()))).collect()
     }
+}
+
+fn addresses(node: &Node) -> Vec<IpAddr> {
+    let status = node.status.as_ref().and_then(|status| status.addresses.as_ref());
+    let listed = status.into_iter().flatten().filter(|address| address.type_ == "InternalIP");
+    listed.filter_map(|address| address.address.parse().ok()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use k8s_openapi::api::core::v1::{NodeAddress, NodeSpec, NodeStatus};
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-    fn node(ranges: &[&str], addresses: &[&str]) -> Node {
+    fn node(ranges: &[&str], addresses: &[&str], networks: Option<&str>) -> Node {
         let address =
             |text: &&str| NodeAddress { type_: "InternalIP".to_owned(), address: (*text).to_owned() };
         Node {
+            metadata: ObjectMeta {
+                name: Some("other".to_owned()),
+                annotations: networks.map(|text| [(NETWORKS.to_owned(), text.to_owned())].into()),
+                ..ObjectMeta::default()
+            },
             spec: Some(NodeSpec {
                 pod_cidrs: Some(ranges.iter().map(|range| (*range).to_owned()).collect()),
                 ..NodeSpec::default()
@@ -65,35 +172,98 @@ mod tests {
                 addresses: Some(addresses.iter().map(address).collect()),
                 ..NodeStatus::default()
             }),
-            ..Node::default()
         }
     }
 
-    #[test]
-    fn the_pods_of_other_nodes_are_behind_their_addresses() {
+    /// Computes the routes from a host with the addresses 10.0.0.1/24 and fd00::1/64. A route through the VXLAN device has the
+    /// address of the node in brackets.
+    fn check(ranges: &[&str], addresses: &[&str], networks: Option<&str>, expected: &[&str]) {
         let pods: Vec<Range> =
             ["10.244.0.0/16", "fd00:1::/56"].iter().filter_map(|range| Range::parse(range)).collect();
-        for (ranges, addresses, expected) in [
-            (vec!["10.244.1.0/24"], vec!["10.0.0.2"], vec!["10.244.1.0/24 via 10.0.0.2"]),
-            (
-                vec!["10.244.1.0/24", "fd00:1:0:1::/64"],
-                vec!["10.0.0.2", "fd00::2"],
-                vec!["10.244.1.0/24 via 10.0.0.2", "fd00:1:0:1::/64 via fd00::2"],
-            ),
-            (vec!["10.244.1.0/24"], vec!["fd00::2"], vec![]),
-            (vec!["0.0.0.0/0", "192.168.0.0/16", "x"], vec!["10.0.0.2"], vec![]),
-            (vec![], vec!["10.0.0.2"], vec![]),
-        ] {
-            let node = node(&ranges, &addresses);
-            let reach = Reach::of(&node, false, &pods);
-            let routes: Vec<String> = reach
-                .routes
-                .iter()
-                .map(|route| format!("{}/{} via {}", route.to, route.prefix, route.via))
-                .collect();
-            assert_eq!(routes, expected);
-            assert_eq!(reach.addresses.len(), addresses.len());
-            assert!(Reach::of(&node, true, &pods).routes.is_empty(), "own pods");
-        }
+        let address = |text: &str| text.parse::<IpAddr>().expect("an address");
+        let underlay = Underlay {
+            address: address("10.0.0.1"),
+            interface: vec![(address("10.0.0.1"), 24), (address("fd00::1"), 64)],
+            mtu: 1500,
+        };
+        let node = node(ranges, addresses, networks);
+        let view = View { own: Some("own"), pods: &pods, underlay: &underlay, encrypts: false };
+        let reach = view.reach(&node);
+        let remote = |gateway: IpAddr| {
+            let [neighbour, forwarding] = Entry::of_tunnel(gateway, address(addresses[0]));
+            assert!(reach.entries.contains(&neighbour));
+            assert!(reach.entries.contains(&forwarding));
+            addresses[0]
+        };
+        let show = |route: &Route| match route.way {
+            Way::Vxlan => format!("{}/{} [{}]", route.to, route.prefix, remote(route.to)),
+            _ => format!("{}/{} via {}", route.to, route.prefix, route.via.expect("a gateway")),
+        };
+        let routes: Vec<String> = reach.routes.iter().map(show).collect();
+        assert_eq!(routes, expected, "{ranges:?} {addresses:?} {networks:?}");
+        let own = View { own: Some("other"), ..view }.reach(&node);
+        assert!(own.routes.is_empty(), "own pods");
+    }
+
+    #[test]
+    fn pods_in_the_same_network_are_behind_the_addresses_of_their_nodes() {
+        check(&["10.244.1.0/24"], &["10.0.0.2"], None, &["10.244.1.0/24 via 10.0.0.2"]);
+        check(&["10.244.1.0/24"], &["10.0.0.2"], Some("10.0.0.0/24"), &["10.244.1.0/24 via 10.0.0.2"]);
+        check(
+            &["10.244.1.0/24", "fd00:1:0:1::/64"],
+            &["10.0.0.2", "fd00::2"],
+            None,
+            &["10.244.1.0/24 via 10.0.0.2", "fd00:1:0:1::/64 via fd00::2"],
+        );
+    }
+
+    #[test]
+    fn pods_in_another_network_are_behind_a_tunnel() {
+        check(&["10.244.1.0/24"], &["10.0.9.2"], None, &["10.244.1.0/24 [10.0.9.2]"]);
+        // The node does not see this host in its network, so it would not answer directly.
+        check(&["10.244.1.0/24"], &["10.0.0.2"], Some("10.0.0.2/31"), &["10.244.1.0/24 [10.0.0.2]"]);
+        check(&["10.244.1.0/24"], &["10.0.0.2"], Some(""), &["10.244.1.0/24 [10.0.0.2]"]);
+        // Without an address of this family, the tunnel carries the packets.
+        check(
+            &["10.244.1.0/24", "fd00:1:0:1::/64"],
+            &["10.0.0.2"],
+            None,
+            &["10.244.1.0/24 via 10.0.0.2", "fd00:1:0:1::/64 [10.0.0.2]"],
+        );
+    }
+
+    #[test]
+    fn other_ranges_get_no_routes() {
+        check(&["0.0.0.0/0", "192.168.0.0/16", "x"], &["10.0.0.2"], None, &[]);
+        check(&["10.244.1.0/24"], &["fd99::2"], None, &[]);
+        check(&[], &["10.0.0.2"], None, &[]);
+    }
+
+    #[test]
+    fn packets_are_encrypted_with_the_published_key() {
+        let pods = [Range::parse("10.244.0.0/16").expect("a range")];
+        let address = |text: &str| text.parse::<IpAddr>().expect("an address");
+        let underlay =
+            Underlay { address: address("10.0.0.1"), interface: vec![(address("10.0.0.1"), 24)], mtu: 1500 };
+        let view = View { own: None, pods: &pods, underlay: &underlay, encrypts: true };
+        let mut node = node(&["10.244.1.0/24", "192.168.0.0/16"], &["10.0.0.2"], Some("10.0.0.0/24"));
+        assert_eq!(view.reach(&node).peer, None, "no key yet");
+        let key = "sLsG6XK63O8ztIQaIGXfXuYUTmKS0ukXUHwpycjVFjs=";
+        node.metadata.annotations.get_or_insert_default().insert(KEY.to_owned(), key.to_owned());
+        let reach = view.reach(&node);
+        let pods = vec![Range::parse("10.244.1.0/24").expect("a range")];
+        assert_eq!(reach.peer, Some(Peer { key: key.to_owned(), address: address("10.0.0.2"), pods }));
+        assert_eq!(reach.routes, [], "nothing leaves this host in plain text");
+    }
+
+    #[test]
+    fn packets_to_a_node_in_another_network_get_the_address_of_their_own() {
+        let pods = [Range::parse("10.244.0.0/16").expect("a range")];
+        let address = |text: &str| text.parse::<IpAddr>().expect("an address");
+        let underlay =
+            Underlay { address: address("10.0.0.1"), interface: vec![(address("10.0.0.1"), 24)], mtu: 1500 };
+        let view = View { own: None, pods: &pods, underlay: &underlay, encrypts: false };
+        assert_eq!(view.reach(&node(&[], &["10.0.0.2"], None)).addresses.len(), 1);
+        assert_eq!(view.reach(&node(&[], &["10.0.9.2"], None)).addresses.len(), 0);
     }
 }

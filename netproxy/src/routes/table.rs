@@ -6,8 +6,8 @@ use std::net::IpAddr;
 
 use netlink_sys::protocols::NETLINK_ROUTE;
 
-use super::reach::Route;
-use crate::kernel::netlink::{Body, Netlink, Request, attribute};
+use super::reach::{Route, Way};
+use crate::kernel::netlink::{Body, Netlink, Request, attribute, number};
 
 const NEW_ROUTE: u16 = 24;
 const DELETE_ROUTE: u16 = 25;
@@ -15,10 +15,20 @@ const GET_ROUTE: u16 = 26;
 const CREATE: u16 = 0x400;
 const REPLACE: u16 = 0x100;
 const TO: u16 = 1;
+const DEVICE: u16 = 4;
 const GATEWAY: u16 = 5;
+/// The gateway is behind the device, although no network of the device contains it.
+const ON_LINK: u32 = 4;
 const HEADER: usize = 12;
-const MAIN_TABLE: u8 = 254;
+/// The table that all packets use.
+const MAIN: u8 = 254;
+/// The table for answers to servers in other networks.
+pub(super) const REPLIES: u8 = 107;
 const UNICAST: u8 = 1;
+const UNREACHABLE: u8 = 7;
+const PRIORITY: u16 = 6;
+/// Routes without a priority precede this one. IPv6 gives them 1024.
+const LAST: u32 = 100_000;
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 /// Marks the routes of this module. `ip route` shows it as `proto 107`.
@@ -26,25 +36,56 @@ const PROTOCOL: u8 = 107;
 
 pub(super) struct Table {
     route: Netlink,
+    number: u8,
+    devices: Devices,
+}
+
+/// The indexes of the devices that routes lead through, as far as they exist.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Devices {
+    pub(super) vxlan: Option<u32>,
+    pub(super) wireguard: Option<u32>,
+}
+
+impl Devices {
+    fn of(self, way: Way) -> Option<u32> {
+        match way {
+            Way::Direct | Way::Nowhere => None,
+            Way::Vxlan => self.vxlan,
+            Way::WireGuard => self.wireguard,
+        }
+    }
 }
 
 impl Table {
-    /// Opens the table of the network namespace of this process.
-    pub(super) fn open() -> io::Result<Self> {
-        Ok(Self { route: Netlink::open(NETLINK_ROUTE)? })
+    /// Opens the main table of the network namespace of this process.
+    pub(super) fn open(devices: Devices) -> io::Result<Self> {
+        Self::open_as(MAIN, devices)
+    }
+
+    /// Opens the table with this number.
+    pub(super) fn open_as(number: u8, devices: Devices) -> io::Result<Self> {
+        Ok(Self { route: Netlink::open(NETLINK_ROUTE)?, number, devices })
     }
 
     /// The routes that this module has created.
     pub(super) fn list(&mut self) -> io::Result<Vec<Route>> {
         let request = Request { kind: GET_ROUTE, flags: 0, body: vec![0; HEADER] };
-        Ok(self.route.query(&request, true)?.iter().filter_map(|answer| decode(answer)).collect())
+        let answers = self.route.query(&request, true)?;
+        Ok(answers.iter().filter_map(|answer| decode(answer, self.number, self.devices)).collect())
     }
 
     /// Removes and adds routes. All of them are tried, also after a failure.
     pub(super) fn change(&mut self, removed: &[Route], added: &[Route]) -> io::Result<()> {
-        let mut requests: Vec<Request> =
-            removed.iter().map(|route| request(DELETE_ROUTE, 0, route)).collect();
-        requests.extend(added.iter().map(|route| request(NEW_ROUTE, CREATE | REPLACE, route)));
+        let mut requests: Vec<Request> = removed
+            .iter()
+            .map(|route| request(DELETE_ROUTE, 0, route, (self.number, self.devices)))
+            .collect();
+        requests.extend(
+            added
+                .iter()
+                .map(|route| request(NEW_ROUTE, CREATE | REPLACE, route, (self.number, self.devices))),
+        );
         let outcomes = self.route.send_requests(&requests)?;
         let failed =
             removed.iter().map(|route| (route, true)).chain(added.iter().map(|route| (route, false)));
@@ -53,10 +94,11 @@ impl Table {
                 // The interface was removed, and its routes with it.
                 Err(error) if is_removed && error.raw_os_error() == Some(nix::libc::ESRCH) => {}
                 Err(error) => {
-                    let Route { to, prefix, via } = route;
+                    let Route { to, prefix, way, via } = route;
+                    let via = via.map_or_else(|| format!("{way:?}"), |via| via.to_string());
                     return Err(io::Error::new(
                         error.kind(),
-                        format!("route to {to}/{prefix} via {via}: {error} (nodes must share a network)"),
+                        format!("route to {to}/{prefix} via {via}: {error}"),
                     ));
                 }
                 Ok(()) => {}
@@ -66,12 +108,28 @@ impl Table {
     }
 }
 
-fn request(kind: u16, flags: u16, route: &Route) -> Request {
+fn request(kind: u16, flags: u16, route: &Route, (table, devices): (u8, Devices)) -> Request {
     let family = if route.to.is_ipv4() { AF_INET } else { AF_INET6 };
     let mut header = [0; HEADER];
     (header[0], header[1]) = (family, route.prefix);
-    (header[4], header[5], header[7]) = (MAIN_TABLE, PROTOCOL, UNICAST);
-    let body = Body::new(&header).with(TO, &octets(route.to)).with(GATEWAY, &octets(route.via));
+    (header[4], header[5], header[7]) = (table, PROTOCOL, UNICAST);
+    if route.way == Way::Nowhere {
+        header[7] = UNREACHABLE;
+    }
+    let device = devices.of(route.way);
+    if device.is_some() && route.via.is_some() {
+        header[8..12].copy_from_slice(&ON_LINK.to_ne_bytes());
+    }
+    let mut body = Body::new(&header).with(TO, &octets(route.to));
+    if let Some(via) = route.via {
+        body = body.with(GATEWAY, &octets(via));
+    }
+    if let Some(device) = device {
+        body = body.number(DEVICE, device);
+    }
+    if route.way == Way::Nowhere {
+        body = body.number(PRIORITY, LAST);
+    }
     Request { kind, flags, body: body.0 }
 }
 
@@ -82,16 +140,22 @@ fn octets(address: IpAddr) -> Vec<u8> {
     }
 }
 
-fn decode(message: &[u8]) -> Option<Route> {
+fn decode(message: &[u8], table: u8, devices: Devices) -> Option<Route> {
     let (header, attributes) = message.split_at_checked(HEADER)?;
-    if header[4] != MAIN_TABLE || header[5] != PROTOCOL {
+    if header[4] != table || header[5] != PROTOCOL {
         return None;
     }
     let address = |kind| match attribute(attributes, kind)? {
         bytes @ [_, _, _, _] => Some(IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?)),
         bytes => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?)),
     };
-    Some(Route { to: address(TO)?, prefix: header[1], via: address(GATEWAY)? })
+    let device = number(attributes, DEVICE);
+    let is_through = |way: &Way| device.is_some() && device == devices.of(*way);
+    let way = match header[7] {
+        UNREACHABLE => Way::Nowhere,
+        _ => [Way::Vxlan, Way::WireGuard].into_iter().find(is_through).unwrap_or(Way::Direct),
+    };
+    Some(Route { to: address(TO)?, prefix: header[1], via: address(GATEWAY), way })
 }
 
 #[cfg(test)]
@@ -100,19 +164,28 @@ mod tests {
 
     #[test]
     fn routes_are_decoded_as_they_were_encoded() {
-        for (to, via) in [("10.244.1.0", "10.0.0.2"), ("fd00:1::", "fd00::2")] {
-            let route =
-                Route { to: to.parse().expect("valid"), prefix: 24, via: via.parse().expect("valid") };
-            let mut body = request(NEW_ROUTE, 0, &route).body;
-            assert_eq!(decode(&body), Some(route));
+        let devices = Devices { vxlan: Some(7), wireguard: Some(8) };
+        for (to, via, way) in [
+            ("10.244.1.0", Some("10.0.0.2"), Way::Direct),
+            ("fd00:1::", Some("fd00::2"), Way::Direct),
+            ("10.244.1.0", Some("10.244.1.0"), Way::Vxlan),
+            ("10.244.0.0", None, Way::WireGuard),
+            ("10.244.0.0", None, Way::Nowhere),
+        ] {
+            let via = via.map(|via| via.parse().expect("valid"));
+            let route = Route { to: to.parse().expect("valid"), prefix: 24, via, way };
+            let mut body = request(NEW_ROUTE, 0, &route, (MAIN, devices)).body;
+            assert_eq!(decode(&body, MAIN, devices), Some(route));
+            assert_eq!(decode(&body, REPLIES, devices), None, "a route of another table");
             body[5] = 3;
-            assert_eq!(decode(&body), None, "a route of another program");
+            assert_eq!(decode(&body, MAIN, devices), None, "a route of another program");
         }
     }
 
     #[test]
     fn routes_can_be_listed_without_permissions() {
-        let routes = Table::open().expect("every kernel supports rtnetlink").list().expect("a list");
+        let routes =
+            Table::open(Devices::default()).expect("every kernel supports rtnetlink").list().expect("a list");
         assert!(routes.iter().all(|route| route.prefix > 0), "{routes:?}");
     }
 }

@@ -1,0 +1,188 @@
+//! An address that moves between hosts. One host at a time holds it and tells its neighbours.
+//!
+//! The kernel gets the address for a second only, and the holder extends this time. If the holder's process ends or stops, the
+//! kernel removes the address without its help. This module does not decide who holds the address.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::fd::AsRawFd as _;
+
+use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockProtocol, SockType, sendto, socket};
+
+use crate::kernel::addresses::{self, Device, send_one};
+use crate::kernel::netlink::Netlink;
+use crate::model::Range;
+
+/// How long the kernel keeps the address without an extension. It removes the address at most a quarter of a second later.
+const LEASE_SECONDS: u32 = 1;
+
+const ETHERNET_ARP: [u8; 2] = [0x08, 0x06];
+const ETHERNET_IPV6: [u8; 2] = [0x86, 0xdd];
+const ICMPV6: u8 = 58;
+const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
+/// The receivers replace the hardware address that they know.
+const OVERRIDE: u8 = 0x20;
+const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+
+/// The address, and the device that gets it.
+#[derive(Debug, Clone)]
+pub struct Vip {
+    address: IpAddr,
+    device: Device,
+    link: LinkAddr,
+    hardware: [u8; 6],
+}
+
+impl Vip {
+    /// Selects the device: that of the network which contains `address`, or else that of `own`, an address of this host.
+    ///
+    /// # Errors
+    /// The address belongs to this host permanently, no device fits, or this process may not change addresses.
+    pub fn prepare(address: IpAddr, own: IpAddr) -> io::Result<Self> {
+        let mut route = Netlink::open(NETLINK_ROUTE)?;
+        if addresses::is_permanent(&mut route, address)? {
+            return Err(io::Error::new(
+                io::ErrorKind::AddrInUse,
+                format!(
+                    "{address} is a permanent address of this host, and can therefore not move to another one"
+                ),
+            ));
+        }
+        let missing = || {
+            io::Error::new(
+                io::ErrorKind::NotFound,
+                format!("no Ethernet device is in the network of {address}"),
+            )
+        };
+        let name = device_name(address, own)?.ok_or_else(missing)?;
+        let device = addresses::find_device(&mut route, &name)?.ok_or_else(missing)?;
+        let mut links = nix::ifaddrs::getifaddrs()?.filter(|found| found.interface_name == name);
+        let link = links.find_map(|found| found.address?.as_link_addr().copied()).ok_or_else(missing)?;
+        let hardware = link.addr().ok_or_else(missing)?;
+        let vip = Self { address, device, link, hardware };
+        // An earlier process may have held it. This also shows whether this one has the permission.
+        vip.release()?;
+        Ok(vip)
+    }
+
+    /// The address.
+    pub fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    /// Holds the address for another second. To keep it, call this several times per second.
+    ///
+    /// # Errors
+    /// The kernel rejected the request.
+    pub fn hold(&self) -> io::Result<()> {
+        let mut route = Netlink::open(NETLINK_ROUTE)?;
+        send_one(&mut route, addresses::lend(self.device, self.address, LEASE_SECONDS))
+    }
+
+    /// Gives up the address, if this host has it.
+    ///
+    /// # Errors
+    /// The kernel rejected the request.
+    pub fn release(&self) -> io::Result<()> {
+        let mut route = Netlink::open(NETLINK_ROUTE)?;
+        match send_one(&mut route, addresses::remove(self.device, self.address)) {
+            Err(error) if error.raw_os_error() == Some(nix::libc::EADDRNOTAVAIL) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Tells all hosts in the network that the address is here: with a gratuitous ARP request or an unsolicited neighbour
+    /// advertisement.
+    ///
+    /// # Errors
+    /// The packet cannot be sent.
+    pub fn announce(&self) -> io::Result<()> {
+        let frame = match self.address {
+            IpAddr::V4(address) => arp(self.hardware, address),
+            IpAddr::V6(address) => advertisement(self.hardware, address),
+        };
+        let socket =
+            socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::EthAll)?;
+        sendto(socket.as_raw_fd(), &frame, &self.link, MsgFlags::empty())?;
+        Ok(())
+    }
+}
+
+/// The device with an address in the network of `address`, or else the one with the address `own`.
+fn device_name(address: IpAddr, own: IpAddr) -> io::Result<Option<String>> {
+    let mut beside = None;
+    for found in nix::ifaddrs::getifaddrs()? {
+        let (Some(assigned), Some(mask)) = (ip(found.address), ip(found.netmask)) else { continue };
+        let bits = match mask {
+            IpAddr::V4(mask) => mask.to_bits().leading_ones(),
+            IpAddr::V6(mask) => mask.to_bits().leading_ones(),
+        };
+        let network = Range::around(assigned, u8::try_from(bits).unwrap_or(u8::MAX));
+        if !assigned.is_loopback() && network.contains(address) {
+            return Ok(Some(found.interface_name));
+        }
+        if assigned == own {
+            beside = Some(found.interface_name);
+        }
+    }
+    Ok(beside)
+}
+
+fn ip(address: Option<nix::sys::socket::SockaddrStorage>) -> Option<IpAddr> {
+    let address = address?;
+    let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
+    v4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
+}
+
+/// A request for the address of the sender itself, sent to all hosts.
+fn arp(hardware: [u8; 6], address: Ipv4Addr) -> Vec<u8> {
+    let request = [0, 1, 0x08, 0, 6, 4, 0, 1];
+    let address = address.octets();
+    [&[0xff; 6][..], &hardware, &ETHERNET_ARP, &request, &hardware, &address, &[0; 6], &address].concat()
+}
+
+fn advertisement(hardware: [u8; 6], address: Ipv6Addr) -> Vec<u8> {
+    let target_hardware = [&[2, 1][..], &hardware].concat();
+    let mut message =
+        [&[NEIGHBOUR_ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0][..], &address.octets(), &target_hardware]
+            .concat();
+    let length = u16::try_from(message.len()).expect("32 bytes").to_be_bytes();
+    let (source, target) = (address.octets(), ALL_NODES.octets());
+    let covered = [&source[..], &target, &[0, 0], &length, &[0, 0, 0, ICMPV6], &message].concat();
+    message[2..4].copy_from_slice(&checksum(&covered).to_be_bytes());
+    let header = [&[0x60, 0, 0, 0][..], &length, &[ICMPV6, 255], &source, &target].concat();
+    [&[0x33, 0x33, 0, 0, 0, 1][..], &hardware, &ETHERNET_IPV6, &header, &message].concat()
+}
+
+/// The checksum of the internet protocols. `bytes` has an even length.
+fn checksum(bytes: &[u8]) -> u16 {
+    let words = bytes.chunks_exact(2).map(|word| u32::from(u16::from_be_bytes([word[0], word[1]])));
+    let mut sum: u32 = words.sum();
+    while sum > 0xffff {
+        sum = (sum & 0xffff) + (sum >> 16);
+    }
+    !u16::try_from(sum).expect("folded above")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_checksum_of_a_message_with_its_checksum_is_zero() {
+        let address: Ipv6Addr = "fd00::9".parse().expect("an address");
+        let frame = advertisement([2, 0, 0, 0, 0, 7], address);
+        assert_eq!(frame.len(), 14 + 40 + 32);
+        let message = &frame[54..];
+        let covered = [&frame[22..54], &[0, 0, 0, 32, 0, 0, 0, ICMPV6][..], message].concat();
+        assert_eq!(checksum(&covered), 0);
+    }
+
+    #[test]
+    fn an_own_address_cannot_move() {
+        let own = "127.0.0.1".parse().expect("an address");
+        let refused = Vip::prepare(own, own).expect_err("a permanent address");
+        assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
+    }
+}

@@ -1,0 +1,222 @@
+//! Tests the routes between nodes by sending packets between their pods, in network namespaces. The tests need root, `ip` and
+//! `nft`; without them, they print a message and pass.
+
+mod net;
+mod throughput;
+
+use std::net::IpAddr;
+use std::process::Command;
+
+use k8s_openapi::api::core::v1::Node;
+use net::{NODES, Net, Underlay, local_runtime};
+use netproxy::routes::Routes;
+use runtime::Event;
+
+/// The size of a packet, without the headers of IP and TCP with timestamps.
+const fn segment(mtu: u32, is_v4: bool) -> u32 {
+    mtu - if is_v4 { 20 } else { 40 } - 20 - 12
+}
+
+#[test]
+fn pods_reach_each_other_over_ipv4() {
+    let Some(net) = Net::new("four", Underlay::V4) else { return };
+    let _routes = start(&net);
+    every_pod_reaches_the_others(&net, 1450);
+}
+
+#[test]
+fn pods_reach_each_other_over_ipv6() {
+    let Some(net) = Net::new("six", Underlay::V6) else { return };
+    let _routes = start(&net);
+    every_pod_reaches_the_others(&net, 1430);
+}
+
+#[test]
+fn routes_follow_the_nodes() {
+    let Some(net) = Net::new("both", Underlay::Both) else { return };
+    let mut routes = start(&net);
+    every_pod_reaches_the_others(&net, 1450);
+    other_hosts_see_the_address_of_the_node(&net);
+    nodes_reach_pods(&net);
+    let [one, two, far] = &mut routes;
+    // Nodes in the same network need no device.
+    net.tell("one", one, Event::Deleted(net.node("far")));
+    assert!(!devices(&net, "one").contains("kontiki-vxlan"));
+    assert_eq!(net.ask("pod-one", net.address("pod-far", true)), None, "the node has left");
+    assert!(net.ask("pod-one", net.address("pod-two", true)).is_some(), "this one has not");
+    net.tell("one", one, Event::Applied(net.node("far")));
+    assert!(net.ask("pod-one", net.address("pod-far", true)).is_some(), "the node has returned");
+    // After a restart, the kernel still has everything.
+    *two = net.routes("two", true);
+    net.tell("two", two, net.listed());
+    every_pod_reaches_the_others(&net, 1450);
+    net.tell("far", far, Event::Deleted(net.node("one")));
+    let left = net.run("far", "ip", "neigh show dev kontiki-vxlan nud permanent");
+    assert!(left.contains("10.244.2.0") && !left.contains("10.244.1.0"), "{left}");
+    for (node, ..) in NODES {
+        net.inside(node, || local_runtime().block_on(netproxy::uninstall()))
+            .expect("everything can be removed");
+        let rest = [
+            net.run(node, "ip", "route show proto 107"),
+            net.run(node, "ip", "-6 route show proto 107"),
+            net.run(node, "nft", "list ruleset"),
+        ];
+        assert_eq!(rest.concat(), "", "left on {node}");
+        assert!(!devices(&net, node).contains("kontiki"), "left on {node}");
+    }
+}
+
+/// With encryption, all packets between pods travel through WireGuard, also in the same network.
+#[test]
+fn packets_between_pods_are_encrypted() {
+    if Command::new("wg").output().is_err() || Command::new("wireguard-go").arg("--version").output().is_err()
+    {
+        return net::skip("wg or wireguard-go is missing");
+    }
+    let Some(net) = Net::new("wg", Underlay::Encrypted) else { return };
+    let [mut one, mut two, mut far] = start(&net);
+    every_pod_reaches_the_others(&net, 1420);
+    let transfers = net.run("one", "wg", "show kontiki-wg transfer");
+    let busy = transfers.lines().filter(|line| line.split('\t').skip(1).all(|bytes| bytes.len() > 5));
+    assert_eq!(busy.count(), 2, "both peers got and sent what the pods did:\n{transfers}");
+    // Without the device, for example because wireguard-go has ended, nothing is sent in plain text.
+    net.run("one", "ip", "link del kontiki-wg");
+    let route = net.inside("one", || Command::new("ip").args(["route", "get", "10.244.2.5"]).output());
+    assert!(!route.expect("ip runs").status.success(), "there is no other way");
+    net.inside("one", || local_runtime().block_on(one.check_wireguard())).expect("a new device");
+    for (node, routes) in [("one", &mut one), ("two", &mut two), ("far", &mut far)] {
+        net.tell(node, routes, net.listed());
+    }
+    every_pod_reaches_the_others(&net, 1420);
+    net.tell("one", &mut one, Event::Deleted(net.node("two")));
+    assert_eq!(net.ask("pod-one", net.address("pod-two", true)), None, "the node has left");
+    // A node that has published no key gets no packets, instead of readable ones.
+    let route = net.run("one", "ip", "route get 10.244.2.5");
+    assert!(route.contains("dev kontiki-wg"), "{route}");
+    net.inside("one", || local_runtime().block_on(netproxy::uninstall())).expect("everything can be removed");
+    assert!(!devices(&net, "one").contains("kontiki"));
+}
+
+/// A server with `--no-agent` has no Node object and no pods.
+#[test]
+fn a_server_without_a_node_reaches_pods() {
+    let Some(net) = Net::new("none", Underlay::V4) else { return };
+    let [_one, _two, _far] = start(&net);
+    net.inside("two", || local_runtime().block_on(netproxy::uninstall())).expect("everything can be removed");
+    let mut server = net.routes("two", false);
+    let others = ["one", "far"].map(|node| net.node(node)).to_vec();
+    net.tell("two", &mut server, Event::Listed(others));
+    let answer = net.ask("two", net.address("pod-one", true)).expect("an answer from the same network");
+    assert_eq!(answer.source, net.address("two", true));
+    assert_eq!(net.run("two", "nft", "list ruleset"), "", "no pod's packets leave this host");
+}
+
+/// Only the server is in another network. The nodes learn its address from the endpoints of the `kubernetes` Service. The
+/// answers of pods pass the router, although it drops packets with their addresses.
+#[test]
+fn a_distant_server_without_a_node_reaches_pods() {
+    let Some(net) = Net::new("away", Underlay::Both) else { return };
+    let nodes = || ["one", "two"].map(|node| net.node(node)).to_vec();
+    let mut one = net.routes("one", true);
+    net.tell("one", &mut one, Event::Listed(nodes()));
+    assert!(!devices(&net, "one").contains("kontiki-vxlan"));
+    let mut server = net.routes("far", false);
+    net.tell("far", &mut server, Event::Listed(nodes()));
+    let mut learn = |servers: &[IpAddr]| {
+        net.inside("one", || local_runtime().block_on(one.on_servers(servers)))
+            .expect("the kernel has VXLAN");
+    };
+    learn(&[net.address("far", true), net.address("two", true)]);
+    let answer = net.ask("far", net.address("pod-one", true)).expect("an answer from another network");
+    assert_eq!(answer, net::Answer { source: net.address("far", true), segment: segment(1450, true) });
+    learn(&[net.address("two", true)]);
+    assert!(!devices(&net, "one").contains("kontiki-vxlan"), "the server has gone");
+    assert_eq!(net.run("one", "ip", "rule show fwmark 0x20000/0x20000"), "");
+}
+
+/// Some networks drop packets with the addresses of pods even between neighbours.
+#[test]
+fn neighbours_can_use_a_tunnel() {
+    let Some(net) = Net::new("drop", Underlay::Filtered) else { return };
+    let mut routes = NODES.map(|(node, ..)| net.routes(node, true));
+    for ((node, ..), routes) in NODES.iter().zip(&mut routes) {
+        net.tell(node, routes, net.listed());
+    }
+    let route = net.run("one", "ip", "route get 10.244.2.5");
+    assert!(route.contains("dev kontiki-vxlan"), "{route}");
+    let answer = net.ask("pod-one", net.address("pod-two", true)).expect("an answer");
+    assert_eq!(answer, net::Answer { source: net.address("pod-one", true), segment: segment(1450, true) });
+    // A server without a node learns from the annotations that it cannot reach its neighbours directly.
+    net.inside("two", || local_runtime().block_on(netproxy::uninstall())).expect("everything can be removed");
+    let mut server = net.routes("two", false);
+    net.tell("two", &mut server, Event::Listed(vec![net.node("one")]));
+    let servers = [net.address("two", true)];
+    net.inside("one", || local_runtime().block_on(routes[0].on_servers(&servers)))
+        .expect("the kernel has VXLAN");
+    let route = net.run("two", "ip", "route get 10.244.1.5");
+    assert!(route.contains("dev kontiki-vxlan"), "{route}");
+    assert!(net.ask("two", net.address("pod-one", true)).is_some(), "the pod answers");
+}
+
+/// Starts the routes of all nodes: first without the networks that the nodes publish, and then with them.
+fn start(net: &Net) -> [Routes; 3] {
+    let mut routes = NODES.map(|(node, ..)| net.routes(node, true));
+    for _ in 0..2 {
+        for ((node, ..), routes) in NODES.iter().zip(&mut routes) {
+            net.tell(node, routes, net.listed());
+        }
+    }
+    let published = |node: &Node| {
+        let annotations = node.metadata.annotations.clone().unwrap_or_default();
+        annotations.get("kontiki.local/networks").cloned()
+    };
+    assert_eq!(published(&net.node("far")).as_deref(), Some("10.0.2.0/24,fd00:2::/64"));
+    routes
+}
+
+/// Every pod sees the address of every other pod, and the segments have the size that fits. Between different networks, a
+/// packet has `tunnel` bytes.
+fn every_pod_reaches_the_others(net: &Net, tunnel: u32) {
+    for (from, ..) in NODES {
+        for (to, ..) in NODES.into_iter().filter(|(to, ..)| *to != from) {
+            for is_v4 in [true, false] {
+                let [source, target] = [from, to].map(|node| net.address(&format!("pod-{node}"), is_v4));
+                let answer = net.ask(&format!("pod-{from}"), target);
+                let answer = answer.unwrap_or_else(|| panic!("{source} gets no answer from {target}"));
+                assert_eq!(answer.source, source, "{target} sees the address of the pod");
+                if from == "far" || to == "far" {
+                    assert_eq!(answer.segment, segment(tunnel, is_v4), "from {source} to {target}");
+                }
+            }
+        }
+    }
+}
+
+/// Packets from a pod to a node in another network have the address of the pod's node, because the router would drop them
+/// otherwise. In the same network they keep theirs.
+fn other_hosts_see_the_address_of_the_node(net: &Net) {
+    for (to, expected) in [("far", "one"), ("two", "pod-one")] {
+        net.inside(to, net::serve);
+        for is_v4 in [true, false] {
+            let answer = net.ask("pod-one", net.address(to, is_v4)).expect("nodes answer");
+            assert_eq!(answer.source, net.address(expected, is_v4), "{to}");
+        }
+    }
+}
+
+/// A node reaches the pods of the others, and their answers find the way back.
+fn nodes_reach_pods(net: &Net) {
+    let first = |is_v4: bool| -> IpAddr {
+        if is_v4 { "10.244.1.0" } else { "fd00:244:0:1::" }.parse().expect("an address")
+    };
+    for is_v4 in [true, false] {
+        let near = net.ask("one", net.address("pod-two", is_v4)).expect("an answer in the same network");
+        assert_eq!(near.source, net.address("one", is_v4));
+        let far = net.ask("one", net.address("pod-far", is_v4)).expect("an answer from another network");
+        assert_eq!(far.source, first(is_v4), "the address of the tunnel");
+    }
+}
+
+fn devices(net: &Net, host: &str) -> String {
+    net.run(host, "ip", "-o link show")
+}
