@@ -19,14 +19,17 @@ mod pod;
 mod probe;
 pub mod runtime;
 pub mod server;
+mod settings;
 mod shared;
 mod state;
+mod statics;
 mod uninstall;
 mod usage;
 mod volumes;
 
 pub use metrics::Metrics;
 pub use options::{Capacity, MAX_PODS, Options, Reserved, ServerTls};
+pub use settings::{Kubelet, SettingsError};
 pub use uninstall::{UninstallError, uninstall};
 
 use std::sync::Arc;
@@ -102,17 +105,30 @@ pub async fn run_with(
             }
         };
         let working = async {
-            let ((), node) =
-                tokio::join!(pause::ensure(shared.runtime.as_ref()), node::sync::register(&shared, port));
-            let (labels, current) =
-                tokio::sync::watch::channel(node.metadata.labels.clone().unwrap_or_default());
+            let (labels, current) = tokio::sync::watch::channel(None);
+            let of_the_cluster = async {
+                let node = node::sync::register(&shared, port).await;
+                labels.send_replace(Some(node.metadata.labels.clone().unwrap_or_default()));
+                tokio::join!(
+                    node::labels::follow(Arc::clone(&shared), labels, shutdown.clone()),
+                    node::sync::run(Arc::clone(&shared), node, port, shutdown.clone()),
+                    volumes::reclaim::run(Arc::clone(&shared), shutdown.clone()),
+                );
+            };
+            // Static pods start while no API server answers.
+            let (files, views) =
+                (statics::Files::follow(&shared, &shutdown), statics::mirror::Views::default());
+            let of_the_pods = async {
+                pause::ensure(shared.runtime.as_ref()).await;
+                let sources = supervisor::Sources { labels: current, files, mirrors: views.clone() };
+                supervisor::run(Arc::clone(&shared), pods.clone(), sources, shutdown.clone()).await;
+            };
             tokio::join!(
-                node::labels::follow(Arc::clone(&shared), labels, shutdown.clone()),
-                node::sync::run(Arc::clone(&shared), node, port, shutdown.clone()),
+                of_the_cluster,
+                of_the_pods,
+                statics::mirror::run(Arc::clone(&shared), views.clone(), shutdown.clone()),
                 logs::rotate::run(shared.runtime.as_ref(), pods.clone(), shutdown.clone()),
-                volumes::reclaim::run(Arc::clone(&shared), shutdown.clone()),
                 usage::rates::run(shared.options.metrics.clone(), shutdown.clone()),
-                supervisor::run(Arc::clone(&shared), pods.clone(), current, shutdown.clone()),
             );
         };
         // One future for all, so that the port is closed when this function returns. The next agent can then bind it

@@ -62,6 +62,11 @@ impl Objects {
         self.services.all()
     }
 
+    /// Returns the Services that are known so far, for pods that start without an API server.
+    pub fn known_services(&self) -> Vec<Arc<Typed<Service>>> {
+        self.services.all()
+    }
+
     /// Returns a ConfigMap, if it exists.
     pub async fn config_map(&self, namespace: &str, name: &str) -> Result<Option<ConfigMap>, kube::Error> {
         optional(self.client.get(&Resource::of::<ConfigMap>(), namespace, name).await)

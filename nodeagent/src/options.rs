@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::Taint;
 use tokio::sync::watch;
 
 use crate::Metrics;
+use crate::settings::Kubelet;
 
 /// Highest number of pods on a node, unless another one is chosen.
 pub const MAX_PODS: u32 = 110;
@@ -35,6 +36,8 @@ pub struct Options {
     pub cni_conf_dir: Option<PathBuf>,
     /// Directory in which the host-local CNI plugin stores address leases.
     pub cni_state_dir: PathBuf,
+    /// The largest packet that pods send; that of Ethernet if `None`.
+    pub pod_mtu: Option<u32>,
     /// The CRI socket, as a path or a `unix://` URL.
     pub runtime_endpoint: String,
     /// Parent of all pods' cgroups in every hierarchy. If empty, the agent creates no cgroups.
@@ -60,6 +63,8 @@ pub struct Options {
     pub max_pods: u32,
     /// What pods may not request.
     pub reserved: Reserved,
+    /// Settings with the names of upstream's KubeletConfiguration.
+    pub kubelet: Kubelet,
     /// Address of the HTTPS server. Port 0 selects a free port. The Node object contains the port.
     pub listen: SocketAddr,
     /// Certificates of the HTTPS server. Without them the server does not start.
@@ -122,6 +127,7 @@ impl Options {
             log_links_dir: Some("/var/log/containers".into()),
             cni_conf_dir: Some("/etc/cni/net.d".into()),
             cni_state_dir: "/var/lib/cni/networks".into(),
+            pod_mtu: None,
             runtime_endpoint: "unix:///run/containerd/containerd.sock".into(),
             cgroup_root: "/kubepods".into(),
             restrict_oom_score_adj: false,
@@ -134,6 +140,7 @@ impl Options {
             node_taints: Vec::new(),
             max_pods: MAX_PODS,
             reserved: Reserved::default(),
+            kubelet: Kubelet::default(),
             listen: SocketAddr::from(([0, 0, 0, 0], 10250)),
             tls: None,
             renewed_tls: None,

@@ -14,7 +14,7 @@ use crate::shared::Shared;
 pub type Labels = BTreeMap<String, String>;
 
 /// Keeps `labels` up to date until `shutdown`.
-pub async fn follow(shared: Arc<Shared>, labels: watch::Sender<Labels>, shutdown: CancellationToken) {
+pub async fn follow(shared: Arc<Shared>, labels: watch::Sender<Option<Labels>>, shutdown: CancellationToken) {
     let own = format!("metadata.name={}", shared.options.node_name);
     let source = Source::all(&Resource::of::<Node>()).fields(&own);
     let mut nodes = Watch::<Node>::new(shared.objects.client().clone(), source);
@@ -30,7 +30,7 @@ pub async fn follow(shared: Arc<Shared>, labels: watch::Sender<Labels>, shutdown
             Event::Deleted(_) => None,
         };
         let Some(node) = node else { continue };
-        let now = node.metadata.labels.unwrap_or_default();
+        let now = Some(node.metadata.labels.unwrap_or_default());
         labels.send_if_modified(|known| {
             let changed = *known != now;
             *known = now;

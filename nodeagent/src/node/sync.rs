@@ -90,6 +90,15 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
     let mut cidrs = pod_cidrs(&shared, &node);
     let mut sent: Option<Timestamp> = None;
     loop {
+        // The controllers change the conditions of a node that was silent for a while, and only the node can correct them.
+        match get(&shared).await {
+            Ok(node) => {
+                cidrs = pod_cidrs(&shared, &node);
+                stored = merged(stored, &node);
+            }
+            Err(error) if is_not_found(&error) => sent = None,
+            Err(error) => tracing::debug!(%error, "failed to read the node, retrying"),
+        }
         let observation = observe(&shared, port, &cidrs).await;
         let now = observation.now;
         let status = object::status(&shared.options, &shared.facts, &observation, &stored);
@@ -109,10 +118,6 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
                 }
                 Err(error) => tracing::debug!(%error, "failed to update node status, retrying"),
             }
-        } else if cidrs.is_empty()
-            && let Ok(node) = get(&shared).await
-        {
-            cidrs = pod_cidrs(&shared, &node);
         }
         let pause = if observation.not_ready.is_some() || sent.is_none() { CHECK_EARLY } else { CHECK_EVERY };
         tokio::select! {
@@ -122,10 +127,14 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
     }
 }
 
-/// Replaces the conditions by the stored ones, which other clients may have changed.
+/// Replaces the agent's conditions by the stored ones, which other clients may have changed.
 fn merged(mut status: NodeStatus, node: &Node) -> NodeStatus {
-    let stored = node.status.as_ref().and_then(|status| status.conditions.clone());
-    status.conditions = stored.or(status.conditions);
+    let stored = node.status.as_ref().and_then(|status| status.conditions.as_ref());
+    for own in status.conditions.iter_mut().flatten() {
+        if let Some(known) = stored.into_iter().flatten().find(|known| known.type_ == own.type_) {
+            own.clone_from(known);
+        }
+    }
     status
 }
 
@@ -177,7 +186,7 @@ fn announce(shared: &Shared, node: &Node, old: &NodeStatus, new: &NodeStatus) {
 async fn observe(shared: &Shared, port: Option<u16>, pod_cidrs: &[String]) -> Observation {
     let mut not_ready = None;
     if let Some(dir) = shared.options.cni_conf_dir.as_ref().filter(|_| !pod_cidrs.is_empty())
-        && let Err(error) = cni::write(dir, pod_cidrs, &shared.options.cni_state_dir)
+        && let Err(error) = cni::write(dir, pod_cidrs, &shared.options.cni_state_dir, shared.options.pod_mtu)
     {
         not_ready = Some(format!("cannot write the CNI configuration: {error}"));
     }

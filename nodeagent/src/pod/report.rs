@@ -15,8 +15,10 @@ use super::{resize, spec};
 const RETRY: Duration = Duration::from_secs(2);
 
 /// The desired state of the pod's object.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Report {
+    /// Uid of the object in the API; `None` if a static pod has none yet.
+    pub object: Option<String>,
     /// The status; `None` before the first observation.
     pub status: Option<PodStatus>,
     /// Whether to delete the object, because deletion was requested and no container runs.
@@ -30,8 +32,9 @@ pub async fn run(client: Client, pod: std::sync::Arc<Pod>, mut reports: watch::R
     loop {
         let report = reports.borrow_and_update().clone();
         match send(&client, &pod, &report).await {
-            Ok(Sent::Deleted) => return,
-            Ok(Sent::Done) => {
+            // The object that shows a static pod is created again.
+            Ok(Sent::Deleted) if !spec::is_static(&pod) => return,
+            Ok(_) => {
                 if reports.changed().await.is_err() {
                     return;
                 }
@@ -55,10 +58,10 @@ enum Sent {
 
 async fn send(client: &Client, pod: &Pod, report: &Report) -> Result<Sent, kube::Error> {
     let resource = Resource::of::<Pod>();
-    if let Some(status) = &report.status
+    if let (Some(status), Some(object)) = (&report.status, &report.object)
         && let Some(status) = patch(&report.stored, status)
     {
-        let body = json!({ "metadata": { "uid": spec::uid(pod) }, "status": status });
+        let body = json!({ "metadata": { "uid": object }, "status": status });
         let place = (spec::namespace(pod), spec::name(pod), "status");
         let result = client.patch(&resource, place, PatchKind::Strategic, &body).await;
         if is_deleted(&result) {
@@ -208,7 +211,13 @@ mod tests {
         });
         let client = Client::new(kube::Client::new(service, "default"));
         let status = Some(PodStatus { phase: Some("Failed".into()), ..PodStatus::default() });
-        let report = |delete| Report { status: status.clone(), delete, stored: PodStatus::default() };
+        let object = Some("u".to_owned());
+        let report = |delete| Report {
+            object: object.clone(),
+            status: status.clone(),
+            delete,
+            stored: PodStatus::default(),
+        };
         assert!(send(&client, &Pod::default(), &report(false)).await.is_err(), "it is sent again");
         assert!(matches!(send(&client, &Pod::default(), &report(true)).await, Ok(Sent::Deleted)));
     }

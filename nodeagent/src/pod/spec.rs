@@ -6,6 +6,23 @@ use k8s_openapi::api::core::v1::{
     Container, ContainerRestartRule, ContainerStatus, EphemeralContainer, Pod, PodSpec, PodStatus,
 };
 
+/// Annotation with the origin of a pod: `file`, or `api`.
+pub const SOURCE: &str = "kubernetes.io/config.source";
+/// Annotation of a static pod with the hash of its file.
+pub const HASH: &str = "kubernetes.io/config.hash";
+/// Annotation of the object that shows a static pod in the API, with the hash of the static pod.
+pub const MIRROR: &str = "kubernetes.io/config.mirror";
+
+/// Returns an annotation of the pod.
+pub fn annotation<'a>(pod: &'a Pod, key: &str) -> Option<&'a str> {
+    pod.metadata.annotations.as_ref()?.get(key).map(String::as_str)
+}
+
+/// Whether the pod comes from a file of the node and not from the API.
+pub fn is_static(pod: &Pod) -> bool {
+    annotation(pod, SOURCE).is_some_and(|source| source != "api")
+}
+
 /// Returns the specification. The API server stores no pod without one.
 pub fn spec(pod: &Pod) -> &PodSpec {
     static NONE: std::sync::LazyLock<PodSpec> = std::sync::LazyLock::new(PodSpec::default);

@@ -171,7 +171,10 @@ async fn environment(round: &Round, container: &Container) -> Result<Environment
     }
     let ips = round.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
     let place = round.shared.place(&round.pod, &ips);
-    let services = objects.services().await;
+    let services = match spec::is_static(&round.pod) {
+        true => objects.known_services(),
+        false => objects.services().await,
+    };
     let services: Vec<&Service> = services.iter().map(|service| &service.0).collect();
     env::environment(&round.pod, container, &place, &sources, &services)
 }

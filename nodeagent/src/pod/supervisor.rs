@@ -1,5 +1,7 @@
 //! Starts and ends the workers: one for each pod that is bound to this node or still exists in the runtime.
 
+mod statics;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
@@ -21,6 +23,7 @@ use crate::metrics::Numbers;
 use crate::node::labels::Labels;
 use crate::runtime::Inventory;
 use crate::shared::Shared;
+use crate::statics::{Files, mirror};
 
 /// The pods of this node, for the HTTPS server and the log rotation.
 #[derive(Clone, Default)]
@@ -140,7 +143,9 @@ struct Supervisor {
     pods: Pods,
     handles: HashMap<String, Handle>,
     resizes: Waiting,
-    labels: watch::Receiver<Labels>,
+    sources: Sources,
+    /// The objects that show static pods in the API, by uid.
+    mirrors: BTreeMap<String, Pod>,
     finished: (mpsc::UnboundedSender<String>, mpsc::UnboundedReceiver<String>),
     states: HashMap<String, Vec<(String, i32)>>,
     /// Whether directories of an earlier agent were searched for pods that no longer exist.
@@ -148,13 +153,18 @@ struct Supervisor {
     shutdown: CancellationToken,
 }
 
-/// Runs until `shutdown`. `node_labels` are the current labels of the Node object, for admission.
-pub async fn run(
-    shared: Arc<Shared>,
-    pods: Pods,
-    node_labels: watch::Receiver<Labels>,
-    shutdown: CancellationToken,
-) {
+/// What the supervisor follows besides the pods in the API.
+pub struct Sources {
+    /// The labels of the Node object, for admission; `None` until the node is registered.
+    pub labels: watch::Receiver<Option<Labels>>,
+    /// The static pods.
+    pub files: Files,
+    /// Receives what the API has to show of the static pods.
+    pub mirrors: mirror::Views,
+}
+
+/// Runs until `shutdown`.
+pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: CancellationToken) {
     let own = format!("spec.nodeName={}", shared.options.node_name);
     let source = Source::all(&Resource::of::<Pod>()).fields(&own);
     let mut events = Watch::<Pod>::new(shared.objects.client().clone(), source);
@@ -164,26 +174,44 @@ pub async fn run(
         pods,
         handles: HashMap::new(),
         resizes: Waiting::default(),
-        labels: node_labels,
+        sources,
+        mirrors: BTreeMap::new(),
         finished: mpsc::unbounded_channel(),
         states: HashMap::new(),
         swept: false,
         shutdown: shutdown.clone(),
     };
+    // Admission needs the labels of the node, which static pods do not wait for.
+    let mut labels = supervisor.sources.labels.clone();
+    let mut is_registered = false;
+    let mut files = supervisor.sources.files.clone();
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            event = events.next() => {
+            known = known(&mut labels), if !is_registered => is_registered = known,
+            event = events.next(), if is_registered => {
                 supervisor.on_event(event);
                 supervisor.accept_resizes();
             }
+            () = files.changed() => supervisor.sync_statics(),
             Some(inventory) = inventories.recv() => supervisor.on_inventory(&inventory),
             Some(uid) = supervisor.finished.1.recv() => {
                 supervisor.on_finished(&uid);
+                supervisor.sync_statics();
                 supervisor.accept_resizes();
             }
         }
     }
+}
+
+/// Waits until the labels of the node are known.
+async fn known(labels: &mut watch::Receiver<Option<Labels>>) -> bool {
+    let is_known = labels.wait_for(Option::is_some).await.is_ok();
+    if !is_known {
+        // The agent is ending.
+        std::future::pending::<()>().await;
+    }
+    is_known
 }
 
 /// Pauses between an event of the runtime and the observations after it. One observation is not enough, because the
@@ -235,19 +263,33 @@ impl Supervisor {
         match event {
             Event::Listed(pods) => {
                 let listed: BTreeSet<String> = pods.iter().map(|pod| spec::uid(pod).to_owned()).collect();
+                self.mirrors.retain(|uid, _| listed.contains(uid));
                 pods.into_iter().for_each(|pod| self.on_pod(pod));
-                let removed = self.handles.keys().filter(|uid| !listed.contains(*uid));
-                for uid in removed.cloned().collect::<Vec<_>>() {
+                let is_gone = |(uid, handle): &(&String, &Handle)| {
+                    !listed.contains(*uid) && !spec::is_static(&handle.target.borrow().pod)
+                };
+                let removed = self.handles.iter().filter(is_gone).map(|(uid, _)| uid.clone());
+                for uid in removed.collect::<Vec<_>>() {
                     self.on_removed(&uid, None);
                 }
                 self.pods.is_listed.send_replace(true);
             }
             Event::Applied(pod) => self.on_pod(pod),
+            Event::Deleted(pod) if self.mirrors.remove(spec::uid(&pod)).is_some() => {}
             Event::Deleted(pod) => self.on_removed(spec::uid(&pod), Some(pod.clone())),
         }
+        self.sync_mirrors();
     }
 
-    fn on_pod(&mut self, pod: Pod) {
+    fn on_pod(&mut self, mut pod: Pod) {
+        if spec::annotation(&pod, spec::MIRROR).is_some() {
+            self.mirrors.insert(spec::uid(&pod).to_owned(), pod);
+            return;
+        }
+        // Only the agent decides which pods are static.
+        if let Some(source) = pod.metadata.annotations.as_mut().and_then(|all| all.get_mut(spec::SOURCE)) {
+            "api".clone_into(source);
+        }
         let uid = spec::uid(&pod).to_owned();
         if let Some(handle) = self.handles.get(&uid) {
             let allocated = Arc::clone(&handle.target.borrow().pod);
@@ -265,7 +307,8 @@ impl Supervisor {
         if let Some(refused) = &refused {
             self.shared.recorder.pod(&pod, Severity::Warning, &refused.reason, refused.message.clone());
         }
-        self.assign(uid, Target { pod: Arc::new(pod), removed: false, refused, deferred: None });
+        let object = Some(uid.clone());
+        self.assign(uid, Target { pod: Arc::new(pod), object, removed: false, refused, deferred: None });
     }
 
     /// Allocates the resources of resized pods that fit beside the others.
@@ -331,7 +374,7 @@ impl Supervisor {
             memory: self.shared.facts.allocatable_memory().into(),
             pods: self.shared.options.max_pods as usize,
         };
-        admission::admit(pod, targets.iter().map(Arc::as_ref), capacity, &self.labels.borrow())
+        admission::admit(pod, targets.iter().map(Arc::as_ref), capacity, &self.node_labels())
     }
 
     fn on_removed(&mut self, uid: &str, last: Option<Pod>) {
@@ -404,7 +447,7 @@ impl Supervisor {
                 handle.wake.notify_one();
             }
         }
-        if *self.pods.is_listed.borrow() {
+        if *self.pods.is_listed.borrow() && self.sources.files.is_read() {
             self.adopt_orphans(inventory, &now);
         }
         self.states = now;
@@ -418,7 +461,7 @@ impl Supervisor {
         for uid in uids.into_iter().filter(|uid| !self.handles.contains_key(uid)).collect::<Vec<_>>() {
             let pod = Arc::new(remembered(&uid, inventory));
             tracing::info!(pod = spec::full_name(&pod), "pod no longer exists, removing its remains");
-            self.assign(uid, Target { pod, removed: true, refused: None, deferred: None });
+            self.assign(uid, Target { pod, object: None, removed: true, refused: None, deferred: None });
         }
     }
 }

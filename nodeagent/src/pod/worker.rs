@@ -40,6 +40,8 @@ const PAUSE: SignedDuration = SignedDuration::from_secs(2);
 pub struct Target {
     /// The object as the watch last delivered it.
     pub pod: Arc<Pod>,
+    /// Uid of the object that shows the pod in the API; `None` if a static pod has none yet.
+    pub object: Option<String>,
     /// The object no longer exists.
     pub removed: bool,
     /// The reason why the node rejects the pod.
@@ -359,10 +361,10 @@ impl Worker {
             return;
         }
         let stored = target.pod.status.clone().unwrap_or_default();
-        let status = Some(self.status.clone());
+        let now = Report { object: target.object.clone(), status: Some(self.status.clone()), delete, stored };
         self.reports.send_if_modified(|report| {
-            let changed = report.status != status || report.delete != delete || report.stored != stored;
-            *report = Report { status, delete, stored };
+            let changed = *report != now;
+            *report = now;
             changed
         });
     }

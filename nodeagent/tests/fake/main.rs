@@ -4,9 +4,11 @@
 
 #[path = "../rig/api.rs"]
 mod api;
+mod isolation;
 #[path = "../rig/pki.rs"]
 mod pki;
 mod server;
+mod statics;
 
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
@@ -507,94 +509,4 @@ fn pod_of_size(cpu: &str) -> Value {
     let mut pod = pod("p", "Always", &["a"]);
     pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": format!("{cpu}000")}});
     pod
-}
-
-/// Runs a pod with these fields and returns it when `check` accepts it.
-async fn isolated(bench: &Bench, name: &str, fields: Value, check: impl Fn(&Value) -> bool) -> Value {
-    let mut isolated = pod(name, "Always", &["a"]);
-    isolated["spec"].as_object_mut().expect("a map").extend(fields.as_object().expect("a map").clone());
-    bench.api.put(PODS, isolated);
-    bench.until(name, "the pod is accepted or refused", check).await
-}
-
-fn reported(namespaces: bool) -> proto::cri::StatusResponse {
-    let handler = |name: &str| proto::cri::RuntimeHandler {
-        name: name.to_owned(),
-        features: Some(proto::cri::RuntimeHandlerFeatures {
-            recursive_read_only_mounts: true,
-            user_namespaces: namespaces,
-        }),
-    };
-    proto::cri::StatusResponse {
-        runtime_handlers: vec![handler(""), handler("kata")],
-        features: Some(proto::cri::RuntimeFeatures {
-            supplemental_groups_policy: namespaces,
-            ..Default::default()
-        }),
-        ..Default::default()
-    }
-}
-
-#[test]
-fn a_pod_gets_its_user_namespace_and_its_handler() {
-    single_threaded().block_on(async {
-        let bench = Bench::new();
-        bench.runtime.report(reported(true));
-        let class = json!({"metadata": {"name": "safe"}, "handler": "kata"});
-        bench.api.put("/apis/node.k8s.io/v1/runtimeclasses", class);
-        let agent = bench.start();
-        let security = json!({"supplementalGroupsPolicy": "Strict", "seLinuxOptions": {"level": "s0:c1"}});
-        let fields = json!({"hostUsers": false, "runtimeClassName": "safe", "securityContext": security});
-        isolated(&bench, "web", fields, is_ready).await;
-        let (context, handler) = bench.runtime.newest_sandbox().expect("a sandbox");
-        assert_eq!(handler, "kata");
-        assert_eq!(context.selinux_options.expect("labels").level, "s0:c1");
-        assert_eq!(
-            context.supplemental_groups_policy,
-            i32::from(proto::cri::SupplementalGroupsPolicy::Strict)
-        );
-        let users = context.namespace_options.and_then(|options| options.userns_options).expect("users");
-        assert_eq!(users.mode, i32::from(proto::cri::NamespaceMode::Pod));
-        assert_eq!((users.uids[0].host_id, users.uids[0].length), (65_536, 65_536));
-        let node = bench.api.get("/api/v1/nodes/node-a").expect("the node is registered");
-        assert_eq!(node["status"]["runtimeHandlers"][1]["name"], "kata");
-        assert_eq!(node["status"]["runtimeHandlers"][1]["features"]["userNamespaces"], true);
-        assert_eq!(node["status"]["features"]["supplementalGroupsPolicy"], true);
-        agent.stop().await;
-    });
-}
-
-#[test]
-fn what_the_runtime_cannot_isolate_does_not_run() {
-    single_threaded().block_on(async {
-        let bench = Bench::new();
-        bench.runtime.report(reported(false));
-        let agent = bench.start();
-        let strict = json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}});
-        let refused = isolated(&bench, "strict", strict, |pod| pod["status"]["phase"] == "Failed").await;
-        assert_eq!(refused["status"]["reason"], "SupplementalGroupsPolicyNotSupported");
-        for (name, fields, why) in [
-            (
-                "users",
-                json!({"hostUsers": false}),
-                "can't set `spec.hostUsers: false`, runtime does not support user namespaces",
-            ),
-            ("class", json!({"runtimeClassName": "nope"}), "runtimeclass.node.k8s.io \"nope\" not found"),
-        ] {
-            isolated(&bench, name, fields, |pod| pod["status"]["phase"] == "Pending").await;
-            let begun = Instant::now();
-            let message = format!("Failed to create pod sandbox: {why}");
-            while !bench
-                .api
-                .all("/api/v1/namespaces/default/events")
-                .iter()
-                .any(|event| event["reason"] == "FailedCreatePodSandBox" && event["message"] == *message)
-            {
-                assert!(begun.elapsed() < Duration::from_secs(20), "no event {message:?}");
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        }
-        assert!(bench.runtime.newest_sandbox().is_none(), "nothing runs with the node's users");
-        agent.stop().await;
-    });
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -24,12 +25,18 @@ struct Inner {
     objects: Mutex<BTreeMap<String, Value>>,
     revision: Mutex<u64>,
     changes: broadcast::Sender<(String, Value)>,
+    is_down: AtomicBool,
 }
 
 impl Api {
     pub fn new() -> Self {
         let (changes, _) = broadcast::channel(4096);
-        Api(Arc::new(Inner { objects: Mutex::default(), revision: Mutex::new(1), changes }))
+        Api(Arc::new(Inner {
+            objects: Mutex::default(),
+            revision: Mutex::new(1),
+            changes,
+            is_down: AtomicBool::new(false),
+        }))
     }
 
     pub fn client(&self) -> kube::Client {
@@ -39,6 +46,12 @@ impl Api {
             async move { Ok::<_, Infallible>(api.answer(request).await) }
         });
         kube::Client::new(service, "default")
+    }
+
+    /// Refuses all requests, like a server that starts, until this is called with `false`.
+    #[allow(dead_code, reason = "only tests/fake uses it")]
+    pub fn refuse(&self, refuse: bool) {
+        self.0.is_down.store(refuse, Ordering::Relaxed);
     }
 
     /// Stores an object in the collection at this path.
@@ -98,6 +111,10 @@ impl Api {
     }
 
     async fn answer(&self, request: Request<kube::client::Body>) -> Response<Body> {
+        if self.0.is_down.load(Ordering::Relaxed) {
+            let status = json!({"kind": "Status", "status": "Failure", "code": 503, "message": "starting"});
+            return reply(StatusCode::SERVICE_UNAVAILABLE, &status);
+        }
         let (parts, body) = request.into_parts();
         let bytes = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
         let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();

@@ -1,0 +1,91 @@
+//! Static pods, which come from files of the node, and the objects that show them in the API.
+//!
+//! A changed file has another hash, and therefore another pod with the same name, which starts when the old one has
+//! ended.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+
+use super::{Supervisor, Target};
+use crate::events::Severity;
+use crate::node::labels::Labels;
+use crate::node::object;
+use crate::pod::spec;
+use crate::pod::status::Forced;
+use crate::statics::mirror::{Mirror, Shown, View};
+
+impl Supervisor {
+    /// Starts the pods of new files, and ends those whose files no longer exist.
+    pub(super) fn sync_statics(&mut self) {
+        let wanted = self.sources.files.pods();
+        for (uid, handle) in &self.handles {
+            let target = handle.target.borrow().clone();
+            if spec::is_static(&target.pod) && !target.removed && !wanted.contains_key(uid) {
+                handle.target.send_modify(|target| target.removed = true);
+            }
+        }
+        for (uid, pod) in wanted {
+            // A pod that is still ending starts again after that.
+            if !self.handles.contains_key(&uid) {
+                self.start_static(uid, pod);
+            }
+        }
+        self.sync_mirrors();
+    }
+
+    fn start_static(&mut self, uid: String, pod: Arc<Pod>) {
+        let refused = self.refusal_of_static(&pod);
+        if let Some(refused) = &refused {
+            self.shared.recorder.pod(&pod, Severity::Warning, &refused.reason, refused.message.clone());
+        }
+        self.assign(uid, Target { pod, object: None, removed: false, refused, deferred: None });
+    }
+
+    /// Static pods are critical: they start even if the requests of the other pods use the whole node.
+    fn refusal_of_static(&self, pod: &Pod) -> Option<Forced> {
+        self.refusal(pod).filter(|refused| !refused.reason.starts_with("OutOf"))
+    }
+
+    /// Passes the status that the API has to the workers of the static pods, and tells what the API has to show.
+    pub(super) fn sync_mirrors(&mut self) {
+        let mut view = View { is_known: *self.pods.is_listed.borrow(), ..View::default() };
+        for handle in self.handles.values() {
+            let target = handle.target.borrow().clone();
+            if !spec::is_static(&target.pod) {
+                continue;
+            }
+            let mirror = self.mirrors.values().find(|mirror| is_mirror_of(mirror, &target.pod));
+            let object = mirror.map(|mirror| spec::uid(mirror).to_owned());
+            let status = mirror.and_then(|mirror| mirror.status.clone());
+            if object != target.object || status != target.pod.status {
+                handle.target.send_modify(|target| {
+                    target.object = object;
+                    Arc::make_mut(&mut target.pod).status = status;
+                });
+            }
+            view.pods.push(Shown { pod: self.plain(&target.pod), ends: target.removed });
+        }
+        view.pods.sort_by(|a, b| spec::uid(&a.pod).cmp(spec::uid(&b.pod)));
+        view.mirrors = self.mirrors.values().map(Mirror::of).collect();
+        self.sources.mirrors.set(view);
+    }
+
+    /// Returns the pod without its status, which the workers report.
+    fn plain(&self, pod: &Arc<Pod>) -> Arc<Pod> {
+        let wanted = self.sources.files.pods().get(spec::uid(pod)).cloned();
+        wanted.unwrap_or_else(|| Arc::new(Pod { status: None, ..Pod::clone(pod) }))
+    }
+
+    /// The labels of the node. Before its registration, only those that the agent sets are known.
+    pub(super) fn node_labels(&self) -> Labels {
+        let known = self.sources.labels.borrow().clone();
+        known.unwrap_or_else(|| object::own_labels(&self.shared.options, &self.shared.facts))
+    }
+}
+
+fn is_mirror_of(mirror: &Pod, pod: &Pod) -> bool {
+    spec::name(mirror) == spec::name(pod)
+        && spec::namespace(mirror) == spec::namespace(pod)
+        && spec::annotation(mirror, spec::MIRROR) == Some(spec::uid(pod))
+}

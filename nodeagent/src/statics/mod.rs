@@ -1,0 +1,53 @@
+//! Static pods: pods that the node runs because of files in a directory, without the API server.
+//!
+//! [`manifest`] turns a file into a pod, [`folder`] follows the directory, and [`mirror`] shows the pods in the API.
+
+mod folder;
+mod manifest;
+pub mod mirror;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::shared::Shared;
+
+/// The static pods by their uid, which is the hash of their file.
+pub type Pods = BTreeMap<String, Arc<Pod>>;
+
+/// The pods of the directory. Clones share them.
+#[derive(Clone)]
+pub struct Files(watch::Receiver<Option<Pods>>);
+
+impl Files {
+    /// Follows the directory in the settings until `shutdown`.
+    pub fn follow(shared: &Shared, shutdown: &CancellationToken) -> Self {
+        let Some(path) = shared.options.kubelet.static_pod_path.clone() else {
+            return Files(watch::channel(Some(Pods::new())).1);
+        };
+        let (sender, receiver) = watch::channel(None);
+        let node = shared.options.node_name.clone();
+        tokio::spawn(folder::follow(path, node, sender, shutdown.clone()));
+        Files(receiver)
+    }
+
+    /// Waits for a change.
+    pub async fn changed(&mut self) {
+        if self.0.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Whether the directory has been read.
+    pub fn is_read(&self) -> bool {
+        self.0.borrow().is_some()
+    }
+
+    /// The current pods.
+    pub fn pods(&self) -> Pods {
+        self.0.borrow().clone().unwrap_or_default()
+    }
+}
