@@ -13,6 +13,8 @@ mod about;
 mod access;
 mod agent;
 mod audit;
+mod cert;
+mod check;
 mod config;
 mod dev;
 mod install;
@@ -41,6 +43,8 @@ enum Verb {
     Dev(Box<dev::Dev>),
     /// Run a control-plane replica, and a worker node unless --no-agent is given.
     Server(Box<server::Server>),
+    /// Check whether this host can run a server or a worker node.
+    Check(check::Check),
     /// Install Kontiki on this host as a service of systemd.
     Install {
         #[command(subcommand)]
@@ -54,6 +58,11 @@ enum Verb {
     Token {
         #[command(subcommand)]
         verb: token::Token,
+    },
+    /// List and replace the certificates of the server or worker node on this host.
+    Cert {
+        #[command(subcommand)]
+        verb: cert::Cert,
     },
     /// List, remove and replace the servers of a cluster.
     Member {
@@ -94,7 +103,7 @@ impl Cli {
         let mut matches = Self::command().get_matches_from(&words);
         let further = match matches.subcommand() {
             Some((name @ ("server" | "agent"), command)) => configured(name, command)?,
-            Some(("member" | "recover" | "token" | "upgrade", command)) => data_dir(command)?,
+            Some(("cert" | "member" | "recover" | "token" | "upgrade", command)) => data_dir(command)?,
             _ => Vec::new(),
         };
         if !further.is_empty() {
@@ -114,10 +123,12 @@ impl Cli {
         match self.verb {
             Verb::Dev(dev) => dev.run(),
             Verb::Server(server) => server.run(),
+            Verb::Check(check) => check.run(&progress),
             Verb::Install { verb } => verb.run(&progress),
             Verb::Uninstall(uninstall) => uninstall.run(&progress),
             Verb::Agent(agent) => agent.run(),
             Verb::Token { verb } => verb.run(&progress),
+            Verb::Cert { verb } => verb.run(&progress),
             Verb::Member { verb } => verb.run(),
             Verb::Recover(recover) => recover.run(),
             Verb::Config { verb } => verb.run(),

@@ -2,19 +2,27 @@
 //! scheduler while this member leads, and on a worker node the node agent and the service proxy. It decides which
 //! identity each component's API client has. [`Agent`] is a worker node without a control plane.
 
+mod administration;
 mod advertising;
 mod agent;
 mod audit;
 mod certificates;
 mod client;
+pub mod clock;
 pub mod data_dir;
 mod joining;
 mod leading;
 mod metrics;
 mod node;
+mod node_name;
 mod peers;
+mod prepared;
+mod renewal;
 mod sealing;
+mod server_token;
+mod skew;
 mod tokens;
+mod vip;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,25 +30,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::authn::Anonymous;
-use access::pki::{Authority, Identity, Issued, Kubeconfig, Material, kubeconfig, serving_names};
-use access::seal::{Keyring, SystemRandom};
-use access::tokens::Signer;
+use access::pki::{Authority, Issued};
 use access::{Mode, UserInfo, groups, users};
-use apiserver::{ApiServer, Config, Kubelet, Remotes, RequestHeader, Tls};
+use apiserver::{ApiServer, Remotes, RequestHeader};
 use futures::FutureExt as _;
-use raft_store::{Options, Seams, Store};
+use jiff::SignedDuration;
+use raft_store::Store;
 use rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::cluster::{ClusterSettings, Wishes};
 use crate::failure::{Code, Failure, Step};
-use advertising::Advertising;
+use prepared::Prepared;
 
-pub use agent::{Agent, AgentConfig, Target};
+pub use administration::{Administration, Probe};
+pub use agent::servers::Health;
+pub use agent::{Agent, AgentConfig, Target, agent_renewal, ready_node};
 pub use audit::Audit;
-pub use node::{AGENT_PORT, Node, Profile};
+pub use node::{AGENT_PORT, DNS_PORT, Node, Profile};
 use peers::Peers;
-pub use peers::{Join, Listed, Members, Membership, PeersConfig, Role};
+pub use peers::{Join, Listed, Members, Membership, PeersConfig, Role, server_of};
 pub use tokens::{ListedToken, Tokens};
 
 /// The version that `/version` and the node agent report.
@@ -75,6 +84,8 @@ pub struct ServerConfig {
     pub administrator: Administrator,
     /// Whether the server starts without a key that stored Secrets need. They can then only be listed and deleted.
     pub accept_unreadable_secrets: bool,
+    /// Time without a report after which a node is not ready; the default if `None`.
+    pub node_grace: Option<SignedDuration>,
     /// Connections to other servers; `None` for a server that never gets any. Requires a data directory.
     pub peers: Option<PeersConfig>,
     /// What another program has prepared for a server that only it uses.
@@ -154,63 +165,34 @@ impl Server {
     ///
     /// # Errors
     /// The data directory, the keys or the sockets cannot be used, or no cluster admits this server.
-    pub async fn start(mut config: ServerConfig) -> Result<Self, Failure> {
-        if let Some(dir) = &config.data_dir {
-            data_dir::check(dir)?;
-        }
-        let peers = config.peers.take();
-        if let (Some(peers), Some(dir)) = (&peers, &config.data_dir) {
-            Peers::prepare(dir, peers).await?;
-        }
-        let cluster = ClusterSettings::establish(config.data_dir.as_deref(), &config.cluster)?;
-        let material = material(&config, &cluster)?;
-        let peers = match (peers, &config.data_dir) {
-            (Some(peers), Some(dir)) => Some(Peers::load(dir, peers)?),
-            _ => None,
-        };
-        let store = open_store(config.data_dir.as_deref(), peers.as_ref()).await?;
-        let access = std::mem::take(&mut config.access);
-        let keyring = match &config.data_dir {
-            Some(dir) => sealing::keyring(dir, &store, config.accept_unreadable_secrets)?,
-            None => Keyring::generate(&mut SystemRandom),
-        };
-        let mut api_config = api_config(&config, &material, access, keyring)?;
-        api_config.service_cidrs = vec![cluster.service_cidr.parts()];
-        api_config.audit = config.audit.open(config.data_dir.as_deref())?;
-        api_config.bootstrap_objects.extend(for_nodes(&config, peers.is_some(), &material, &cluster)?);
-        let tokens = api_config.signer.clone();
-        let metrics = metrics::Metrics::default();
-        api_config.component_metrics = Some(metrics.pages(config.node.is_some()));
-        let advertising = Advertising::new(&store, config.advertise.ip());
-        api_config.advertised = advertising.addresses();
-        let peering = CancellationToken::new();
-        if let Some(peers) = &peers {
-            peers.keep()?;
-            peers.serve(&store, &peering)?;
-            peers.admitted(&store).await?;
-            api_config.own_pages = Some(peers.pages(&material.authority, &store)?);
-        }
-        let api = ApiServer::new(api_config, store.clone());
+    pub async fn start(config: ServerConfig) -> Result<Self, Failure> {
+        let mut prepared = Prepared::new(config).await?;
+        let (api, store) = (prepared.api.clone(), prepared.store.clone());
         let stop = CancellationToken::new();
         let mut tasks = tokio::task::JoinSet::new();
-        for listener in std::mem::take(&mut config.listeners) {
+        for listener in std::mem::take(&mut prepared.config.listeners) {
             serve(&mut tasks, &api, listener)?;
         }
-        bootstrap(&api, &store, peers.as_ref()).await?;
-        write_kubeconfig(&config, &material)?;
-        let authority = Arc::new(
-            Authority::from_issued(material.authority.issued().clone())
-                .step("cannot prepare the certificates")?,
-        );
+        bootstrap(&api, &store, prepared.peers.as_ref()).await?;
+        let Prepared { config, cluster, material, mut renewal, peers, metrics, .. } = prepared;
+        renewal.kubeconfig.write(&material)?;
         let leader = leading::Parts {
-            authority,
+            authority: Arc::new(copy(&material.authority)?),
+            server_names: config.extra_names.clone(),
             cluster: cluster.clone(),
-            tokens,
+            tokens: prepared.tokens,
             metrics: metrics.controllers.clone(),
             is_for_tests: config.test.is_some(),
+            node_grace: config.node_grace.unwrap_or(controllers::NODE_GRACE),
         };
         leading::spawn(&mut tasks, &api, &store, &leader, &stop);
-        advertising.spawn(&mut tasks, &api, &stop);
+        prepared.advertising.spawn(&mut tasks, &api, &stop);
+        spawn_routes(&mut tasks, &api, (&config, peers.is_some()), &cluster, &stop);
+        if let (Some(token), Some(dir)) = (prepared.server_token, config.data_dir.clone()) {
+            let client = client::local(&api, administrator(), "kontiki", None);
+            let following = async move { token.follow(client, &dir).await };
+            tasks.spawn(stop.clone().run_until_cancelled_owned(following).map(drop));
+        }
         let (sender, failed) = tokio::sync::mpsc::channel(4);
         let node = config.node.as_ref().map(|node| (node.name.clone(), node.runtime_endpoint.clone()));
         if let Some(peers) = peers {
@@ -218,16 +200,22 @@ impl Server {
             tasks.spawn(stop.clone().run_until_cancelled_owned(watching).map(drop));
         }
         if let Some(node) = config.node {
-            let clients = node::Clients::of_server(&api, &material, &node)?;
+            let (clients, serving) = node::Clients::of_server(&api, &material, &node, renewal.dir())?;
+            renewal.add_node(serving);
             node::spawn(&mut tasks, clients, (node, &cluster, &metrics), &stop, sender)?;
         }
-        Ok(Self { api, store, stop, peering, tasks, node, failed })
+        tasks.spawn(stop.clone().run_until_cancelled_owned(renewal.run()).map(drop));
+        Ok(Self { api, store, stop, peering: prepared.peering, tasks, node, failed })
     }
 
     /// An API client with the permissions of the administrator.
     pub fn admin(&self) -> kube::Client {
-        let admin = UserInfo::authenticated(users::ADMIN, &[groups::MASTERS]);
-        client::local(&self.api, admin, "kontiki", None)
+        client::local(&self.api, administrator(), "kontiki", None)
+    }
+
+    /// Holds an address while this server leads.
+    pub fn hold(&mut self, vip: netproxy::Vip) {
+        self.tasks.spawn(vip::keep(vip, self.store.clone(), self.stop.clone()));
     }
 
     /// A token that is cancelled when the server begins to shut down.
@@ -291,19 +279,37 @@ impl Server {
     }
 }
 
-/// The objects that let worker nodes join. A server without a node and other servers is for tests, and has none.
-fn for_nodes(
-    config: &ServerConfig,
-    has_peers: bool,
-    material: &Material,
+/// Keeps the routes to pods that a server without a worker node needs for webhooks, aggregated APIs and the proxies of the
+/// API. A server without peers is for tests, and no node joins it.
+fn spawn_routes(
+    tasks: &mut tokio::task::JoinSet<()>,
+    api: &ApiServer,
+    (config, has_peers): (&ServerConfig, bool),
     cluster: &ClusterSettings,
-) -> Result<Vec<serde_json::Value>, Failure> {
-    match &config.data_dir {
-        Some(dir) if has_peers || config.node.is_some() => {
-            joining::prepare(dir, &material.authority, cluster)
-        }
-        _ => Ok(Vec::new()),
+    stop: &CancellationToken,
+) {
+    if config.node.is_some() || !has_peers {
+        return;
     }
+    let client = client::local(api, UserInfo::authenticated(users::PROXY, &[]), "kontiki-routes", None);
+    let pod_cidrs = vec![cluster.cluster_cidr.to_string()];
+    let options = netproxy::routes::Options {
+        node: None,
+        address: config.advertise.ip(),
+        pod_cidrs,
+        encrypts: false,
+        always_tunnels: false,
+    };
+    tasks.spawn(netproxy::routes::run(client, options, stop.clone()));
+}
+
+/// The identity of this process as a client of its own API.
+fn administrator() -> UserInfo {
+    UserInfo::authenticated(users::ADMIN, &[groups::MASTERS])
+}
+
+fn copy(authority: &Authority) -> Result<Authority, Failure> {
+    Authority::from_issued(authority.issued().clone()).step("cannot prepare the certificates")
 }
 
 /// Answers API requests on a socket.
@@ -338,18 +344,6 @@ async fn bootstrap(api: &ApiServer, store: &Store, peers: Option<&Peers>) -> Res
     }
 }
 
-/// Writes the administrator's kubeconfig.
-fn write_kubeconfig(config: &ServerConfig, material: &Material) -> Result<(), Failure> {
-    let text = kubeconfig(&Kubeconfig {
-        cluster: &config.context,
-        user: &format!("{}-admin", config.context),
-        server: &format!("https://{}", config.public),
-        authority_pem: &material.authority.certificate_pem(),
-        client: &material.admin,
-    });
-    write_private(&config.kubeconfig, &text)
-}
-
 /// Reports when the cluster has excluded this server, which then ends.
 async fn report_exclusion(peers: Peers, store: Store, failed: tokio::sync::mpsc::Sender<Failure>) {
     let failure = peers.excluded(&store).await;
@@ -363,98 +357,30 @@ fn panicked(failed: raft_store::Failed) -> Failure {
         .fix("start the server again, acknowledged writes are on disk; please report the panic")
 }
 
-async fn signalled() -> Result<(), Failure> {
+/// Waits for SIGINT or SIGTERM.
+///
+/// # Errors
+/// The signals cannot be received.
+pub async fn signalled() -> Result<(), Failure> {
+    signals()?.await
+}
+
+/// Receives SIGINT and SIGTERM from now on. The result ends with the first one. A program that prints that it is ready calls
+/// this before: its user may stop it at once.
+///
+/// # Errors
+/// The signals cannot be received.
+pub fn signals() -> Result<impl Future<Output = Result<(), Failure>>, Failure> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate()).step("cannot wait for SIGTERM")?;
-    tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        result = tokio::signal::ctrl_c() => result.step("cannot wait for SIGINT"),
-    }
-}
-
-async fn open_store(data_dir: Option<&Path>, peers: Option<&Peers>) -> Result<Store, Failure> {
-    let mut options = match data_dir {
-        Some(dir) => Options::in_dir(dir),
-        None => Options::in_memory(),
-    };
-    if let Some(peers) = peers {
-        options.member = peers.member();
-        options.peering = Some(peers.peering());
-    }
-    let opened = Store::open(options, Seams::system()).await;
-    opened.map_err(|error| data_dir::unopened(data_dir.unwrap_or(Path::new("/")), &error))
-}
-
-fn material(config: &ServerConfig, cluster: &ClusterSettings) -> Result<Material, Failure> {
-    let mut own: Vec<String> = config.extra_names.clone();
-    own.extend([config.advertise.ip().to_string(), config.public.ip().to_string()]);
-    own.extend(config.node.as_ref().map(|node| node.name.clone()));
-    let names = serving_names(cluster.service_cidr.address(1).into(), &cluster.cluster_domain, &own);
-    let identity = match config.administrator {
-        Administrator::Privileged => Identity::privileged(names),
-        Administrator::ByRole => Identity::installed(names),
-    };
-    let now = jiff::Timestamp::now();
-    match &config.data_dir {
-        Some(dir) => Material::load_or_create(&dir.join("pki"), &identity, now)
-            .map_err(|error| data_dir::explained(dir, "cannot prepare the certificates", &error)),
-        None => Material::in_memory(&identity, now).step("cannot prepare the certificates"),
-    }
-}
-
-fn api_config(
-    config: &ServerConfig,
-    material: &Material,
-    allowed: Access,
-    keyring: Keyring,
-) -> Result<Config, Failure> {
-    let signer = match &config.data_dir {
-        Some(dir) => Signer::load_or_generate(&dir.join("pki/service-account.key"))
-            .step("cannot read the key that signs service account tokens")?,
-        None => Signer::generate(),
-    };
-    let authority = material.authority.certificate().clone();
-    let mut api = Config::new(signer);
-    api.tls = Some(Tls {
-        // The authority is part of the chain because a joining server knows only its hash.
-        chain: vec![material.serving.certificate.clone(), authority.clone()],
-        key: material.serving.key(),
-        client_roots: vec![authority.clone()],
-    });
-    if let (Some(test), Some(tls)) = (&config.test, &mut api.tls) {
-        tls.chain = vec![test.serving.certificate.clone()];
-        tls.key = test.serving.key();
-        tls.client_roots.extend(test.client_authorities.iter().cloned());
-        api.pods_need_accounts = test.needs_accounts;
-    }
-    api.kubelet = Some(Kubelet {
-        chain: vec![material.kubelet_client.certificate.clone()],
-        key: material.kubelet_client.key(),
-        roots: vec![authority],
-    });
-    api.keyring = Some(Arc::new(keyring));
-    api.accepts_lost = config.accept_unreadable_secrets;
-    let hostname = nix::unistd::gethostname().step("cannot read the host name")?;
-    api.hostname = hostname.to_string_lossy().to_lowercase();
-    // Several servers may run on one host; their addresses or ports differ.
-    api.identity = format!("{} {} {}", api.hostname, config.advertise.ip(), config.public.port());
-    api.port = config.advertise.port();
-    VERSION.clone_into(&mut api.version);
-    api.authority_pem = material.authority.certificate_pem();
-    api.anonymous = allowed.anonymous;
-    api.remotes = allowed.remotes;
-    api.authorizers = allowed.authorizers;
-    api.request_header = allowed.request_header.map(Arc::new);
-    if config.administrator == Administrator::ByRole {
-        let url = format!("https://{}", config.advertise);
-        api.bootstrap_objects = access::bootstrap::installed(&url, &api.authority_pem);
-    }
-    // Without nodes, as in `kontiki dev`, nothing could provide a volume or a measurement.
-    if config.node.is_some() || config.administrator == Administrator::ByRole {
-        api.bootstrap_objects.push(controllers::local_storage_class());
-        api.resource_metrics = true;
-    }
-    Ok(api)
+    let mut interrupt = signal(SignalKind::interrupt()).step("cannot wait for SIGINT")?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+        Ok(())
+    })
 }
 
 /// Atomically writes a file that only its owner can read. The owner is that of the directory: with sudo, the kubeconfig

@@ -24,6 +24,8 @@ pub enum Code {
     Conflict = 7,
     /// The caller lacks root, an RBAC permission or a valid token.
     Permission = 8,
+    /// The versions of two programs do not fit.
+    Skew = 11,
 }
 
 /// A failure as the user sees it. A process passes it to the command that started it as JSON.

@@ -2,15 +2,17 @@
 
 mod configuration;
 mod removal;
+mod role;
 
 use std::fmt;
 use std::fs::Permissions;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::compose::{Members, run};
+use crate::check::{Outcome, Wanted};
+use crate::compose::{Members, ready_node, run};
 use crate::config::files::Settings;
 use crate::failure::{Code, Failure, Step};
 use crate::local::shell;
@@ -18,14 +20,14 @@ use crate::progress::Progress;
 
 pub use configuration::Configuration;
 pub use removal::uninstall;
+pub use role::Role;
 
 const CONFIG: &str = "/etc/kontiki/config.yaml";
 const TOKEN: &str = "/etc/kontiki/token";
 const UNIT: &str = "/etc/systemd/system/kontiki.service";
 const BINARY: &str = "/usr/local/bin/kontiki";
-/// The unit that docs/service.md describes.
-const UNIT_TEXT: &str = include_str!("../examples/service/kontiki.service");
-/// How long a server may take to answer after its start. A joining server receives all data first.
+/// How long a server may take to answer after its start, and a worker node to become Ready. A joining server receives all
+/// data first.
 const START_MAX: Duration = Duration::from_secs(120);
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 
@@ -49,8 +51,10 @@ impl Installation {
     /// Decides which files are written.
     ///
     /// # Errors
-    /// The host has another configuration, and `force` is not set.
+    /// The host has another configuration, and `force` is not set, or it has an installation with the other role.
     pub fn plan(configuration: &Configuration, force: bool) -> Result<Self, Failure> {
+        let role = configuration.role;
+        role.refuse_other()?;
         let own = std::env::current_exe().step("cannot find the program of this process")?;
         // A program in /usr/bin belongs to a package.
         let is_packaged = own.parent() == Some(Path::new("/usr/bin"));
@@ -58,13 +62,13 @@ impl Installation {
         let mut files = Vec::new();
         if !configuration.is_empty() {
             let text = configuration.yaml();
-            refuse_other(&text, force)?;
+            refuse_other(&text, role, force)?;
             files.push(File { path: CONFIG.into(), mode: 0o644, text });
         }
         if let Some(token) = &configuration.token {
             files.push(File { path: TOKEN.into(), mode: 0o600, text: format!("{token}\n") });
         }
-        let text = UNIT_TEXT.replace(BINARY, &program.to_string_lossy());
+        let text = role.unit().replace(BINARY, &program.to_string_lossy());
         files.push(File { path: UNIT.into(), mode: 0o644, text });
         Ok(Self { files, binary })
     }
@@ -93,43 +97,76 @@ impl Installation {
     }
 }
 
-/// Starts the service, or restarts it, and waits until the server answers. Returns the administrator's kubeconfig.
+/// Checks whether this host can run what the configuration describes. Writes warnings and failures to stderr.
+///
+/// # Errors
+/// The host does not meet the requirements.
+pub fn check(configuration: &Configuration) -> Result<(), Failure> {
+    need_root("install")?;
+    // Without flags, the present configuration stays.
+    let settings = if configuration.is_empty() { Settings::read(None)? } else { Settings::default() };
+    let wanted = Wanted::new(configuration.role, |name| {
+        let present = || settings.node.get(name)?.values.first().cloned();
+        configuration.value(name).or_else(present)
+    })?;
+    let findings = crate::check::check(&wanted);
+    for finding in findings.iter().filter(|finding| finding.result != Outcome::Ok) {
+        // A closed stderr does not change the result.
+        let _ = writeln!(std::io::stderr(), "{finding}");
+    }
+    let refusal = crate::check::refusal(&findings, configuration.role);
+    refusal.map_or(Ok(()), Err)
+}
+
+/// Starts the service, or restarts it, and waits until it works. Returns what the user needs next: the administrator's
+/// kubeconfig, or the name of the node.
 ///
 /// # Errors
 /// The service does not start. The failure contains the end of its log.
-pub fn start(progress: &Progress) -> Result<PathBuf, Failure> {
+pub fn start(role: Role, progress: &Progress) -> Result<String, Failure> {
     let settings = Settings::read(None)?;
     let value = |name: &str, default: &str| {
         let setting = settings.node.get(name).and_then(|setting| setting.values.first());
         setting.map_or_else(|| default.to_owned(), Clone::clone)
     };
-    let url = format!("https://127.0.0.1:{}", value("port", "6443"));
-    let token = Path::new(&value("data-dir", "/var/lib/kontiki")).join("server/join-token");
-    let kubeconfig = PathBuf::from(value("kubeconfig", "/etc/kontiki/kubeconfig"));
+    let data = PathBuf::from(value("data-dir", "/var/lib/kontiki"));
     let running = progress.step("starting the service kontiki");
     shell::run("systemctl daemon-reload")?;
     shell::run("systemctl enable kontiki")?;
     shell::run("systemctl restart kontiki")?;
-    let answers = || {
-        let members = Members::at(&url, &token)?;
-        run(async { members.list().await })?;
-        // Written last.
-        std::fs::metadata(&kubeconfig).step("the API is not ready").map(drop)
-    };
-    match wait(answers) {
-        Ok(()) => running.done("the server answers"),
-        Err(failure) => {
-            running.failed();
-            return Err(failure);
+    let result = match role {
+        Role::Server => {
+            let url = format!("https://127.0.0.1:{}", value("port", "6443"));
+            let token = data.join("server/join-token");
+            let kubeconfig = PathBuf::from(value("kubeconfig", "/etc/kontiki/kubeconfig"));
+            wait("the server does not answer", || {
+                let members = Members::at(&url, &token)?;
+                run(async { members.list().await })?;
+                // Written last.
+                std::fs::metadata(&kubeconfig).step("the API is not ready")?;
+                Ok(format!("export KUBECONFIG={}", kubeconfig.display()))
+            })
         }
+        Role::Agent => wait("the node does not become Ready", || {
+            let node = run(ready_node(&data.join("agent")))?;
+            Ok(format!("node {node} is Ready"))
+        }),
+    };
+    match result {
+        Ok(_) => running.done("the service kontiki works"),
+        Err(_) => running.failed(),
     }
-    Ok(kubeconfig)
+    result
 }
 
-fn wait(answers: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
+/// Waits until `works` succeeds. `what` is the text of the failure.
+fn wait(what: &str, works: impl Fn() -> Result<String, Failure>) -> Result<String, Failure> {
     let began = Instant::now();
     loop {
-        let Err(why) = answers() else { return Ok(()) };
+        let why = match works() {
+            Ok(result) => return Ok(result),
+            Err(why) => why,
+        };
         // systemd starts a service that has failed again and again.
         let restarts = shell::run("systemctl show --property NRestarts --value kontiki").unwrap_or_default();
         let has_ended = !matches!(restarts.trim(), "" | "0");
@@ -137,9 +174,7 @@ fn wait(answers: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
             let log = shell::run("journalctl --unit kontiki --lines 10 --output cat").unwrap_or_default();
             let code = if has_ended { Code::Other } else { Code::TimedOut };
             let why = if log.trim().is_empty() { why.to_string() } else { log.trim().to_owned() };
-            return Err(Failure::new(code, "the server does not answer")
-                .why(why)
-                .fix("read its log with: journalctl -u kontiki"));
+            return Err(Failure::new(code, what).why(why).fix("read its log with: journalctl -u kontiki"));
         }
         std::thread::sleep(POLL_PAUSE);
     }
@@ -159,14 +194,15 @@ impl fmt::Display for Installation {
     }
 }
 
-fn refuse_other(text: &str, force: bool) -> Result<(), Failure> {
+fn refuse_other(text: &str, role: Role, force: bool) -> Result<(), Failure> {
     match std::fs::read_to_string(CONFIG) {
-        Ok(present) if present != text && !force => Err(Failure::new(
-            Code::Conflict,
-            "this host has another configuration",
-        )
-        .why(format!("{CONFIG} differs from the given flags"))
-        .fix("edit the file and run `kontiki install server` without flags, or replace it with --force")),
+        Ok(present) if present != text && !force => {
+            Err(Failure::new(Code::Conflict, "this host has another configuration")
+                .why(format!("{CONFIG} differs from the given flags"))
+                .fix(format!(
+                    "edit the file and run `kontiki install {role}` without flags, or replace it with --force"
+                )))
+        }
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(error).step(&format!("cannot read {CONFIG}"))
         }

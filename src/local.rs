@@ -4,9 +4,11 @@
 //!
 //! The directory of a cluster has a folder for each of its hosts. The first server exists in every cluster.
 
+mod balancer;
 mod caller;
 mod cgroup;
 mod containerd;
+mod drain;
 mod host;
 mod images;
 mod layout;
@@ -19,6 +21,7 @@ mod published;
 mod root;
 mod settings;
 pub mod shell;
+mod single;
 mod start;
 
 use std::path::Path;
@@ -27,9 +30,11 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+pub use balancer::Balancer;
 pub use host::HostProcess;
 pub use logs::Logs;
 pub use published::Published;
+pub use single::{Extent, NewRole, OneHost, add, connect, remove, resume};
 pub use start::{Create, Start};
 
 use crate::cli::answer;
@@ -68,7 +73,8 @@ pub fn delete(name: &str, progress: &Progress) -> Result<(), Failure> {
     let step = progress.step("stopping");
     let hosts = hosts(&cluster);
     stop_processes(&hosts);
-    cgroup::remove(&cluster)?;
+    balancer::stop(&cluster);
+    cgroup::remove(&cluster.cgroup())?;
     for host in &hosts {
         outside::disconnect(&cluster, host);
         network::remove_host(host);
@@ -95,6 +101,7 @@ pub fn stop(name: &str, progress: &Progress) -> Result<(), Failure> {
             .why(format!("process {pid} is still running after {STOP_MAX:?}"))
             .fix(format!("see the log: {}", about("logs", name))));
     }
+    balancer::stop(&cluster);
     step.done(&format!("cluster {name} stopped; its containers keep running"));
     Ok(())
 }
@@ -196,9 +203,9 @@ pub fn remove_ports(name: &str, ports: &[u16], progress: &Progress) -> Result<()
 fn publish_ports(cluster: &Cluster, wanted: &Settings, progress: &Progress) -> Result<(), Failure> {
     need_root("the cluster's files belong to root")?;
     let step = progress.step("published ports");
-    let host = cluster.server();
-    if running(&host).is_some() {
-        publish::change(&host, &wanted.ports)?;
+    if hosts(cluster).iter().any(|host| running(host).is_some()) {
+        balancer::ensure(cluster)?;
+        publish::change(cluster, &wanted.ports)?;
     }
     wanted.write(cluster)?;
     let ports: Vec<String> = wanted.ports.iter().map(ToString::to_string).collect();
@@ -256,6 +263,8 @@ fn stop_processes(hosts: &[Host]) {
     for pid in hosts.iter().filter_map(running) {
         // The process may exit between the check and the signal.
         let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
+        // A paused process acts on it when it goes on.
+        let _ = kill(Pid::from_raw(pid), Signal::SIGCONT);
     }
     let began = std::time::Instant::now();
     while hosts.iter().any(|host| running(host).is_some()) && began.elapsed() < STOP_MAX {
@@ -275,16 +284,27 @@ fn hosts(cluster: &Cluster) -> Vec<Host> {
     hosts
 }
 
-/// Returns the id of the host's kontiki process if it is running. The pid file alone does not show that, because
-/// another process may have got the same id since.
+/// Returns the id of the host's kontiki process if it is running.
 fn running(host: &Host) -> Option<i32> {
-    let pid: i32 = std::fs::read_to_string(host.pid_file()).ok()?.trim().parse().ok()?;
+    running_process(&host.pid_file(), &["host", &host.cluster().name, &host.name])
+        // The process of an only server may be of an older version, which did not name the host.
+        .or_else(|| {
+            let pid = running_process(&host.pid_file(), &["host", &host.cluster().name])?;
+            (!command_line(pid)?.contains(&"--host".to_owned())).then_some(pid)
+        })
+}
+
+/// Returns the id in a pid file if its process runs with these words on its command line. The file alone does not show that,
+/// because another process may have got the same id since.
+fn running_process(pid_file: &Path, words: &[&str]) -> Option<i32> {
+    let pid: i32 = std::fs::read_to_string(pid_file).ok()?.trim().parse().ok()?;
+    let command = command_line(pid)?;
+    words.iter().all(|word| command.iter().any(|given| given == word)).then_some(pid)
+}
+
+fn command_line(pid: i32) -> Option<Vec<String>> {
     let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let words: Vec<&[u8]> = command.split(|byte| *byte == 0).collect();
-    let name = host.cluster().name.as_bytes();
-    // The process of an only server may be of an older version, which did not name the host.
-    let is_host = words.contains(&host.name.as_bytes()) || !words.contains(&b"--host".as_slice());
-    (words.contains(&b"host".as_slice()) && words.contains(&name) && is_host).then_some(pid)
+    Some(command.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect())
 }
 
 fn existing(name: &str) -> Result<Cluster, Failure> {

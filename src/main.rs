@@ -1,6 +1,8 @@
 //! Entry point of the `kontiki` binary: parses the command line, runs the command and turns its result into an exit
 //! code.
 
+mod certificates;
+mod check;
 mod cli;
 mod compose;
 mod config;

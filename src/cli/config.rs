@@ -6,17 +6,19 @@ use std::path::PathBuf;
 use clap::{Arg, Args, Command, FromArgMatches as _, Subcommand};
 use serde::Serialize;
 
+use super::answer;
 use super::member::Output;
-use super::{answer, server};
 use crate::config::cluster::{ClusterSettings, Wanted, Wishes};
 use crate::config::files::{Settings, is_setting};
 use crate::failure::{Code, Failure, Step};
+use crate::install::Role;
 
 const DEFAULT: &str = "default";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Config {
-    /// Show the settings that `kontiki server` has without flags, from the configuration files and the environment.
+    /// Show the settings that `kontiki server` has without flags, from the configuration files and the environment. On a host
+    /// with `kontiki install agent`, show those of `kontiki agent`.
     Show(Show),
 }
 
@@ -53,15 +55,17 @@ impl Config {
 impl Show {
     fn run(&self) -> Result<(), Failure> {
         let root = super::built();
-        let server = server::command(&root);
-        let settings = super::settings(server, self.config.clone())?;
-        let words = [OsString::from("kontiki"), "server".into()];
-        let arguments = words.into_iter().chain(settings.arguments(&root, server, None)?);
+        let role = Role::installed().unwrap_or_default().to_string();
+        let command = root.find_subcommand(&role).expect("the command exists");
+        let settings = super::settings(command, self.config.clone())?;
+        let words = [OsString::from("kontiki"), role.clone().into()];
+        let arguments = words.into_iter().chain(settings.arguments(&root, command, None)?);
         let matches = root.clone().try_get_matches_from(arguments).step("cannot use the settings")?;
+        // Only a server has flags for the settings of the cluster.
         let flags = matches.subcommand_matches("server").map(Wanted::from_arg_matches);
         let flags = flags.transpose().step("cannot use the settings")?.unwrap_or_default();
-        let mut lines = node_lines(server, &settings);
-        lines.extend(cluster_lines(&lines, &Wishes { flags, file: settings.cluster })?);
+        let mut lines = node_lines(command, &settings);
+        lines.extend(cluster_lines(&lines, &role, &Wishes { flags, file: settings.cluster })?);
         if let Some(unknown) = self.settings.iter().find(|name| lines.iter().all(|line| line.name != **name))
         {
             return Err(Failure::new(Code::NotFound, format!("there is no setting {unknown}"))
@@ -82,8 +86,8 @@ impl Show {
     }
 }
 
-fn node_lines(server: &Command, settings: &Settings) -> Vec<Line> {
-    let shown = server.get_arguments().filter(|argument| is_setting(argument) && !argument.is_hide_set());
+fn node_lines(command: &Command, settings: &Settings) -> Vec<Line> {
+    let shown = command.get_arguments().filter(|argument| is_setting(argument) && !argument.is_hide_set());
     let line = |argument: &Arg| {
         let name = argument.get_long()?.to_owned();
         let (value, origin) = match settings.node.get(&name) {
@@ -103,10 +107,10 @@ fn node_lines(server: &Command, settings: &Settings) -> Vec<Line> {
 }
 
 /// The settings of the cluster: those that it has, or before the first start those that it will get.
-fn cluster_lines(node: &[Line], wishes: &Wishes) -> Result<Vec<Line>, Failure> {
+fn cluster_lines(node: &[Line], role: &str, wishes: &Wishes) -> Result<Vec<Line>, Failure> {
     let data =
         node.iter().find(|line| line.name == "data-dir").map(|line| PathBuf::from(OsStr::new(&line.value)));
-    let present = ClusterSettings::read(&data.unwrap_or_default().join("server"))?;
+    let present = ClusterSettings::read(&data.unwrap_or_default().join(role))?;
     let origin = if present.is_some() { "cluster" } else { "takes effect at the first start" };
     let cluster = match present {
         Some(cluster) => cluster,

@@ -14,7 +14,7 @@ use clap::{Args, Subcommand};
 use super::access::AccessFlags;
 use super::answer;
 use super::audit::AuditFlags;
-use crate::compose::{Access, Administrator, Audit, Server, ServerConfig, run};
+use crate::compose::{Access, Administrator, Audit, Server, ServerConfig, run, signals};
 use crate::config::cluster::Wishes;
 use crate::failure::{Code, Failure, Step};
 
@@ -66,17 +66,19 @@ impl Dev {
             data_dir: self.data_dir,
             audit: self.audit.options(),
             accept_unreadable_secrets: self.accept_unreadable_secrets,
+            node_grace: None,
             access: self.access.read()?,
             ..Self::config(self.port, &path)?
         };
         run(async {
             let server = Server::start(config).await?;
+            let stopped = signals()?;
             let ms = began.elapsed().as_millis();
             answer(&format!(
                 "KUBECONFIG={}        # ready in {ms} ms; Ctrl-C removes everything",
                 path.display()
             ))?;
-            server.until_stopped().await
+            server.until(stopped).await
         })
     }
 
@@ -100,6 +102,7 @@ impl Dev {
             cluster: Wishes::default(),
             extra_names: Vec::new(),
             accept_unreadable_secrets: false,
+            node_grace: None,
             access: Access::default(),
             administrator: Administrator::Privileged,
             peers: None,

@@ -1,12 +1,12 @@
-//! `kontiki install` and `kontiki uninstall`: a server that systemd starts with the host.
+//! `kontiki install` and `kontiki uninstall`: a server or a worker node that systemd starts with the host.
 
 use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
 
-use super::{answer, server};
+use super::{agent, answer, server};
 use crate::failure::Failure;
-use crate::install::{Configuration, Installation};
+use crate::install::{Configuration, Installation, Role};
 use crate::progress::Progress;
 
 #[derive(Debug, Subcommand)]
@@ -16,10 +16,32 @@ pub(super) enum Install {
     /// The flags of `kontiki server` are written to /etc/kontiki/config.yaml. Without any, the present configuration stays,
     /// and the binary is replaced by this one.
     Server(Box<InstallServer>),
+    /// Install a worker node that joins the cluster of a server.
+    ///
+    /// The flags of `kontiki agent` are written to /etc/kontiki/config.yaml. Without any, the present configuration stays,
+    /// and the binary is replaced by this one.
+    Agent(Box<InstallAgent>),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct InstallServer {
+    #[command(flatten)]
+    how: How,
+    #[command(flatten)]
+    server: server::Server,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct InstallAgent {
+    #[command(flatten)]
+    how: How,
+    #[command(flatten)]
+    agent: agent::Agent,
+}
+
+/// How to install.
+#[derive(Debug, Args)]
+struct How {
     /// Print the files that would be written, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -29,8 +51,9 @@ pub(super) struct InstallServer {
     /// Replace a configuration that differs.
     #[arg(long)]
     force: bool,
-    #[command(flatten)]
-    server: server::Server,
+    /// Install although `kontiki check` finds that this host does not meet the requirements.
+    #[arg(long)]
+    no_check: bool,
 }
 
 /// Flags of `kontiki uninstall`.
@@ -46,26 +69,33 @@ pub(super) struct Uninstall {
 
 impl Install {
     pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
-        let Self::Server(given) = self;
+        let (role, how) = match &self {
+            Self::Server(given) => (Role::Server, &given.how),
+            Self::Agent(given) => (Role::Agent, &given.how),
+        };
         // The values of the flags are checked by now. The file gets them as they were typed.
         let root = super::built();
         let words: Vec<OsString> = std::env::args_os().collect();
         let matches = root.clone().get_matches_from(words);
+        let name = role.to_string();
         let flags = matches
             .subcommand_matches("install")
-            .and_then(|install| install.subcommand_matches("server"))
+            .and_then(|install| install.subcommand_matches(&name))
             .expect("this command was given");
-        let configuration = Configuration::of_flags(server::command(&root), flags)?;
-        let installation = Installation::plan(&configuration, given.force)?;
-        if given.dry_run {
+        let command = root.find_subcommand(&name).expect("the command exists");
+        let configuration = Configuration::of_flags(role, command, flags)?;
+        let installation = Installation::plan(&configuration, how.force)?;
+        if how.dry_run {
             return answer(installation.to_string().trim_end());
         }
+        if !how.no_check {
+            crate::install::check(&configuration)?;
+        }
         installation.write(progress)?;
-        if given.no_start {
+        if how.no_start {
             return answer("start it with: systemctl enable --now kontiki");
         }
-        let kubeconfig = crate::install::start(progress)?;
-        answer(&format!("export KUBECONFIG={}", kubeconfig.display()))
+        answer(&crate::install::start(role, progress)?)
     }
 }
 

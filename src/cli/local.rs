@@ -23,6 +23,30 @@ pub(super) enum Local {
         #[arg(short, long, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
+    /// Add hosts to a running cluster, or remove them.
+    Node {
+        #[command(subcommand)]
+        verb: Node,
+    },
+    /// Kill the kontiki process of a host, to test failover; its containers keep running.
+    Kill(local::Extent),
+    /// Let the kontiki process of a host hang until `resume`, to test failover.
+    Pause(local::Extent),
+    /// Let a paused host go on.
+    Resume(local::OneHost),
+    /// Stop the kontiki process of a host, and start it again. Also starts a host that was killed.
+    Restart {
+        #[command(flatten)]
+        host: local::Extent,
+        /// Seconds to wait until the node is Ready.
+        #[arg(long, default_value_t = 60)]
+        timeout: u64,
+    },
+    /// Disturb the network of a host, to test failover.
+    Fault {
+        #[command(subcommand)]
+        verb: Fault,
+    },
     /// Print the path of a cluster's kubeconfig.
     Kubeconfig(Name),
     /// Print the log of a host.
@@ -46,6 +70,35 @@ pub(super) enum Local {
     /// The process that runs one host of a cluster; started by `create`.
     #[command(hide = true)]
     Host(local::HostProcess),
+    /// The process that owns the ports of a cluster on this machine; started by `create`.
+    #[command(hide = true)]
+    Balancer(local::Balancer),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Node {
+    /// Add a host, with the images that the cluster has.
+    Add {
+        /// What the host runs.
+        #[arg(long, value_enum, default_value_t = local::NewRole::Agent)]
+        role: local::NewRole,
+        /// The cluster's name.
+        #[arg(long, default_value = DEFAULT_NAME)]
+        name: String,
+        /// Seconds to wait until the node is Ready.
+        #[arg(long, default_value_t = 60)]
+        timeout: u64,
+    },
+    /// Move the pods of a host to other hosts, and remove it.
+    Remove(local::OneHost),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Fault {
+    /// Disconnect a host from the other hosts and from the machine.
+    Partition(local::OneHost),
+    /// Connect a host again.
+    Heal(local::OneHost),
 }
 
 #[derive(Debug, Subcommand)]
@@ -127,7 +180,20 @@ impl Local {
                 Port::Add { ports, name } => local::add_ports(&name, &ports, progress),
                 Port::Remove { ports, name } => local::remove_ports(&name, &ports, progress),
             },
+            Self::Node { verb } => match verb {
+                Node::Add { role, name, timeout } => local::add(&name, role, timeout, progress),
+                Node::Remove(host) => local::remove(&host, progress),
+            },
+            Self::Kill(host) => host.kill(progress),
+            Self::Pause(host) => host.pause(progress),
+            Self::Resume(host) => local::resume(&host, progress),
+            Self::Restart { host, timeout } => host.restart(timeout, progress),
+            Self::Fault { verb } => match verb {
+                Fault::Partition(host) => local::connect(&host, false, progress),
+                Fault::Heal(host) => local::connect(&host, true, progress),
+            },
             Self::Host(host) => host.run(),
+            Self::Balancer(balancer) => balancer.run(),
         }
     }
 }

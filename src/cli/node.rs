@@ -6,10 +6,10 @@ use std::str::FromStr;
 
 use access::node::restriction::is_forbidden_label;
 use apiserver::label_names::{key_problems, value_problems};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use k8s::k8s_openapi::api::core::v1::Taint;
 use netproxy::ProxyMode;
-use nodeagent::{MAX_PODS, Reserved};
+use nodeagent::{Kubelet, MAX_PODS, Reserved};
 use values::quantity::Quantity;
 
 use crate::compose::{Node, Profile};
@@ -20,6 +20,10 @@ const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Worker node")]
 pub(super) struct NodeFlags {
+    /// What connects the pods of this node: builtin, vxlan for networks that drop packets with the addresses of pods, or none
+    /// for a CNI plugin that is installed separately.
+    #[arg(long, value_enum, default_value_t = Cni::Builtin, value_name = "NETWORK")]
+    cni: Cni,
     /// Label of the Node object. May be given more than once.
     #[arg(long = "node-label", value_name = "KEY=VALUE")]
     labels: Vec<Label>,
@@ -35,6 +39,16 @@ pub(super) struct NodeFlags {
     /// Resources that the rest of the system needs and pods may not request.
     #[arg(long, value_name = "RESOURCES", value_parser = reserved)]
     system_reserved: Option<Reserved>,
+    /// Further settings of the node in a file of upstream's kind KubeletConfiguration, such as staticPodPath.
+    #[arg(long, value_name = "FILE", value_parser = kubelet)]
+    kubelet_config: Option<Kubelet>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Cni {
+    Builtin,
+    Vxlan,
+    None,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +75,8 @@ impl NodeFlags {
             pods_dir: "/var/lib/kubelet".into(),
             logs_dir: "/var/log/pods".into(),
             log_links_dir: Some("/var/log/containers".into()),
-            cni_conf_dir: "/etc/cni/net.d".into(),
+            cni_conf_dir: (self.cni != Cni::None).then(|| "/etc/cni/net.d".into()),
+            always_tunnels: self.cni == Cni::Vxlan,
             cni_data_dir: "/var/lib/cni/networks".into(),
             cgroup_parent: "/kubepods".to_owned(),
             restrict_oom_score_adj: false,
@@ -78,6 +93,7 @@ impl NodeFlags {
             labels: self.labels.iter().map(|Label(key, value)| (key.clone(), value.clone())).collect(),
             taints: self.taints.clone(),
             max_pods: self.max_pods,
+            kubelet: self.kubelet_config.clone().unwrap_or_default(),
             reserved: Reserved {
                 cpu_millis: kube.cpu_millis.saturating_add(system.cpu_millis),
                 memory_bytes: kube.memory_bytes.saturating_add(system.memory_bytes),
@@ -120,6 +136,10 @@ fn taint(text: &str) -> Result<Taint, String> {
         effect: effect.to_owned(),
         time_added: None,
     })
+}
+
+fn kubelet(path: &str) -> Result<Kubelet, String> {
+    Kubelet::read(Path::new(path)).map_err(|error| error.to_string())
 }
 
 fn reserved(text: &str) -> Result<Reserved, String> {

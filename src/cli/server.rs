@@ -1,17 +1,18 @@
 //! `kontiki server`: a control-plane replica on this host, and a worker node unless `--no-agent` is given.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 
 use clap::{Args, Command};
-use netproxy::ProxyMode;
+use netproxy::{ProxyMode, Vip};
 
 use super::access::AccessFlags;
 use super::answer;
 use super::audit::AuditFlags;
 use super::node::{NodeFlags, node_name};
 use super::token::TokenFlags;
-use crate::compose::{Administrator, Join, Node, PeersConfig, Server as Running, ServerConfig, run};
+use crate::compose::{Administrator, Join, Node, PeersConfig, Server as Running, ServerConfig, run, signals};
 use crate::config::address::{self, Addresses, Bound};
 use crate::config::cluster::{Wanted, Wishes};
 use crate::config::files::Settings;
@@ -37,6 +38,10 @@ pub(super) struct Server {
     /// host sends from.
     #[arg(long)]
     advertise_address: Option<IpAddr>,
+    /// Address that one living server has at a time, so that clients outside the cluster need no other. It belongs to the
+    /// network of the servers, and all of them get the same.
+    #[arg(long, value_name = "ADDRESS")]
+    vip: Option<IpAddr>,
     /// Name of this node; the host name if not given.
     #[arg(long)]
     name: Option<String>,
@@ -66,6 +71,9 @@ pub(super) struct Server {
     /// Start without the key of stored Secrets (encryption.key). They can then only be listed and deleted.
     #[arg(long)]
     accept_unreadable_secrets: bool,
+    /// Time without a report after which a node is NotReady, such as 40s. Nodes report every 10 seconds.
+    #[arg(long, default_value = "40s", value_name = "DURATION")]
+    node_monitor_grace_period: jiff::SignedDuration,
     #[command(flatten)]
     audit: AuditFlags,
     #[command(flatten)]
@@ -87,7 +95,9 @@ impl Server {
         let listener = listen(self.bind, self.port, Some("--port"))?;
         let peer_listener = listen(self.bind, self.peer_port, Some("--peer-port"))?;
         let host = address::Host::read();
-        let addresses = Addresses::choose(Bound::of(&listener)?, self.advertise_address, &host)?;
+        let bound = Bound::of(&listener)?;
+        let addresses = Addresses::choose(bound, self.advertise_address, &host)?;
+        let vip = self.vip.map(|vip| prepare_vip(vip, bound, &addresses)).transpose()?;
         let port = bound_port(&listener)?;
         if addresses.advertise.is_loopback() && !self.no_agent {
             tracing::warn!(
@@ -115,17 +125,22 @@ impl Server {
                 flags: self.cluster.clone(),
                 file: Settings::read(self.config.as_deref())?.cluster,
             },
-            extra_names: self.tls_san.clone(),
+            extra_names: self.tls_san.iter().cloned().chain(self.vip.map(|vip| vip.to_string())).collect(),
             accept_unreadable_secrets: self.accept_unreadable_secrets,
+            node_grace: Some(self.node_monitor_grace_period),
             access: self.access.read()?,
             administrator: Administrator::ByRole,
             peers: Some(peers),
         };
         run(async {
             let mut server = Running::start(config).await?;
+            if let Some(vip) = vip {
+                server.hold(vip);
+            }
+            let stopped = signals()?;
             answer(&format!("export KUBECONFIG={}", self.kubeconfig.display()))?;
             server.log_node();
-            server.until_stopped().await
+            server.until(stopped).await
         })
     }
 
@@ -142,6 +157,25 @@ impl Server {
     }
 }
 
+/// Checks whether this server can hold the address of `--vip`.
+fn prepare_vip(vip: IpAddr, bound: Bound, addresses: &Addresses) -> Result<Vip, Failure> {
+    let failed = |code| Failure::new(code, format!("this server cannot hold {vip}, the address of --vip"));
+    if !bound.accepts_later(vip) {
+        let all = if vip.is_ipv4() { "0.0.0.0" } else { "::" };
+        return Err(failed(Code::Usage)
+            .why("the API server does not listen on this address")
+            .fix(format!("listen on all addresses with --bind {all}")));
+    }
+    Vip::prepare(vip, addresses.node).map_err(|error| match error.kind() {
+        ErrorKind::PermissionDenied => {
+            failed(Code::Permission).why("only root can assign addresses").fix("run the server with sudo")
+        }
+        _ => failed(Code::Usage)
+            .why(error)
+            .fix("pass an address in the network of the servers that no host has"),
+    })
+}
+
 /// The part of the command line that describes `kontiki server`.
 pub(super) fn command(root: &Command) -> &Command {
     root.find_subcommand("server").expect("the command exists")
@@ -151,12 +185,14 @@ pub(super) fn command(root: &Command) -> &Command {
 pub(super) fn listen(address: IpAddr, port: u16, flag: Option<&str>) -> Result<TcpListener, Failure> {
     TcpListener::bind((address, port)).map_err(|error| {
         let stop = "stop the process that uses this port";
-        Failure::new(Code::Conflict, format!("cannot listen on {address}:{port}")).why(error).fix(
-            match flag {
-                Some(flag) => format!("{stop}, or choose another port with {flag}"),
-                None => format!("{stop}; it may be another kontiki or a kubelet"),
-            },
-        )
+        let why = match crate::check::user_of(port) {
+            Some(user) => format!("{error}: {user}"),
+            None => error.to_string(),
+        };
+        Failure::new(Code::Conflict, format!("cannot listen on {address}:{port}")).why(why).fix(match flag {
+            Some(flag) => format!("{stop}, or choose another port with {flag}"),
+            None => format!("{stop}; it may be another kontiki or a kubelet"),
+        })
     })
 }
 

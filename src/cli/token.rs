@@ -20,6 +20,9 @@ pub(super) enum Token {
         /// How long nodes can join with it, such as 30m or 24h; 0s for ever.
         #[arg(long, default_value = "24h", value_name = "DURATION")]
         ttl: SignedDuration,
+        /// How many nodes can join with it; without a limit if not given.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        uses: Option<u32>,
         /// What the token is for.
         #[arg(long, default_value = "")]
         description: String,
@@ -34,7 +37,15 @@ pub(super) enum Token {
         #[arg(short, long, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
-    /// Revoke a token. Nodes that have joined with it remain.
+    /// Replace the join token of servers, and print the new one.
+    ///
+    /// All servers refuse the old token at once, also the token for worker nodes in the file agent-token that belongs to it.
+    /// Servers and nodes that have joined remain.
+    Replace {
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Revoke a token. Nodes that have joined with it remain. The join token of servers is replaced by a new one.
     Revoke {
         /// The token or its id.
         token: String,
@@ -64,14 +75,14 @@ impl Token {
     pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
         run(async {
             match self {
-                Self::Create { ttl, description, connection } => {
+                Self::Create { ttl, uses, description, connection } => {
                     let tokens = connection.tokens()?;
                     let lifetime = Some(ttl).filter(|ttl| !ttl.is_zero());
                     if ttl.is_negative() {
                         return Err(Failure::new(Code::Usage, "the lifetime of a token cannot be negative"));
                     }
                     let step = progress.step("token");
-                    let token = tokens.create(lifetime, &description).await?;
+                    let token = tokens.create(lifetime, uses, &description).await?;
                     let server = tokens.server().await?.unwrap_or_else(|| "https://HOST:6443".to_owned());
                     step.done(&format!(
                         "on the new node: sudo kontiki agent --join {server} --token-file FILE"
@@ -79,8 +90,16 @@ impl Token {
                     answer(&token.to_string())
                 }
                 Self::List { connection, output } => list(&connection.tokens()?.list().await?, output),
+                Self::Replace { connection } => answer(&connection.tokens()?.replace().await?.to_string()),
                 Self::Revoke { token, connection } => {
-                    let id = connection.tokens()?.revoke(&token).await?;
+                    let tokens = connection.tokens()?;
+                    if tokens.is_of_servers(&token) {
+                        tokens.replace().await?;
+                        return answer(
+                            "join token of servers revoked; the file join-token of each server has a new one",
+                        );
+                    }
+                    let id = tokens.revoke(&token).await?;
                     answer(&format!("token {id} revoked"))
                 }
             }
@@ -92,14 +111,15 @@ fn list(tokens: &[ListedToken], output: Output) -> Result<(), Failure> {
     if output.is_json() {
         return answer(&serde_json::to_string_pretty(tokens).step("cannot encode the list of tokens")?);
     }
-    answer(&format!("{:8} {:22} {}", "ID", "EXPIRES", "DESCRIPTION"))?;
+    answer(&format!("{:8} {:22} {:6} {}", "ID", "EXPIRES", "USES", "DESCRIPTION"))?;
     tokens.iter().try_for_each(|token| {
         let expires = match (token.usable, &token.expires) {
             (false, _) => "revoked",
             (true, Some(at)) => at,
             (true, None) => "never",
         };
-        answer(&format!("{:8} {expires:22} {}", token.id, token.description))
+        let uses = token.uses.map_or("-".to_owned(), |uses| format!("{}/{uses}", token.used_by.len()));
+        answer(&format!("{:8} {expires:22} {uses:6} {}", token.id, token.description))
     })
 }
 

@@ -6,8 +6,8 @@
 
 mod certificates;
 mod join;
-mod servers;
-mod transport;
+pub(super) mod servers;
+pub(super) mod transport;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ use crate::failure::{Code, Failure, Step};
 use certificates::{Certificate, Purpose};
 use servers::Servers;
 
-pub use certificates::SERVING_SIGNER;
+pub use certificates::{SERVING_SIGNER, renewal as agent_renewal};
 pub use join::Target;
 
 /// The file with the addresses of all servers, one per line.
@@ -78,7 +78,7 @@ impl Agent {
     /// The cluster refuses this node, or the data directory cannot be used.
     pub async fn start(config: AgentConfig) -> Result<Self, Failure> {
         let (dir, node) = (config.data_dir, config.node);
-        let known = Known::obtain(&dir, config.join.as_ref(), &node.name).await?;
+        let known = Known::obtain(&dir, config.join.as_ref(), (&node.name, node.address)).await?;
         known.cluster.compare(&config.cluster)?;
         let now = Timestamp::now();
         let certificate = Certificate::load(&dir, Purpose::Client, now).ok_or_else(|| expired(&dir))?;
@@ -158,19 +158,23 @@ impl Agent {
 
 impl Known {
     /// Reads what the node knows. A node that has not joined yet does so first.
-    async fn obtain(dir: &Path, join: Option<&Target>, name: &str) -> Result<Self, Failure> {
+    async fn obtain(dir: &Path, join: Option<&Target>, own: (&str, IpAddr)) -> Result<Self, Failure> {
         let authority = dir.join(join::AUTHORITY);
         let has_joined =
             authority.exists() && Certificate::load(dir, Purpose::Client, Timestamp::now()).is_some();
         match join {
-            Some(target) if !has_joined => target.join(dir, name).await?,
-            Some(_) => {}
-            None if authority.exists() => {}
-            None => {
-                return Err(Failure::new(Code::Usage, "this node belongs to no cluster yet").fix(
-                    "pass the address of a server and a token: --join https://HOST:6443 --token-file FILE",
-                ));
-            }
+            Some(target) if !has_joined => target.join(dir, own).await?,
+            Some(_) | None => {}
+        }
+        Self::read(dir)
+    }
+
+    fn read(dir: &Path) -> Result<Self, Failure> {
+        let authority = dir.join(join::AUTHORITY);
+        if !authority.exists() {
+            return Err(Failure::new(Code::Usage, "this node belongs to no cluster yet").fix(
+                "pass the address of a server and a token: --join https://HOST:6443 --token-file FILE",
+            ));
         }
         let authority_pem =
             std::fs::read_to_string(&authority).step("cannot read the authority of the cluster")?;
@@ -255,8 +259,7 @@ impl Known {
         let client = runtime::Client::new(client);
         let mut current = Certificate::load(&self.dir, Purpose::Client, Timestamp::now());
         loop {
-            let left = current.as_ref().map_or(Duration::ZERO, |known| known.until_renewal(Timestamp::now()));
-            tokio::time::sleep(left).await;
+            Certificate::due(current.as_ref()).await;
             match Certificate::request(&client, &self.dir, Purpose::Client, (&name, &[])).await {
                 Ok(renewed) => {
                     match self.tls(&renewed.issued) {
@@ -288,8 +291,7 @@ impl Known {
         registered(client.clone(), &name, &names[1]).await;
         let client = runtime::Client::new(client);
         loop {
-            let left = current.as_ref().map_or(Duration::ZERO, |known| known.until_renewal(Timestamp::now()));
-            tokio::time::sleep(left).await;
+            Certificate::due(current.as_ref()).await;
             match Certificate::request(&client, &self.dir, Purpose::Serving, (&name, &names)).await {
                 Ok(renewed) => {
                     serving.send_replace(self.server_tls(&renewed.issued));
@@ -302,6 +304,28 @@ impl Known {
             }
         }
     }
+}
+
+/// Asks the cluster about the node that has joined with the certificates in `dir`. Returns its name.
+///
+/// # Errors
+/// The node has not joined yet, no server answers, or the node is not Ready.
+pub async fn ready_node(dir: &Path) -> Result<String, Failure> {
+    let known = Known::read(dir)?;
+    let certificate =
+        Certificate::load(dir, Purpose::Client, Timestamp::now()).ok_or_else(|| expired(dir))?;
+    let name = certificate.issued.common_name().unwrap_or_default();
+    let name = name.trim_start_matches("system:node:").to_owned();
+    let servers = Servers::new(read_servers(dir), known.tls(&certificate.issued)?);
+    let client = runtime::Client::new(transport::client(&servers, "kontiki", None));
+    let found = client.get::<NodeObject>(&Resource::of::<NodeObject>(), "", &name).await;
+    let found = found.step(&format!("cannot read the node {name}"))?;
+    if node::is_ready(&found) {
+        return Ok(name);
+    }
+    Err(Failure::new(Code::Other, format!("node {name} is not Ready"))
+        .why(node::unready_message(&found))
+        .fix(format!("see its conditions: kubectl describe node {name}")))
 }
 
 /// Waits until the Node object has the address.

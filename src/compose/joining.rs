@@ -1,6 +1,8 @@
 //! What a server offers to worker nodes that join: their permissions, the settings of the cluster, the token, and the
 //! approval of their serving certificates. [`super::agent`] is the other side.
 
+pub(super) mod counted;
+
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -26,8 +28,12 @@ pub(super) const AUTHORITY: &str = "ca.crt";
 pub const GROUP: &str = "system:bootstrappers:kontiki:agents";
 const ROLE: &str = "kontiki:joining-nodes";
 const RBAC: &str = "rbac.authorization.k8s.io";
+/// The beginning of the names of the Secrets with tokens.
+pub(super) const SECRET_PREFIX: &str = "bootstrap-token-";
+/// The role of users whose requests for certificates are counted.
+const COUNTED_ROLE: &str = "kontiki:joining-nodes-counted";
 /// The file with the token for nodes, beside the join token of servers.
-const TOKEN_FILE: &str = "agent-token";
+pub(super) const TOKEN_FILE: &str = "agent-token";
 
 /// Writes the token for nodes into the data directory, and returns the objects that let nodes join.
 ///
@@ -73,7 +79,16 @@ fn objects(token: &AgentToken, authority_pem: &str, cluster: &ClusterSettings) -
                 rule(certificates, "certificatesigningrequests/nodeclient", &["create"]),
             ],
         }),
+        json!({
+            "apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRole", "metadata": {"name": COUNTED_ROLE},
+            "rules": [
+                read_settings,
+                rule("", "nodes", &["get"]),
+                rule(certificates, "certificatesigningrequests", &["create", "get"]),
+            ],
+        }),
         bind(ROLE, ROLE, GROUP),
+        bind(COUNTED_ROLE, COUNTED_ROLE, counted::GROUP),
         bind(
             "kontiki:node-certificate-renewal",
             "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient",
@@ -84,27 +99,37 @@ fn objects(token: &AgentToken, authority_pem: &str, cluster: &ClusterSettings) -
         token_secret(
             token.bootstrap_token(),
             "Lets worker nodes join, see the file agent-token of a server",
-            None,
+            Limits::default(),
         ),
     ]
 }
 
+/// The limits of a token.
+#[derive(Debug, Default)]
+pub struct Limits {
+    /// When it expires.
+    pub expiration: Option<String>,
+    /// How many nodes can join with it.
+    pub uses: Option<u32>,
+}
+
 /// The Secret of a bootstrap token that lets nodes join.
-pub fn token_secret(token: &str, description: &str, expiration: Option<String>) -> Value {
+pub fn token_secret(token: &str, description: &str, limits: Limits) -> Value {
     let (id, secret) = token.split_once('.').unwrap_or_default();
     let mut fields = vec![
         ("token-id", id.to_owned()),
         ("token-secret", secret.to_owned()),
         ("usage-bootstrap-authentication", "true".to_owned()),
-        ("auth-extra-groups", GROUP.to_owned()),
+        ("auth-extra-groups", if limits.uses.is_some() { counted::GROUP } else { GROUP }.to_owned()),
         ("description", description.to_owned()),
     ];
-    fields.extend(expiration.map(|at| ("expiration", at)));
+    fields.extend(limits.expiration.map(|at| ("expiration", at)));
+    fields.extend(limits.uses.map(|uses| (counted::USES, uses.to_string())));
     let data: serde_json::Map<String, Value> =
         fields.into_iter().map(|(key, value)| (key.to_owned(), STANDARD.encode(value).into())).collect();
     json!({
         "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
-        "metadata": {"name": format!("bootstrap-token-{id}"), "namespace": "kube-system"},
+        "metadata": {"name": format!("{SECRET_PREFIX}{id}"), "namespace": "kube-system"},
         "data": data,
     })
 }
@@ -112,10 +137,10 @@ pub fn token_secret(token: &str, description: &str, expiration: Option<String>) 
 /// Approves requests of nodes for serving certificates. Upstream leaves them to the administrator, because only the
 /// environment knows which addresses a node has. Here a node gets its own name, and the addresses of its Node object unless
 /// another node or a server has them.
-pub(super) async fn approve(client: kube::Client, cluster: ClusterSettings) {
+pub(super) async fn approve(client: kube::Client, cluster: ClusterSettings, server_names: Vec<String>) {
     let client = runtime::Client::new(client);
     let own = cluster.service_cidr.address(1);
-    let reserved = serving_names(IpAddr::V4(own), &cluster.cluster_domain, &[]);
+    let reserved = serving_names(IpAddr::V4(own), &cluster.cluster_domain, &server_names);
     let requests = Source::all(&Resource::of::<CertificateSigningRequest>());
     let mut watch = Watch::<CertificateSigningRequest>::new(client.clone(), requests);
     loop {
@@ -142,7 +167,8 @@ pub(super) async fn approve(client: kube::Client, cluster: ClusterSettings) {
 
 fn is_open(request: &CertificateSigningRequest) -> bool {
     let conditions = request.status.as_ref().and_then(|status| status.conditions.as_ref());
-    request.spec.signer_name == SERVING_SIGNER && conditions.is_none_or(Vec::is_empty)
+    let is_ours = request.spec.signer_name == SERVING_SIGNER || counted::is_counted(request);
+    is_ours && conditions.is_none_or(Vec::is_empty)
 }
 
 /// Returns why the request is not approved, if it is not.
@@ -152,13 +178,16 @@ async fn approve_one(
     request: &CertificateSigningRequest,
     reserved: &[String],
 ) -> Result<Option<String>, kube::Error> {
-    let mut tree = serde_json::to_value(request).map_err(kube::Error::SerdeError)?;
+    let tree = serde_json::to_value(request).map_err(kube::Error::SerdeError)?;
     let asked = match signing::read(&tree) {
         Ok(asked) => asked,
         Err(why) => return Ok(Some(why)),
     };
     if let Some(why) = asked.refusal {
         return Ok(Some(why));
+    }
+    if counted::is_counted(request) {
+        return counted::answer(client, name, request, (&asked.common_name, tree)).await.map(|()| None);
     }
     let user = request.spec.username.as_deref().unwrap_or_default();
     let Some(node) = user.strip_prefix("system:node:").filter(|_| user == asked.common_name) else {
@@ -169,15 +198,23 @@ async fn approve_one(
     if let Some(foreign) = foreign_name(&asked.names, node, &nodes, &servers, reserved) {
         return Ok(Some(format!("{foreign} is not a name or an address of {node} alone")));
     }
-    let condition = json!({
-        "type": "Approved", "status": "True", "reason": "AutoApproved",
-        "message": "The names and addresses are those of the node.",
-    });
+    let message = "The names and addresses are those of the node.";
+    answered(client, name, tree, ("Approved", "AutoApproved", message)).await.map(|()| None)
+}
+
+/// Approves or denies a request: type, reason and message of the condition.
+async fn answered(
+    client: &runtime::Client,
+    name: &str,
+    mut tree: Value,
+    (kind, reason, message): (&str, &str, &str),
+) -> Result<(), kube::Error> {
+    let condition = json!({"type": kind, "status": "True", "reason": reason, "message": message});
     tree["status"]["conditions"] = json!([condition]);
     tree["apiVersion"] = "certificates.k8s.io/v1".into();
     tree["kind"] = "CertificateSigningRequest".into();
     let place = ("", name, "approval");
-    client.update(&Resource::of::<CertificateSigningRequest>(), place, &tree).await.map(|_| None)
+    client.update(&Resource::of::<CertificateSigningRequest>(), place, &tree).await.map(drop)
 }
 
 /// The first of the names that does not belong to the node, or not only to it.
@@ -227,17 +264,19 @@ mod tests {
     #[test]
     fn a_node_gets_a_certificate_for_its_own_names_only() {
         let nodes =
-            [node("a", "10.0.0.1"), node("b", "10.0.0.2"), node("c", "10.0.0.9"), node("d", "10.0.0.2")];
+            [("a", "10.0.0.1"), ("b", "10.0.0.2"), ("c", "10.0.0.9"), ("d", "10.0.0.2"), ("e", "10.0.0.7")];
+        let nodes = nodes.map(|(name, address)| node(name, address));
         let servers = json!({"subsets": [{"addresses": [{"ip": "10.0.0.9"}], "ports": []}]});
         let servers: Endpoints = serde_json::from_value(servers).expect("endpoints");
-        let reserved = serving_names(IpAddr::from([10, 96, 0, 1]), "cluster.local", &[]);
+        let reserved = serving_names(IpAddr::from([10, 96, 0, 1]), "cluster.local", &["10.0.0.7".to_owned()]);
         for (node, names, foreign) in [
             ("a", vec!["a", "10.0.0.1"], None),
             ("a", vec!["a", "10.0.0.2"], Some("10.0.0.2")),
             ("a", vec!["b"], Some("b")),
             ("a", vec!["kubernetes"], Some("kubernetes")),
             ("kubernetes", vec!["kubernetes"], Some("kubernetes")),
-            // The address of a server, and one that two nodes claim.
+            // An address that moves between the servers, that of a server, and one that two nodes claim.
+            ("e", vec!["10.0.0.7"], Some("10.0.0.7")),
             ("c", vec!["10.0.0.9"], Some("10.0.0.9")),
             ("b", vec!["10.0.0.2"], Some("10.0.0.2")),
             ("unknown", vec!["10.0.0.3"], Some("10.0.0.3")),

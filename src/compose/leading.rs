@@ -24,6 +24,10 @@ pub(super) struct Parts {
     /// Whether only the controllers run that tests of an operator rely on.
     pub(super) is_for_tests: bool,
     pub(super) cluster: ClusterSettings,
+    /// Time without a report after which a node is not ready.
+    pub(super) node_grace: jiff::SignedDuration,
+    /// Names and addresses in the certificates of the servers that every server has, such as those of a load balancer.
+    pub(super) server_names: Vec<String>,
 }
 
 /// Starts and stops the controllers and the scheduler as this member gains and loses leadership, until `stop`.
@@ -71,6 +75,7 @@ async fn lead(api: ApiServer, term: u64, parts: Parts, until: CancellationToken)
     options.certificates = Some(Arc::new(Signer(parts.authority)));
     options.tokens = Some(Arc::new(TokenSigner(parts.tokens)));
     options.metrics = parts.metrics.clone();
+    options.node_grace = parts.node_grace;
     options.cluster_cidrs = vec![parts.cluster.cluster_cidr.to_string()];
     if parts.is_for_tests {
         options.controllers = vec![Controller::Namespace, Controller::GarbageCollector];
@@ -78,7 +83,7 @@ async fn lead(api: ApiServer, term: u64, parts: Parts, until: CancellationToken)
     }
     let approver = UserInfo::authenticated(access::users::CONTROLLER_MANAGER, &[access::groups::MASTERS]);
     let approver = client::local(&api, approver, "kontiki-node-approver", Some(term));
-    let approving = joining::approve(approver, parts.cluster);
+    let approving = joining::approve(approver, parts.cluster, parts.server_names);
     let approving = until.clone().run_until_cancelled_owned(approving);
     let controllers = controllers::run(manager, options, until.clone());
     let scheduling = controllers::scheduler::run(scheduler, term, parts.metrics, until);

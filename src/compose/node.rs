@@ -2,7 +2,7 @@
 //! the process of a server or of `kontiki agent`.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use access::pki::Material;
@@ -15,13 +15,14 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::Metrics;
+use super::renewal::{NodeServing, server_tls};
 use super::{VERSION, client};
 use crate::config::cluster::ClusterSettings;
 use crate::failure::{Code, Failure, Step};
 
 /// Port of this node's DNS resolver, which the cluster's DNS address leads to. Not 53, because the host may run its own
 /// resolver on that port.
-const DNS_PORT: u16 = 10_053;
+pub const DNS_PORT: u16 = 10_053;
 /// Port of the node agent's HTTPS server.
 pub const AGENT_PORT: u16 = 10_250;
 /// How long a node may take to become Ready before the reason is logged. The time doubles with each message.
@@ -39,6 +40,8 @@ pub struct Profile {
     pub max_pods: u32,
     /// What pods may not request.
     pub reserved: nodeagent::Reserved,
+    /// Settings with the names of upstream's KubeletConfiguration.
+    pub kubelet: nodeagent::Kubelet,
 }
 
 impl Default for Profile {
@@ -48,6 +51,7 @@ impl Default for Profile {
             taints: Vec::new(),
             max_pods: nodeagent::MAX_PODS,
             reserved: nodeagent::Reserved::default(),
+            kubelet: nodeagent::Kubelet::default(),
         }
     }
 }
@@ -70,8 +74,11 @@ pub struct Node {
     pub logs_dir: PathBuf,
     /// Directory for links to the logs, in which log collectors find them.
     pub log_links_dir: Option<PathBuf>,
-    /// Directory from which the runtime reads its CNI configuration.
-    pub cni_conf_dir: PathBuf,
+    /// Directory from which the runtime reads its CNI configuration. `None` leaves the configuration and the network of the
+    /// pods to another program.
+    pub cni_conf_dir: Option<PathBuf>,
+    /// Whether packets to the pods of other nodes use VXLAN even in the same network.
+    pub always_tunnels: bool,
     /// Directory in which the CNI plugins record the pods' addresses.
     pub cni_data_dir: PathBuf,
     /// The parent cgroup of all pods.
@@ -96,27 +103,31 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// For the node in the process of a server. Each component has its own identity.
+    /// For the node in the process of a server. Each component has its own identity. `pki` is the folder for the certificate
+    /// of the node agent. The second value renews it.
     ///
     /// # Errors
     /// The agent's certificate cannot be created.
-    pub(super) fn of_server(api: &ApiServer, material: &Material, node: &Node) -> Result<Self, Failure> {
+    pub(super) fn of_server(
+        api: &ApiServer,
+        material: &Material,
+        node: &Node,
+        pki: Option<&Path>,
+    ) -> Result<(Self, NodeServing), Failure> {
         let names =
             [node.name.clone(), node.address.to_string(), "127.0.0.1".to_owned(), "localhost".to_owned()];
         let serving = material
-            .authority
-            .node_server(&node.name, &names, jiff::Timestamp::now())
+            .node_server(pki, &node.name, &names, jiff::Timestamp::now())
             .step("cannot create the node agent's certificate")?;
-        Ok(Self {
+        let tls = server_tls(&serving, material);
+        let (used, renewed) = watch::channel(tls.clone());
+        let clients = Self {
             agent: client::local(api, UserInfo::node(&node.name), "kubelet", None),
             proxy: client::local(api, UserInfo::authenticated(users::PROXY, &[]), "kube-proxy", None),
-            tls: nodeagent::ServerTls {
-                certificate_pem: serving.certificate_pem(),
-                key_pem: serving.key_pem(),
-                client_ca_pem: material.authority.certificate_pem(),
-            },
-            renewed: None,
-        })
+            tls,
+            renewed: Some(renewed),
+        };
+        Ok((clients, NodeServing { node: node.name.clone(), names: names.into(), used }))
     }
 }
 
@@ -136,18 +147,28 @@ pub(super) fn spawn(
         Failure::new(Code::Unfit, "cannot start the service proxy").why(error).fix("use --proxy-mode auto")
     })?;
     let mut options = agent_options(&node, cluster);
+    options.pod_mtu = netproxy::routes::mtu(node.address).ok();
     options.tls = Some(clients.tls);
     options.renewed_tls = clients.renewed;
     options.metrics = metrics.agent.clone();
     let (cancel, failure) = (stop.clone(), failed.clone());
+    let own = netproxy::routes::OwnNode { name: node.name.clone(), client: clients.agent.clone() };
     tasks.spawn(async move {
         if let Err(error) = nodeagent::run(clients.agent, options, cancel).await {
             report(&failure, Failure::new(Code::Other, "the node agent failed").why(causes(&error))).await;
         }
     });
     let pod_cidrs = vec![cluster.cluster_cidr.to_string()];
-    let routes = netproxy::routes::Options { node: node.name.clone(), pod_cidrs: pod_cidrs.clone() };
-    tasks.spawn(netproxy::routes::run(clients.proxy.clone(), routes, stop.clone()));
+    if node.cni_conf_dir.is_some() {
+        let routes = netproxy::routes::Options {
+            node: Some(own),
+            address: node.address,
+            pod_cidrs: pod_cidrs.clone(),
+            encrypts: cluster.pod_encryption,
+            always_tunnels: node.always_tunnels,
+        };
+        tasks.spawn(netproxy::routes::run(clients.proxy.clone(), routes, stop.clone()));
+    }
     let options = netproxy::Options {
         node: node.name,
         dns_listen: SocketAddr::new(node.address, DNS_PORT),
@@ -191,10 +212,11 @@ fn agent_options(node: &Node, cluster: &ClusterSettings) -> nodeagent::Options {
     options.node_taints.clone_from(&node.profile.taints);
     options.max_pods = node.profile.max_pods;
     options.reserved = node.profile.reserved;
+    options.kubelet.clone_from(&node.profile.kubelet);
     options.pods_dir.clone_from(&node.pods_dir);
     options.logs_dir.clone_from(&node.logs_dir);
     options.log_links_dir.clone_from(&node.log_links_dir);
-    options.cni_conf_dir = Some(node.cni_conf_dir.clone());
+    options.cni_conf_dir.clone_from(&node.cni_conf_dir);
     options.cni_state_dir.clone_from(&node.cni_data_dir);
     options.runtime_endpoint = format!("unix://{}", node.runtime_endpoint.display());
     options.cgroup_root.clone_from(&node.cgroup_parent);
@@ -227,20 +249,23 @@ pub(super) async fn log_start(client: kube::Client, name: String, socket: PathBu
     tracing::info!(node = %name, "node is Ready");
 }
 
-/// The message of the condition Ready.
+/// Why the node is not Ready.
 async fn unready_reason(client: kube::Client, name: &str) -> String {
     let client = runtime::Client::new(client);
     match client.get::<core::Node>(&Resource::of::<core::Node>(), "", name).await {
-        Ok(node) => {
-            let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
-            let ready = conditions.into_iter().find(|condition| condition.type_ == "Ready");
-            ready.and_then(|condition| condition.message).unwrap_or_else(|| "no status yet".to_owned())
-        }
+        Ok(node) => unready_message(&node),
         Err(error) if runtime::failure::is_not_found(&error) => {
             "the container runtime does not answer, so the node is not registered".to_owned()
         }
         Err(error) => error.to_string(),
     }
+}
+
+/// The message of the condition Ready.
+pub(super) fn unready_message(node: &core::Node) -> String {
+    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let ready = conditions.into_iter().find(|condition| condition.type_ == "Ready");
+    ready.and_then(|condition| condition.message.clone()).unwrap_or_else(|| "no status yet".to_owned())
 }
 
 /// Waits until the node is Ready, at most for `timeout`.

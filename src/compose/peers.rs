@@ -25,10 +25,11 @@ use raft_store::peers::{Begin, Member, PeerReply, PeerRequest, Peering, Transpor
 use raft_store::{MemberId, Seams, Store};
 use tokio_util::sync::CancellationToken;
 
+use super::server_token::{self, Accepted};
 use crate::failure::{Code, Failure, Step};
 
 use contacts::Contacts;
-pub(super) use door::server_of;
+pub use door::server_of;
 pub use join::Join;
 pub use members::{Listed, Members, Membership, Role};
 
@@ -41,6 +42,9 @@ const ADMISSION_MAX: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// How long a server that has started waits for a leader before it doubts that it still belongs to the cluster.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
+/// How long a restarted server waits for the leader before it accepts requests. Without a quorum, it still serves reads.
+const CONTACT_WAIT_MAX: Duration = Duration::from_secs(2);
+const CONTACT_PAUSE: Duration = Duration::from_millis(20);
 /// How long one request for admission may take. It includes the time to catch up with the log.
 const ATTEMPT_MAX: Duration = Duration::from_secs(45);
 
@@ -58,7 +62,7 @@ pub struct PeersConfig {
 pub(super) struct Peers {
     dir: PathBuf,
     member: MemberId,
-    material: PeerMaterial,
+    material: Arc<PeerMaterial>,
     transport: Arc<Grpc>,
     contacts: Arc<Contacts>,
     config: PeersConfig,
@@ -86,7 +90,19 @@ impl Peers {
             .step("cannot prepare the peer certificates")?;
         let transport = Arc::new(Grpc::new(material.client().step("cannot use the peer certificate")?));
         let member = member_id(dir, config.join.is_some())?;
-        Ok(Self { dir: dir.to_owned(), member, material, transport, contacts: Arc::default(), config })
+        Ok(Self {
+            dir: dir.to_owned(),
+            member,
+            material: Arc::new(material),
+            transport,
+            contacts: Arc::default(),
+            config,
+        })
+    }
+
+    /// The certificates for the connections to other servers.
+    pub(super) fn material(&self) -> Arc<PeerMaterial> {
+        self.material.clone()
     }
 
     pub(super) fn member(&self) -> MemberId {
@@ -141,6 +157,14 @@ impl Peers {
     /// # Errors
     /// The cluster refuses this server, or does not admit it within a minute.
     pub(super) async fn admitted(&self, store: &Store) -> Result<(), Failure> {
+        // Without a leader, a restarted server would refuse its first requests.
+        let deadline = tokio::time::Instant::now() + CONTACT_WAIT_MAX;
+        while !store.in_contact(ELECTION_MAX) && tokio::time::Instant::now() < deadline {
+            if store.members().len() < 2 {
+                break;
+            }
+            tokio::time::sleep(CONTACT_PAUSE).await;
+        }
         let Some(join) = &self.config.join else { return Ok(()) };
         let is_voter = || store.members().iter().any(|member| member.id == self.member && member.is_voter);
         if is_voter() {
@@ -220,14 +244,20 @@ impl Peers {
         }
     }
 
-    /// The pages for joining servers and for the administrator.
+    /// The pages for joining servers and for the administrator, and the token that they accept.
     ///
     /// # Errors
     /// The join token cannot be read or written.
-    pub(super) fn pages(&self, authority: &Authority, store: &Store) -> Result<OwnPages, Failure> {
-        let token = JoinToken::load_or_create(&self.dir.join("join-token"), authority)
+    pub(super) fn pages(
+        &self,
+        authority: &Authority,
+        store: &Store,
+    ) -> Result<(OwnPages, Accepted), Failure> {
+        let token = JoinToken::load_or_create(&self.dir.join(server_token::FILE), authority)
             .step("cannot prepare the join token")?;
-        Ok(pages::pages(token, self.dir.clone(), store.clone(), self.contacts.clone()))
+        let token = Accepted::new(token);
+        let pages = pages::pages(token.clone(), self.dir.clone(), store.clone(), self.contacts.clone());
+        Ok((pages, token))
     }
 }
 
@@ -269,6 +299,11 @@ fn member_id(dir: &Path, joins: bool) -> Result<MemberId, Failure> {
         }
         Err(error) => Err(error).step("cannot read this server's number"),
     }
+}
+
+/// Whether the data directory is that of a member.
+pub(super) fn has_joined(dir: &Path) -> bool {
+    dir.join(MEMBER).exists()
 }
 
 fn is_empty(folder: &Path) -> bool {

@@ -9,7 +9,7 @@ use raft_store::Store;
 use super::data_dir;
 use crate::failure::{Code, Failure};
 
-const FILE: &str = "encryption.key";
+pub(super) const FILE: &str = "encryption.key";
 
 /// The flag that starts a server without its keys.
 const ACCEPT: &str = "--accept-unreadable-secrets";

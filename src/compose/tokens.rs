@@ -1,24 +1,28 @@
 //! The tokens with which worker nodes join, as the administrator of a server manages them. Each is a bootstrap token in a
 //! Secret.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use access::pki::{AgentToken, Issued, JoinToken, client_config};
+use access::pki::{AgentToken, Authority, Issued, JoinToken};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use k8s::k8s_openapi::api::core::v1::{Endpoints, Secret};
 use runtime::{DeleteOptions, PatchKind, Resource};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use serde::Serialize;
 use serde_json::json;
 
-use super::{agent, joining, peers};
+use super::administration::{administrator_tls, read_key};
+use super::joining::counted::{self, Uses};
+use super::joining::{self, Limits, SECRET_PREFIX};
+use super::{agent, peers, server_token};
 use crate::failure::{Code, Failure, Step};
 
 const NAMESPACE: &str = "kube-system";
-const NAME_PREFIX: &str = "bootstrap-token-";
+/// How long a server may take to accept a new join token.
+const ACCEPTED_MAX: Duration = Duration::from_secs(30);
+const POLL_PAUSE: Duration = Duration::from_millis(100);
 const ACCEPTED: &str = "usage-bootstrap-authentication";
 
 /// Manages the tokens of a cluster.
@@ -26,10 +30,13 @@ pub struct Tokens {
     client: runtime::Client,
     /// The token of the servers, which contains the one in the file agent-token.
     join: JoinToken,
+    /// The data directory of the server.
+    dir: PathBuf,
 }
 
 /// A token in the output of `token list`.
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct ListedToken {
     /// The public part of the token.
     pub id: String,
@@ -37,6 +44,10 @@ pub struct ListedToken {
     pub expires: Option<String>,
     /// Whether nodes can join with it.
     pub usable: bool,
+    /// How many nodes can join with it, if there is a limit.
+    pub uses: Option<usize>,
+    /// The nodes that have joined with a token that has a limit.
+    pub used_by: Vec<String>,
     /// What it was created for.
     pub description: String,
 }
@@ -47,39 +58,27 @@ impl Tokens {
     /// # Errors
     /// The URL is invalid, or the keys cannot be read.
     pub fn at(url: &str, dir: &Path) -> Result<Self, Failure> {
-        let read = |name: &str| {
-            std::fs::read(dir.join(name)).map_err(|error| {
-                Failure::new(Code::Permission, format!("cannot read {}", dir.join(name).display()))
-                    .why(error)
-                    .fix("run the command with sudo on a server of the cluster, or set --data-dir")
-            })
-        };
-        let admin = Issued::from_pem(&read("pki/admin.crt")?, &read("pki/admin.key")?)
-            .ok_or("the certificate in pki/admin.crt is not valid PEM")
-            .step("cannot use the keys of the administrator")?;
-        let authority = CertificateDer::from_pem_slice(&read("pki/ca.crt")?)
-            .step("cannot use the authority of the cluster")?;
-        let join = String::from_utf8_lossy(&read("join-token")?).into_owned();
+        let join = String::from_utf8_lossy(&read_key(dir, "join-token")?).into_owned();
         let join =
             JoinToken::parse(&join).ok_or("it is not a token").step("cannot use the file join-token")?;
-        let tls = client_config(&authority, Some(&admin)).step("cannot use the keys of the administrator")?;
-        let client = agent::client(peers::server_of(url)?, tls, "kontiki");
-        Ok(Self { client: runtime::Client::new(client), join })
+        let client = agent::client(peers::server_of(url)?, administrator_tls(dir)?, "kontiki");
+        Ok(Self { client: runtime::Client::new(client), join, dir: dir.to_owned() })
     }
 
-    /// Creates a token that expires after `lifetime`, or never.
+    /// Creates a token that expires after `lifetime`, or never. At most `uses` nodes can join with it.
     ///
     /// # Errors
     /// The server does not answer or refuses the request.
     pub async fn create(
         &self,
         lifetime: Option<SignedDuration>,
+        uses: Option<u32>,
         description: &str,
     ) -> Result<AgentToken, Failure> {
         let token = AgentToken::generate(&self.join);
-        let expires =
+        let expiration =
             lifetime.map(|lifetime| (Timestamp::now() + lifetime).strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
-        let secret = joining::token_secret(token.bootstrap_token(), description, expires);
+        let secret = joining::token_secret(token.bootstrap_token(), description, Limits { expiration, uses });
         let place = (NAMESPACE, "", "");
         self.client
             .create(&Resource::of::<Secret>(), place, &secret)
@@ -110,10 +109,14 @@ impl Tokens {
         let found = self.client.list::<Secret>(&Resource::of::<Secret>(), NAMESPACE, &query).await;
         let found = found.map_err(|error| refused("list the tokens", &error))?;
         let tokens = found.items.into_iter().filter_map(|secret| {
+            let uses = Uses::of(&secret);
             let data = secret.data?;
             let text = |key: &str| data.get(key).map(|value| String::from_utf8_lossy(&value.0).into_owned());
             let groups = text("auth-extra-groups").unwrap_or_default();
-            groups.split(',').any(|group| group == joining::GROUP).then(|| ListedToken {
+            let is_ours = groups.split(',').any(|group| [joining::GROUP, counted::GROUP].contains(&group));
+            is_ours.then(|| ListedToken {
+                uses: uses.as_ref().map(|uses| uses.max),
+                used_by: uses.map(|uses| uses.nodes).unwrap_or_default(),
                 id: text("token-id").unwrap_or_default(),
                 expires: text("expiration"),
                 usable: text(ACCEPTED).as_deref() == Some("true"),
@@ -121,6 +124,56 @@ impl Tokens {
             })
         });
         Ok(tokens.collect())
+    }
+
+    /// Replaces the join token of servers, and with it the token for worker nodes in the file agent-token. Returns the new one
+    /// as soon as this server accepts it.
+    ///
+    /// # Errors
+    /// The server does not answer or refuses the request.
+    pub async fn replace(&self) -> Result<JoinToken, Failure> {
+        let read = |name: &str| {
+            let path = self.dir.join("pki").join(name);
+            std::fs::read(&path).step(&format!("cannot read {}", path.display()))
+        };
+        let authority = Issued::from_pem(&read("ca.crt")?, &read("ca.key")?)
+            .and_then(|issued| Authority::from_issued(issued).ok());
+        let authority =
+            authority.ok_or("its files are damaged").step("cannot use the authority of the cluster")?;
+        let token = JoinToken::generate(&authority).step("cannot create a token")?;
+        let agents = joining::token_secret(
+            AgentToken::of(&token).bootstrap_token(),
+            "Lets worker nodes join, see the file agent-token of a server",
+            Limits::default(),
+        );
+        let secrets = Resource::of::<Secret>();
+        let what = "replace the join token";
+        let created = self.client.create(&secrets, (NAMESPACE, "", ""), &agents).await;
+        created.map_err(|error| refused(what, &error))?;
+        let secret = server_token::secret(&token, &self.dir)?;
+        let patch = json!({"data": secret["data"]});
+        let place = (server_token::NAMESPACE, server_token::NAME, "");
+        let result = match self.client.patch(&secrets, place, PatchKind::Merge, &patch).await.map(drop) {
+            Err(error) if runtime::failure::is_not_found(&error) => {
+                self.client.create(&secrets, (server_token::NAMESPACE, "", ""), &secret).await.map(drop)
+            }
+            result => result,
+        };
+        result.map_err(|error| refused(what, &error))?;
+        let deadline = tokio::time::Instant::now() + ACCEPTED_MAX;
+        while !std::fs::read_to_string(self.dir.join(server_token::FILE)).is_ok_and(|text| token.is(&text)) {
+            if tokio::time::Instant::now() >= deadline {
+                return Err(Failure::new(Code::TimedOut, "the server has not accepted the new join token")
+                    .fix("see its log: journalctl -u kontiki"));
+            }
+            tokio::time::sleep(POLL_PAUSE).await;
+        }
+        Ok(token)
+    }
+
+    /// Whether a token is the join token of servers.
+    pub fn is_of_servers(&self, token: &str) -> bool {
+        self.join.is(token)
     }
 
     /// Revokes a token, given by its id or as a whole. Nodes that have joined with it remain.
@@ -134,7 +187,7 @@ impl Tokens {
             return Err(Failure::new(Code::NotFound, format!("no such token: {id}"))
                 .fix("list the tokens with: kontiki token list"));
         }
-        let (name, secrets) = (format!("{NAME_PREFIX}{id}"), Resource::of::<Secret>());
+        let (name, secrets) = (format!("{SECRET_PREFIX}{id}"), Resource::of::<Secret>());
         let own = AgentToken::of(&self.join);
         // The servers would create the Secret of their own token again.
         let result = if own.bootstrap_token().starts_with(&format!("{id}.")) {

@@ -56,6 +56,11 @@ impl Bound {
         address.is_ipv4() == self.address.is_ipv4() || (address.is_ipv4() && self.is_dual)
     }
 
+    /// Whether the socket accepts connections to an address that this host gets later.
+    pub fn accepts_later(&self, address: IpAddr) -> bool {
+        self.address.is_unspecified() && self.accepts_family(address)
+    }
+
     fn accepts(&self, address: IpAddr, host: &Host) -> bool {
         let is_own = address.is_loopback() || host.all.contains(&address);
         self.address == address || (self.address.is_unspecified() && self.accepts_family(address) && is_own)

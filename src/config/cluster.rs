@@ -44,6 +44,9 @@ pub struct ClusterSettings {
     pub cluster_dns: Ipv4Addr,
     /// The domain of the names of Services and pods.
     pub cluster_domain: String,
+    /// Whether packets between the pods of different nodes are encrypted. Clusters without the setting do not encrypt.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pod_encryption: bool,
 }
 
 /// The settings that a user asks for. They take effect when the first server of a cluster starts for the first time.
@@ -63,6 +66,10 @@ pub struct Wanted {
     /// Domain of the names of Services and pods; cluster.local if not given.
     #[arg(long, env = "KONTIKI_CLUSTER_DOMAIN", value_name = "DOMAIN", value_parser = domain)]
     cluster_domain: Option<String>,
+    /// Encrypt packets between the pods of different nodes with WireGuard.
+    #[arg(long, env = "KONTIKI_POD_ENCRYPTION", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+        default_missing_value = "true")]
+    pod_encryption: Option<bool>,
 }
 
 /// What users ask for, and with which right.
@@ -82,6 +89,7 @@ impl Wanted {
             service_cidr: self.service_cidr.or(below.service_cidr),
             cluster_dns: self.cluster_dns.or(below.cluster_dns),
             cluster_domain: self.cluster_domain.or(below.cluster_domain),
+            pod_encryption: self.pod_encryption.or(below.pod_encryption),
         }
     }
 }
@@ -157,6 +165,7 @@ impl Default for ClusterSettings {
             service_cidr,
             cluster_dns: service_cidr.address(DNS_INDEX),
             cluster_domain: "cluster.local".to_owned(),
+            pod_encryption: false,
         }
     }
 }
@@ -209,6 +218,7 @@ impl ClusterSettings {
             service_cidr,
             cluster_dns: wanted.cluster_dns.unwrap_or_else(|| service_cidr.address(DNS_INDEX)),
             cluster_domain: wanted.cluster_domain.unwrap_or(default.cluster_domain),
+            pod_encryption: wanted.pod_encryption.unwrap_or(default.pod_encryption),
         };
         settings
             .check()
@@ -217,7 +227,7 @@ impl ClusterSettings {
     }
 
     fn check(&self) -> Result<(), String> {
-        let Self { cluster_cidr, service_cidr, cluster_dns, cluster_domain } = self;
+        let Self { cluster_cidr, service_cidr, cluster_dns, cluster_domain, .. } = self;
         domain(cluster_domain)?;
         if !(8..=NODE_PREFIX).contains(&cluster_cidr.prefix) {
             return Err(format!("cluster-cidr {cluster_cidr} must have a length from /8 to /{NODE_PREFIX}"));
@@ -241,12 +251,13 @@ impl ClusterSettings {
     }
 
     /// The settings with their names, as flags and files write them.
-    pub fn named(&self) -> [(&'static str, String); 4] {
+    pub fn named(&self) -> [(&'static str, String); 5] {
         [
             ("cluster-cidr", self.cluster_cidr.to_string()),
             ("service-cidr", self.service_cidr.to_string()),
             ("cluster-dns", self.cluster_dns.to_string()),
             ("cluster-domain", self.cluster_domain.clone()),
+            ("pod-encryption", self.pod_encryption.to_string()),
         ]
     }
 
@@ -277,6 +288,7 @@ impl ClusterSettings {
             wanted.service_cidr.map(|range| range.to_string()),
             wanted.cluster_dns.map(|address| address.to_string()),
             wanted.cluster_domain.clone(),
+            wanted.pod_encryption.map(|encrypts| encrypts.to_string()),
         ];
         let pairs = self.named().into_iter().zip(wanted);
         let different = pairs.filter_map(|((name, present), wanted)| Some((name, wanted?, present)));

@@ -173,7 +173,10 @@ pub fn is_setting(argument: &Arg) -> bool {
 
 /// Whether a flag belongs to the cluster and not to the node.
 pub fn is_of_cluster(argument: &Arg) -> bool {
-    matches!(argument.get_id().as_str(), "cluster_cidr" | "service_cidr" | "cluster_dns" | "cluster_domain")
+    matches!(
+        argument.get_id().as_str(),
+        "cluster_cidr" | "service_cidr" | "cluster_dns" | "cluster_domain" | "pod_encryption"
+    )
 }
 
 fn known<'a>(server: &'a Command, name: &str, setting: &Setting) -> Result<&'a Arg, Failure> {

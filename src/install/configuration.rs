@@ -9,13 +9,15 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use serde_json::Value;
 
-use super::TOKEN;
+use super::{Role, TOKEN};
 use crate::config::files::{is_of_cluster, is_setting};
 use crate::failure::{Code, Failure, Step, with_causes};
 
 /// The settings of a new installation.
 #[derive(Debug, Default)]
 pub struct Configuration {
+    /// Whose flags they are.
+    pub role: Role,
     /// Keys with their values, in the order of their names.
     pub node: Vec<(String, Value)>,
     /// Keys of the block `cluster`.
@@ -25,21 +27,22 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// Takes the flags that `given` contains. `server` is the part of the command line that describes them.
+    /// Takes the flags that `given` contains. `command` is the part of the command line that describes them.
     ///
     /// # Errors
     /// A file cannot be named in the configuration, or the token cannot be read.
-    pub fn of_flags(server: &Command, given: &ArgMatches) -> Result<Self, Failure> {
-        let mut configuration = Self { token: token(given)?, ..Self::default() };
-        for argument in server.get_arguments() {
+    pub fn of_flags(role: Role, command: &Command, given: &ArgMatches) -> Result<Self, Failure> {
+        let mut configuration = Self { role, token: token(given)?, ..Self::default() };
+        for argument in command.get_arguments() {
             let Some(name) = argument.get_long() else { continue };
             let is_given = given.value_source(argument.get_id().as_str()) == Some(ValueSource::CommandLine);
             if !is_given || matches!(name, "token" | "token-file") {
                 continue;
             }
             if name == "config" {
-                return Err(Failure::new(Code::Usage, "--config cannot be installed")
-                    .fix("copy the file to /etc/kontiki/config.yaml, and run `kontiki install server`"));
+                return Err(Failure::new(Code::Usage, "--config cannot be installed").fix(format!(
+                    "copy the file to /etc/kontiki/config.yaml, and run `kontiki install {role}`"
+                )));
             }
             let setting = (name.to_owned(), value(argument, given)?);
             if is_of_cluster(argument) {
@@ -60,10 +63,18 @@ impl Configuration {
         self.node.is_empty() && self.cluster.is_empty()
     }
 
+    /// The value of a setting of the node.
+    pub fn value(&self, name: &str) -> Option<String> {
+        let (_, value) = self.node.iter().find(|(known, _)| known == name)?;
+        Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+    }
+
     /// The file in YAML. Values in JSON are valid in YAML.
     pub fn yaml(&self) -> String {
-        let mut text =
-            "# Flags of `kontiki server`, without --. `kontiki config show` lists all settings.\n".to_owned();
+        let mut text = format!(
+            "# Flags of `kontiki {}`, without --. `kontiki config show` lists all settings.\n",
+            self.role
+        );
         self.node.iter().for_each(|(name, value)| text.push_str(&format!("{name}: {value}\n")));
         if !self.cluster.is_empty() {
             text.push_str("cluster:\n");
@@ -91,6 +102,10 @@ fn token(given: &ArgMatches) -> Result<Option<String>, Failure> {
 fn value(argument: &Arg, given: &ArgMatches) -> Result<Value, Failure> {
     if matches!(argument.get_action(), ArgAction::SetTrue) {
         return Ok(Value::Bool(true));
+    }
+    let is_truth = argument.get_value_parser().type_id() == ValueParser::bool().type_id();
+    if is_truth && let Some(truth) = given.get_one::<bool>(argument.get_id().as_str()) {
+        return Ok(Value::Bool(*truth));
     }
     let is_path = argument.get_value_parser().type_id() == ValueParser::path_buf().type_id();
     let raw = given.get_raw(argument.get_id().as_str()).into_iter().flatten();
@@ -127,14 +142,19 @@ mod tests {
     use crate::cli::Cli;
 
     fn configured(flags: &[&str]) -> Result<String, String> {
+        configured_as(Role::Server, flags)
+    }
+
+    fn configured_as(role: Role, flags: &[&str]) -> Result<String, String> {
         let mut root = Cli::command();
         root.build();
-        let server = root.find_subcommand("server").expect("the command exists");
-        let words = ["kontiki", "install", "server"].iter().chain(flags);
+        let name = role.to_string();
+        let command = root.find_subcommand(&name).expect("the command exists");
+        let words = ["kontiki", "install", &name].into_iter().chain(flags.iter().copied());
         let matches = root.clone().try_get_matches_from(words).map_err(|error| error.to_string())?;
         let given =
-            matches.subcommand_matches("install").and_then(|install| install.subcommand_matches("server"));
-        let configuration = Configuration::of_flags(server, given.expect("the command was given"));
+            matches.subcommand_matches("install").and_then(|install| install.subcommand_matches(&name));
+        let configuration = Configuration::of_flags(role, command, given.expect("the command was given"));
         configuration.map(|configuration| configuration.yaml()).map_err(|failure| failure.to_string())
     }
 
@@ -149,6 +169,7 @@ mod tests {
             "--tls-san=one",
             "--tls-san=two",
             "--cluster-domain=corp.example",
+            "--pod-encryption",
             "--token=secret",
         ];
         let text = configured(&flags).expect("valid flags");
@@ -163,8 +184,19 @@ mod tests {
                 "token-file: \"/etc/kontiki/token\"",
                 "cluster:",
                 "  cluster-domain: \"corp.example\"",
+                "  pod-encryption: true",
             ]
         );
+    }
+
+    #[test]
+    fn an_agent_has_flags_of_its_own() {
+        let flags = ["--join=https://10.0.0.11", "--token=secret", "--node-ip=10.0.0.21", "--no-start"];
+        let text = configured_as(Role::Agent, &flags).expect("valid flags");
+        let expected = "# Flags of `kontiki agent`, without --. `kontiki config show` lists all settings.\n\
+                        join: \"https://10.0.0.11\"\nnode-ip: \"10.0.0.21\"\ntoken-file: \"/etc/kontiki/token\"\n";
+        assert_eq!(text, expected);
+        assert!(configured_as(Role::Agent, &["--port=7443"]).is_err(), "a flag of servers");
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use super::{BINARY, UNIT, need_root};
+use crate::check::{MODULES_FILE, SYSCTL_FILE};
 use crate::compose::run;
 use crate::config::files::Settings;
 use crate::failure::{Code, Failure, Step};
@@ -64,6 +65,8 @@ pub fn uninstall(
         data.extend(value("kubeconfig").map(PathBuf::from));
         data.push(SETTINGS.into());
     }
+    // Written by `kontiki check --fix`. The kernel keeps the values until its next start.
+    data.extend([SYSCTL_FILE, MODULES_FILE].map(PathBuf::from));
     for path in data.into_iter().chain([PathBuf::from(BINARY)]) {
         if remove(&path).step(&format!("cannot remove {}", path.display()))? {
             progress.step("").done(&format!("{} removed", path.display()));

@@ -6,7 +6,6 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::layout::{Cluster, Host};
 use crate::failure::{Failure, Step};
 
 const ROOT: &str = "/sys/fs/cgroup";
@@ -29,44 +28,57 @@ fn tracking() -> PathBuf {
     if pids.exists() { pids } else { PathBuf::from(ROOT) }
 }
 
-/// Creates the cgroup for a host's daemons. A process enters it by writing its id to the returned file.
+/// Creates the cgroup for the daemons below `cgroup`, that of a host. A process enters it by writing its id to the returned
+/// file.
 ///
 /// # Errors
 /// The cgroup cannot be created.
-pub fn ensure(host: &Host) -> Result<PathBuf, Failure> {
-    let system = tracking().join(host.cgroup()).join("system");
+pub fn ensure(cgroup: &str) -> Result<PathBuf, Failure> {
+    let system = tracking().join(cgroup).join("system");
     std::fs::create_dir_all(&system).step("cannot create the host's cgroup")?;
     Ok(system.join("cgroup.procs"))
 }
 
-/// Kills all processes of the cluster and removes its cgroups.
+/// Kills all processes of a cluster or a host, and removes its cgroups.
 ///
 /// # Errors
 /// A process is still running.
-pub fn remove(cluster: &Cluster) -> Result<(), Failure> {
-    let own = tracking().join(cluster.cgroup());
-    for _ in 0..KILL_ROUNDS {
-        let processes = processes_below(&own);
-        if processes.is_empty() {
-            break;
-        }
-        for process in processes {
-            // The process may have exited in the meantime.
-            let _ = kill(Pid::from_raw(process), Signal::SIGKILL);
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
+pub fn remove(cgroup: &str) -> Result<(), Failure> {
+    kill_all(cgroup)?;
     for hierarchy in hierarchies() {
-        remove_tree(&hierarchy.join(cluster.cgroup()));
+        remove_tree(&hierarchy.join(cgroup));
         // This fails while other clusters have cgroups in it.
         let _ = std::fs::remove_dir(hierarchy.join("kontiki"));
     }
-    let running = processes_below(&own);
-    if running.is_empty() {
-        Ok(())
-    } else {
-        Err(format!("still running: {running:?}")).step("cannot stop the cluster's processes")
+    Ok(())
+}
+
+/// Kills all processes of a cluster or a host.
+///
+/// # Errors
+/// A process is still running.
+pub fn kill_all(cgroup: &str) -> Result<(), Failure> {
+    for _ in 0..KILL_ROUNDS {
+        if signal(cgroup, Signal::SIGKILL) == 0 {
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_millis(20));
     }
+    let running = processes_below(&tracking().join(cgroup));
+    if running.is_empty() {
+        return Ok(());
+    }
+    Err(format!("still running: {running:?}")).step("cannot stop the processes")
+}
+
+/// Sends a signal to all processes of a cluster or a host. Returns how many there are.
+pub fn signal(cgroup: &str, signal: Signal) -> usize {
+    let processes = processes_below(&tracking().join(cgroup));
+    for process in &processes {
+        // The process may have exited in the meantime.
+        let _ = kill(Pid::from_raw(*process), signal);
+    }
+    processes.len()
 }
 
 fn processes_below(cgroup: &Path) -> Vec<i32> {

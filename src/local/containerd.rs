@@ -88,7 +88,7 @@ fn spawn(host: &Host, config: &Path) -> Result<(), Failure> {
         .append(true)
         .open(host.dir().join("log/containerd.log"))
         .step("cannot open containerd's log")?;
-    let tracked = cgroup::ensure(host)?;
+    let tracked = cgroup::ensure(&host.cgroup())?;
     // The shell enters the cgroup before it executes containerd, so that all shims start in that cgroup too.
     let script =
         format!("echo $$ >'{}' && exec containerd --config '{}'", tracked.display(), config.display());

@@ -1,37 +1,33 @@
-//! The process of one host. It binds the ports on the machine's loopback interface, enters the host's namespaces, and
-//! then runs a server with a worker node, or a worker node alone.
-//!
-//! The order matters: a socket remains in the network namespace in which it was created, and a process can enter a
-//! mount namespace only while it has a single thread.
+//! The process of one host. It enters the host's namespaces, and then runs a server with a worker node, or a worker node
+//! alone. A process can enter a mount namespace only while it has a single thread.
 
 use std::fs::File;
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use nix::sched::{CloneFlags, setns};
-use nix::sys::socket::{
-    AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, bind, listen, setsockopt, socket, sockopt,
-};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{Cluster, Host, Role};
 use super::settings::Settings;
-use super::{containerd, existing, hosts, names, publish};
+use super::{containerd, existing, hosts, names, running};
 use crate::compose::{self, Node};
 use crate::config::cluster::Wishes;
 use crate::failure::{Code, Failure, Step};
 
-/// Number of further ports that are tried if the requested one is in use.
-const PORTS_TRIED: u16 = 20;
 /// Port of the API server inside the host, as on a real machine.
-const API_PORT: u16 = 6443;
+pub const API_PORT: u16 = 6443;
 /// Port for connections between the servers of a cluster.
 const PEER_PORT: u16 = 6444;
 /// The pods of the only host of a cluster. Other hosts wait for the range that the cluster assigns.
 const ONLY_PODS: &str = "10.244.0.0/24";
+/// How long a host waits until the cluster has a leader again.
+const LEADER_MAX: Duration = Duration::from_secs(20);
+const LEADER_PAUSE: Duration = Duration::from_millis(100);
+/// How long a host waits for a running server before it relies on what it knows from before.
+const SERVER_MAX: Duration = Duration::from_secs(2);
 /// How long a host waits for the token of the first server.
 const TOKEN_MAX: Duration = Duration::from_secs(60);
 
@@ -44,6 +40,9 @@ pub struct HostProcess {
     host: String,
     #[arg(long)]
     timeout: u64,
+    /// As the flag of `kontiki server`.
+    #[arg(long, env = "KONTIKI_NODE_MONITOR_GRACE_PERIOD", default_value = "40s")]
+    node_monitor_grace_period: jiff::SignedDuration,
 }
 
 /// What the host's process reports to `create` and `start`, one JSON value per line.
@@ -58,12 +57,6 @@ pub enum Milestone {
     Failed(Failure),
 }
 
-/// The sockets on the machine's loopback interface.
-struct Outside {
-    api: TcpListener,
-    published: Option<publish::Bound>,
-}
-
 impl HostProcess {
     /// Runs until the process receives SIGINT or SIGTERM.
     ///
@@ -73,6 +66,8 @@ impl HostProcess {
         let cluster = existing(&self.name)?;
         let unknown = || Failure::new(Code::Usage, format!("{} is not the name of a host", self.host));
         let host = cluster.named(&self.host).ok_or_else(unknown)?;
+        // The socket of an older version, whose server owned the published ports.
+        let _ = std::fs::remove_file(host.dir().join("ports.sock"));
         std::fs::write(host.pid_file(), std::process::id().to_string()).step("cannot write the pid file")?;
         let result = match host.role {
             Role::Server => self.serve(&cluster, &host),
@@ -86,9 +81,8 @@ impl HostProcess {
     }
 
     fn serve(self, cluster: &Cluster, host: &Host) -> Result<(), Failure> {
-        let mut settings = Settings::read(cluster)?;
-        let Outside { api, published } = Outside::bind(cluster, host, &mut settings)?;
-        let port = api.local_addr().step("cannot read the port of the API server")?.port();
+        let settings = Settings::read(cluster)?;
+        let port = settings.selected_port.unwrap_or(settings.api_port);
         let machine = names::Machine::current()?;
         enter(host)?;
         containerd::ensure(host)?;
@@ -101,7 +95,7 @@ impl HostProcess {
             test: None,
             audit: compose::Audit::default(),
             data_dir: Some(host.dir().join("server")),
-            listeners: vec![api, inside],
+            listeners: vec![inside],
             kubeconfig,
             public: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
             advertise: SocketAddr::from((host.address(), API_PORT)),
@@ -112,7 +106,8 @@ impl HostProcess {
             access: compose::Access::default(),
             administrator: compose::Administrator::Privileged,
             accept_unreadable_secrets: false,
-            peers: peers(cluster, host, &settings)?,
+            node_grace: Some(self.node_monitor_grace_period),
+            peers: Some(peers(cluster, host)?),
         };
         compose::run(async {
             let server = compose::Server::start(config).await?;
@@ -120,9 +115,6 @@ impl HostProcess {
                 machine.serve(host.address(), server.stopping())?;
             }
             done("api", &format!("https://127.0.0.1:{port}"));
-            if let Some(published) = published {
-                published.start(host.address(), server.admin(), server.stopping())?;
-            }
             server.node_ready(Duration::from_secs(self.timeout)).await?;
             ready(server.admin(), host).await?;
             server.until_stopped().await
@@ -134,10 +126,10 @@ impl HostProcess {
         let machine = names::Machine::current()?;
         enter(host)?;
         containerd::ensure(host)?;
-        let token = token(cluster, "agent-token")?;
+        let (server, token) = admitting(host, "agent-token")?;
         let config = compose::AgentConfig {
             data_dir: host.dir().join("agent"),
-            join: Some(compose::Target::new(&first_server(cluster), &token)?),
+            join: Some(compose::Target::new(&server, &token)?),
             node: node(host, &settings),
             cluster: Wishes::default(),
         };
@@ -153,95 +145,59 @@ impl HostProcess {
     }
 }
 
-impl Outside {
-    /// Must be called in the machine's network namespace. An only server selects its port, which may differ from the last one.
-    /// Several servers share the port that was selected for them: the kernel distributes connections to those that run.
-    fn bind(cluster: &Cluster, host: &Host, settings: &mut Settings) -> Result<Self, Failure> {
-        let api = match settings.selected_port {
-            Some(port) if settings.servers > 1 => bind_shared(port)?,
-            _ => {
-                let api = bind_near(settings.selected_port.unwrap_or(settings.api_port))?;
-                let port = api.local_addr().step("cannot read the port of the API server")?.port();
-                settings.selected_port = Some(port);
-                settings.write(cluster)?;
-                api
-            }
-        };
-        let is_first = host.name == cluster.server().name;
-        let published = is_first.then(|| publish::bind(&settings.ports, host)).transpose()?;
-        Ok(Self { api, published })
-    }
-}
-
-/// A port for the API that is free now.
-///
-/// # Errors
-/// The wanted port and those after it are in use.
-pub fn free_port(settings: &Settings) -> Result<u16, Failure> {
-    let api = bind_near(settings.selected_port.unwrap_or(settings.api_port))?;
-    Ok(api.local_addr().step("cannot read the port of the API server")?.port())
-}
-
-fn bind_shared(port: u16) -> Result<TcpListener, Failure> {
-    let bound = || -> nix::Result<TcpListener> {
-        let socket = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
-        setsockopt(&socket, sockopt::ReuseAddr, &true)?;
-        setsockopt(&socket, sockopt::ReusePort, &true)?;
-        bind(socket.as_raw_fd(), &SockaddrIn::new(127, 0, 0, 1, port))?;
-        listen(&socket, Backlog::MAXCONN)?;
-        Ok(socket.into())
-    };
-    let listener = bound().map_err(|error| {
-        Failure::new(Code::Conflict, format!("cannot listen on port {port} of 127.0.0.1"))
-            .why(error)
-            .fix("choose another port with --api-port")
-    })?;
-    nonblocking(listener)
-}
-
-/// The connections to the other servers, if the cluster has several.
-fn peers(
-    cluster: &Cluster,
-    host: &Host,
-    settings: &Settings,
-) -> Result<Option<compose::PeersConfig>, Failure> {
-    if settings.servers < 2 {
-        return Ok(None);
-    }
+/// The connections to the other servers. An only server has them too, so that others can join it.
+fn peers(cluster: &Cluster, host: &Host) -> Result<compose::PeersConfig, Failure> {
     let join = match host.name == cluster.server().name {
         true => None,
-        false => Some(compose::Join::new(&first_server(cluster), &token(cluster, "join-token")?)?),
+        false => {
+            let (server, token) = admitting(host, "join-token")?;
+            Some(compose::Join::new(&server, &token)?)
+        }
     };
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PEER_PORT))
         .step("cannot listen on the peer port inside the host")?;
-    Ok(Some(compose::PeersConfig { listener, address: (host.address(), PEER_PORT).into(), join }))
+    Ok(compose::PeersConfig { listener, address: (host.address(), PEER_PORT).into(), join })
 }
 
-fn first_server(cluster: &Cluster) -> String {
-    format!("https://{}:{API_PORT}", cluster.server().address())
-}
-
-/// Reads a token of the first server, which writes it when it starts for the first time.
-fn token(cluster: &Cluster, file: &str) -> Result<String, Failure> {
-    let path = cluster.server().dir().join("server").join(file);
+/// The URL of a server that admits a host, and the token in one of its files. The first server writes its token when it
+/// starts for the first time.
+fn admitting(newcomer: &Host, file: &str) -> Result<(String, String), Failure> {
+    let cluster = newcomer.cluster();
     let began = Instant::now();
+    let token = |host: &Host| std::fs::read_to_string(host.dir().join("server").join(file));
     loop {
-        match std::fs::read_to_string(&path) {
-            Ok(token) => return Ok(token),
-            Err(_) if began.elapsed() < TOKEN_MAX => std::thread::sleep(Duration::from_millis(20)),
-            Err(error) => {
-                return Err(Failure::new(Code::TimedOut, "the first server of the cluster has not started")
-                    .why(format!("cannot read {}: {error}", path.display()))
-                    .fix(format!("see its log: {}", super::about("logs", &cluster.name))));
-            }
+        let others = hosts(cluster).into_iter().filter(|host| host.role == Role::Server);
+        let others: Vec<Host> = others.filter(|host| host.name != newcomer.name).collect();
+        let mut running = others.iter().filter(|host| running(host).is_some());
+        let found = running.find_map(|host| Some((host, token(host).ok()?)));
+        if let Some((host, token)) = found {
+            return Ok((format!("https://{}:{API_PORT}", host.address()), token));
         }
+        // A host that has joined needs no server to start.
+        if began.elapsed() > SERVER_MAX
+            && let Some((host, token)) = others.iter().find_map(|host| Some((host, token(host).ok()?)))
+        {
+            return Ok((format!("https://{}:{API_PORT}", host.address()), token));
+        }
+        if began.elapsed() > TOKEN_MAX {
+            return Err(Failure::new(Code::TimedOut, "no server of the cluster has started")
+                .fix(format!("see the log of the first one: {}", super::about("logs", &cluster.name))));
+        }
+        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Reports that the node is Ready, and where its pods are.
+/// Reports that the node is Ready, and where its pods are. The cluster may have no leader for a moment while servers join.
 async fn ready(client: kube::Client, host: &Host) -> Result<(), Failure> {
-    let node = kube::Api::<k8s::k8s_openapi::api::core::v1::Node>::all(client).get(&host.name).await;
-    let range = node.step("cannot read the node")?.spec.and_then(|spec| spec.pod_cidr);
+    let nodes = kube::Api::<k8s::k8s_openapi::api::core::v1::Node>::all(client);
+    let deadline = tokio::time::Instant::now() + LEADER_MAX;
+    let node = loop {
+        match nodes.get(&host.name).await {
+            Err(_) if tokio::time::Instant::now() < deadline => tokio::time::sleep(LEADER_PAUSE).await,
+            node => break node.step("cannot read the node")?,
+        }
+    };
+    let range = node.spec.and_then(|spec| spec.pod_cidr);
     report(&Milestone::Pods(range.unwrap_or_else(|| ONLY_PODS.to_owned())));
     done("node", &format!("{} Ready", host.name));
     Ok(())
@@ -258,12 +214,16 @@ fn node(host: &Host, settings: &Settings) -> Node {
         name: host.name.clone(),
         address: host.address().into(),
         pod_cidr: (hosts(host.cluster()).len() == 1).then(|| ONLY_PODS.to_owned()),
-        profile: compose::Profile::default(),
+        profile: compose::Profile {
+            kubelet: nodeagent::Kubelet::of_local_node(dir.join("static-pods")),
+            ..compose::Profile::default()
+        },
         runtime_endpoint: host.runtime_socket(),
         pods_dir,
         logs_dir,
         log_links_dir: host.has_own_root().then(|| "/var/log/containers".into()),
-        cni_conf_dir: dir.join("cni/net.d"),
+        cni_conf_dir: Some(dir.join("cni/net.d")),
+        always_tunnels: false,
         cni_data_dir: dir.join("cni/ipam"),
         cgroup_parent: format!("/{}/kubepods", host.cgroup()),
         // The machine may be a container whose root lacks the capability, and the demo works there too.
@@ -276,24 +236,6 @@ fn node(host: &Host, settings: &Settings) -> Node {
     }
 }
 
-fn bind_near(wanted: u16) -> Result<TcpListener, Failure> {
-    for port in wanted..=wanted.saturating_add(PORTS_TRIED) {
-        if let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
-            return nonblocking(listener);
-        }
-    }
-    Err(Failure::new(
-        Code::Conflict,
-        format!("cannot listen on 127.0.0.1: ports {wanted} to {} are in use", wanted + PORTS_TRIED),
-    )
-    .fix("choose another port with --api-port"))
-}
-
-fn nonblocking(listener: TcpListener) -> Result<TcpListener, Failure> {
-    listener.set_nonblocking(true).step("cannot prepare a socket")?;
-    Ok(listener)
-}
-
 fn enter(host: &Host) -> Result<(), Failure> {
     let net = File::open(host.namespace_file()).step("cannot open the host's network namespace")?;
     let mounts = File::open(host.mounts_file()).step("cannot open the host's mount namespace")?;
@@ -301,12 +243,12 @@ fn enter(host: &Host) -> Result<(), Failure> {
     setns(&mounts, CloneFlags::CLONE_NEWNS).step("cannot enter the host's mount namespace")
 }
 
-fn done(step: &str, text: &str) {
+pub fn done(step: &str, text: &str) {
     report(&Milestone::Done { step: step.into(), text: text.into() });
 }
 
 /// Reports progress to the process that started this one. That process may have exited, which is not an error.
-fn report(milestone: &Milestone) {
+pub fn report(milestone: &Milestone) {
     let line = serde_json::to_string(milestone).expect("a milestone is valid JSON");
     let mut stdout = std::io::stdout();
     let _ = writeln!(stdout, "{line}").and_then(|()| stdout.flush());

@@ -90,6 +90,21 @@ pub fn load(hosts: &[Host], from: &str) -> Result<(), Failure> {
     loaded
 }
 
+/// Copies all images of a host to another one. Returns their number.
+///
+/// # Errors
+/// The container runtime of a host does not respond.
+pub fn copy_all(from: &Host, to: &Host) -> Result<usize, Failure> {
+    let images = list(from)?;
+    // Images without a tag are listed by their digest, and belong to one that has a tag.
+    let names: Vec<&str> =
+        images.iter().map(|image| &*image.name).filter(|name| !name.contains('@')).collect();
+    for name in &names {
+        copy(from, to, name)?;
+    }
+    Ok(names.len())
+}
+
 /// Copies an image from one host to another, which is faster than another export by Docker.
 fn copy(from: &Host, to: &Host, name: &str) -> Result<(), Failure> {
     let socket = from.runtime_socket().to_string_lossy().into_owned();

@@ -54,6 +54,11 @@ impl Cluster {
         self.root.join("kubeconfig")
     }
 
+    /// The socket through which the published ports of a running cluster are changed.
+    pub fn ports_socket(&self) -> PathBuf {
+        self.root.join("ports.sock")
+    }
+
     /// The network namespace that contains the bridge between the hosts.
     pub fn switch(&self) -> String {
         format!("kontiki-{}", self.name)
@@ -137,11 +142,6 @@ impl Host {
     /// The socket of this host's container runtime.
     pub fn runtime_socket(&self) -> PathBuf {
         self.dir().join("containerd.sock")
-    }
-
-    /// The socket through which the published ports of a running host are changed.
-    pub fn ports_socket(&self) -> PathBuf {
-        self.dir().join("ports.sock")
     }
 
     /// The log of the kontiki process.

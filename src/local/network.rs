@@ -36,7 +36,22 @@ pub fn ensure_switch(cluster: &Cluster) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Creates the host's namespaces if they do not exist.
+/// Creates the directory for the files that keep mount namespaces alive.
+///
+/// # Errors
+/// `mount` failed.
+pub fn ensure_pins(cluster: &Cluster) -> Result<(), Failure> {
+    let folder = cluster.dir().join("ns");
+    std::fs::create_dir_all(&folder).step("cannot create the directory for namespaces")?;
+    if is_mount(&folder)? {
+        return Ok(());
+    }
+    let folder = folder.to_string_lossy().into_owned();
+    run_parts(&["mount", "--bind", &folder, &folder])?;
+    run_parts(&["mount", "--make-private", &folder]).map(drop)
+}
+
+/// Creates the host's namespaces if they do not exist. [`ensure_pins`] has to be called before.
 ///
 /// # Errors
 /// `ip`, `unshare` or `mount` failed.
@@ -70,10 +85,10 @@ fn create_network(host: &Host) -> Result<(), Failure> {
     let namespace = format!("--net={}", host.namespace_file().display());
     // An ICMP redirect to a neighbour would use up the rate limit that the rejection by a Service without endpoints
     // needs.
-    for setting in ["ip_forward=1", "conf.all.send_redirects=0", "conf.eth0.send_redirects=0"] {
-        run_parts(&["nsenter", &namespace, "sysctl", "-q", "-w", &format!("net.ipv4.{setting}")])?;
-    }
-    Ok(())
+    let settings = ["ip_forward=1", "conf.all.send_redirects=0", "conf.eth0.send_redirects=0"];
+    let settings = settings.map(|setting| format!("net.ipv4.{setting}"));
+    let set = ["nsenter", &namespace, "sysctl", "-q", "-w"].into_iter();
+    run_parts(&set.chain(settings.iter().map(|setting| &**setting)).collect::<Vec<_>>()).map(drop)
 }
 
 /// Lets clients outside the pod network reach the pods of a host.
@@ -87,14 +102,11 @@ pub fn route_pods(host: &Host, range: &str) -> Result<(), Failure> {
 /// Creates a mount namespace and binds it to a file, so that a restarted container runtime sees the mounts of
 /// containers that kept running. The namespace has its own root directory.
 fn create_mounts(host: &Host, shared: &[Mount]) -> Result<(), Failure> {
-    let file = host.mounts_file();
-    let folder = file.parent().expect("a file in a folder");
-    std::fs::create_dir_all(folder).step("cannot create the directory for namespaces")?;
-    let folder = folder.to_string_lossy().into_owned();
-    if !is_mount(Path::new(&folder))? {
-        run_parts(&["mount", "--bind", &folder, &folder])?;
-        run_parts(&["mount", "--make-private", &folder])?;
+    // What other machines keep in /run, and lose when they restart.
+    for state in ["containerd/state", "containerd/runc", "netns", "run"] {
+        let _ = std::fs::remove_dir_all(host.dir().join(state));
     }
+    let file = host.mounts_file();
     std::fs::write(&file, b"").step("cannot create the file of the mount namespace")?;
     let pinned = file.to_string_lossy().into_owned();
     pin_new_mounts(&pinned)?;

@@ -65,8 +65,7 @@ pub fn connect(cluster: &Cluster, host: &Host) -> Result<(), Failure> {
 
 /// Removes the way out. Missing parts of it are not an error.
 pub fn disconnect(cluster: &Cluster, host: &Host) {
-    let _ = in_mounts(host, &["umount", RESOLV_CONF]);
-    let _ = run(&format!("ip -n {} route del default", host.namespace()));
+    disconnect_host(host);
     let Ok(Some(link)) = Link::of(cluster) else { return };
     for rule in link.rules() {
         let _ = run_parts(&rule.command("-D"));
@@ -78,6 +77,12 @@ pub fn disconnect(cluster: &Cluster, host: &Host) {
         let _ = std::fs::write(FORWARDING, before);
         let _ = std::fs::remove_file(FORWARDING_BEFORE);
     }
+}
+
+/// Removes the way out of a host whose cluster keeps its own.
+pub fn disconnect_host(host: &Host) {
+    let _ = in_mounts(host, &["umount", RESOLV_CONF]);
+    let _ = run(&format!("ip -n {} route del default", host.namespace()));
 }
 
 impl Link {

@@ -1,16 +1,16 @@
 //! Published ports: forwards connections on the machine's loopback interface into the cluster.
 //!
 //! The listening sockets are created in the machine's network namespace. They therefore accept connections on the
-//! machine, while the forwarded connections start on the node. `kontiki local` changes the ports of a running host
-//! through a socket in the host's directory: it sends the list of all wanted ports, and the host answers with the port
-//! that it cannot open, if there is one.
+//! machine, while the forwarded connections start on a node. `kontiki local` changes the ports of a running cluster
+//! through a socket in the cluster's directory: it sends the list of all wanted ports, and the load balancer answers with
+//! the port that it cannot open, if there is one.
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use k8s::k8s_openapi::api::core::v1::{Service, ServicePort};
 use kube::{Api, Client};
@@ -21,7 +21,8 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::layout::Host;
+use super::balancer::Backends;
+use super::layout::Cluster;
 use super::published::{Published, Target};
 use crate::failure::{Code, Failure, Step};
 
@@ -32,7 +33,12 @@ const REQUEST_MAX: Duration = Duration::from_secs(10);
 /// Maximum size of a request: more ports than a machine has use.
 const REQUEST_BYTES_MAX: u64 = 64 * 1024;
 
-/// The published ports of a host before its server runs.
+/// How long the address of a Service is used without asking for it again.
+const ADDRESS_AGE_MAX: Duration = Duration::from_secs(1);
+/// How long the API may take to answer if the address of the Service is known from before.
+const ANSWER_MAX: Duration = Duration::from_millis(300);
+
+/// The published ports of a cluster before a server runs.
 pub struct Bound {
     ports: Vec<(TcpListener, Published)>,
     requests: UnixListener,
@@ -48,8 +54,8 @@ struct Refused {
 }
 
 impl Refused {
-    fn failure(self, host: &Host) -> Failure {
-        let forget = super::about(&format!("port remove {}", self.port), &host.cluster().name);
+    fn failure(self, cluster: &Cluster) -> Failure {
+        let forget = super::about(&format!("port remove {}", self.port), &cluster.name);
         Failure::new(Code::Conflict, format!("cannot listen on port {} of 127.0.0.1", self.port))
             .why(self.why)
             .fix(format!(
@@ -64,10 +70,10 @@ impl Refused {
 ///
 /// # Errors
 /// A port is in use.
-pub fn bind(ports: &[Published], host: &Host) -> Result<Bound, Failure> {
+pub fn bind(ports: &[Published], cluster: &Cluster) -> Result<Bound, Failure> {
     let bound = ports.iter().map(|to| Ok((listen(to.port)?, to.clone())));
-    let bound = bound.collect::<Result<_, Refused>>().map_err(|refused| refused.failure(host))?;
-    let socket = host.ports_socket();
+    let bound = bound.collect::<Result<_, Refused>>().map_err(|refused| refused.failure(cluster))?;
+    let socket = cluster.ports_socket();
     // The socket of an earlier process.
     let _ = std::fs::remove_file(&socket);
     let requests = UnixListener::bind(&socket).step("cannot create the socket for published ports")?;
@@ -82,14 +88,14 @@ fn listen(port: u16) -> Result<TcpListener, Refused> {
     listener.map_err(|error| Refused { port, why: error.to_string() })
 }
 
-/// Changes the published ports of a running host to `ports`.
+/// Changes the published ports of a running cluster to `ports`.
 ///
 /// # Errors
-/// A port is in use; then the published ports remain as they are. Or the host's process does not respond.
-pub fn change(host: &Host, ports: &[Published]) -> Result<(), Failure> {
+/// A port is in use; then the published ports remain as they are. Or the load balancer does not respond.
+pub fn change(cluster: &Cluster, ports: &[Published]) -> Result<(), Failure> {
     use std::io::{Read, Write};
     let asked = || -> std::io::Result<Option<Refused>> {
-        let mut stream = UnixStream::connect(host.ports_socket())?;
+        let mut stream = UnixStream::connect(cluster.ports_socket())?;
         stream.set_read_timeout(Some(REQUEST_MAX))?;
         stream.write_all(&serde_json::to_vec(ports)?)?;
         stream.shutdown(std::net::Shutdown::Write)?;
@@ -99,20 +105,37 @@ pub fn change(host: &Host, ports: &[Published]) -> Result<(), Failure> {
     };
     match asked() {
         Ok(None) => Ok(()),
-        Ok(Some(refused)) => Err(refused.failure(host)),
-        Err(error) => Err(Failure::new(Code::Conflict, format!("{} cannot change its ports", host.name))
-            .why(error)
-            .fix(format!("start it again: {}", super::restart(&host.cluster().name, "")))),
+        Ok(Some(refused)) => Err(refused.failure(cluster)),
+        Err(error) => {
+            Err(Failure::new(Code::Conflict, format!("cannot change the ports of cluster {}", cluster.name))
+                .why(error)
+                .fix(format!("start it again: {}", super::restart(&cluster.name, ""))))
+        }
     }
 }
 
-/// The published ports of a running host.
+/// The published ports of a running cluster.
 struct Ports {
     /// The task of a port ends when its sender is dropped.
     open: HashMap<u16, watch::Sender<Published>>,
     machine: File,
-    node: Ipv4Addr,
+    inside: Arc<Inside>,
+}
+
+/// The way to the Services.
+struct Inside {
+    backends: Arc<Backends>,
     client: Client,
+    /// The last known address of each target, with the time when it was read.
+    known: Mutex<HashMap<Target, (Instant, Address)>>,
+}
+
+/// What a published port leads to in the network of the cluster.
+#[derive(Clone, Copy)]
+enum Address {
+    Service(SocketAddr),
+    /// A port of every node.
+    Node(u16),
 }
 
 impl Bound {
@@ -120,8 +143,14 @@ impl Bound {
     ///
     /// # Errors
     /// A socket cannot be used.
-    pub fn start(self, node: Ipv4Addr, client: Client, stop: CancellationToken) -> Result<(), Failure> {
-        let mut ports = Ports { open: HashMap::new(), machine: self.machine, node, client };
+    pub fn start(
+        self,
+        backends: Arc<Backends>,
+        client: Client,
+        stop: CancellationToken,
+    ) -> Result<(), Failure> {
+        let inside = Arc::new(Inside { backends, client, known: Mutex::default() });
+        let mut ports = Ports { open: HashMap::new(), machine: self.machine, inside };
         for (listener, to) in self.ports {
             ports.serve(listener, to).step("cannot listen on a published port")?;
         }
@@ -188,19 +217,14 @@ impl Ports {
         let listener = tokio::net::TcpListener::from_std(listener)?;
         let port = to.port;
         let (sender, current) = watch::channel(to);
-        tokio::spawn(serve(listener, current, self.node, self.client.clone()));
+        tokio::spawn(serve(listener, current, self.inside.clone()));
         self.open.insert(port, sender);
         Ok(())
     }
 }
 
 /// Forwards the connections of one published port until the sender of `to` is dropped.
-async fn serve(
-    listener: tokio::net::TcpListener,
-    mut to: watch::Receiver<Published>,
-    node: Ipv4Addr,
-    client: Client,
-) {
+async fn serve(listener: tokio::net::TcpListener, mut to: watch::Receiver<Published>, inside: Arc<Inside>) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let accepted = tokio::select! {
@@ -220,9 +244,9 @@ async fn serve(
             }
         };
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
-        let client = client.clone();
+        let inside = inside.clone();
         tokio::spawn(async move {
-            if let Err(error) = forward(inbound, &to.to, node, client).await {
+            if let Err(error) = inside.forward(inbound, &to.to).await {
                 tracing::info!(published = %to, %error, "failed to forward a connection");
             }
             drop(permit);
@@ -230,15 +254,49 @@ async fn serve(
     }
 }
 
-async fn forward(mut inbound: TcpStream, to: &Target, node: Ipv4Addr, client: Client) -> anyhow::Result<()> {
-    let mut outbound = TcpStream::connect(address(to, node, client).await?).await?;
-    tokio::io::copy_bidirectional(&mut inbound, &mut outbound).await?;
-    Ok(())
+impl Inside {
+    async fn forward(&self, mut inbound: TcpStream, to: &Target) -> anyhow::Result<()> {
+        let address = self.address(to).await?;
+        let seen_from = |host: &super::layout::Host| match address {
+            Address::Service(address) => address,
+            Address::Node(port) => SocketAddr::from((host.address(), port)),
+        };
+        let mut outbound = self.backends.connect(seen_from).await?;
+        tokio::io::copy_bidirectional(&mut inbound, &mut outbound).await?;
+        Ok(())
+    }
+
+    /// The address of a target. While no server answers, it is the last known one.
+    async fn address(&self, to: &Target) -> anyhow::Result<Address> {
+        let known = self.known.lock().expect("no panic while the lock is held").get(to).copied();
+        let reading = read_address(to, self.client.clone());
+        let read = match known {
+            Some((read_at, address)) if read_at.elapsed() < ADDRESS_AGE_MAX => return Ok(address),
+            Some((_, address)) => match tokio::time::timeout(ANSWER_MAX, reading).await {
+                Ok(Ok(read)) => read,
+                Ok(Err(error)) if is_answer(&error) => return Err(error),
+                _ => return Ok(address),
+            },
+            None => reading.await?,
+        };
+        let mut all = self.known.lock().expect("no panic while the lock is held");
+        all.insert(to.clone(), (Instant::now(), read));
+        Ok(read)
+    }
 }
 
-async fn address(to: &Target, node: Ipv4Addr, client: Client) -> anyhow::Result<SocketAddr> {
+/// Whether the error is about the Service, and not about a server that is starting, stopping or without a leader.
+fn is_answer(error: &anyhow::Error) -> bool {
+    match error.downcast_ref() {
+        Some(kube::Error::Api(status)) => status.code == 404,
+        Some(_) => false,
+        None => true,
+    }
+}
+
+async fn read_address(to: &Target, client: Client) -> anyhow::Result<Address> {
     let (namespace, name, port) = match to {
-        Target::NodePort(port) => return Ok(SocketAddr::from((node, *port))),
+        Target::NodePort(port) => return Ok(Address::Node(*port)),
         Target::Service { namespace, name, port } => (namespace, name, port),
     };
     let service = Api::<Service>::namespaced(client, namespace).get(name).await?;
@@ -247,10 +305,10 @@ async fn address(to: &Target, node: Ipv4Addr, client: Client) -> anyhow::Result<
     let port = select_port(&ports, port.as_deref())
         .ok_or_else(|| anyhow::anyhow!("service {namespace}/{name} has no such port"))?;
     if let Some(node_port) = port.node_port {
-        return Ok(SocketAddr::from((node, u16::try_from(node_port)?)));
+        return Ok(Address::Node(u16::try_from(node_port)?));
     }
-    let address: std::net::IpAddr = spec.cluster_ip.unwrap_or_default().parse()?;
-    Ok(SocketAddr::from((address, u16::try_from(port.port)?)))
+    let address: IpAddr = spec.cluster_ip.unwrap_or_default().parse()?;
+    Ok(Address::Service(SocketAddr::from((address, u16::try_from(port.port)?))))
 }
 
 fn select_port<'a>(ports: &'a [ServicePort], wanted: Option<&str>) -> Option<&'a ServicePort> {

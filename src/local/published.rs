@@ -18,7 +18,7 @@ pub struct Published {
 }
 
 /// Where the connections of a published port go.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Target {
     /// `[NAMESPACE/]SERVICE[:PORT]`. The port is a name or a number; without one it is the Service's first port.
     Service { namespace: String, name: String, port: Option<String> },

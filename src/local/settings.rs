@@ -34,8 +34,6 @@ pub struct Settings {
     pub offline: bool,
     /// Directories and files of the machine that the hosts share.
     pub mounts: Vec<Mount>,
-    /// Number of control-plane replicas that the cluster was created with.
-    pub servers: u8,
 }
 
 /// A path of the machine that appears in the hosts: `SOURCE:TARGET`.
@@ -78,7 +76,6 @@ impl Default for Settings {
             proxy_mode: ProxyMode::Auto,
             offline: false,
             mounts: Vec::new(),
-            servers: 1,
         }
     }
 }

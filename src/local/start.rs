@@ -11,7 +11,7 @@ use super::host::Milestone;
 use super::layout::{AGENTS_MAX, Cluster, Host, Role, SERVERS_MAX};
 use super::settings::{Given, Settings};
 use super::{DEFAULT_NAME, about, caller, cgroup, cluster, containerd, existing, hosts, load, need_root};
-use super::{network, outside, publish_ports, restart, running, usage};
+use super::{balancer, network, outside, publish_ports, restart, running, usage};
 use crate::failure::{Code, Failure, Step};
 use crate::progress::Progress;
 
@@ -22,7 +22,7 @@ pub struct Create {
     /// Number of control-plane replicas, which are worker nodes too (1). Three tolerate the loss of one.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=i64::from(SERVERS_MAX)))]
     servers: Option<u8>,
-    /// Number of additional worker nodes (0). An existing cluster gets those that it lacks.
+    /// Number of additional worker nodes (0). An existing cluster gets the hosts that it lacks.
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=i64::from(AGENTS_MAX)))]
     agents: Option<u8>,
     /// Image to load when the hosts run, as in `local image load`. May be given more than once.
@@ -57,42 +57,26 @@ impl Create {
 
     /// The hosts that the cluster has, and those that it gets.
     fn hosts(&self, cluster: &Cluster) -> Result<Vec<Host>, Failure> {
-        let is_new = !cluster.server().dir().exists();
         let mut hosts = hosts(cluster);
-        let count =
-            |role| u8::try_from(hosts.iter().filter(|host| host.role == role).count()).unwrap_or(u8::MAX);
-        let (servers, agents) = (count(Role::Server), count(Role::Agent));
-        let recreate = || {
-            let counts = format!(
-                "--servers {} --agents {}",
-                self.servers.unwrap_or(servers),
-                self.agents.unwrap_or(agents)
-            );
-            format!(
-                "delete the cluster and create it again: {} && {}",
-                caller::command(&format!("local delete {}", cluster.name)),
-                caller::command(&format!("local create {} {counts}", cluster.name))
-            )
-        };
-        if !is_new && let Some(wanted) = self.servers.filter(|wanted| *wanted != servers) {
-            let what = format!("cluster {} has {servers} servers, not {wanted}", cluster.name);
-            return Err(Failure::new(Code::Conflict, what)
-                .why("the number of servers cannot change")
-                .fix(recreate()));
-        }
-        if let Some(wanted) = self.agents.filter(|wanted| *wanted < agents) {
-            let what = format!("cluster {} has {agents} agents, not {wanted}", cluster.name);
-            return Err(Failure::new(Code::Conflict, what)
-                .why("agents can be added, but not removed")
-                .fix(recreate()));
-        }
-        for (role, wanted) in [(Role::Server, self.servers), (Role::Agent, self.agents)] {
-            for host in (0..wanted.unwrap_or_default()).map(|index| cluster.host(role, index)) {
-                if hosts.iter().all(|known| known.name != host.name) {
-                    hosts.push(host);
-                }
+        for (role, word, wanted) in
+            [(Role::Server, "servers", self.servers), (Role::Agent, "agents", self.agents)]
+        {
+            let known: Vec<&Host> = hosts.iter().filter(|host| host.role == role).collect();
+            if let Some(wanted) = wanted.filter(|wanted| usize::from(*wanted) < known.len())
+                && let Some(last) = known.last()
+            {
+                let what = format!("cluster {} has {} {word}, not {wanted}", cluster.name, known.len());
+                return Err(Failure::new(Code::Conflict, what)
+                    .why("`create` adds hosts, but removes none")
+                    .fix(about(&format!("node remove {}", last.name), &cluster.name)));
             }
+            let missing = usize::from(wanted.unwrap_or_default()).saturating_sub(known.len());
+            let new = (0..).map(|index| cluster.host(role, index));
+            let new = new.filter(|host| hosts.iter().all(|known| known.name != host.name)).take(missing);
+            let new: Vec<Host> = new.collect();
+            hosts.extend(new);
         }
+        hosts.sort_by_key(|host| (host.role, host.address()));
         Ok(hosts)
     }
 }
@@ -104,6 +88,11 @@ struct Starting<'a> {
 }
 
 impl Start {
+    /// Starts hosts of an existing cluster with the settings that it has.
+    pub fn again(name: &str, timeout: u64) -> Self {
+        Self { name: name.to_owned(), given: Given::default(), timeout }
+    }
+
     /// Starts a stopped cluster with the settings that it had, and with those that are given.
     ///
     /// # Errors
@@ -114,62 +103,66 @@ impl Start {
         usage(&cluster)
     }
 
-    /// Starts the hosts that do not run. The first one is the first server.
+    /// Starts the hosts that do not run.
     fn up(&self, cluster: &Cluster, hosts: &[Host], progress: &Progress) -> Result<(), Failure> {
         need_root("it creates namespaces, mounts and cgroups")?;
         containerd::check()?;
         let before = Settings::read(cluster)?;
-        let mut wanted = before.clone().with(&self.given);
-        if !cluster.server().dir().exists() {
-            let servers = hosts.iter().filter(|host| host.role == Role::Server).count();
-            wanted.servers = u8::try_from(servers).unwrap_or(SERVERS_MAX);
-        }
+        let wanted = before.clone().with(&self.given);
         for host in hosts {
             if wanted.mounts != before.mounts && network::has_mounts(host)? {
                 return Err(mounted(cluster));
             }
         }
-        let (first, others) = hosts.split_first().expect("a cluster has a server");
-        if let Some(pid) = running(first) {
-            adjust(cluster, first, &before, &wanted, pid, progress)?;
-            let stopped: Vec<&Host> = others.iter().filter(|host| running(host).is_none()).collect();
-            return self.start(cluster, &stopped, progress);
-        }
-        caller::create_directory(cluster.dir()).step("cannot create the cluster's directory")?;
-        wanted.write(cluster)?;
-        if wanted.servers > 1 && others.iter().all(|host| running(host).is_none()) {
-            wanted.selected_port = Some(super::host::free_port(&wanted)?);
+        if let Some((host, pid)) = hosts.iter().find_map(|host| Some((host, running(host)?))) {
+            adjust(cluster, host, &before, &wanted, pid, progress)?;
+        } else {
+            caller::create_directory(cluster.dir()).step("cannot create the cluster's directory")?;
             wanted.write(cluster)?;
         }
         let stopped: Vec<&Host> = hosts.iter().filter(|host| running(host).is_none()).collect();
         self.start(cluster, &stopped, progress).inspect_err(|_| {
             // Otherwise the next attempt would fail for the same reason, for example a port that is in use.
-            if running(first).is_none() {
-                let again = Settings { servers: wanted.servers, ..before.clone() };
-                let _ = again.write(cluster);
+            if hosts.iter().all(|host| running(host).is_none()) {
+                balancer::stop(cluster);
+                let _ = before.write(cluster);
             }
         })
     }
 
-    fn start(&self, cluster: &Cluster, hosts: &[&Host], progress: &Progress) -> Result<(), Failure> {
+    /// Starts hosts side by side. Their processes wait for each other where they have to.
+    ///
+    /// # Errors
+    /// A port is in use, a tool of the operating system failed, or a node did not become Ready.
+    pub fn start(&self, cluster: &Cluster, hosts: &[&Host], progress: &Progress) -> Result<(), Failure> {
+        network::ensure_switch(cluster)?;
+        balancer::ensure(cluster)?;
         let Some(first) = hosts.first() else { return Ok(()) };
         let step = progress.step("network");
-        network::ensure_switch(cluster)?;
         let settings = Settings::read(cluster)?;
         // The folders show the process of each host how many there are.
         for host in hosts {
             std::fs::create_dir_all(host.dir()).step("cannot create the host's directory")?;
         }
-        let mut starting = Vec::new();
-        for host in hosts {
+        network::ensure_pins(cluster)?;
+        let one_by_one = std::sync::Mutex::new(());
+        let prepare = |host| {
             network::ensure_host(host, &settings.mounts)?;
-            if settings.offline {
-                outside::disconnect(cluster, host);
-            } else {
-                outside::connect(cluster, host)?;
+            {
+                // The first host that has a way out creates the one of the cluster.
+                let _turn = one_by_one.lock().expect("no panic while the lock is held");
+                match settings.offline {
+                    true => outside::disconnect(cluster, host),
+                    false => outside::connect(cluster, host)?,
+                }
             }
-            starting.push(Starting { host, lines: self.spawn(host)? });
-        }
+            Ok(Starting { host, lines: self.spawn(host)? })
+        };
+        let starting: Vec<Result<Starting<'_>, Failure>> = std::thread::scope(|scope| {
+            let threads: Vec<_> = hosts.iter().map(|host| scope.spawn(|| prepare(*host))).collect();
+            threads.into_iter().map(|thread| thread.join().expect("the thread does not panic")).collect()
+        });
+        let starting = starting.into_iter().collect::<Result<Vec<_>, Failure>>()?;
         let way_out = match settings.offline {
             true => "without a way out",
             false => "with a way to registries and the internet",
@@ -178,18 +171,7 @@ impl Start {
             1 => format!("network: {} in a separate network namespace, {way_out}", first.address()),
             count => format!("network: {count} hosts in separate network namespaces, {way_out}"),
         });
-        let name = &cluster.name;
-        for starting in starting {
-            let host = starting.host;
-            starting.follow(progress).map_err(|failure| {
-                failure.or_fix(format!(
-                    "see the log: {}\ndelete the cluster: {}",
-                    about(&format!("logs {}", host.name), name),
-                    caller::command(&format!("local delete {name}"))
-                ))
-            })?;
-        }
-        Ok(())
+        starting.into_iter().try_for_each(|starting| followed(starting, progress))
     }
 
     fn spawn(&self, host: &Host) -> Result<Lines<BufReader<ChildStdout>>, Failure> {
@@ -198,7 +180,7 @@ impl Start {
             .append(true)
             .open(host.log())
             .step("cannot open the host's log")?;
-        let tracked = cgroup::ensure(host)?;
+        let tracked = cgroup::ensure(&host.cgroup())?;
         let program = std::env::current_exe().step("cannot determine the path of the kontiki binary")?;
         let script = format!("echo $$ >'{}' && exec \"$@\"", tracked.display());
         let mut command = Command::new("sh");
@@ -209,6 +191,19 @@ impl Start {
         let mut child = command.spawn().step("cannot start the host's process")?;
         Ok(BufReader::new(child.stdout.take().expect("a piped stdout")).lines())
     }
+}
+
+/// Shows the progress of a host until its node is Ready.
+fn followed(starting: Starting<'_>, progress: &Progress) -> Result<(), Failure> {
+    let host = starting.host;
+    starting.follow(progress).map_err(|failure| {
+        let name = &host.cluster().name;
+        failure.or_fix(format!(
+            "see the log: {}\ndelete the cluster: {}",
+            about(&format!("logs {}", host.name), name),
+            caller::command(&format!("local delete {name}"))
+        ))
+    })
 }
 
 impl Starting<'_> {

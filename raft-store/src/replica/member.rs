@@ -172,6 +172,10 @@ impl Member {
 
     /// From now on reads are confirmed by a quorum, and election timeouts are active.
     pub(super) fn give_up_soleness(&self) {
+        // Until now, this member was a quorum by itself.
+        if self.is_sole() {
+            self.hear();
+        }
         if self.is_sole.swap(false, Ordering::AcqRel) {
             self.raft.runtime_config().tick(true);
         }
@@ -219,20 +223,27 @@ impl Member {
         *self.heard.lock().expect("no panic while the lock is held") = Some(Instant::now());
     }
 
+    /// Keeps the last answers of this leader's quorum as its last contact, which counts until the next leader reports.
+    pub(super) fn keep_contact(&self) {
+        let acked = self.metrics().borrow_watched().last_quorum_acked.map(|acked| acked.elapsed());
+        let mut heard = self.heard.lock().expect("no panic while the lock is held");
+        *heard = (*heard).max(acked.and_then(|since| Instant::now().checked_sub(since)));
+    }
+
     /// Whether this member has had contact with the leader within that time; for the leader, with a quorum.
     pub(super) fn in_contact(&self, within: Duration) -> bool {
         if self.is_sole() {
             return true;
         }
-        let since = if self.leads().is_some() {
+        // A new leader was in contact with the last one, or was alone, until it has the first answers of its own quorum.
+        let heard = *self.heard.lock().expect("no panic while the lock is held");
+        let heard = heard.map(|heard| heard.elapsed());
+        let acked = self.leads().and_then(|_| {
             let metrics = self.metrics();
             let acked = metrics.borrow_watched().last_quorum_acked;
             acked.map(|acked| acked.elapsed())
-        } else {
-            let heard = *self.heard.lock().expect("no panic while the lock is held");
-            heard.map(|heard| heard.elapsed())
-        };
-        since.is_some_and(|since| since <= within)
+        });
+        heard.into_iter().chain(acked).min().is_some_and(|since| since <= within)
     }
 
     /// The leader that this member knows.

@@ -341,6 +341,7 @@ impl Member {
             others.max_by_key(|(id, matched)| (**matched, std::cmp::Reverse(**id))).map(|(id, _)| *id)
         };
         let Some(heir) = heir else { return false };
+        self.keep_contact();
         if self.raft().trigger().transfer_leader(heir).await.is_err() {
             return false;
         }

@@ -160,6 +160,7 @@ impl Flags {
             cluster: Wishes { flags: wanted(&self.service_cluster_ip_range)?, ..Wishes::default() },
             extra_names: Vec::new(),
             accept_unreadable_secrets: false,
+            node_grace: None,
             access: self.access.read()?,
             administrator: Administrator::Privileged,
             peers: None,

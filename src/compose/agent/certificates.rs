@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use access::groups;
-use access::pki::{CertificateRequest, Issued};
+use access::pki::{CertificateRequest, Issued, is_rotated};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -13,6 +13,7 @@ use k8s::k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use runtime::Resource;
 use serde_json::{Value, json};
 
+use crate::compose::renewal::CHECK_EVERY;
 use crate::compose::write_private;
 use crate::failure::Failure;
 
@@ -23,7 +24,7 @@ const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 const SIGNED_MAX: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(100);
 /// The part of its validity after which a certificate is renewed, in percent.
-const RENEW_AFTER: i64 = 70;
+const RENEW_AFTER: i32 = 70;
 
 /// The purpose of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,17 +84,30 @@ impl Certificate {
         Ok(Self { issued, path })
     }
 
-    /// How long the certificate is used before it is renewed.
-    pub(super) fn until_renewal(&self, now: Timestamp) -> Duration {
-        let Some((from, until)) = self.issued.validity() else { return Duration::ZERO };
-        let seconds = until.duration_since(from).as_secs() * RENEW_AFTER / 100;
-        let left = from.as_second() + seconds - now.as_second();
-        Duration::from_secs(u64::try_from(left).unwrap_or_default())
+    /// Waits until a certificate has to be renewed. One that is missing is due at once.
+    pub(super) async fn due(current: Option<&Self>) {
+        while let Some(current) = current {
+            let dir = current.path.parent().unwrap_or(Path::new("/"));
+            if current.renewal() <= Timestamp::now() || is_rotated(dir, &current.path) {
+                return;
+            }
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+    }
+
+    /// When the certificate is renewed.
+    pub(super) fn renewal(&self) -> Timestamp {
+        self.issued.validity().map_or(Timestamp::UNIX_EPOCH, |(from, until)| renewal(from, until))
     }
 
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
+}
+
+/// When a certificate of a worker node is renewed that is valid `from` one time `until` another.
+pub fn renewal(from: Timestamp, until: Timestamp) -> Timestamp {
+    from + until.duration_since(from) * RENEW_AFTER / 100
 }
 
 /// Why a node has got no certificate.

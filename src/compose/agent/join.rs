@@ -1,18 +1,20 @@
 //! The first start of a worker node: it reads the settings of the cluster and gets its client certificate with the token.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use access::pki::AgentToken;
-use k8s::k8s_openapi::api::core::v1::{ConfigMap, Node};
+use k8s::k8s_openapi::api::core::v1::ConfigMap;
 use runtime::Resource;
 use rustls::{CertificateError, Error as TlsError};
 
 use super::certificates::{Certificate, Purpose, RequestError};
 use super::servers::Servers;
 use super::transport;
-use crate::compose::{joining, node, write_private};
+use crate::compose::skew::{self, Joining};
+use crate::compose::{clock, joining, node_name, write_private};
 use crate::config::cluster;
 use crate::failure::{Code, Failure, Step};
 
@@ -57,18 +59,32 @@ impl Target {
     ///
     /// # Errors
     /// No server answers, the token is not accepted, or the cluster has a node of this name.
-    pub(super) async fn join(&self, dir: &Path, name: &str) -> Result<(), Failure> {
+    pub(super) async fn join(&self, dir: &Path, (name, address): (&str, IpAddr)) -> Result<(), Failure> {
         let tls = self.token.client().step("cannot use the token")?;
         let servers = Servers::new(vec![self.server.clone()], tls);
         self.wait_for(&servers).await?;
+        clock::check(&self.server).await?;
         let api = transport::client(&servers, "kontiki-agent", Some(self.token.bootstrap_token()));
+        // A server that has just started may refuse the token, which is reported later.
+        if let Ok(version) = api.apiserver_version().await {
+            skew::check(Joining::Node, &self.server, &version.git_version)?;
+        }
         let api = runtime::Client::new(api);
         let settings = self.settings(&api).await?;
         let data = settings.data.unwrap_or_default();
-        self.check_name(&api, name).await?;
+        if let Some(taken) =
+            node_name::taken(&api, name, address).await.map_err(|error| self.refused(&error))?
+        {
+            return Err(taken);
+        }
         Certificate::request(&api, dir, Purpose::Client, (name, &[])).await.map_err(|error| match error {
             RequestError::Api(error) => self.refused(&error),
             RequestError::File(failure) => failure,
+            RequestError::Refused(why) => {
+                Failure::new(Code::Permission, "the cluster refuses a certificate for this node")
+                    .why(why)
+                    .fix(NEW_TOKEN)
+            }
             error => Failure::new(Code::TimedOut, "the cluster has not issued a certificate for this node")
                 .why(error)
                 .fix("see the requests: kubectl get certificatesigningrequests"),
@@ -125,10 +141,11 @@ impl Target {
                     .fix("check the address, or copy the token again"));
                 }
                 Some(_) => {
+                    clock::check(&self.server).await?;
                     let what = format!("the certificate of {} is not valid", self.server);
                     return Err(Failure::new(Code::Permission, what)
                         .why(access::pki::connect_error(&error))
-                        .fix("if it is a matter of time, compare the clocks of this host and of the server: date"));
+                        .fix("restart the server, which renews its certificate"));
                 }
                 None => {}
             }
@@ -144,26 +161,6 @@ impl Target {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-    }
-
-    /// A node that is Ready is another machine. One that is not may be this machine before it lost its data.
-    async fn check_name(&self, api: &runtime::Client, name: &str) -> Result<(), Failure> {
-        let known: Node = match api.get(&Resource::of::<Node>(), "", name).await {
-            Ok(known) => known,
-            Err(error) if runtime::failure::is_not_found(&error) => return Ok(()),
-            Err(error) => return Err(self.refused(&error)),
-        };
-        if !node::is_ready(&known) {
-            return Ok(());
-        }
-        let status = known.status.unwrap_or_default();
-        let address = status.addresses.into_iter().flatten().find(|address| address.type_ == "InternalIP");
-        let address = address.map_or_else(|| "another host".to_owned(), |address| address.address);
-        Err(Failure::new(Code::Conflict, format!("the cluster already has a node {name}"))
-            .why(format!("the node is Ready and has the address {address}"))
-            .fix(format!(
-                "choose another name with --name\nif it was this machine: kubectl delete node {name}, then start again"
-            )))
     }
 
     fn refused(&self, error: &kube::Error) -> Failure {

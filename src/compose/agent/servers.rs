@@ -33,7 +33,7 @@ const CHECK_MAX: Duration = Duration::from_secs(2);
 const FAILURES_MAX: u32 = 2;
 
 /// The known servers, and the one in use.
-pub(super) struct Servers {
+pub(in crate::compose) struct Servers {
     tls: RwLock<TlsConnector>,
     state: Mutex<State>,
 }
@@ -48,7 +48,7 @@ struct State {
 
 impl Servers {
     /// `known` contains at least one address, `HOST:PORT`.
-    pub(super) fn new(known: Vec<String>, tls: ClientConfig) -> Arc<Self> {
+    pub(in crate::compose) fn new(known: Vec<String>, tls: ClientConfig) -> Arc<Self> {
         let used = known.first().cloned().unwrap_or_default();
         let state = State { known, used, lost: CancellationToken::new() };
         Arc::new(Self { tls: RwLock::new(connector(tls)), state: Mutex::new(state) })
@@ -60,7 +60,7 @@ impl Servers {
     }
 
     /// Replaces the list of servers.
-    pub(super) fn set_known(&self, known: Vec<String>) {
+    pub(in crate::compose) fn set_known(&self, known: Vec<String>) {
         self.state().known = known;
     }
 
@@ -80,7 +80,7 @@ impl Servers {
     }
 
     /// Checks the server in use for as long as it is polled, and gives it up if it does not answer.
-    pub(super) async fn check(&self) {
+    pub(in crate::compose) async fn check(&self) {
         let (mut failures, mut probe) = (0, None);
         loop {
             tokio::time::sleep(CHECK_EVERY).await;
@@ -112,29 +112,39 @@ impl Servers {
     }
 
     /// Whether a server says that it is ready. `probe` keeps the connection for the next time.
-    pub(super) async fn is_ready(&self, address: &str, probe: &mut Option<(String, Sender)>) -> bool {
-        let asked = async {
-            let mut sender =
-                match probe.take().filter(|(known, sender)| known == address && !sender.is_closed()) {
-                    Some((_, sender)) => sender,
-                    None => {
-                        let (sender, connection) =
-                            http1::handshake(TokioIo::new(self.dial(address).await?)).await?;
-                        tokio::spawn(connection);
-                        sender
-                    }
-                };
-            let request = Request::get("/readyz").header(http::header::HOST, SERVER_NAME);
-            sender.ready().await?;
-            let answer = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
-            let status = answer.status();
-            // The connection can be used again after the body was read.
-            let _ = http_body_util::BodyExt::collect(answer.into_body()).await?;
-            *probe = Some((address.to_owned(), sender));
-            anyhow::Ok(status)
+    pub(super) async fn is_ready(&self, address: &str, probe: &mut Probing) -> bool {
+        self.probe(address, probe).await == Health::Ready
+    }
+
+    /// Asks a server whether it is ready. `probe` keeps the connection for the next time.
+    pub(in crate::compose) async fn probe(&self, address: &str, probe: &mut Probing) -> Health {
+        match tokio::time::timeout(CHECK_MAX, self.ask(address, probe)).await {
+            // A server without anonymous access may refuse the request, but it is there.
+            Ok(Ok(status)) if status < StatusCode::INTERNAL_SERVER_ERROR => Health::Ready,
+            Ok(Err(error)) if is_silence(&error) => Health::Silent,
+            Ok(_) => Health::Unready,
+            Err(_) => Health::Silent,
+        }
+    }
+
+    async fn ask(&self, address: &str, probe: &mut Probing) -> anyhow::Result<StatusCode> {
+        let mut sender = match probe.take().filter(|(known, sender)| known == address && !sender.is_closed())
+        {
+            Some((_, sender)) => sender,
+            None => {
+                let (sender, connection) = http1::handshake(TokioIo::new(self.dial(address).await?)).await?;
+                tokio::spawn(connection);
+                sender
+            }
         };
-        // A server without anonymous access may refuse the request, but it is there.
-        matches!(tokio::time::timeout(CHECK_MAX, asked).await, Ok(Ok(status)) if status < StatusCode::INTERNAL_SERVER_ERROR)
+        let request = Request::get("/readyz").header(http::header::HOST, SERVER_NAME);
+        sender.ready().await?;
+        let answer = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
+        let status = answer.status();
+        // The connection can be used again after the body was read.
+        let _ = http_body_util::BodyExt::collect(answer.into_body()).await?;
+        *probe = Some((address.to_owned(), sender));
+        Ok(status)
     }
 
     async fn dial(&self, address: &str) -> io::Result<TlsStream<TcpStream>> {
@@ -176,7 +186,26 @@ impl Servers {
     }
 }
 
-pub(super) type Sender = http1::SendRequest<Empty<Bytes>>;
+/// The connection of a probe, with the address of its server.
+pub(in crate::compose) type Probing = Option<(String, http1::SendRequest<Empty<Bytes>>)>;
+
+/// What a server answers to a probe, from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Health {
+    /// It serves requests.
+    Ready,
+    /// It refuses connections or requests, for example while it starts or stops.
+    Unready,
+    /// It does not answer: its process hangs, or its host cannot be reached.
+    Silent,
+}
+
+/// Whether an error means that the host of the server cannot be reached.
+fn is_silence(error: &anyhow::Error) -> bool {
+    use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+    let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
+    kind.is_some_and(|kind| matches!(kind, HostUnreachable | NetworkUnreachable | TimedOut))
+}
 
 fn connector(tls: ClientConfig) -> TlsConnector {
     TlsConnector::from(Arc::new(tls))

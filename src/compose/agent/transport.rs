@@ -17,7 +17,11 @@ use super::servers::{Servers, Stream};
 const IDLE_MAX: usize = 4;
 
 /// Returns a client with the certificate of `servers`, or with a token.
-pub(super) fn client(servers: &Arc<Servers>, user_agent: &'static str, token: Option<&str>) -> kube::Client {
+pub(in crate::compose) fn client(
+    servers: &Arc<Servers>,
+    user_agent: &'static str,
+    token: Option<&str>,
+) -> kube::Client {
     let connections = Client::builder(TokioExecutor::new())
         .pool_timer(TokioTimer::new())
         .pool_max_idle_per_host(IDLE_MAX)

@@ -9,10 +9,12 @@ use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use crate::compose::clock;
 use crate::failure::{Code, Failure};
 
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
@@ -44,6 +46,11 @@ impl Door {
         Ok(Self { server, token })
     }
 
+    /// `HOST:PORT` of the API.
+    pub(super) fn server(&self) -> &str {
+        &self.server
+    }
+
     pub(super) fn token(&self) -> &JoinToken {
         &self.token
     }
@@ -61,6 +68,7 @@ impl Door {
                 Ok(Ok((StatusCode::OK, body))) => return Ok(body),
                 Ok(Ok((StatusCode::UNAUTHORIZED, _))) => {
                     return Err(Failure::new(Code::Permission, "the cluster does not accept this token")
+                        .why("it is wrong or was replaced with `kontiki token replace`")
                         .fix("copy the file join-token from a server's data directory"));
                 }
                 Ok(Ok((StatusCode::CONFLICT, body))) => {
@@ -68,7 +76,7 @@ impl Door {
                 }
                 Ok(Ok((NOT_NOW, body))) => String::from_utf8_lossy(&body).trim().to_owned(),
                 Ok(Ok((status, body))) => format!("{status}: {}", String::from_utf8_lossy(&body).trim()),
-                Ok(Err(error)) if is_stranger(&error) => {
+                Ok(Err(error)) if certificate_problem(&error) == Some(&CertificateError::UnknownIssuer) => {
                     return Err(Failure::new(
                         Code::Permission,
                         format!("the join token is not for the cluster of {}", self.server),
@@ -76,7 +84,13 @@ impl Door {
                     .why("the server's certificate was not issued by the authority that the token names")
                     .fix("check the address, or copy the token again"));
                 }
-                Ok(Err(error)) => error.downcast_ref().map_or_else(|| error.to_string(), connect_error),
+                Ok(Err(error)) => {
+                    // With a wrong clock, a valid certificate seems to be invalid.
+                    if certificate_problem(&error).is_some() {
+                        clock::check(&self.server).await?;
+                    }
+                    error.downcast_ref().map_or_else(|| error.to_string(), connect_error)
+                }
                 Err(_) => format!("no answer in {ATTEMPT_MAX:?}"),
             };
             if tokio::time::Instant::now() >= deadline {
@@ -115,7 +129,7 @@ impl Door {
 ///
 /// # Errors
 /// The text is not the URL of a server.
-pub(in crate::compose) fn server_of(url: &str) -> Result<String, Failure> {
+pub fn server_of(url: &str) -> Result<String, Failure> {
     let rest = url.strip_prefix("https://").map(|rest| rest.trim_end_matches('/'));
     let server = rest.filter(|rest| !rest.is_empty() && !rest.contains('/')).ok_or_else(|| {
         Failure::new(Code::Usage, format!("{url} is not the address of a server"))
@@ -124,12 +138,14 @@ pub(in crate::compose) fn server_of(url: &str) -> Result<String, Failure> {
     Ok(if has_port(server) { server.to_owned() } else { format!("{server}:6443") })
 }
 
-/// Whether the server's certificate was not issued by the authority that the token names.
-fn is_stranger(error: &anyhow::Error) -> bool {
-    error.chain().any(|cause| {
+/// Why the certificate of the server was refused, if it was.
+fn certificate_problem(error: &anyhow::Error) -> Option<&CertificateError> {
+    error.chain().find_map(|cause| {
         let io = cause.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
-        let tls = io.and_then(|inner| inner.downcast_ref::<rustls::Error>());
-        matches!(tls, Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)))
+        match io.and_then(|inner| inner.downcast_ref::<rustls::Error>())? {
+            rustls::Error::InvalidCertificate(problem) => Some(problem),
+            _ => None,
+        }
     })
 }
 

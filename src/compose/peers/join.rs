@@ -13,6 +13,8 @@ use raft_store::peers::Member;
 use serde::{Deserialize, Serialize};
 
 use super::door::Door;
+use crate::compose::skew::{self, Joining};
+use crate::compose::{VERSION, clock};
 use crate::failure::{Code, Failure, Step};
 
 pub(super) const PATH: &str = "/kontiki/v1/join";
@@ -44,6 +46,9 @@ struct Bundle {
     /// The shared files by path, in base64.
     files: BTreeMap<String, String>,
     members: Vec<Known>,
+    /// The version of the server. Servers older than this field do not send it.
+    #[serde(default)]
+    version: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -61,6 +66,11 @@ impl Join {
         Ok(Self { door: Door::new(url, token)? })
     }
 
+    /// `HOST:PORT` of the server to join.
+    pub(in crate::compose) fn server(&self) -> &str {
+        self.door.server()
+    }
+
     /// Writes the shared files into an empty data directory. A directory that contains them already must belong to this
     /// cluster.
     pub(super) async fn prepare(&self, dir: &Path) -> Result<(), Failure> {
@@ -68,6 +78,8 @@ impl Join {
             return self.check_belongs(dir);
         }
         let bundle = self.fetch().await?;
+        clock::check(self.server()).await?;
+        skew::check(Joining::Server, self.server(), &bundle.version)?;
         let settings = bundle.files.contains_key(SETTINGS).then_some(SETTINGS);
         for name in settings.into_iter().chain(SHARED) {
             let content = bundle.files.get(name).and_then(|text| STANDARD.decode(text).ok());
@@ -150,5 +162,5 @@ fn bundle(dir: &Path, store: &Store) -> std::io::Result<Bundle> {
         // The membership of a server that was alone so far does not contain its address.
         members.extend(store.own_member().map(|member| Known { id: member.id.0, address: member.address }));
     }
-    Ok(Bundle { files, members })
+    Ok(Bundle { files, members, version: VERSION.to_owned() })
 }

@@ -4,7 +4,6 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use access::pki::JoinToken;
 use apiserver::OwnPages;
 use futures::FutureExt as _;
 use http::{Method, header};
@@ -12,9 +11,10 @@ use raft_store::{MemberId, MembershipError, Store};
 
 use super::contacts::Contacts;
 use super::{join, members, upgrade};
+use crate::compose::server_token::Accepted;
 
 /// Builds the handler for all pages.
-pub(super) fn pages(token: JoinToken, dir: PathBuf, store: Store, contacts: Arc<Contacts>) -> OwnPages {
+pub(super) fn pages(token: Accepted, dir: PathBuf, store: Store, contacts: Arc<Contacts>) -> OwnPages {
     Arc::new(move |parts| {
         let page = Page::of(&parts.method, parts.uri.path())?;
         let shown = parts.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());

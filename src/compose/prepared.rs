@@ -1,0 +1,232 @@
+//! Everything that a server has before its API answers: the data of its cluster, its certificates, its store, and the
+//! configuration of the API server.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use access::pki::{Identity, Material, Renewable, client_config, serving_names};
+use access::seal::{Keyring, SystemRandom};
+use access::tokens::Signer;
+use apiserver::{ApiServer, Config, Kubelet, Tls};
+use raft_store::{Options, Seams, Store};
+use tokio_util::sync::CancellationToken;
+
+use super::advertising::Advertising;
+use super::peers::{self, Peers, PeersConfig};
+use super::renewal::Renewal;
+use super::server_token::Accepted;
+use super::{
+    Access, Administrator, ServerConfig, VERSION, agent, data_dir, joining, metrics, node_name, sealing,
+};
+use crate::config::cluster::ClusterSettings;
+use crate::failure::{Failure, Step};
+
+/// A server whose API is about to answer.
+pub(super) struct Prepared {
+    pub(super) config: ServerConfig,
+    pub(super) cluster: ClusterSettings,
+    pub(super) material: Material,
+    pub(super) renewal: Renewal,
+    pub(super) store: Store,
+    pub(super) peers: Option<Peers>,
+    /// Ends the connections to other servers.
+    pub(super) peering: CancellationToken,
+    /// The token that joining servers show.
+    pub(super) server_token: Option<Accepted>,
+    /// Signs the tokens of service accounts.
+    pub(super) tokens: Signer,
+    pub(super) metrics: metrics::Metrics,
+    pub(super) advertising: Advertising,
+    pub(super) api: ApiServer,
+}
+
+impl Prepared {
+    /// Joins or opens the cluster.
+    ///
+    /// # Errors
+    /// The data directory or the keys cannot be used, or no cluster admits this server.
+    pub(super) async fn new(mut config: ServerConfig) -> Result<Self, Failure> {
+        if let Some(dir) = &config.data_dir {
+            data_dir::check(dir)?;
+        }
+        let peers = config.peers.take();
+        if let (Some(peers), Some(dir)) = (&peers, &config.data_dir) {
+            Peers::prepare(dir, peers).await?;
+        }
+        let cluster = ClusterSettings::establish(config.data_dir.as_deref(), &config.cluster)?;
+        let identity = identity(&config, &cluster);
+        let material = material(&config, &identity)?;
+        check_node_name(&config, peers.as_ref(), &material).await?;
+        let peers = match (peers, &config.data_dir) {
+            (Some(peers), Some(dir)) => Some(Peers::load(dir, peers)?),
+            _ => None,
+        };
+        let store = open_store(config.data_dir.as_deref(), peers.as_ref()).await?;
+        let access = std::mem::take(&mut config.access);
+        let keyring = match &config.data_dir {
+            Some(dir) => sealing::keyring(dir, &store, config.accept_unreadable_secrets)?,
+            None => Keyring::generate(&mut SystemRandom),
+        };
+        let mut api_config = api_config(&config, &material, access, keyring)?;
+        api_config.service_cidrs = vec![cluster.service_cidr.parts()];
+        api_config.audit = config.audit.open(config.data_dir.as_deref())?;
+        api_config.bootstrap_objects.extend(for_nodes(&config, peers.is_some(), &material, &cluster)?);
+        let tokens = api_config.signer.clone();
+        let mut renewal = Renewal::new(&config, identity, &material, &api_config);
+        let metrics = metrics::Metrics::default();
+        api_config.component_metrics = Some(metrics.pages(config.node.is_some()));
+        let advertising = Advertising::new(&store, config.advertise.ip());
+        api_config.advertised = advertising.addresses();
+        let (peering, mut server_token) = (CancellationToken::new(), None);
+        if let Some(peers) = &peers {
+            peers.keep()?;
+            peers.serve(&store, &peering)?;
+            peers.admitted(&store).await?;
+            let (pages, accepted) = peers.pages(&material.authority, &store)?;
+            (api_config.own_pages, server_token) = (Some(pages), Some(accepted));
+            renewal.add_peers(peers.material());
+        }
+        let api = ApiServer::new(api_config, store.clone());
+        Ok(Self {
+            config,
+            cluster,
+            material,
+            renewal,
+            store,
+            peers,
+            peering,
+            server_token,
+            tokens,
+            metrics,
+            advertising,
+            api,
+        })
+    }
+}
+
+/// Refuses a server whose node has the name of another one. A server that has joined before keeps its name.
+async fn check_node_name(
+    config: &ServerConfig,
+    peers: Option<&PeersConfig>,
+    material: &Material,
+) -> Result<(), Failure> {
+    let (Some(node), Some(join)) = (&config.node, peers.and_then(|peers| peers.join.as_ref())) else {
+        return Ok(());
+    };
+    let has_joined = config.data_dir.as_ref().is_none_or(|dir| peers::has_joined(dir));
+    if has_joined {
+        return Ok(());
+    }
+    let tls = client_config(material.authority.certificate(), Some(&material.admin))
+        .step("cannot use the certificate of the administrator")?;
+    let api = runtime::Client::new(agent::client(join.server().to_owned(), tls, "kontiki"));
+    match node_name::taken(&api, &node.name, node.address).await {
+        Ok(Some(taken)) => Err(taken),
+        Ok(None) => Ok(()),
+        // The name is most probably free, and the cluster may still admit this server.
+        Err(error) => {
+            tracing::warn!(%error, "cannot check whether the name of this node is free");
+            Ok(())
+        }
+    }
+}
+
+/// The objects that let worker nodes join. A server without a node and other servers is for tests, and has none.
+fn for_nodes(
+    config: &ServerConfig,
+    has_peers: bool,
+    material: &Material,
+    cluster: &ClusterSettings,
+) -> Result<Vec<serde_json::Value>, Failure> {
+    match &config.data_dir {
+        Some(dir) if has_peers || config.node.is_some() => {
+            joining::prepare(dir, &material.authority, cluster)
+        }
+        _ => Ok(Vec::new()),
+    }
+}
+
+async fn open_store(data_dir: Option<&Path>, peers: Option<&Peers>) -> Result<Store, Failure> {
+    let mut options = match data_dir {
+        Some(dir) => Options::in_dir(dir),
+        None => Options::in_memory(),
+    };
+    if let Some(peers) = peers {
+        options.member = peers.member();
+        options.peering = Some(peers.peering());
+    }
+    let opened = Store::open(options, Seams::system()).await;
+    opened.map_err(|error| data_dir::unopened(data_dir.unwrap_or(Path::new("/")), &error))
+}
+
+/// What the certificates of this server are issued for.
+fn identity(config: &ServerConfig, cluster: &ClusterSettings) -> Identity {
+    let mut own: Vec<String> = config.extra_names.clone();
+    own.extend([config.advertise.ip().to_string(), config.public.ip().to_string()]);
+    own.extend(config.node.as_ref().map(|node| node.name.clone()));
+    let names = serving_names(cluster.service_cidr.address(1).into(), &cluster.cluster_domain, &own);
+    match config.administrator {
+        Administrator::Privileged => Identity::privileged(names),
+        Administrator::ByRole => Identity::installed(names),
+    }
+}
+
+fn material(config: &ServerConfig, identity: &Identity) -> Result<Material, Failure> {
+    let now = jiff::Timestamp::now();
+    match &config.data_dir {
+        Some(dir) => Material::load_or_create(&dir.join("pki"), identity, now)
+            .map_err(|error| data_dir::explained(dir, "cannot prepare the certificates", &error)),
+        None => Material::in_memory(identity, now).step("cannot prepare the certificates"),
+    }
+}
+
+fn api_config(
+    config: &ServerConfig,
+    material: &Material,
+    allowed: Access,
+    keyring: Keyring,
+) -> Result<Config, Failure> {
+    let signer = match &config.data_dir {
+        Some(dir) => Signer::load_or_generate(&dir.join("pki/service-account.key"))
+            .step("cannot read the key that signs service account tokens")?,
+        None => Signer::generate(),
+    };
+    let authority = material.authority.certificate().clone();
+    let mut api = Config::new(signer);
+    // The authority is part of the chain because a joining server knows only its hash.
+    let chain = vec![material.serving.certificate.clone(), authority.clone()];
+    let serving = Renewable::new(chain, material.serving.key()).step("cannot use the serving certificate")?;
+    let mut tls = Tls { certificate: serving, client_roots: vec![authority.clone()] };
+    if let Some(test) = &config.test {
+        tls.certificate = Renewable::of(&test.serving).step("cannot use the serving certificate")?;
+        tls.client_roots.extend(test.client_authorities.iter().cloned());
+        api.pods_need_accounts = test.needs_accounts;
+    }
+    api.tls = Some(tls);
+    let client =
+        Renewable::of(&material.kubelet_client).step("cannot use the certificate for node agents")?;
+    api.kubelet = Some(Kubelet { certificate: client, roots: vec![authority] });
+    api.keyring = Some(Arc::new(keyring));
+    api.accepts_lost = config.accept_unreadable_secrets;
+    let hostname = nix::unistd::gethostname().step("cannot read the host name")?;
+    api.hostname = hostname.to_string_lossy().to_lowercase();
+    // Several servers may run on one host; their addresses or ports differ.
+    api.identity = format!("{} {} {}", api.hostname, config.advertise.ip(), config.public.port());
+    api.port = config.advertise.port();
+    VERSION.clone_into(&mut api.version);
+    api.authority_pem = material.authority.certificate_pem();
+    api.anonymous = allowed.anonymous;
+    api.remotes = allowed.remotes;
+    api.authorizers = allowed.authorizers;
+    api.request_header = allowed.request_header.map(Arc::new);
+    if config.administrator == Administrator::ByRole {
+        let url = format!("https://{}", config.advertise);
+        api.bootstrap_objects = access::bootstrap::installed(&url, &api.authority_pem);
+    }
+    // Without nodes, as in `kontiki dev`, nothing could provide a volume or a measurement.
+    if config.node.is_some() || config.administrator == Administrator::ByRole {
+        api.bootstrap_objects.push(controllers::local_storage_class());
+        api.resource_metrics = true;
+    }
+    Ok(api)
+}

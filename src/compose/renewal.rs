@@ -1,0 +1,154 @@
+//! Renews the certificates of a server while it runs. Open connections keep the old ones; new connections get the new ones.
+//!
+//! The files in the folder `pki` of the data directory are the truth. `kontiki cert rotate` writes the file `rotate` there,
+//! and certificates that are older are renewed too.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use access::pki::{Identity, Kubeconfig, Material, PeerMaterial, Renewable, any_rotated, kubeconfig};
+use jiff::Timestamp;
+use raft_store::peers::grpc::PEER_NAME;
+use tokio::sync::watch;
+
+use super::{ServerConfig, write_private};
+use crate::failure::{Failure, Step};
+
+/// Interval between two checks. Sleeping until the next renewal would miss changes of the clock.
+pub(super) const CHECK_EVERY: Duration = Duration::from_secs(10);
+
+/// The certificates that are in use, and what they are issued for.
+pub(super) struct Renewal {
+    /// The folder with the certificates. Certificates without one, and those of a server for tests, are not renewed.
+    dir: Option<PathBuf>,
+    identity: Identity,
+    serving: Option<Renewable>,
+    kubelet_client: Option<Renewable>,
+    peers: Option<Arc<PeerMaterial>>,
+    node: Option<NodeServing>,
+    pub(super) kubeconfig: AdminKubeconfig,
+    /// When the first certificate has to be renewed.
+    due: Timestamp,
+}
+
+/// The certificate of the node agent in the process of the server.
+pub(super) struct NodeServing {
+    pub(super) node: String,
+    pub(super) names: Vec<String>,
+    pub(super) used: watch::Sender<nodeagent::ServerTls>,
+}
+
+/// Where the kubeconfig of the administrator is, and what it says.
+#[derive(Clone, Debug)]
+pub(super) struct AdminKubeconfig {
+    pub(super) path: PathBuf,
+    pub(super) context: String,
+    pub(super) public: SocketAddr,
+}
+
+impl AdminKubeconfig {
+    pub(super) fn write(&self, material: &Material) -> Result<(), Failure> {
+        let text = kubeconfig(&Kubeconfig {
+            cluster: &self.context,
+            user: &format!("{}-admin", self.context),
+            server: &format!("https://{}", self.public),
+            authority_pem: &material.authority.certificate_pem(),
+            client: &material.admin,
+        });
+        write_private(&self.path, &text)
+    }
+}
+
+impl Renewal {
+    /// Remembers the certificates that the API server uses.
+    pub(super) fn new(
+        config: &ServerConfig,
+        identity: Identity,
+        material: &Material,
+        api: &apiserver::Config,
+    ) -> Self {
+        Self {
+            dir: config.data_dir.as_ref().filter(|_| config.test.is_none()).map(|dir| dir.join("pki")),
+            identity,
+            serving: api.tls.as_ref().map(|tls| tls.certificate.clone()),
+            kubelet_client: api.kubelet.as_ref().map(|kubelet| kubelet.certificate.clone()),
+            peers: None,
+            node: None,
+            kubeconfig: AdminKubeconfig {
+                path: config.kubeconfig.clone(),
+                context: config.context.clone(),
+                public: config.public,
+            },
+            due: material.due(),
+        }
+    }
+
+    /// Also renews the certificate for the connections to other servers.
+    pub(super) fn add_peers(&mut self, peers: Arc<PeerMaterial>) {
+        self.due = self.due.min(peers.due());
+        self.peers = Some(peers);
+    }
+
+    /// Also renews the certificate of the node agent in this process.
+    pub(super) fn add_node(&mut self, node: NodeServing) {
+        self.node = Some(node);
+    }
+
+    /// The folder with the certificates.
+    pub(super) fn dir(&self) -> Option<&Path> {
+        self.dir.as_deref()
+    }
+
+    /// Renews certificates for as long as it is polled.
+    pub(super) async fn run(mut self) {
+        let Some(dir) = self.dir.clone() else { return };
+        loop {
+            tokio::time::sleep(CHECK_EVERY).await;
+            let now = Timestamp::now();
+            if now < self.due && !any_rotated(&dir) {
+                continue;
+            }
+            match self.renew(&dir, now) {
+                Ok(due) => {
+                    self.due = due;
+                    tracing::info!(next = %due, "renewed the certificates of this server");
+                }
+                Err(failure) => {
+                    tracing::error!(%failure, "cannot renew the certificates of this server, retrying");
+                }
+            }
+        }
+    }
+
+    /// Renews what is due, and returns when the next certificate is.
+    fn renew(&self, dir: &Path, now: Timestamp) -> Result<Timestamp, Failure> {
+        let what = "cannot renew a certificate";
+        let material = Material::renew(dir, &self.identity, now).step(what)?;
+        for (used, issued) in
+            [(&self.serving, &material.serving), (&self.kubelet_client, &material.kubelet_client)]
+        {
+            used.as_ref().map_or(Ok(()), |used| used.replace(issued)).step(what)?;
+        }
+        let mut due = material.due();
+        if let Some(peers) = &self.peers {
+            due = due.min(peers.renew(dir, PEER_NAME, now).step(what)?);
+        }
+        if let Some(node) = &self.node {
+            let issued = material.node_server(Some(dir), &node.node, &node.names, now).step(what)?;
+            node.used.send_replace(server_tls(&issued, &material));
+        }
+        self.kubeconfig.write(&material)?;
+        Ok(due)
+    }
+}
+
+/// The TLS settings of the node agent in the process of the server.
+pub(super) fn server_tls(issued: &access::pki::Issued, material: &Material) -> nodeagent::ServerTls {
+    nodeagent::ServerTls {
+        certificate_pem: issued.certificate_pem(),
+        key_pem: issued.key_pem(),
+        client_ca_pem: material.authority.certificate_pem(),
+    }
+}

@@ -1,0 +1,117 @@
+//! The join token of servers, which can be replaced while they run.
+//!
+//! Each server has the token in the file `join-token`. A replacement is stored in a Secret, encrypted with the key that only
+//! servers have, because the right to read Secrets must not be the right to add servers. Every server follows the Secret and
+//! accepts only the newest token. A server that was off accepts its old token until it has read the Secret.
+
+use std::path::Path;
+use std::sync::{Arc, RwLock};
+
+use access::pki::{AgentToken, JoinToken};
+use access::seal::{Bond, Keyring, SystemRandom};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use k8s::k8s_openapi::api::core::v1::Secret;
+use runtime::{DeleteOptions, Event, Resource, Source, Watch};
+use serde_json::{Value, json};
+
+use super::{joining, write_private};
+use crate::failure::{Failure, Step};
+
+/// The file with the token in the data directory of a server.
+pub(super) const FILE: &str = "join-token";
+pub(super) const NAMESPACE: &str = "kube-system";
+pub(super) const NAME: &str = "kontiki-server-token";
+const KEY: &str = "token";
+const BOND: Bond<'_> = Bond { resource: "join-token", namespace: NAMESPACE, name: NAME, uid: "" };
+
+/// The token that a server accepts. Clones share it.
+#[derive(Clone)]
+pub(super) struct Accepted(Arc<RwLock<JoinToken>>);
+
+impl Accepted {
+    pub(super) fn new(token: JoinToken) -> Self {
+        Self(Arc::new(RwLock::new(token)))
+    }
+
+    /// Compares a received token in constant time.
+    pub(super) fn is(&self, shown: &str) -> bool {
+        self.current().is(shown)
+    }
+
+    fn current(&self) -> JoinToken {
+        self.0.read().expect("no panic while the lock is held").clone()
+    }
+
+    /// Accepts the newest token for as long as it is polled. `dir` is the data directory of this server.
+    pub(super) async fn follow(self, client: kube::Client, dir: &Path) {
+        let client = runtime::Client::new(client);
+        let source = Source::all(&Resource::of::<Secret>()).fields(&format!("metadata.name={NAME}"));
+        let mut secrets = Watch::<Secret>::new(client.clone(), source);
+        loop {
+            let found = match secrets.next().await {
+                Event::Listed(found) => found,
+                Event::Applied(found) => vec![found],
+                Event::Deleted(_) => continue,
+            };
+            let own = |secret: &&Secret| secret.metadata.namespace.as_deref() == Some(NAMESPACE);
+            let Some(secret) = found.iter().find(own) else { continue };
+            let before = self.current();
+            match opened(secret, dir) {
+                Ok(token) if token == before => {}
+                Ok(token) => {
+                    *self.0.write().expect("no panic while the lock is held") = token.clone();
+                    if let Err(failure) = stored(dir, &token) {
+                        tracing::error!(%failure, "cannot store the new join token");
+                    }
+                    // A server that starts creates the Secret of the token in its file again.
+                    revoke(&client, &AgentToken::of(&before)).await;
+                    tracing::info!("the join token of servers was replaced");
+                }
+                Err(failure) => tracing::error!(%failure, "cannot use the new join token"),
+            }
+        }
+    }
+}
+
+/// The Secret with a token, encrypted with the key in the data directory of a server.
+pub(super) fn secret(token: &JoinToken, dir: &Path) -> Result<Value, Failure> {
+    let sealed = keyring(dir)?.seal(BOND, token.to_string().as_bytes(), &mut SystemRandom);
+    Ok(json!({
+        "apiVersion": "v1", "kind": "Secret", "type": "kontiki/server-token",
+        "metadata": {"name": NAME, "namespace": NAMESPACE},
+        "data": {KEY: STANDARD.encode(sealed)},
+    }))
+}
+
+/// Deletes the Secret of a token for worker nodes. It may be gone already.
+async fn revoke(client: &runtime::Client, token: &AgentToken) {
+    let (id, _) = token.bootstrap_token().split_once('.').unwrap_or_default();
+    let name = format!("{}{id}", joining::SECRET_PREFIX);
+    let deleted = client.delete(&Resource::of::<Secret>(), NAMESPACE, &name, &DeleteOptions::default()).await;
+    if let Err(error) =
+        deleted.or_else(|error| if runtime::failure::is_not_found(&error) { Ok(()) } else { Err(error) })
+    {
+        tracing::warn!(%error, "cannot delete the token for worker nodes that belongs to the replaced join token");
+    }
+}
+
+/// Writes the files with the tokens of servers and of worker nodes.
+fn stored(dir: &Path, token: &JoinToken) -> Result<(), Failure> {
+    write_private(&dir.join(joining::TOKEN_FILE), &format!("{}\n", AgentToken::of(token)))?;
+    write_private(&dir.join(FILE), &format!("{token}\n"))
+}
+
+fn opened(secret: &Secret, dir: &Path) -> Result<JoinToken, Failure> {
+    const WHAT: &str = "cannot read the join token";
+    let sealed =
+        secret.data.as_ref().and_then(|data| data.get(KEY)).ok_or("the Secret has no token").step(WHAT)?;
+    let plain = keyring(dir)?.open(BOND, &sealed.0).step(WHAT)?;
+    JoinToken::parse(&String::from_utf8_lossy(&plain)).ok_or("it is not a token").step(WHAT)
+}
+
+fn keyring(dir: &Path) -> Result<Keyring, Failure> {
+    let path = dir.join(super::sealing::FILE);
+    let text = std::fs::read(&path).step(&format!("cannot read {}", path.display()))?;
+    Keyring::parse(&text).ok_or("it contains no keys").step(&format!("cannot use {}", path.display()))
+}

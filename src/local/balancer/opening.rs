@@ -1,0 +1,91 @@
+//! The beginning of a connection, which can be repeated on another server: until a server has answered, nothing on the
+//! connection has taken effect.
+
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+
+/// The most that a client sends before the first answer: the hello of TLS, which is far smaller.
+const OPENING_MAX: usize = 64 << 10;
+
+/// What the client has sent so far.
+#[derive(Default)]
+pub struct Opening {
+    sent: Vec<u8>,
+}
+
+/// How the beginning went.
+#[derive(Debug, PartialEq)]
+pub enum Opened {
+    /// The server has answered, or the client has sent more than can be repeated.
+    Answered,
+    /// The server has closed the connection without an answer.
+    Refused,
+    /// The client has closed the connection.
+    Left,
+}
+
+impl Opening {
+    /// Sends the beginning to a server and forwards its first answer.
+    pub async fn play<C, S>(&mut self, client: &mut C, server: &mut S) -> Opened
+    where
+        C: AsyncRead + AsyncWrite + Unpin,
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        if server.write_all(&self.sent).await.is_err() {
+            return Opened::Refused;
+        }
+        let (mut from_client, mut from_server) = ([0; 4096], [0; 4096]);
+        while self.sent.len() < OPENING_MAX {
+            tokio::select! {
+                read = server.read(&mut from_server) => return match read {
+                    Ok(0) | Err(_) => Opened::Refused,
+                    Ok(length) => match client.write_all(&from_server[..length]).await {
+                        Ok(()) => Opened::Answered,
+                        Err(_) => Opened::Left,
+                    },
+                },
+                read = client.read(&mut from_client) => match read {
+                    Ok(0) | Err(_) => return Opened::Left,
+                    Ok(length) => {
+                        self.sent.extend_from_slice(&from_client[..length]);
+                        if server.write_all(&from_client[..length]).await.is_err() {
+                            return Opened::Refused;
+                        }
+                    }
+                },
+            }
+        }
+        Opened::Answered
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::duplex;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_connection_that_a_server_closes_begins_again_on_another_one() {
+        let (mut client, mut outside) = duplex(64);
+        outside.write_all(b"hello").await.expect("an open connection");
+        let mut opening = Opening::default();
+
+        let (mut stopping, mut stopped) = duplex(64);
+        let reads = async {
+            let mut hello = [0; 5];
+            stopped.read_exact(&mut hello).await.expect("the hello");
+            drop(stopped);
+            hello
+        };
+        let (opened, hello) = tokio::join!(opening.play(&mut client, &mut stopping), reads);
+        assert_eq!((opened, &hello), (Opened::Refused, b"hello"));
+
+        let (mut server, mut other) = duplex(64);
+        other.write_all(b"welcome").await.expect("an open connection");
+        assert_eq!(opening.play(&mut client, &mut server).await, Opened::Answered);
+        let mut words = ([0; 5], [0; 7]);
+        other.read_exact(&mut words.0).await.expect("the hello");
+        outside.read_exact(&mut words.1).await.expect("the answer");
+        assert_eq!(words, (*b"hello", *b"welcome"));
+    }
+}
