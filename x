@@ -3,7 +3,7 @@
 set -eu
 cd "$(dirname "$0")"
 case "${1:-help}" in
-    up | down | test | bench | lint)
+    up | down | test | bench | lint | package)
         verb=$1
         shift
         exec sh ".ci/$verb" "$@"
@@ -15,6 +15,7 @@ usage: ./x up            install missing packages, build, and start a one-node c
        ./x test [STAGE]  run all tests, or the given stages (see .ci/test)
        ./x test full     run also what takes too long for every change
        ./x bench         measure the cost of each operation
+       ./x package       build the packages for users: .deb, .rpm, an archive and a container image
        ./x lint [--fix]  check formatting, lints, dependencies and repository rules
 USAGE
         [ "${1:-help}" = help ] || exit 2

@@ -1,0 +1,6 @@
+#!/bin/sh
+# After an upgrade, the service runs the new program. Containers continue to run.
+set -eu
+if command -v systemctl >/dev/null 2>&1 && systemctl is-active --quiet kontiki 2>/dev/null; then
+    systemctl restart kontiki
+fi
