@@ -18,12 +18,9 @@ use tests::api::{Access, Api};
 use tests::book::CONFIGMAPS;
 use tests::cluster::kontiki;
 use tests::hosts::Hosts;
+use tests::wait::until;
 
 use crate::load::Load;
-
-/// The longest time to wait for an event. All of them normally take far less.
-const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(50);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_servers_are_one_cluster() {
@@ -292,21 +289,6 @@ async fn create(api: &mut Api, name: &str) -> Result<u64> {
 fn names(list: &Value) -> BTreeSet<String> {
     let items = list["items"].as_array().map(Vec::as_slice).unwrap_or_default();
     items.iter().filter_map(|item| item["metadata"]["name"].as_str()).map(str::to_owned).collect()
-}
-
-/// Repeats a check until it succeeds. An error counts as not yet.
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    let began = Instant::now();
-    loop {
-        let now = holds().await;
-        if matches!(now, Ok(true)) {
-            return Ok(());
-        }
-        if began.elapsed() > PATIENCE {
-            bail!("timed out after {PATIENCE:?}: {what} ({now:?})");
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
 }
 
 struct Cluster {

@@ -1,5 +1,6 @@
 //! A server and two agents: pods on different nodes reach each other by address, Service and name, without address
-//! translation, also while the server is down. Afterwards nothing is left on the machine.
+//! translation, also while the server is down. Nodes are drained, deleted, silent for a while, and restarted with the whole
+//! machine. Afterwards nothing is left on the machine.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -95,13 +96,19 @@ fn pods_on_different_nodes_reach_each_other() -> Result<()> {
     let began = Instant::now();
     let folder = tempfile::tempdir()?;
     let kubectl = kubectl("1.36", folder.path())?.join("kubectl");
-    let local = Local::create_with_agents("nodes", 2)?;
+    let grace = vec![("KONTIKI_NODE_MONITOR_GRACE_PERIOD", "20s".to_owned())];
+    let local = Local::create_with_agents_and("nodes", 2, grace)?;
     eprintln!("3 nodes are Ready after {:?}", began.elapsed());
     let cluster = Cluster { local, kubectl, folder };
     nodes_have_their_own_pods(&cluster)?;
     cluster.run_web_servers(&[("one", "agent-0"), ("two", "agent-1"), ("three", "server-0")])?;
     every_pod_reaches_the_others(&cluster)?;
     pods_work_without_the_server(&cluster)?;
+    closed_and_drained_nodes_get_no_pods(&cluster)?;
+    a_deleted_node_comes_back(&cluster)?;
+    pods_leave_a_silent_node(&cluster)?;
+    hosts_are_added_and_removed(&cluster)?;
+    the_machine_restarts(&cluster)?;
     let left = cluster.local.delete()?;
     assert!(left.is_empty(), "left behind: {}", left.join("\n"));
     Ok(())
@@ -162,6 +169,128 @@ fn pods_work_without_the_server(cluster: &Cluster) -> Result<()> {
         assert_eq!(cluster.field(&format!("pod/{pod}"), ".status.containerStatuses[0].restartCount")?, "0");
     }
     Ok(())
+}
+
+/// Pods of a Deployment, of which none tolerates a failed node for long.
+const MOVING: &str = r#"
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: moving}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app: moving}}
+  template:
+    metadata: {labels: {app: moving}}
+    spec:
+      terminationGracePeriodSeconds: 0
+      nodeSelector: {moves: here}
+      containers: [{name: sleep, image: busybox:1.36, command: [sleep, "1000000"]}]
+      tolerations:
+      - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 1}
+"#;
+
+/// The nodes of the running pods of [`MOVING`] that are not being deleted, without duplicates.
+fn nodes_of_moving(cluster: &Cluster) -> Result<Vec<String>> {
+    let pods: Value =
+        serde_json::from_str(&cluster.kubectl(&["get", "pods", "-l", "app=moving", "-o", "json"])?)?;
+    let pods = pods["items"].as_array().context("a list")?;
+    let stays =
+        |pod: &&Value| pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] == "Running";
+    let running: Vec<&Value> = pods.iter().filter(stays).collect();
+    if running.len() != 2 {
+        bail!("{} pods are running", running.len());
+    }
+    let mut nodes: Vec<String> =
+        running.iter().filter_map(|pod| pod["spec"]["nodeName"].as_str()).map(str::to_owned).collect();
+    nodes.sort();
+    nodes.dedup();
+    Ok(nodes)
+}
+
+fn moves_to(cluster: &Cluster, nodes: &[&str]) -> Result<()> {
+    until(&format!("the pods are on {nodes:?}"), || {
+        Ok(nodes_of_moving(cluster).is_ok_and(|found| found == nodes))
+    })
+}
+
+fn closed_and_drained_nodes_get_no_pods(cluster: &Cluster) -> Result<()> {
+    cluster.kubectl(&["label", "node", "agent-0", "agent-1", "moves=here"])?;
+    cluster.kubectl(&["cordon", "agent-0"])?;
+    cluster.apply(MOVING)?;
+    moves_to(cluster, &["agent-1"])?;
+    cluster.kubectl(&["uncordon", "agent-0"])?;
+    cluster.kubectl(&["drain", "agent-1", "--force", "--timeout=60s"])?;
+    moves_to(cluster, &["agent-0"])?;
+    cluster.kubectl(&["uncordon", "agent-1"]).map(drop)
+}
+
+/// The agent registers the node again when it starts, and the node runs pods.
+fn a_deleted_node_comes_back(cluster: &Cluster) -> Result<()> {
+    cluster.kubectl(&["delete", "node", "agent-1"])?;
+    cluster.local.on_host(&["restart"], "agent-1")?;
+    cluster.kubectl(&["wait", "--for=condition=Ready", "node", "agent-1", "--timeout=60s"])?;
+    cluster.kubectl(&["label", "node", "agent-1", "moves=here"])?;
+    cluster.kubectl(&["drain", "agent-0", "--force", "--timeout=60s"])?;
+    moves_to(cluster, &["agent-1"])?;
+    cluster.kubectl(&["uncordon", "agent-0"]).map(drop)
+}
+
+/// A node that does not report is NotReady and tainted. Its pods move when their tolerations end, and the old ones are gone
+/// when the node is back.
+fn pods_leave_a_silent_node(cluster: &Cluster) -> Result<()> {
+    cluster.local.on_host(&["pause"], "agent-1")?;
+    moves_to(cluster, &["agent-0"])?;
+    let taints = cluster.field("node/agent-1", ".spec.taints[*].key")?;
+    assert!(taints.contains("node.kubernetes.io/unreachable"), "{taints}");
+    cluster.local.on_host(&["resume"], "agent-1")?;
+    cluster.kubectl(&["wait", "--for=condition=Ready", "node", "agent-1", "--timeout=60s"])?;
+    until("the node has no taints and the old pods are gone", || {
+        let taints = cluster.field("node/agent-1", ".spec.taints")?;
+        let pods = cluster.kubectl(&["get", "pods", "-l", "app=moving", "-o", "name"])?;
+        Ok(taints.is_empty() && pods.lines().count() == 2)
+    })
+}
+
+fn hosts_are_added_and_removed(cluster: &Cluster) -> Result<()> {
+    let add = || -> Result<()> {
+        let mut add = Command::new(tests::cluster::kontiki()?);
+        add.args(["local", "node", "add", "--role", "server", "--name", &cluster.local.name]);
+        let folder = cluster.local.folder();
+        let data = folder.ancestors().nth(2).context("the folder for data")?;
+        let output = add.env("XDG_DATA_HOME", data).output()?;
+        if !output.status.success() {
+            bail!("kontiki local node add: {}", String::from_utf8_lossy(&output.stderr));
+        }
+        Ok(())
+    };
+    add()?;
+    cluster.run_web_servers(&[("four", "server-1")])?;
+    assert_eq!(cluster.fetch("four", "http://web.default.svc.cluster.local")?.is_empty(), false);
+    cluster.local.on_host(&["node", "remove"], "server-1")?;
+    let nodes = cluster.kubectl(&["get", "nodes", "-o", "name"])?;
+    assert_eq!(nodes, "node/agent-0\nnode/agent-1\nnode/server-0");
+    Ok(())
+}
+
+/// After a restart of the machine, nothing of the cluster runs, and its namespaces are gone. It starts with the same addresses
+/// and pods.
+fn the_machine_restarts(cluster: &Cluster) -> Result<()> {
+    let addresses =
+        || cluster.kubectl(&["get", "nodes", "-o", "jsonpath={.items[*].status.addresses[0].address}"]);
+    let (before, name) = (addresses()?, &cluster.local.name);
+    let stopped = cluster.local.command("stop")?.status()?;
+    assert!(stopped.success());
+    for host in ["server-0", "agent-0", "agent-1"] {
+        cluster.local.on_host(&["kill", "--containers"], host)?;
+        Command::new("ip").args(["netns", "del", &format!("kontiki-{name}-{host}")]).status()?;
+        Command::new("umount").arg(cluster.local.folder().join("ns").join(host)).status()?;
+    }
+    Command::new("ip").args(["netns", "del", &cluster.local.outside()]).status()?;
+    Command::new("umount").arg(cluster.local.folder().join("ns")).status()?;
+    cluster.local.start(&[])?;
+    assert_eq!(addresses()?, before);
+    until("the pods run again", || Ok(nodes_of_moving(cluster).is_ok()))?;
+    until("commands run in pods", || Ok(cluster.kubectl(&["exec", "deploy/moving", "--", "true"]).is_ok()))
 }
 
 fn until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {

@@ -70,6 +70,35 @@ fn versions_and_completions_are_printed() {
     }
 }
 
+/// The port that the server would use belongs to this test.
+#[test]
+fn a_host_that_cannot_run_a_server_is_refused_with_the_reason() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = listener.local_addr().expect("an address").port().to_string();
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let data = folder.path().join("data").display().to_string();
+    let arguments = ["check", "server", "--port", &port, "--data-dir", &data, "-o", "json"];
+    let output = run(&arguments);
+    assert_eq!(output.status.code(), Some(4), "{}", text(&output.stderr));
+    let findings: Vec<Value> = serde_json::from_slice(&output.stdout).expect("JSON");
+    let ports = findings.iter().find(|finding| finding["check"] == "ports").expect("ports are checked");
+    assert_eq!(ports["result"], "fail");
+    let message = ports["message"].as_str().unwrap_or_default();
+    assert!(message.contains(&format!("{port} is in use by pid {}", std::process::id())), "{message}");
+    assert!(ports["fix"].as_str().is_some_and(|fix| fix.contains("--port")), "{ports}");
+    for check in ["cgroups", "swap", "inotify", "containerd", "disk", "fsync"] {
+        assert!(findings.iter().any(|finding| finding["check"] == check), "{check}: {findings:?}");
+    }
+    drop(listener);
+    let output = run(&arguments);
+    let findings: Vec<Value> = serde_json::from_slice(&output.stdout).expect("JSON");
+    assert!(
+        findings
+            .iter()
+            .all(|finding| !finding["message"].to_string().contains(&port) || finding["result"] == "ok")
+    );
+}
+
 #[test]
 fn what_docker_users_type_is_explained() {
     let output = run(&["local", "create", "-p", "8080:80"]);

@@ -172,3 +172,14 @@ fn a_broken_file_is_an_error_that_names_it() -> Result<()> {
     }
     Ok(())
 }
+
+/// A user may press Ctrl-C as soon as the first line appears.
+#[test]
+fn a_cluster_that_is_stopped_at_once_leaves_no_files() {
+    for _ in 0..10 {
+        let dev = Dev::start(&[]).expect("kontiki dev");
+        let folder = dev.kubeconfig.parent().expect("a folder").to_owned();
+        drop(dev);
+        assert!(!folder.exists(), "{} is left", folder.display());
+    }
+}

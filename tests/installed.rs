@@ -8,6 +8,8 @@ mod addresses;
 mod late;
 #[path = "installed/machine.rs"]
 mod machine;
+#[path = "installed/network.rs"]
+mod network;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

@@ -40,7 +40,7 @@ const EDGES: [(&str, &[&str]); 22] = [
     ("apiserver", &["cel-k8s", "k8s", "schema", "kinds", "access", "mvcc", "raft-store", "values"]),
     ("controllers/runtime", &["k8s", "values"]),
     ("controllers", &["cron", "k8s", "runtime", "kinds", "values"]),
-    ("nodeagent", &["proto", "runtime", "values"]),
+    ("nodeagent", &["kinds", "proto", "runtime", "schema", "values"]),
     ("netproxy", &["runtime", "values"]),
     ("chaos", &["proto", "mvcc", "raft-store"]),
     ("tests", &[]),

@@ -3,8 +3,9 @@
 
   images.py OUT.tar --agnhost FILE --rootfs DIR
 
-FILE is the suite's test program, which is part of the folder UPSTREAM. DIR is a small Debian with the tools that tests
-call; it is created with debootstrap if it does not exist, which needs root. Load the archive with
+FILE is the suite's test program, which is part of the folder UPSTREAM. If this folder also contains the programs
+sample-apiserver and etcd, their images are packed, too. DIR is a small Debian with the tools that tests call; it is
+created with debootstrap if it does not exist, which needs root. Load the archive with
 `kontiki local image load OUT.tar`.
 """
 
@@ -41,6 +42,23 @@ PAUSE = """
 #include <unistd.h>
 static void end(int number) { _exit(0); }
 int main(void) { signal(SIGINT, end); signal(SIGTERM, end); for (;;) pause(); }
+"""
+
+# Debian's busybox shell drops variables whose names are not valid in a shell. Some tests read such variables, and
+# others compare the messages of the busybox shell.
+SHELL = """
+#include <ctype.h>
+#include <unistd.h>
+extern char **environ;
+int main(int count, char **words) {
+    for (char **entry = environ; *entry; entry++) {
+        const char *at = *entry;
+        if (isdigit((unsigned char)*at)) return execv("/bin/bash", words);
+        for (; *at && *at != '='; at++)
+            if (!isalnum((unsigned char)*at) && *at != '_') return execv("/bin/bash", words);
+    }
+    return execv("/bin/busybox", words);
+}
 """
 
 
@@ -120,12 +138,9 @@ def certificate() -> tuple[bytes, bytes]:
 def busybox_layer(rootfs: str) -> Layer:
     layer = Layer().folders("bin", "etc", "root", "home").folders("tmp", mode=0o1777)
     layer.file("bin/busybox", Path("/bin/busybox").read_bytes(), 0o755)
-    # Debian's busybox shell drops variables whose names are not valid in a shell. Some tests read such variables.
-    bash = Path("/bin/bash-static")
-    if bash.exists():
-        layer.file("bin/sh", bash.read_bytes(), 0o755)
+    layer.file("bin/bash", Path("/bin/bash-static").read_bytes(), 0o755).file("bin/sh", compiled(SHELL), 0o755)
     listed = subprocess.run(["/bin/busybox", "--list"], capture_output=True, text=True, check=True).stdout.split()
-    for applet in sorted(set(listed) - {"busybox", "sh" if bash.exists() else ""}):
+    for applet in sorted(set(listed) - {"busybox", "sh", "bash"}):
         layer.link(f"bin/{applet}", "busybox")
     layer.file("etc/passwd", Path(rootfs, "etc/passwd").read_bytes())
     return layer.file("etc/group", Path(rootfs, "etc/group").read_bytes())
@@ -146,10 +161,31 @@ def agnhost_layer(program: str, rootfs: str) -> Layer:
 def picture_layer(name: str) -> Layer:
     """The update tests recognize an image by the picture that it serves."""
     data = json.dumps({"image": f"{name}.jpg"}).encode()
-    return Layer().file("data.json", data).file(f"{name}.jpg", b"\xff\xd8\xff\xd9")
+    layer = Layer().file("data.json", data).file(f"{name}.jpg", b"\xff\xd8\xff\xd9")
+    # The tests of image volumes look for the name of the distribution.
+    return layer.file("etc/os-release", b'NAME="Alpine Linux"\n')
 
 
-def images(agnhost_program: str, rootfs: str) -> list[tuple[str, list[tuple[str, bytes]], dict]]:
+Image = tuple[str, list[tuple[str, bytes]], dict]
+
+
+def aggregated_server(programs: Path, base: tuple[str, bytes]) -> list[Image]:
+    """The images of the aggregated API server that the suite installs, and of its etcd."""
+    images = (
+        ("sample-apiserver", "sample-apiserver", f"{E2E}sample-apiserver:1.29.2"),
+        ("etcd", "usr/local/bin/etcd", "registry.k8s.io/etcd:3.6.8-0"),
+    )
+    packed: list[Image] = []
+    for program, path, name in images:
+        if not (programs / program).exists():
+            print(f"{programs} does not contain {program}: the test of the sample API server cannot run")
+            return []
+        layer = Layer().file(path, (programs / program).read_bytes(), 0o755).packed()
+        packed.append((name, [base, layer], {"Entrypoint": [f"/{path}"]}))
+    return packed
+
+
+def images(agnhost_program: str, rootfs: str) -> list[Image]:
     """The name, the layers and the configuration of every image."""
     base = Layer().tree(rootfs).folders("dev", "proc", "sys").packed()
     agnhost = agnhost_layer(agnhost_program, rootfs).packed()
@@ -173,6 +209,7 @@ def images(agnhost_program: str, rootfs: str) -> list[tuple[str, list[tuple[str,
         ("docker.io/library/busybox:1.36", [busybox], {"Cmd": ["sh"]}),
         ("registry.k8s.io/pause:3.10.2", [pause], pauses),
         ("registry.k8s.io/pause:3.10", [pause], pauses),
+        *aggregated_server(Path(agnhost_program).parent, base),
     ]
 
 

@@ -1,4 +1,4 @@
-//! Finds what tests have left on a running node: every pod and namespace of the suite is deleted at its end.
+//! Finds what tests have left on running nodes: every pod and namespace of the suite is deleted at its end.
 
 use std::path::Path;
 use std::process::Command;
@@ -27,7 +27,7 @@ pub fn find(node: &Node, kubectl: &Path) -> Result<Vec<String>> {
 }
 
 fn look(node: &Node, kubectl: &Path) -> Result<Vec<String>> {
-    let (folder, pid) = (node.folder(), node.pid()?);
+    let folder = node.folder();
     let name = node.name();
     let mut get = Command::new(kubectl);
     get.args(["get", "namespaces", "-o", "name", "--kubeconfig"]).arg(folder.join("kubeconfig"));
@@ -36,24 +36,31 @@ fn look(node: &Node, kubectl: &Path) -> Result<Vec<String>> {
         !NAMESPACES.contains(&name)
     });
     let mut left: Vec<String> = namespaces.collect();
+    for host in node.hosts() {
+        look_at(node, &host, &mut left)?;
+    }
+    let cgroups = format!("*{name}*/pod*");
+    let found = lines(Command::new("find").args(["/sys/fs/cgroup", "-type", "d", "-path", &cgroups]))?;
+    left.extend(found.into_iter().map(|folder| format!("cgroup {folder}")));
+    Ok(left)
+}
+
+/// Adds the containers, interfaces and mounts of a host.
+fn look_at(node: &Node, host: &str, left: &mut Vec<String>) -> Result<()> {
     let mut add = |what: &str, lines: Vec<String>| {
-        left.extend(lines.into_iter().map(|line| format!("{what} {line}")));
+        left.extend(lines.into_iter().map(|line| format!("{host}: {what} {line}")));
     };
-    let socket = folder.join("server-0/containerd.sock");
-    add(
-        "container",
-        lines(Command::new("ctr").arg("-a").arg(socket).args(["-n", "k8s.io", "containers", "ls", "-q"]))?,
-    );
-    let network = format!("--net={}", node.network().display());
+    let socket = node.folder().join(host).join("containerd.sock");
+    let containers = ["-n", "k8s.io", "containers", "ls", "-q"];
+    add("container", lines(Command::new("ctr").arg("-a").arg(socket).args(containers))?);
+    let network = format!("--net={}", node.network_of(host).display());
     // The interface of the host itself is called eth0.
     let links = lines(Command::new("nsenter").args([&network, "ip", "-o", "link", "show", "type", "veth"]))?;
     add("interface", links.into_iter().filter(|line| line.contains(": veth")).collect());
-    let mounts =
-        std::fs::read_to_string(format!("/proc/{pid}/mountinfo")).context("the mounts of the node")?;
+    let mounts = std::fs::read_to_string(format!("/proc/{}/mountinfo", node.pid_of(host)?))
+        .context("the mounts of the node")?;
     add("mount", mounts.lines().filter(|line| line.contains("/kubelet/pods/")).map(str::to_owned).collect());
-    let cgroups = format!("*{name}*/pod*");
-    add("cgroup", lines(Command::new("find").args(["/sys/fs/cgroup", "-type", "d", "-path", &cgroups]))?);
-    Ok(left)
+    Ok(())
 }
 
 fn lines(command: &mut Command) -> Result<Vec<String>> {

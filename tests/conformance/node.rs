@@ -1,17 +1,35 @@
-//! A cluster with one node and the images of the suite. The suite runs inside the network namespace of the host: tests
-//! connect to the addresses of nodes, pods and Services.
+//! A cluster with two nodes and the images of the suite. The suite runs inside the network namespace of the first host:
+//! tests connect to the addresses of nodes, pods and Services.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command};
 
 use ::tests::local::Local;
 use anyhow::{Context as _, Result, bail};
 
+/// Some tests need a second node.
+const AGENTS: u8 = 1;
+/// The address of the first host.
+const HOST: &str = "172.30.0.1";
+/// The port of the registry on the first host.
+const REGISTRY: u16 = 5000;
 /// The address and port of the API inside the host.
 const API: &str = "172.30.0.1:6443";
 
+/// The process that serves the images; ended when dropped.
+struct Registry(Child);
+
+impl Drop for Registry {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
 /// The cluster and how it is reached from inside the host.
 pub struct Node {
+    registry: Registry,
     local: Local,
     /// The administrator's kubeconfig with the address of the node.
     pub kubeconfig: PathBuf,
@@ -21,18 +39,42 @@ impl Node {
     /// Creates the images if the folder does not have them, and the cluster.
     pub fn create(binaries: &Path) -> Result<Self> {
         let images = images(binaries)?;
-        let local = Local::create("conformance")?;
+        let local = Local::create_with_agents("conformance", AGENTS)?;
         local.load(&images)?;
         let kubeconfig = local.folder().join("kubeconfig-inside");
         let text = std::fs::read_to_string(&local.kubeconfig).context("the kubeconfig of the cluster")?;
         std::fs::write(&kubeconfig, inside(&text))?;
-        Ok(Self { local, kubeconfig })
+        let registry = registry(&network(&local, "server-0"), &images)?;
+        let node = Self { registry, local, kubeconfig };
+        for host in node.hosts() {
+            node.pull_from_registry(&host)?;
+        }
+        Ok(node)
+    }
+
+    /// Lets a host pull the images of registry.k8s.io from the registry of this program. The folder belongs to the root
+    /// directory of the host.
+    fn pull_from_registry(&self, host: &str) -> Result<()> {
+        let script = format!(
+            "d=/etc/containerd/certs.d/registry.k8s.io; mkdir -p $d && echo '[host.\"http://{HOST}:{REGISTRY}\"]' >$d/hosts.toml"
+        );
+        let mut write = Command::new("nsenter");
+        write.args(["-t", &self.pid_of(host)?.to_string(), "-m", "sh", "-c", &script]);
+        if !write.status().context("nsenter")?.success() {
+            bail!("cannot configure the registry of {host}");
+        }
+        Ok(())
     }
 
     /// The process id of the server.
     pub fn pid(&self) -> Result<u32> {
-        let text = std::fs::read_to_string(self.local.folder().join("server-0/kontiki.pid"))?;
-        text.trim().parse().context("the process id of the server")
+        self.pid_of("server-0")
+    }
+
+    /// The process id of kontiki on a host.
+    pub fn pid_of(&self, host: &str) -> Result<u32> {
+        let text = std::fs::read_to_string(self.local.folder().join(host).join("kontiki.pid"))?;
+        text.trim().parse().with_context(|| format!("the process id of {host}"))
     }
 
     /// The folder with the files of the cluster.
@@ -45,15 +87,39 @@ impl Node {
         &self.local.name
     }
 
-    /// The network namespace of the host.
+    /// The names of all hosts.
+    pub fn hosts(&self) -> Vec<String> {
+        let agents = (0..AGENTS).map(|number| format!("agent-{number}"));
+        std::iter::once("server-0".to_owned()).chain(agents).collect()
+    }
+
+    /// The network namespace in which the suite runs.
     pub fn network(&self) -> PathBuf {
-        Path::new("/run/netns").join(format!("kontiki-{}-server-0", self.local.name))
+        self.network_of("server-0")
+    }
+
+    /// The network namespace of a host.
+    pub fn network_of(&self, host: &str) -> PathBuf {
+        network(&self.local, host)
     }
 
     /// Deletes the cluster and returns what is left of it on this machine, which should be nothing.
     pub fn delete(self) -> Result<Vec<String>> {
+        drop(self.registry);
         self.local.delete()
     }
+}
+
+fn network(local: &Local, host: &str) -> PathBuf {
+    Path::new("/run/netns").join(format!("kontiki-{}-{host}", local.name))
+}
+
+/// Starts a registry with the images of the archive in a network namespace.
+fn registry(network: &Path, archive: &Path) -> Result<Registry> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("conformance/registry.py");
+    let mut serve = Command::new("nsenter");
+    serve.arg(format!("--net={}", network.display())).arg("python3").arg(script).arg(archive);
+    Ok(Registry(serve.args([HOST, &REGISTRY.to_string()]).spawn().context("the registry")?))
 }
 
 /// The archive with the suite's images, which is created once.

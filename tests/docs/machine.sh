@@ -64,6 +64,15 @@ inside() {
     mkdir -p /var/lib/containerd
     mount --bind "$dir/containerd" /var/lib/containerd
     rm -rf /etc/kontiki /var/lib/kontiki
+    # The root of a container may not lower OOM scores, and the machine has the permissions of its caller.
+    mkdir -p /etc/containerd
+    cat >/etc/containerd/config.toml <<END
+version = 2
+[plugins."io.containerd.grpc.v1.cri"]
+restrict_oom_score_adj = true
+[plugins."io.containerd.grpc.v1.cri".cni]
+bin_dir = "$(dirname "$(ls /usr/lib/cni/bridge /opt/cni/bin/bridge 2>/dev/null | head -n 1)")"
+END
     hostname "${name##*-}"
     ip link set lo up
     ip address add "$ADDRESS/24" dev eth0

@@ -32,7 +32,7 @@ cluster: {cluster-cidr: 10.20.0.0/16}
 ";
 
 /// containerd, killed when dropped.
-struct Runtime(Child);
+pub struct Runtime(Child);
 
 impl Drop for Runtime {
     fn drop(&mut self) {
@@ -53,8 +53,7 @@ async fn a_node_joins_when_its_runtime_appears() -> Result<()> {
     std::fs::create_dir(&folder)?;
     let _disk = Disk::mount(&folder)?;
     let socket = machine.folder.path().join("containerd.sock");
-    let mut command = machine.command(Path::new("unshare"));
-    command.args(["--mount", "sh", "-c", OWN_FOLDERS]).arg(&folder).arg(kontiki()?);
+    let mut command = own_folders(&machine, &folder)?;
     command.args(["server", "--name", "late", "--runtime-endpoint"]).arg(&socket);
     let configuration = machine.folder.path().join("config.yaml");
     std::fs::write(&configuration, CONFIGURATION)?;
@@ -90,6 +89,13 @@ async fn a_node_joins_when_its_runtime_appears() -> Result<()> {
     Ok(())
 }
 
+/// A command for `kontiki` with its own copies of /etc and /var below `folder`.
+pub fn own_folders(machine: &Machine, folder: &Path) -> Result<Command> {
+    let mut command = machine.command(Path::new("unshare"));
+    command.args(["--mount", "sh", "-c", OWN_FOLDERS]).arg(folder).arg(kontiki()?);
+    Ok(command)
+}
+
 fn check_settings(node: &Value) {
     assert_eq!(node["metadata"]["labels"]["disk"], "ssd");
     let taints = node["spec"]["taints"].as_array().cloned().unwrap_or_default();
@@ -106,7 +112,7 @@ fn check_settings(node: &Value) {
 }
 
 /// Starts containerd where the server runs.
-fn runtime(machine: &Machine, server: &Server, folder: &Path, socket: &Path) -> Result<Runtime> {
+pub fn runtime(machine: &Machine, server: &Server, folder: &Path, socket: &Path) -> Result<Runtime> {
     let (dir, config) = (folder.display(), folder.join("containerd.toml"));
     let text = format!(
         r#"version = 2
@@ -138,10 +144,10 @@ restrict_oom_score_adj = true
 }
 
 /// A disk in memory, unmounted when dropped.
-struct Disk<'a>(&'a Path);
+pub struct Disk<'a>(&'a Path);
 
 impl<'a> Disk<'a> {
-    fn mount(folder: &'a Path) -> Result<Self> {
+    pub fn mount(folder: &'a Path) -> Result<Self> {
         let status = Command::new("mount").args(["-t", "tmpfs", "tmpfs"]).arg(folder).status()?;
         if !status.success() {
             bail!("mount: {status}");
@@ -157,7 +163,7 @@ impl Drop for Disk<'_> {
 }
 
 /// Removes the empty cgroups of the node. Those that contain pods of the real machine stay.
-fn remove_cgroups() {
+pub fn remove_cgroups() {
     let script = "for root in /sys/fs/cgroup /sys/fs/cgroup/*; do [ -d $root/kubepods ] && \
                   find $root/kubepods -depth -type d -exec rmdir {} + 2>/dev/null; done; true";
     let _ = Command::new("sh").args(["-c", script]).status();

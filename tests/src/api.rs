@@ -3,6 +3,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use base64::Engine as _;
@@ -13,7 +14,8 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::time_provider::TimeProvider;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -22,7 +24,7 @@ use tokio_rustls::TlsConnector;
 #[derive(Clone)]
 pub struct Access {
     address: String,
-    tls: TlsConnector,
+    config: rustls::ClientConfig,
     /// Used instead of a client certificate.
     token: Option<String>,
 }
@@ -63,11 +65,17 @@ impl Access {
         };
         let server = field("server")?;
         let address = server.strip_prefix("https://").context("an https server")?.to_owned();
-        Ok(Self { address, tls: TlsConnector::from(Arc::new(config)), token })
+        Ok(Self { address, config, token })
     }
 
     pub async fn connect(&self) -> Result<Api> {
         self.over(TcpStream::connect(&self.address).await?).await
+    }
+
+    /// Verifies the server as a client whose clock is ahead of that of this machine.
+    pub fn ahead(mut self, ahead: Duration) -> Self {
+        self.config.time_provider = Arc::new(Ahead(ahead));
+        self
     }
 
     /// The address as `HOST:PORT`.
@@ -80,11 +88,21 @@ impl Access {
         tcp.set_nodelay(true)?;
         let host = self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())?;
-        let tls = self.tls.connect(name, tcp).await?;
+        let tls = TlsConnector::from(Arc::new(self.config.clone())).connect(name, tcp).await?;
         let (sender, connection) = http1::handshake(TokioIo::new(tls)).await?;
         // If the connection breaks, the pending request fails.
         tokio::spawn(connection);
         Ok(Api { sender, address: self.address.clone(), token: self.token.clone() })
+    }
+}
+
+#[derive(Debug)]
+struct Ahead(Duration);
+
+impl TimeProvider for Ahead {
+    fn current_time(&self) -> Option<UnixTime> {
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok()?;
+        Some(UnixTime::since_unix_epoch(now + self.0))
     }
 }
 

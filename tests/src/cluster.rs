@@ -113,3 +113,10 @@ impl Drop for Dev {
         let _ = self.child.wait();
     }
 }
+
+/// The library that gives a process another clock, if Debian's package faketime is installed. The process must be linked
+/// dynamically.
+pub fn faketime() -> Option<PathBuf> {
+    let folders = std::fs::read_dir("/usr/lib").ok()?.flatten();
+    folders.map(|folder| folder.path().join("faketime/libfaketime.so.1")).find(|library| library.exists())
+}

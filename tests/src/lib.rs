@@ -16,3 +16,4 @@ pub mod random;
 pub mod recorded;
 pub mod transcript;
 pub mod upstream;
+pub mod wait;

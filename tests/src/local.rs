@@ -24,6 +24,7 @@ pub struct Local {
     /// The port of 127.0.0.1 that is forwarded to the Service `web`.
     pub published: u16,
     api_port: u16,
+    servers: u8,
     agents: u8,
     data: tempfile::TempDir,
     environment: Vec<(&'static str, String)>,
@@ -53,22 +54,40 @@ impl Local {
 
     /// Like [`Local::create`], with further worker nodes.
     pub fn create_with_agents(purpose: &str, agents: u8) -> Result<Self> {
-        Self::new(purpose, agents, Vec::new())
+        Self::new(purpose, (1, agents), Vec::new())
+    }
+
+    /// Like [`Local::create_with_agents`], with these variables in the environment of the hosts.
+    pub fn create_with_agents_and(
+        purpose: &str,
+        agents: u8,
+        environment: Vec<(&'static str, String)>,
+    ) -> Result<Self> {
+        Self::new(purpose, (1, agents), environment)
+    }
+
+    /// Like [`Local::create`], with several servers and further worker nodes.
+    pub fn create_hosts(purpose: &str, servers: u8, agents: u8) -> Result<Self> {
+        Self::new(purpose, (servers, agents), Vec::new())
     }
 
     /// Like [`Local::create`], as a user with these variables.
     pub fn create_with(purpose: &str, environment: Vec<(&'static str, String)>) -> Result<Self> {
-        Self::new(purpose, 0, environment)
+        Self::new(purpose, (1, 0), environment)
     }
 
-    fn new(purpose: &str, agents: u8, environment: Vec<(&'static str, String)>) -> Result<Self> {
+    fn new(
+        purpose: &str,
+        (servers, agents): (u8, u8),
+        environment: Vec<(&'static str, String)>,
+    ) -> Result<Self> {
         let images = images()?;
         let data = tempfile::tempdir()?;
         let name = format!("{purpose}-{}", std::process::id());
         let kubeconfig = data.path().join("kontiki").join(&name).join("kubeconfig");
         // Created first, so that the cluster is also deleted if its start fails.
         let (published, api_port) = (free_port()?, free_port()?);
-        let local = Self { name, kubeconfig, published, api_port, agents, data, environment };
+        let local = Self { name, kubeconfig, published, api_port, servers, agents, data, environment };
         local.start(&[images.join("busybox.tar")])?;
         Ok(local)
     }
@@ -78,7 +97,7 @@ impl Local {
         let mut create = self.command("create")?;
         create.arg("--offline");
         create.args(["--api-port", &self.api_port.to_string(), "-p", &format!("{}:web", self.published)]);
-        create.args(["--agents", &self.agents.to_string()]);
+        create.args(["--servers", &self.servers.to_string(), "--agents", &self.agents.to_string()]);
         for image in images {
             create.arg("--image").arg(image);
         }
@@ -95,6 +114,18 @@ impl Local {
         let loaded = load.env("XDG_DATA_HOME", self.data.path()).stdout(Stdio::null()).status();
         if !loaded.context("kontiki local image load")?.success() {
             bail!("cannot load {}", archive.display());
+        }
+        Ok(())
+    }
+
+    /// Runs a command of `kontiki local` for one host, such as `kill`.
+    pub fn on_host(&self, verb: &[&str], host: &str) -> Result<()> {
+        let mut command = Command::new(kontiki()?);
+        command.arg("local").args(verb).arg(host).args(["--name", &self.name]);
+        command.env("XDG_DATA_HOME", self.data.path()).envs(self.environment.iter().cloned());
+        let output = command.output()?;
+        if !output.status.success() {
+            bail!("kontiki local {} {host}: {}", verb.join(" "), String::from_utf8_lossy(&output.stderr));
         }
         Ok(())
     }

@@ -11,6 +11,8 @@ use regex::Regex;
 use crate::{read, root};
 
 const ROOT: &str = "io.k8s.api.core.v1.PodSpec";
+/// Copied into another object, whose controllers act on its fields.
+const COPIED: &str = "io.k8s.api.core.v1.PersistentVolumeClaimTemplate";
 const STATES: [&str; 3] = ["acted", "refused", "missing"];
 /// Where missing fields are listed for users.
 const STATUS: &str = "docs/STATUS.md";
@@ -60,7 +62,7 @@ fn reachable(schema: &Schema, rows: &BTreeMap<String, Row>) -> BTreeSet<String> 
         let short = owner.rsplit('.').next().unwrap_or_default().to_owned();
         for (field, kind) in schema.get(&owner).into_iter().flatten() {
             let name = format!("{short}.{field}");
-            if rows.get(&name).is_none_or(|row| row.state == "acted") {
+            if kind != COPIED && rows.get(&name).is_none_or(|row| row.state == "acted") {
                 open.push(kind.clone());
             }
             found.insert(name);

@@ -21,7 +21,7 @@ pub enum Peer {
     /// Our API server without controllers.
     Ours { api: ApiServer, store: Store },
     /// Upstream's API server without controllers.
-    Upstream { processes: Upstream, access: Access },
+    Upstream { processes: Upstream, access: Box<Access> },
 }
 
 /// A connection to a server, which carries one request at a time.
@@ -29,7 +29,7 @@ pub enum Line {
     /// Calls in memory.
     Local(Local),
     /// A network connection, and the access with which a new one is opened.
-    Connection(Box<Api>, Access),
+    Connection(Box<Api>, Box<Access>),
 }
 
 impl Peer {
@@ -44,7 +44,7 @@ impl Peer {
     /// Starts upstream's etcd and API server from a folder with their programs.
     pub fn upstream(binaries: &std::path::Path) -> Result<Self> {
         let processes = Upstream::serve(binaries)?;
-        let access = Access::read(&processes.kubeconfig)?;
+        let access = Box::new(Access::read(&processes.kubeconfig)?);
         Ok(Self::Upstream { processes, access })
     }
 

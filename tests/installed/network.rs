@@ -1,0 +1,112 @@
+//! The network between pods as the flags of a server choose it: encrypted, or left to another CNI plugin.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use serde_json::Value;
+
+use crate::late::{Disk, Runtime, own_folders, remove_cgroups, runtime};
+use crate::machine::{Machine, Server};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+/// The configuration of another plugin.
+const FOREIGN: &str = r#"{"cniVersion": "0.4.0", "name": "foreign", "plugins": [
+  {"type": "ptp", "ipam": {"type": "host-local", "subnet": "10.9.0.0/24"}}]}"#;
+
+/// Removes the device when dropped, which ends `wireguard-go`.
+struct Device<'a>(&'a Machine);
+
+impl Drop for Device<'_> {
+    fn drop(&mut self) {
+        let _ = self.0.command(Path::new("ip")).args(["link", "del", "kontiki-wg"]).status();
+    }
+}
+
+#[tokio::test]
+async fn a_node_publishes_the_key_for_its_pods() -> Result<()> {
+    let test = "a node publishes the key for its pods";
+    let Some(machine) = machine(test, &["containerd", "wg", "wireguard-go"])? else { return Ok(()) };
+    let folder = machine.folder.path().join("machine");
+    std::fs::create_dir(&folder)?;
+    let _disk = Disk::mount(&folder)?;
+    let _device = Device(&machine);
+    let (mut server, _runtime) = start(&machine, &folder, &["--pod-encryption"]).await?;
+    let key =
+        |node: &Value| node["metadata"]["annotations"]["kontiki.local/wireguard-key"].as_str().map(str::len);
+    node(&machine, &mut server, |node| key(node) == Some(44)).await?;
+    let output = machine.command(Path::new("ip")).args(["route", "show", "proto", "107"]).output()?;
+    let routes = String::from_utf8_lossy(&output.stdout);
+    assert!(routes.starts_with("10.244.0.0/16 dev kontiki-wg"), "{routes}");
+    server.stop().await?;
+    remove_cgroups();
+    Ok(())
+}
+
+#[tokio::test]
+async fn another_plugin_connects_the_pods() -> Result<()> {
+    let Some(machine) = machine("another plugin connects the pods", &["containerd"])? else { return Ok(()) };
+    let folder = machine.folder.path().join("machine");
+    std::fs::create_dir(&folder)?;
+    let _disk = Disk::mount(&folder)?;
+    let plugins = folder.join("etc/cni/net.d");
+    std::fs::create_dir_all(&plugins)?;
+    std::fs::write(plugins.join("50-foreign.conflist"), FOREIGN)?;
+    let (mut server, _runtime) = start(&machine, &folder, &["--cni", "none"]).await?;
+    let is_ready = |node: &Value| {
+        let conditions = node["status"]["conditions"].as_array().cloned().unwrap_or_default();
+        let has_range = node["spec"]["podCIDR"].is_string();
+        has_range
+            && conditions
+                .iter()
+                .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    };
+    node(&machine, &mut server, is_ready).await?;
+    let files: Vec<_> = std::fs::read_dir(&plugins)?.flatten().map(|file| file.file_name()).collect();
+    assert_eq!(files, ["50-foreign.conflist"], "the plugin's configuration is the only one");
+    let output = machine.command(Path::new("nft")).args(["list", "tables"]).output()?;
+    let tables = String::from_utf8_lossy(&output.stdout);
+    assert!(!tables.contains("kontiki-masquerade"), "{tables}");
+    server.stop().await?;
+    remove_cgroups();
+    Ok(())
+}
+
+/// A machine, or `None` with a message if one of the programs is missing.
+fn machine(test: &str, programs: &[&str]) -> Result<Option<Machine>> {
+    let runs = |program: &&&str| {
+        Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
+    };
+    if let Some(missing) = programs.iter().find(|program| !runs(program)) {
+        eprintln!("skipped: {test} ({missing} is missing)");
+        return Ok(None);
+    }
+    Machine::new(test)
+}
+
+async fn start(machine: &Machine, folder: &Path, flags: &[&str]) -> Result<(Server, Runtime)> {
+    let socket = machine.folder.path().join("containerd.sock");
+    let mut command = own_folders(machine, folder)?;
+    command.args(["server", "--name", "own", "--runtime-endpoint"]).arg(&socket).args(flags);
+    let mut server = machine.start("own", command)?;
+    // Before this, the process may not have its own folders yet, which the runtime shares.
+    machine.get(&mut server, "/api/v1/nodes").await?;
+    let runtime = runtime(machine, &server, folder, &socket)?;
+    Ok((server, runtime))
+}
+
+/// Waits until the Node object satisfies a condition.
+async fn node(machine: &Machine, server: &mut Server, holds: impl Fn(&Value) -> bool) -> Result<()> {
+    let began = Instant::now();
+    loop {
+        let node = machine.get(server, "/api/v1/nodes/own").await.unwrap_or_default();
+        if holds(&node) {
+            return Ok(());
+        }
+        if began.elapsed() > PATIENCE {
+            bail!("timed out after {PATIENCE:?}: {node} {}", server.log());
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}

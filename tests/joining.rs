@@ -1,0 +1,291 @@
+//! When a host cannot join a cluster, the error names the cause and the fix: a wrong or expired token, a wrong clock, a port
+//! in use, a version that does not fit, and the name of another node.
+
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Output, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use nix::sched::{CloneFlags, setns};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use serde_json::{Value, json};
+use tests::api::Access;
+use tests::cluster::{faketime, kontiki};
+use tests::hosts::Hosts;
+
+/// The longest time to wait for an event. All of them normally take far less.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A server on the first of two hosts.
+struct Cluster {
+    hosts: Hosts,
+    folder: tempfile::TempDir,
+    server: Child,
+}
+
+impl Cluster {
+    fn start() -> Result<Self> {
+        let (hosts, folder) = (Hosts::make(2)?, tempfile::tempdir()?);
+        let mut command = hosts.command(0, &kontiki()?);
+        command
+            .args(["server", "--no-agent", "--tls-san", "172.31.7.2", "--data-dir"])
+            .arg(folder.path().join("data"));
+        command.arg("--kubeconfig").arg(folder.path().join("kubeconfig"));
+        let log = std::fs::File::create(folder.path().join("log"))?;
+        let server = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn()?;
+        let cluster = Self { hosts, folder, server };
+        let began = Instant::now();
+        while !cluster.path("kubeconfig").exists() {
+            ensure!(began.elapsed() < PATIENCE, "{}", std::fs::read_to_string(cluster.path("log"))?);
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        Ok(cluster)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    /// The token in a file of the server.
+    fn token(&self, name: &str) -> Result<String> {
+        Ok(std::fs::read_to_string(self.path("data/server").join(name))?.trim().to_owned())
+    }
+
+    /// Runs `kontiki server` or `agent` on the second host until it ends.
+    fn join(&self, role: &str, token: &str, flags: &[&str], variables: &[(&str, String)]) -> Result<Output> {
+        let port = if flags.contains(&"--join") { vec![] } else { vec!["--join", "https://172.31.7.1:6443"] };
+        let mut command = self.hosts.command(1, Path::new("timeout"));
+        command.arg("60").arg(kontiki()?).arg(role).args(port).args(flags).args(["--token", token]);
+        command.arg("--data-dir").arg(self.path("joining")).args(["--runtime-endpoint", "/nonexistent"]);
+        command.envs(variables.iter().map(|(name, value)| (*name, value.as_str())));
+        let output = command.stdin(Stdio::null()).output()?;
+        // Each attempt is the first one of a new host.
+        let _ = std::fs::remove_dir_all(self.path("joining"));
+        Ok(output)
+    }
+
+    /// Runs a command of the administrator on the server, and returns what it prints.
+    fn administer(&self, arguments: &[&str]) -> Result<String> {
+        let mut command = self.hosts.command(0, &kontiki()?);
+        let output = command.args(arguments).arg("--data-dir").arg(self.path("data")).output()?;
+        ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+    }
+
+    /// Lets a new node join from the second host, and stops it.
+    fn joins(&self, name: &str, token: &str) -> Result<()> {
+        let (data, log) = (self.path(name), self.path("joins.log"));
+        let mut command = self.hosts.command(1, &kontiki()?);
+        command.args(["agent", "--join", "https://172.31.7.1:6443", "--token", token, "--name", name]);
+        command.args(["--runtime-endpoint", "/nonexistent", "--data-dir"]).arg(&data);
+        let mut agent = command.stderr(std::fs::File::create(&log)?).spawn()?;
+        let began = Instant::now();
+        // Written last.
+        while !data.join("agent/ca.crt").exists() && agent.try_wait()?.is_none() && began.elapsed() < PATIENCE
+        {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        let _ = agent.kill();
+        agent.wait()?;
+        ensure!(data.join("agent/ca.crt").exists(), "{name}: {}", std::fs::read_to_string(log)?);
+        Ok(std::fs::remove_dir_all(data)?)
+    }
+
+    /// A socket of this process that listens on the second host.
+    fn listen(&self, port: u16) -> Result<TcpListener> {
+        let entrance = self.hosts.entrance(1);
+        let thread = std::thread::spawn(move || -> Result<TcpListener> {
+            setns(std::fs::File::open(entrance)?, CloneFlags::CLONE_NEWNET)?;
+            Ok(TcpListener::bind(("0.0.0.0", port))?)
+        });
+        thread.join().map_err(|_| anyhow::anyhow!("the listening thread panicked"))?
+    }
+
+    /// A node that another host has, as that host would register it.
+    async fn register_node(&self, name: &str) -> Result<()> {
+        let access = Access::read(&self.path("kubeconfig"))?;
+        let mut api = access.over(self.hosts.connect(0, access.address()).await?).await?;
+        let node = json!({
+            "apiVersion": "v1", "kind": "Node", "metadata": {"name": name},
+            "status": {
+                "addresses": [{"type": "InternalIP", "address": "172.31.7.99"}],
+                "conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady"}],
+            },
+        });
+        let (status, answer) = api.send(Method::POST, "/api/v1/nodes", Some(&node)).await?;
+        ensure!(status == StatusCode::CREATED, "{answer}");
+        Ok(())
+    }
+
+    /// Answers on the second host like a server with another version, with the certificate of the real one.
+    fn serve_version(&self, listener: TcpListener, version: &'static str) -> Result<()> {
+        let pki = self.path("data/server/pki");
+        let certificate = |name: &str| CertificateDer::from_pem_file(pki.join(name));
+        let chain = vec![certificate("apiserver.crt")?, certificate("ca.crt")?];
+        let key = PrivateKeyDer::from_pem_file(pki.join("apiserver.key"))?;
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let config = rustls::ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(chain, key)?;
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+        listener.set_nonblocking(true)?;
+        let listener = tokio::net::TcpListener::from_std(listener)?;
+        tokio::spawn(async move {
+            while let Ok((tcp, _)) = listener.accept().await {
+                let acceptor = acceptor.clone();
+                tokio::spawn(async move {
+                    let Ok(tls) = acceptor.accept(tcp).await else { return };
+                    let service = hyper::service::service_fn(move |request| answer(request, version));
+                    // The client closes the connection when it has its answer.
+                    let _ = hyper::server::conn::http1::Builder::new()
+                        .serve_connection(TokioIo::new(tls), service)
+                        .await;
+                });
+            }
+        });
+        Ok(())
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        let _ = self.server.kill();
+        let _ = self.server.wait();
+    }
+}
+
+async fn answer(
+    request: Request<Incoming>,
+    version: &str,
+) -> Result<Response<Full<Bytes>>, std::convert::Infallible> {
+    let body = match request.uri().path() {
+        "/version" => json!({
+            "major": "1", "minor": "", "gitVersion": version, "gitCommit": "", "gitTreeState": "", "buildDate": "",
+            "goVersion": "", "compiler": "", "platform": "",
+        }),
+        "/kontiki/v1/join" => json!({"files": {}, "members": [], "version": version}),
+        _ => json!("ok"),
+    };
+    Ok(Response::new(Full::new(Bytes::from(body.to_string()))))
+}
+
+/// Checks the exit code and parts of the error. Each error has a fix.
+fn check(what: &str, output: &Output, code: i32, parts: &[&str]) {
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{what}: {said}");
+    for part in parts.iter().chain(&["\n  fix   "]) {
+        assert!(said.contains(part), "{what}: no {part:?} in {said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
+    if let Some(reason) = Hosts::unfit() {
+        eprintln!("skipped: a host that cannot join is told why ({reason})");
+        return Ok(());
+    }
+    let cluster = Cluster::start()?;
+    let roles = [("server", cluster.token("join-token")?), ("agent", cluster.token("agent-token")?)];
+    for (role, token) in &roles {
+        let wrong = format!("{}{}", &token[..token.len() - 4], "0000");
+        let output = cluster.join(role, &wrong, &[], &[])?;
+        check("wrong token", &output, 8, &["the cluster does not accept this token", "kontiki token"]);
+
+        if let Some(library) = faketime() {
+            for (offset, direction) in [("+1h", "1h ahead of"), ("-1h", "1h behind")] {
+                let variables = [
+                    ("LD_PRELOAD", library.display().to_string()),
+                    ("FAKETIME", offset.to_owned()),
+                    ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+                ];
+                let output = cluster.join(role, token, &[], &variables)?;
+                check("wrong clock", &output, 4, &["the clock of this host is", direction, "synchronize"]);
+            }
+        } else {
+            eprintln!("skipped: a host with a wrong clock (libfaketime is missing)");
+        }
+
+        let port = if *role == "server" { 6443 } else { 10_250 };
+        let listener = cluster.listen(port)?;
+        let output = cluster.join(role, token, &[], &[])?;
+        let user = format!("pid {}", std::process::id());
+        check("port in use", &output, 7, &["cannot listen on", &port.to_string(), &user]);
+        drop(listener);
+
+        for (version, state) in [("v1.40.0", "too old"), ("v1.34.9", "too new")] {
+            let listener = cluster.listen(0)?;
+            let url = format!("https://172.31.7.2:{}", listener.local_addr()?.port());
+            cluster.serve_version(listener, version)?;
+            let output = cluster.join(role, token, &["--join", &url], &[])?;
+            check("another version", &output, 11, &[state, version, "install the version of the servers"]);
+        }
+
+        let name = format!("taken-{role}");
+        cluster.register_node(&name).await?;
+        let output = cluster.join(role, token, &["--name", &name], &[])?;
+        check("taken name", &output, 7, &["already has a node", "172.31.7.99", "--name"]);
+    }
+    expired_token(&cluster)
+}
+
+/// A token with a limit lets that number of nodes join, and a replaced token is refused.
+#[test]
+fn tokens_are_limited_and_replaced() -> Result<()> {
+    if let Some(reason) = Hosts::unfit() {
+        eprintln!("skipped: tokens are limited and replaced ({reason})");
+        return Ok(());
+    }
+    let cluster = Cluster::start()?;
+    let token = cluster.administer(&["token", "create", "--uses", "1"])?;
+    // The second attempt is the same node after it has lost its data.
+    for _ in 0..2 {
+        cluster.joins("one", &token)?;
+    }
+    let output = cluster.join("agent", &token, &["--name", "two"], &[])?;
+    check("used token", &output, 8, &["refuses a certificate", "limit of 1 nodes", "kontiki token create"]);
+    let list: Vec<Value> = serde_json::from_str(&cluster.administer(&["token", "list", "-o", "json"])?)?;
+    let listed = list.iter().find(|listed| token.contains(listed["id"].as_str().unwrap_or("?")));
+    let listed = listed.context("the token is listed")?;
+    assert_eq!((&listed["uses"], &listed["usedBy"]), (&json!(1), &json!(["one"])));
+
+    let before = (cluster.token("join-token")?, cluster.token("agent-token")?);
+    let replaced = cluster.administer(&["token", "replace"])?;
+    assert_eq!(cluster.token("join-token")?, replaced);
+    assert_ne!(replaced, before.0);
+    let output = cluster.join("server", &before.0, &["--no-agent"], &[])?;
+    check("replaced token of servers", &output, 8, &["does not accept this token", "join-token"]);
+    let output = cluster.join("agent", &before.1, &[], &[])?;
+    check("replaced token of nodes", &output, 8, &["does not accept this token", "agent-token"]);
+    cluster.joins("three", &cluster.token("agent-token")?)?;
+    // The servers use the new token among themselves.
+    cluster.administer(&["member", "list"])?;
+    cluster.administer(&["token", "revoke", &replaced])?;
+    assert_ne!(cluster.token("join-token")?, replaced);
+    Ok(())
+}
+
+fn expired_token(cluster: &Cluster) -> Result<()> {
+    let token = cluster.administer(&["token", "create", "--ttl", "1s"])?;
+    let began = Instant::now();
+    // A join that begins before the end of the token succeeds, and the agent runs until its time limit.
+    while began.elapsed() < Duration::from_secs(2) {
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    let output = cluster.join("agent", &token, &[], &[]).context("joining with an expired token")?;
+    check(
+        "expired token",
+        &output,
+        8,
+        &["the cluster does not accept this token", "has expired", "kontiki token create"],
+    );
+    Ok(())
+}

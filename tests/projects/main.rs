@@ -1,0 +1,67 @@
+//! Published operators run unmodified as processes against `kontiki dev`, and the published manifests and charts of other
+//! projects are accepted.
+//!
+//! The variable `PROJECTS` names a folder that is prepared outside the repository. Without it, and without root, the tests
+//! are skipped with a message. It contains:
+//!
+//! | Path | Content |
+//! |---|---|
+//! | bin | the programs of the operators, named like their Deployments |
+//! | charts | a folder for each chart that helm installs |
+//! | suites | kubebuilder projects with their compiled suites: `go test -c -o suite.test` in the folder of a package |
+//! | manifests | a file for each project: published, or printed by `helm template` or `kubectl kustomize` |
+//!
+//! `PROJECT=argo-cd` applies the manifests of one project.
+
+mod accepted;
+mod cert_manager;
+mod kubelet;
+mod metrics_server;
+mod prometheus_operator;
+mod stage;
+mod suites;
+
+use anyhow::Result;
+
+use crate::stage::Stage;
+
+/// Runs a test, if the machine and the folder of `PROJECTS` can.
+fn with_stage(test: impl FnOnce(&mut Stage) -> Result<()>) -> Result<()> {
+    match Stage::start()? {
+        Some(mut stage) => test(&mut stage).map_err(|error| stage.explained(error)),
+        None => Ok(()),
+    }
+}
+
+#[test]
+fn cert_manager_issues_a_certificate() -> Result<()> {
+    with_stage(cert_manager::issues_a_certificate)
+}
+
+#[test]
+fn prometheus_operator_creates_a_stateful_set() -> Result<()> {
+    with_stage(prometheus_operator::creates_a_stateful_set)
+}
+
+#[test]
+fn metrics_server_answers_through_aggregation() -> Result<()> {
+    with_stage(metrics_server::answers)
+}
+
+#[test]
+fn manifests_are_accepted() -> Result<()> {
+    with_stage(accepted::manifests)
+}
+
+#[test]
+fn charts_are_installed() -> Result<()> {
+    with_stage(accepted::charts)
+}
+
+#[test]
+fn suites_of_kubebuilder_projects_pass() -> Result<()> {
+    match stage::projects() {
+        Some(projects) => suites::pass(&projects.join("suites")),
+        None => Ok(()),
+    }
+}
