@@ -19,6 +19,8 @@ const AUTHORIZER: &str = "authorizer";
 pub struct Environment {
     variables: Vec<(String, Type)>,
     mutation: bool,
+    /// Whether the macro `cel.bind` exists.
+    pub(crate) bindings: bool,
     /// Describes the sizes of `self` and `oldSelf` for the cost estimation.
     sizes: Option<Arc<Schema>>,
 }
@@ -50,6 +52,11 @@ impl Environment {
             .with("namespaceObject", namespace)
             .with("authorizer", Type::Named("kubernetes.authorization.Authorizer"))
             .with("authorizer.requestResource", Type::Named("kubernetes.authorization.ResourceCheck"))
+    }
+
+    /// An environment with the macro `cel.bind`, for one variable whose sizes the schema describes.
+    pub(crate) fn with_bindings(sizes: Option<Schema>) -> Self {
+        Self { bindings: true, sizes: sizes.map(Arc::new), ..Self::default() }
     }
 
     /// Declares a variable, or gives a declared one another type. Its name can contain dots.

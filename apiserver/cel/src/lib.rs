@@ -40,6 +40,7 @@ mod admission;
 mod ast;
 mod checker;
 mod cost;
+pub mod device;
 mod environment;
 mod error;
 mod estimate;

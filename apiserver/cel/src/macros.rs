@@ -43,6 +43,9 @@ impl Parser<'_> {
                 self.transformation(place, &function, target, arguments)?
             }
             ("optMap" | "optFlatMap", 2) => self.optional(place, &function, target, arguments)?,
+            ("bind", 3) if self.bindings && matches!(&target.kind, Kind::Name(name) if name == "cel") => {
+                self.binding(place, arguments)?
+            }
             ("sortBy", 2) => self.sorting(place, target, arguments)?,
             _ => {
                 let target = Some(Box::new(target));
@@ -141,6 +144,17 @@ impl Parser<'_> {
         values.push(element);
         let step = self.call(place, operators::INSERT, values);
         self.gathering(place, target, (first, second), filter, initial, step)
+    }
+
+    /// Expands `cel.bind`.
+    fn binding(&mut self, place: u32, mut arguments: Vec<Expr>) -> Result<Expr, Stop> {
+        let (body, value) = (arguments.pop().ok_or(Stop)?, arguments.pop().ok_or(Stop)?);
+        let Some((name, _)) =
+            self.variables(&arguments, "cel.bind() variable names must be simple identifiers")
+        else {
+            return Ok(body);
+        };
+        Ok(self.node(place, Kind::Bind { name, value: Box::new(value), body: Box::new(body) }))
     }
 
     /// Expands `optMap` and `optFlatMap`.

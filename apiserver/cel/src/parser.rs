@@ -58,10 +58,12 @@ pub(crate) struct Parser<'s> {
     places: Vec<u32>,
     nesting: u16,
     issues: Issues,
+    /// Whether `cel.bind` is a macro.
+    pub(crate) bindings: bool,
 }
 
 /// Parses an expression, or returns the text of all syntax errors.
-pub(crate) fn parse(source: &str) -> Result<Parsed, String> {
+pub(crate) fn parse(source: &str, bindings: bool) -> Result<Parsed, String> {
     let mut issues = Issues::default();
     let length = source.chars().take(LENGTH_MAX + 1).count();
     if length > LENGTH_MAX {
@@ -72,7 +74,7 @@ pub(crate) fn parse(source: &str) -> Result<Parsed, String> {
         return Err(issues.display(source));
     }
     let tokens = lexer::split(source, &mut issues);
-    let mut parser = Parser { source, tokens, at: 0, places: Vec::new(), nesting: 0, issues };
+    let mut parser = Parser { source, tokens, at: 0, places: Vec::new(), nesting: 0, issues, bindings };
     let parsed = parser.start();
     if parsed.as_ref().is_ok_and(|root| root.height > HEIGHT_MAX) {
         parser.issues.report_general(format!("the expression has more than {HEIGHT_MAX} nested parts"));

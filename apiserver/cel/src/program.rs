@@ -64,7 +64,7 @@ pub struct Evaluation<'a> {
 
 impl Program {
     pub(crate) fn compile(source: &str, environment: &Environment) -> Result<Self, CompileError> {
-        let parsed = parser::parse(source).map_err(CompileError::Invalid)?;
+        let parsed = parser::parse(source, environment.bindings).map_err(CompileError::Invalid)?;
         let checked = checker::check(parsed, environment)
             .map_err(|issues| CompileError::Invalid(issues.display(source)))?;
         let issues = validator::validate(&checked);

@@ -81,7 +81,15 @@ pub(super) fn estimate(
 
 /// The size that the schema allows at a path.
 pub(super) fn size_at(path: &[String], sizes: Option<&Schema>) -> Option<Size> {
-    let found = sizes?.at_path(path.get(1..)?)?;
+    let (sizes, (variable, steps)) = (sizes?, path.split_first()?);
+    let found = match steps.split_first() {
+        // Below the fields of a device are only maps, whose entries have a size also if they are selected by name.
+        Some((field, entries)) if variable == "device" && !entries.iter().any(|step| step == "@keys") => {
+            let entries = entries.iter().map(|_| "@values".to_owned());
+            sizes.at_path(&std::iter::once(field.clone()).chain(entries).collect::<Vec<_>>())?
+        }
+        _ => sizes.at_path(steps)?,
+    };
     Some(Size { min: 0, max: found.max() })
 }
 

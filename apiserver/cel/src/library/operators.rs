@@ -142,7 +142,7 @@ pub(crate) fn is_in<'a>(_: &'static str, operands: &[Value<'a>]) -> Result<Value
             }
             Ok(Value::Bool(false))
         }
-        [key, Value::Map(map)] => Ok(Value::Bool(map.get(key)?.is_some())),
+        [key, Value::Map(map)] => Ok(Value::Bool(map.contains(key)?)),
         _ => Err(Error::NO_OVERLOAD),
     }
 }

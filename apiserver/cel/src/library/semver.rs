@@ -49,7 +49,7 @@ impl Semver {
             .then_with(|| self.prerelease.cmp(&other.prerelease))
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() {
             return Err("Version string empty".to_owned());
         }

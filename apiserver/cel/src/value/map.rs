@@ -26,6 +26,8 @@ pub enum Map<'a> {
     Typed(&'a Json, &'a Schema),
     /// A map that the expression created.
     Shared(Arc<BTreeMap<Key<'a>, Value<'a>>>),
+    /// The attributes or capacities of a device by their domain. An unknown domain has an empty map.
+    Domains(Arc<BTreeMap<Key<'a>, Value<'a>>>),
     /// Fields that the caller computes.
     Computed(&'a (dyn Fields + 'a)),
 }
@@ -93,7 +95,7 @@ impl<'a> Map<'a> {
     pub fn len(&self) -> usize {
         match self {
             Self::Json(json) | Self::Object(json, _) | Self::Typed(json, _) => json.len(),
-            Self::Shared(entries) => entries.len(),
+            Self::Shared(entries) | Self::Domains(entries) => entries.len(),
             Self::Computed(_) => 1,
         }
     }
@@ -111,6 +113,14 @@ impl<'a> Map<'a> {
         self.field(name)
     }
 
+    /// Whether the map has an entry with this key.
+    pub(crate) fn contains(&self, key: &Value<'a>) -> Result<bool, Error> {
+        match self {
+            Self::Domains(entries) => Self::Shared(Arc::clone(entries)).contains(key),
+            _ => Ok(self.get(key)?.is_some()),
+        }
+    }
+
     /// Finds the value of a text key.
     pub fn field(&self, name: &str) -> Result<Option<Value<'a>>, Error> {
         match self {
@@ -122,6 +132,10 @@ impl<'a> Map<'a> {
                 tree.map(|tree| convert::typed(tree, &field.schema)).transpose()
             }
             Self::Shared(_) => self.get(&Value::text(name)),
+            Self::Domains(entries) => {
+                let known = entries.get(&Key(Value::text(name))).cloned();
+                Ok(Some(known.unwrap_or_else(|| Value::Map(Self::Shared(Arc::default())))))
+            }
             Self::Computed(fields) => fields.get(name).transpose(),
         }
     }
@@ -136,7 +150,9 @@ impl<'a> Map<'a> {
                 .filter_map(|key| object.field_of_key(key))
                 .map(|(name, _)| borrowed(name))
                 .collect(),
-            Self::Shared(entries) => entries.keys().map(|key| key.0.clone()).collect(),
+            Self::Shared(entries) | Self::Domains(entries) => {
+                entries.keys().map(|key| key.0.clone()).collect()
+            }
             Self::Computed(_) => Vec::new(),
         }
     }

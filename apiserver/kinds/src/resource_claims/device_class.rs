@@ -56,7 +56,9 @@ impl Strategy for DeviceClasses {
 fn validate_spec(obj: &Value, old: Option<&Value>) -> Vec<Error> {
     let path = Path::new("spec");
     let is_stored = |part: &str| old.is_some_and(|old| same_at(obj, old, part));
-    let mut errors = device_request::selectors(list_at(obj, "spec.selectors"), &path.child("selectors"));
+    // Earlier versions stored expressions that do not compile.
+    let selectors = if is_stored("spec.selectors") { &[] } else { list_at(obj, "spec.selectors") };
+    let mut errors = device_request::selectors(selectors, &path.child("selectors"));
     let stored = is_stored("spec.config");
     let configs = list_at(obj, "spec.config");
     errors.extend(items::list(

@@ -165,10 +165,20 @@ pub(super) fn selectors(selectors: &[Value], path: &Path) -> Vec<Error> {
     items::list(selectors, SELECTORS_MAX, path, |selector, path| {
         let path = path.child("cel");
         let Some(cel) = at(selector, "cel") else { return vec![field::required(&path, "")] };
-        let is_long = str_at(cel, "expression").len() > EXPRESSION_BYTES_MAX;
-        let error = is_long.then(|| field::too_long(&path.child("expression"), EXPRESSION_BYTES_MAX));
-        error.into_iter().collect()
+        validate_expression(str_at(cel, "expression"), &path.child("expression")).into_iter().collect()
     })
+}
+
+fn validate_expression(expression: &str, path: &Path) -> Option<Error> {
+    if expression.len() > EXPRESSION_BYTES_MAX {
+        return Some(field::too_long(path, EXPRESSION_BYTES_MAX));
+    }
+    match super::DeviceSelector::compile(expression) {
+        Ok(selector) => {
+            selector.is_too_complex().then(|| field::forbidden(path, "too complex, exceeds cost limit"))
+        }
+        Err(why) => Some(field::invalid(path, expression, why)),
+    }
 }
 
 fn validate_constraint(constraint: &Value, known: &Requests, path: &Path) -> Vec<Error> {

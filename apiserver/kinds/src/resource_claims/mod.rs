@@ -1,6 +1,4 @@
 //! Kinds of the resource.k8s.io group: devices, device classes, and claims for devices.
-//!
-//! The CEL expressions that select devices are stored without being compiled.
 
 pub mod access;
 mod device_class;
@@ -15,6 +13,7 @@ mod slice_devices;
 
 use crate::Strategy;
 
+pub use cel_k8s::device::Selector as DeviceSelector;
 pub use slice_devices::stamp_taints;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {

@@ -35,7 +35,12 @@ impl Strategy for ResourceClaimTemplates {
     }
 
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
-        let mut errors = self.validate(new);
+        // Earlier versions stored expressions that do not compile.
+        let mut errors = if same_at(new, old, "spec") {
+            meta::validate(new, true, subdomain_rule)
+        } else {
+            self.validate(new)
+        };
         errors.extend(meta::validate_update(new, old));
         if !same_at(new, old, "spec") {
             let spec = internal::bad_value("ResourceClaimTemplateSpec", at(new, "spec"));

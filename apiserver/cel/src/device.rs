@@ -1,0 +1,139 @@
+//! Expressions that select devices for ResourceClaims, and the variable `device` that they read.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use serde_json::{Value as Tree, json};
+use values::quantity::Quantity;
+
+use crate::environment::Environment;
+use crate::library::semver::Semver;
+use crate::limits;
+use crate::program::{Program, Variables};
+use crate::schema::Schema;
+use crate::types::Type;
+use crate::value::{Key, Map, Value};
+
+/// A compiled selector.
+#[derive(Debug, Clone)]
+pub struct Selector(Program);
+
+impl Selector {
+    /// Compiles an expression. The error is upstream's message.
+    pub fn compile(expression: &str) -> Result<Self, String> {
+        static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(environment);
+        let program = ENVIRONMENT.compile(expression).map_err(|error| error.to_string())?;
+        match program.result_type() {
+            Type::Bool | Type::Dyn => Ok(Self(program)),
+            other => Err(format!("must evaluate to bool or the unknown type, not {other}")),
+        }
+    }
+
+    /// Whether the evaluation for the largest valid device may exceed the cost limit.
+    pub fn is_too_complex(&self) -> bool {
+        self.0.cost_max() > limits::EXPRESSION
+    }
+
+    /// Evaluates the selector for an entry of `spec.devices` in a ResourceSlice of `driver`.
+    pub fn matches(&self, driver: &str, device: &Tree) -> Result<bool, String> {
+        let fields = [
+            ("driver", Value::text(driver)),
+            ("allowMultipleAllocations", Value::Bool(device["allowMultipleAllocations"] == true)),
+            ("attributes", by_domain(driver, &device["attributes"], attribute)),
+            ("capacity", by_domain(driver, &device["capacity"], capacity)),
+        ];
+        let variables = Variables::new().with("device", Value::Map(Map::Shared(entries(fields.into()))));
+        match self.0.evaluate(&variables, limits::EXPRESSION).result {
+            Ok(Value::Bool(matches)) => Ok(matches),
+            Ok(other) => {
+                Err(format!("CEL result of type {} could not be converted to bool", other.type_name()))
+            }
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}
+
+fn environment() -> Environment {
+    let nested = |of| Type::map(Type::String, Type::map(Type::String, of));
+    let fields = [
+        ("driver", Type::String),
+        ("allowMultipleAllocations", Type::Bool),
+        ("attributes", nested(Type::Dyn)),
+        ("capacity", nested(Type::Named("kubernetes.Quantity"))),
+    ];
+    let device = Type::object("kubernetes.DRADevice", fields.map(|(name, of)| (name.to_owned(), of)));
+    // Values have at most 64 bytes, and the estimation counts four bytes for a character.
+    let text = json!({ "type": "string", "maxLength": 16 });
+    let map =
+        |values: &Tree| json!({ "type": "object", "maxProperties": 32, "additionalProperties": values });
+    let domains = map(&map(&text));
+    let sizes = json!({ "type": "object", "properties": { "driver": text, "attributes": domains, "capacity": domains } });
+    Environment::with_bindings(Schema::from_openapi(&sizes, false)).with("device", device)
+}
+
+/// Groups values by the domain of their names. A name without a domain belongs to the driver.
+fn by_domain<'a>(driver: &str, named: &'a Tree, read: fn(&'a Tree) -> Option<Value<'a>>) -> Value<'a> {
+    let mut domains = BTreeMap::<&str, Vec<(&str, Value<'a>)>>::new();
+    for (name, tree) in named.as_object().into_iter().flatten() {
+        let (domain, name) = name.split_once('/').unwrap_or((driver, name));
+        domains.entry(domain).or_default().extend(read(tree).map(|value| (name, value)));
+    }
+    let domains =
+        domains.into_iter().map(|(domain, values)| (domain, Value::Map(Map::Shared(entries(values)))));
+    Value::Map(Map::Domains(entries(domains.collect())))
+}
+
+fn entries<'a>(named: Vec<(&str, Value<'a>)>) -> Arc<BTreeMap<Key<'a>, Value<'a>>> {
+    let mut entries = BTreeMap::new();
+    for (name, value) in named {
+        entries.insert(Key::new(Value::text(name)).expect("a text is a key"), value);
+    }
+    Arc::new(entries)
+}
+
+fn attribute(tree: &Tree) -> Option<Value<'_>> {
+    match tree["version"].as_str() {
+        Some(version) => Some(Value::Semver(Arc::new(Semver::parse(version).ok()?))),
+        None => tree.as_object()?.values().next().map(Value::json),
+    }
+}
+
+fn capacity(tree: &Tree) -> Option<Value<'_>> {
+    Some(Value::Quantity(Arc::new(Quantity::from_tree(&tree["value"]).ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(expression: &str, expected: Result<bool, &str>) {
+        let device = json!({
+            "attributes": { "model": { "string": "large" }, "other.io/api": { "version": "1.2.3" }, "new": { "bool": true } },
+            "capacity": { "memory": { "value": "8Gi" } },
+        });
+        let result = Selector::compile(expression).and_then(|selector| {
+            assert!(!selector.is_too_complex(), "{expression}");
+            selector.matches("gpu.io", &device)
+        });
+        assert_eq!(result, expected.map_err(str::to_owned), "{expression}");
+    }
+
+    #[test]
+    fn selectors_read_attributes_and_capacities_by_domain() {
+        check("device.driver == 'gpu.io' && !device.allowMultipleAllocations", Ok(true));
+        check("device.attributes['gpu.io'].model.lowerAscii().matches('^l.*e$')", Ok(true));
+        check("device.attributes['gpu.io'].new", Ok(true));
+        check("device.attributes['other.io'].api.isGreaterThan(semver('1.0.0'))", Ok(true));
+        check("device.capacity['gpu.io'].memory.compareTo(quantity('9Gi')) >= 0", Ok(false));
+        check("cel.bind(gpu, device.attributes['gpu.io'], gpu.new && gpu.model.contains('arg'))", Ok(true));
+        check("has(device.attributes['unknown.io'].model)", Ok(false));
+        check("'unknown.io' in device.attributes", Ok(false));
+        check("device.attributes['unknown.io'].model == 'a'", Err("no such key: model"));
+        check("1", Err("must evaluate to bool or the unknown type, not int"));
+    }
+
+    #[test]
+    fn only_selectors_can_bind_variables() {
+        assert!(Environment::new().compile("cel.bind(a, true, a)").is_err());
+    }
+}
