@@ -3,3 +3,4 @@
 pub mod address;
 pub mod cluster;
 pub mod files;
+pub mod scheduler;

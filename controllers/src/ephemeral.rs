@@ -8,6 +8,7 @@ use runtime::{
 };
 use serde_json::{Value, json};
 
+use crate::views::pod::Claimed;
 use crate::views::{Named, Pod, Whole};
 use crate::{Starter, resources};
 
@@ -26,7 +27,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache
     pods.on_change(move |change| {
         // The volumes of a pod never change.
         let is_old = |pod: &Pod| change.old.is_some_and(|old| old.metadata.uid == pod.metadata.uid);
-        let pod = change.new.filter(|pod| !pod.spec.ephemeral_volumes.is_empty() && !is_old(pod));
+        let pod = change.new.filter(|pod| !pod.spec.volumes.is_empty() && !is_old(pod));
         if let Some(pod) = pod {
             created.add(pod.metadata.key());
         }
@@ -68,7 +69,8 @@ impl Reconcile for Claims {
         let Some(pod) = self.pods.get(key).filter(|pod| !pod.metadata.deleting()) else {
             return Ok(Next::Change);
         };
-        for volume in &pod.spec.ephemeral_volumes {
+        for volume in &pod.spec.volumes {
+            let Claimed::Ephemeral(volume) = volume else { continue };
             if let Err(why) = self.provide(&pod.metadata, volume).await {
                 let regarding = Regarding::new(&resources::PODS, &pod.metadata);
                 let text = format!("ephemeral volume {volume}: {why}");

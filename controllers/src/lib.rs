@@ -8,10 +8,12 @@
 pub mod scheduler;
 
 mod aggregation;
+mod attachments;
 mod autoscaler;
 mod bootstrap;
 mod catalog;
 mod certificates;
+mod claims;
 mod cronjob;
 mod daemonset;
 mod deployment;
@@ -109,6 +111,10 @@ pub enum Controller {
     VolumeBinder,
     /// Creates the claims of ephemeral volumes.
     EphemeralVolume,
+    /// Attaches CSI volumes to the nodes of their pods.
+    AttachDetach,
+    /// Creates and releases ResourceClaims, and evicts the pods of tainted devices.
+    ResourceClaim,
     /// Changes the number of replicas with the usage of pods.
     HorizontalPodAutoscaler,
     /// Signs the ConfigMap `cluster-info` for new nodes.
@@ -119,7 +125,7 @@ pub enum Controller {
 
 impl Controller {
     /// All controllers.
-    pub const ALL: [Controller; 27] = [
+    pub const ALL: [Controller; 29] = [
         Controller::Namespace,
         Controller::ServiceAccount,
         Controller::ServiceAccountToken,
@@ -144,6 +150,8 @@ impl Controller {
         Controller::StorageProtection,
         Controller::VolumeBinder,
         Controller::EphemeralVolume,
+        Controller::AttachDetach,
+        Controller::ResourceClaim,
         Controller::HorizontalPodAutoscaler,
         Controller::BootstrapSigner,
         Controller::TokenCleaner,
@@ -271,7 +279,7 @@ fn start(
     if let Some(authority) = options.certificates.clone().filter(|_| wanted(Controller::Certificates)) {
         certificates::start(&mut starter, authority);
     }
-    start_storage(&mut starter, &storage, &pods, &wanted);
+    start_storage(&mut starter, &storage, (&pods, &nodes), &wanted);
     if wanted(Controller::HorizontalPodAutoscaler) {
         autoscaler::start(&mut starter);
     }
@@ -325,7 +333,7 @@ fn start_nodes(
 fn start_storage(
     starter: &mut Starter<'_>,
     storage: &protection::Storage,
-    pods: &Cache<views::Pod>,
+    (pods, nodes): (&Cache<views::Pod>, &Cache<views::Node>),
     wanted: &dyn Fn(Controller) -> bool,
 ) {
     if wanted(Controller::StorageProtection) {
@@ -337,7 +345,15 @@ fn start_storage(
     if wanted(Controller::EphemeralVolume) {
         ephemeral::start(starter, pods, &storage.claims);
     }
-    let needs_volumes = wanted(Controller::StorageProtection) || wanted(Controller::VolumeBinder);
+    if wanted(Controller::AttachDetach) {
+        attachments::start(starter, storage, pods, nodes);
+    }
+    if wanted(Controller::ResourceClaim) {
+        claims::start(starter, pods);
+    }
+    let needs_volumes = wanted(Controller::AttachDetach)
+        || wanted(Controller::StorageProtection)
+        || wanted(Controller::VolumeBinder);
     if needs_volumes || wanted(Controller::StatefulSet) || wanted(Controller::EphemeralVolume) {
         starter.follow(&storage.claims, Source::all(&resources::CLAIMS));
     }

@@ -50,3 +50,17 @@ pub(crate) static STATEFUL_SETS: Resource = Resource::namespaced("apps", "v1", "
 pub(crate) static DAEMON_SETS: Resource = Resource::namespaced("apps", "v1", "daemonsets", "DaemonSet");
 pub(crate) static CONTROLLER_REVISIONS: Resource =
     Resource::namespaced("apps", "v1", "controllerrevisions", "ControllerRevision");
+pub(crate) static CSI_DRIVERS: Resource =
+    Resource::cluster("storage.k8s.io", "v1", "csidrivers", "CSIDriver");
+pub(crate) static CSI_CAPACITIES: Resource =
+    Resource::namespaced("storage.k8s.io", "v1", "csistoragecapacities", "CSIStorageCapacity");
+pub(crate) static ATTACHMENTS: Resource =
+    Resource::cluster("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment");
+pub(crate) static DEVICE_CLASSES: Resource =
+    Resource::cluster("resource.k8s.io", "v1", "deviceclasses", "DeviceClass");
+pub(crate) static RESOURCE_SLICES: Resource =
+    Resource::cluster("resource.k8s.io", "v1", "resourceslices", "ResourceSlice");
+pub(crate) static RESOURCE_CLAIMS: Resource =
+    Resource::namespaced("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim");
+pub(crate) static CLAIM_TEMPLATES: Resource =
+    Resource::namespaced("resource.k8s.io", "v1", "resourceclaimtemplates", "ResourceClaimTemplate");

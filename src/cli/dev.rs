@@ -38,6 +38,9 @@ pub(super) struct Dev {
     /// Start without the key of stored Secrets (encryption.key). They can then only be listed and deleted.
     #[arg(long)]
     accept_unreadable_secrets: bool,
+    /// Profiles and extenders of the scheduler, in a file of upstream's kind KubeSchedulerConfiguration.
+    #[arg(long, value_name = "FILE", value_parser = crate::config::scheduler::read)]
+    scheduler_config: Option<controllers::scheduler::Config>,
     #[command(flatten)]
     audit: AuditFlags,
     #[command(flatten)]
@@ -66,7 +69,7 @@ impl Dev {
             data_dir: self.data_dir,
             audit: self.audit.options(),
             accept_unreadable_secrets: self.accept_unreadable_secrets,
-            node_grace: None,
+            scheduler: self.scheduler_config,
             access: self.access.read()?,
             ..Self::config(self.port, &path)?
         };
@@ -103,6 +106,7 @@ impl Dev {
             extra_names: Vec::new(),
             accept_unreadable_secrets: false,
             node_grace: None,
+            scheduler: None,
             access: Access::default(),
             administrator: Administrator::Privileged,
             peers: None,

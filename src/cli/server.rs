@@ -74,6 +74,9 @@ pub(super) struct Server {
     /// Time without a report after which a node is NotReady, such as 40s. Nodes report every 10 seconds.
     #[arg(long, default_value = "40s", value_name = "DURATION")]
     node_monitor_grace_period: jiff::SignedDuration,
+    /// Profiles and extenders of the scheduler, in a file of upstream's kind KubeSchedulerConfiguration.
+    #[arg(long, value_name = "FILE", value_parser = crate::config::scheduler::read)]
+    scheduler_config: Option<controllers::scheduler::Config>,
     #[command(flatten)]
     audit: AuditFlags,
     #[command(flatten)]
@@ -127,6 +130,7 @@ impl Server {
             },
             extra_names: self.tls_san.iter().cloned().chain(self.vip.map(|vip| vip.to_string())).collect(),
             accept_unreadable_secrets: self.accept_unreadable_secrets,
+            scheduler: self.scheduler_config.clone(),
             node_grace: Some(self.node_monitor_grace_period),
             access: self.access.read()?,
             administrator: Administrator::ByRole,

@@ -26,6 +26,7 @@ pub(super) struct Parts {
     pub(super) cluster: ClusterSettings,
     /// Time without a report after which a node is not ready.
     pub(super) node_grace: jiff::SignedDuration,
+    pub(super) scheduler: controllers::scheduler::Config,
     /// Names and addresses in the certificates of the servers that every server has, such as those of a load balancer.
     pub(super) server_names: Vec<String>,
 }
@@ -86,7 +87,7 @@ async fn lead(api: ApiServer, term: u64, parts: Parts, until: CancellationToken)
     let approving = joining::approve(approver, parts.cluster, parts.server_names);
     let approving = until.clone().run_until_cancelled_owned(approving);
     let controllers = controllers::run(manager, options, until.clone());
-    let scheduling = controllers::scheduler::run(scheduler, term, parts.metrics, until);
+    let scheduling = controllers::scheduler::run(scheduler, parts.scheduler, term, parts.metrics, until);
     tokio::join!(controllers, scheduling, approving);
 }
 

@@ -6,8 +6,10 @@
 mod correlate;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -106,6 +108,7 @@ struct Note {
 /// Records the events of one component. Clones share its backlog.
 #[derive(Clone)]
 pub struct Recorder {
+    source: Arc<Source>,
     notes: mpsc::Sender<Note>,
 }
 
@@ -113,10 +116,9 @@ impl Recorder {
     /// Starts a task that writes the events of `component` until cancelled.
     pub fn start(client: Client, component: &str, style: Style, cancel: CancellationToken) -> Recorder {
         let (notes, backlog) = mpsc::channel(BACKLOG_MAX);
+        let source = Arc::new(Source { client, component: component.to_owned(), style });
         let writer = Writer {
-            client,
-            component: component.to_owned(),
-            style,
+            source: Arc::clone(&source),
             known: BTreeMap::new(),
             correlator: Correlator::default(),
             order: VecDeque::new(),
@@ -127,7 +129,21 @@ impl Recorder {
                 () = writer.write_all(backlog) => {}
             }
         });
-        Recorder { notes }
+        Recorder { source, notes }
+    }
+
+    /// Writes a normal event that is never repeated. It does not pass the backlog, so that none is dropped however many there
+    /// are; the caller bounds the number of calls at a time.
+    pub fn write_single(
+        &self,
+        regarding: Regarding,
+        (reason, action): (&str, &str),
+        message: String,
+    ) -> BoxFuture<'_, ()> {
+        let (reason, action) = (reason.to_owned(), action.to_owned());
+        let note =
+            Note { regarding, severity: Severity::Normal, reason, action, message, at: Timestamp::now() };
+        Box::pin(async move { logged(&note, self.source.create(&note, &note.message)).await })
     }
 
     /// Records one event.
@@ -184,10 +200,15 @@ impl Known {
     }
 }
 
-struct Writer {
+/// The component that reports events.
+struct Source {
     client: Client,
     component: String,
     style: Style,
+}
+
+struct Writer {
+    source: Arc<Source>,
     known: BTreeMap<Identity, Known>,
     correlator: Correlator,
     order: VecDeque<Identity>,
@@ -196,25 +217,13 @@ struct Writer {
 impl Writer {
     async fn write_all(mut self, mut backlog: mpsc::Receiver<Note>) {
         while let Some(note) = backlog.recv().await {
-            match tokio::time::timeout(WRITE_TIMEOUT, self.write(&note)).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error))
-                    if failure::is_namespace_terminating(&error) || failure::is_not_found(&error) => {}
-                Ok(Err(error)) => {
-                    tracing::warn!(
-                        reason = note.reason,
-                        error = failure::message(&error),
-                        "failed to write event"
-                    );
-                }
-                Err(_) => tracing::warn!(reason = note.reason, "failed to write event in time"),
-            }
+            logged(&note, self.write(&note)).await;
         }
     }
 
     async fn write(&mut self, note: &Note) -> Result<(), kube::Error> {
         let regarding = Regarding { resource_version: String::new(), ..note.regarding.clone() };
-        let (message, text) = match self.style {
+        let (message, text) = match self.source.style {
             Style::Count => {
                 let kind = (&regarding, note.severity, note.reason.as_str());
                 self.correlator.message(kind, &note.message, note.at)
@@ -224,8 +233,9 @@ impl Writer {
             Style::Series { .. } => (note.message.clone(), note.action.clone()),
         };
         let identity = (regarding, note.severity, note.reason.clone(), text);
-        let patch = self.known.get_mut(&identity).map(|known| known.repeat(&self.style, &message, note.at));
-        if self.style == Style::Count && !self.correlator.allows(&identity.0, note.at) {
+        let patch =
+            self.known.get_mut(&identity).map(|known| known.repeat(&self.source.style, &message, note.at));
+        if self.source.style == Style::Count && !self.correlator.allows(&identity.0, note.at) {
             return Ok(());
         }
         let namespace = event_namespace(note);
@@ -233,7 +243,12 @@ impl Writer {
             Some(None) => return Ok(()),
             Some(Some((name, patch))) => {
                 let path = (namespace, name.as_str(), "");
-                match self.client.patch(self.resource(), path, PatchKind::Strategic, &patch).await {
+                match self
+                    .source
+                    .client
+                    .patch(self.source.resource(), path, PatchKind::Strategic, &patch)
+                    .await
+                {
                     Err(error) if failure::is_not_found(&error) => {
                         self.known.remove(&identity);
                     }
@@ -242,18 +257,9 @@ impl Writer {
             }
             None => {}
         }
-        let name = format!("{}.{:x}", note.regarding.name, note.at.as_nanosecond());
-        let event = self.tree(note, &message, (namespace, &name));
-        self.client.create(self.resource(), (namespace, "", ""), &event).await?;
+        let name = self.source.create(note, &message).await?;
         self.remember(identity, Known { name, count: 1, written: note.at });
         Ok(())
-    }
-
-    fn resource(&self) -> &'static Resource {
-        match self.style {
-            Style::Count => &EVENTS,
-            Style::Series { .. } => &SERIES_EVENTS,
-        }
     }
 
     fn remember(&mut self, identity: Identity, known: Known) {
@@ -264,6 +270,37 @@ impl Writer {
             if let Some(oldest) = self.order.pop_front() {
                 self.known.remove(&oldest);
             }
+        }
+    }
+}
+
+/// Waits for a write and logs its failure.
+async fn logged<T>(note: &Note, write: impl Future<Output = Result<T, kube::Error>>) {
+    match tokio::time::timeout(WRITE_TIMEOUT, write).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) if failure::is_namespace_terminating(&error) || failure::is_not_found(&error) => {}
+        Ok(Err(error)) => {
+            tracing::warn!(reason = note.reason, error = failure::message(&error), "failed to write event")
+        }
+        Err(_) => tracing::warn!(reason = note.reason, "failed to write event in time"),
+    }
+}
+
+impl Source {
+    /// Creates an event and returns its name.
+    async fn create(&self, note: &Note, message: &str) -> Result<String, kube::Error> {
+        let (namespace, name) =
+            (event_namespace(note), format!("{}.{:x}", note.regarding.name, note.at.as_nanosecond()));
+        self.client
+            .create(self.resource(), (namespace, "", ""), &self.tree(note, message, (namespace, &name)))
+            .await?;
+        Ok(name)
+    }
+
+    fn resource(&self) -> &'static Resource {
+        match self.style {
+            Style::Count => &EVENTS,
+            Style::Series { .. } => &SERIES_EVENTS,
         }
     }
 

@@ -1,47 +1,88 @@
-//! One pod with everything that the filters need to know about it.
+//! One pod with everything that the filters and scores need to know about it.
 
-use super::affinity::Affinities;
-use super::filter::{Rejection, Wanted, filter};
-use super::request::Request;
-use super::snapshot::{NodeState, Placed, Snapshot, host_ports};
+use super::devices::claims::DeviceClaims;
+use super::filter::filter;
+use super::memo::Class;
+use super::plugin::{Plugin, Rejection};
+use super::score::{Local, MAX, normalized};
+use super::snapshot::{NodeState, Placed, Snapshot};
 use super::storage::Claims;
 use super::view::{Node, Pod};
 
 pub(crate) struct Attempt<'a> {
-    pub(crate) wanted: Wanted<'a>,
+    pub(crate) pod: &'a Pod,
     pub(crate) snapshot: &'a Snapshot,
+    /// Its affinities count pods as [`Attempt::with`] and [`Attempt::without`] left them.
+    pub(crate) class: &'a mut Class,
     pub(crate) claims: Claims<'a>,
-    /// Counts pods as [`Attempt::with`] and [`Attempt::without`] left them.
-    affinities: Affinities<'a>,
+    pub(crate) devices: DeviceClaims<'a>,
+    /// Whether only a node and its own pods decide if it is suitable, equally for all pods of the class.
+    pub(crate) is_local: bool,
 }
 
 impl<'a> Attempt<'a> {
-    /// An error if no node can be suitable.
-    pub(crate) fn new(pod: &'a Pod, snapshot: &'a Snapshot) -> Result<Attempt<'a>, String> {
-        let wanted = Wanted { pod, request: Request::of(pod), ports: host_ports(pod) };
-        let claims = Claims::of(pod, &snapshot.storage)?;
-        Ok(Attempt { wanted, snapshot, claims, affinities: Affinities::of(pod, snapshot) })
+    /// An error if a plugin finds that no node can be suitable.
+    pub(crate) fn new(
+        pod: &'a Pod,
+        class: &'a mut Class,
+        snapshot: &'a Snapshot,
+    ) -> Result<Attempt<'a>, (Plugin, String)> {
+        let claims = Claims::of(pod, &snapshot.storage).map_err(|why| (Plugin::VolumeBinding, why))?;
+        let devices = DeviceClaims::of(pod, &class.wanted.by_devices, &snapshot.devices);
+        let devices = devices.map_err(|why| (Plugin::DynamicResources, why))?;
+        let is_local = claims.is_empty() && devices.is_empty() && class.affinities.is_empty(&class.wanted);
+        Ok(Attempt { pod, snapshot, class, claims, devices, is_local })
     }
 
-    /// Adds a pod to the state of a node.
+    /// Adds a pod to a copy of the state of a node.
     pub(crate) fn with(&mut self, placed: &Placed, node: &Node, state: &mut NodeState) {
         state.put(placed.clone());
-        self.affinities.shift(placed, node, 1);
+        self.class.affinities.shift(&self.class.wanted, self.snapshot, (placed, node), 1);
     }
 
-    /// Removes a pod from the state of a node.
+    /// Removes a pod from a copy of the state of a node.
     pub(crate) fn without(&mut self, placed: &Placed, node: &Node, state: &mut NodeState) {
         state.take(placed.uid());
-        self.affinities.shift(placed, node, -1);
+        self.class.affinities.shift(&self.class.wanted, self.snapshot, (placed, node), -1);
     }
 
-    /// Returns the first reason against a node. Room that is kept for nominated pods of at least the same
-    /// priority is not available, but such a pod does not help others either before it runs.
+    /// Whether the results of the class for this node hold for this pod.
+    pub(crate) fn shares(&self, state: &NodeState) -> bool {
+        state.nominated.is_empty()
+            || (self.is_local
+                && state
+                    .nominated
+                    .iter()
+                    .all(|other| other.rules.is_none() && other.uid() != self.pod.metadata.uid))
+    }
+
+    /// Returns the first reason against a node of the snapshot.
     pub(crate) fn reject(&mut self, node: &Node, state: &NodeState) -> Option<Rejection> {
-        let pod = self.wanted.pod;
-        let snapshot = self.snapshot;
-        let others = snapshot
-            .nominated(&node.metadata.name)
+        if !self.shares(state) {
+            return self.reject_changed(node, state);
+        }
+        if self.class.rows[state.slot].filter.is_none() {
+            let rejection = if state.nominated.is_empty() {
+                filter(&self.class.wanted, node, state)
+            } else {
+                self.reject_changed(node, state)
+            };
+            self.class.rows[state.slot].filter = Some(rejection.map_or(Ok(()), Err));
+        }
+        match &self.class.rows[state.slot].filter {
+            Some(Err(rejection)) => Some(rejection.clone()),
+            _ if self.is_local => None,
+            _ => self.reject_by_cluster(node, state),
+        }
+    }
+
+    /// Returns the first reason against a node in any state. Room that is kept for nominated pods of at least the same
+    /// priority is not available, but such a pod does not help others either before it runs.
+    pub(crate) fn reject_changed(&mut self, node: &Node, state: &NodeState) -> Option<Rejection> {
+        let pod = self.pod;
+        let others = state
+            .nominated
+            .iter()
             .filter(|other| other.uid() != pod.metadata.uid && other.pod.spec.priority >= pod.spec.priority);
         let others: Vec<&Placed> = others.collect();
         if !others.is_empty() {
@@ -61,9 +102,46 @@ impl<'a> Attempt<'a> {
     }
 
     fn reject_plainly(&self, node: &Node, state: &NodeState) -> Option<Rejection> {
-        let original = self.snapshot.node(&node.metadata.name).map_or(state, |(_, original)| original);
-        filter(&self.wanted, node, state)
-            .or_else(|| self.claims.reject(node, state, original))
-            .or_else(|| self.affinities.reject(node))
+        filter(&self.class.wanted, node, state).or_else(|| self.reject_by_cluster(node, state))
+    }
+
+    /// The reasons that depend on more than the node and its pods.
+    fn reject_by_cluster(&self, node: &Node, state: &NodeState) -> Option<Rejection> {
+        let filters = self.class.wanted.profile.filters;
+        let original = self.snapshot.slot(state.slot).map_or(state, |(_, original)| original);
+        self.claims
+            .reject(filters, node, state, original)
+            .or_else(|| self.class.affinities.reject(&self.class.wanted, node))
+            .or_else(|| {
+                filters
+                    .has(Plugin::DynamicResources)
+                    .then(|| self.devices.reject(node, &state.allocatable))?
+            })
+    }
+
+    /// The weighted score of each node, in the order of `fitting`.
+    pub(crate) fn score(&mut self, fitting: &[(&Node, &NodeState)]) -> Vec<i64> {
+        let Class { wanted, preferences, rows, .. } = &mut *self.class;
+        let locals: Vec<Local> = fitting
+            .iter()
+            .map(|(node, state)| {
+                *rows[state.slot].score.get_or_insert_with(|| Local::of(wanted, self.snapshot, node, state))
+            })
+            .collect();
+        let nodes: Vec<&Node> = fitting.iter().map(|(node, _)| *node).collect();
+        let taints = normalized(locals.iter().map(|local| local.avoided_taints).collect());
+        let devices = fitting.iter().map(|(node, state)| self.devices.score(node, &state.allocatable));
+        let mut sums: Vec<i64> = locals.iter().map(|local| local.weighted).collect();
+        for (plugin, scores) in [
+            (Plugin::TaintToleration, taints.into_iter().map(|score| MAX - score).collect()),
+            (Plugin::NodeAffinity, normalized(locals.iter().map(|local| local.preference).collect())),
+            (Plugin::InterPodAffinity, preferences.neighbors(&nodes)),
+            (Plugin::PodTopologySpread, preferences.spread(wanted, &nodes)),
+            (Plugin::DynamicResources, normalized(devices.collect())),
+        ] {
+            let weight = wanted.profile.weight(plugin);
+            sums.iter_mut().zip(scores).for_each(|(sum, score)| *sum += weight * score);
+        }
+        sums
     }
 }

@@ -10,17 +10,19 @@ use super::storage::Choice;
 use crate::resources;
 use crate::volumes::plan;
 
-/// Time for provisioners to create volumes, as upstream's.
-const BINDING_MAX: Duration = Duration::from_mins(10);
-
 impl Scheduler {
     /// Refers from each volume to its claim, or requests a volume on the node, and waits until all claims are
     /// bound.
-    pub(super) async fn bind_volumes(&self, node: &str, choices: &[Choice]) -> Result<(), String> {
+    pub(super) async fn bind_volumes(
+        &self,
+        node: &str,
+        choices: &[Choice],
+        patience: Duration,
+    ) -> Result<(), String> {
         for choice in choices {
             self.request_volume(node, choice).await.map_err(|error| failure::message(&error))?;
         }
-        let mut changes = self.storage_changed.subscribe();
+        let mut changes = self.claims_changed.subscribe();
         let bound = async {
             while !self.are_bound(choices)? {
                 // The sender lives as long as `self`.
@@ -28,7 +30,7 @@ impl Scheduler {
             }
             Ok(())
         };
-        let waited = tokio::time::timeout(BINDING_MAX, bound).await;
+        let waited = tokio::time::timeout(patience, bound).await;
         waited.unwrap_or_else(|_| Err("timed out waiting for the condition".to_owned()))
     }
 

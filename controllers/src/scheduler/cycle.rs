@@ -1,21 +1,24 @@
-//! Schedules one pod: filters the nodes, scores the remaining ones and chooses the best. Reads only a
-//! snapshot.
+//! Schedules one pod: filters the nodes, scores the remaining ones and chooses the best. Reads only a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::attempt::Attempt;
-use super::filter::{Plugin, Rejection, named_nodes};
-use super::preempt::{Preemption, preempt};
-use super::score::score;
+use super::devices::claims::{Reservation, are_present, left_over};
+use super::devices::inventory::Object;
+use super::filter::named_nodes;
+use super::memo::Class;
+use super::plugin::{Plugin, Reasons, Rejection, available};
+use super::preempt::{Preemption, Rejected, candidates};
 use super::snapshot::{NodeState, Snapshot};
 use super::storage::Choice;
+use super::victims::Victims;
 use super::view::{Node, Pod};
 
 /// The result of a scheduling cycle.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum Decision {
-    /// The pod is assigned to this node, and its unbound claims to these volumes.
-    Node(String, Vec<Choice>),
+    Node(Assignment),
     /// No node is suitable.
     Unschedulable {
         /// The message for events and conditions.
@@ -24,108 +27,202 @@ pub(crate) enum Decision {
         plugins: BTreeSet<Plugin>,
         /// Whether pods of a lower priority are evicted.
         preemption: Preemption,
+        /// A claim that gives up its devices, so that others can be chosen.
+        misplaced: Option<Arc<Object>>,
     },
+    /// A ResourceClaim of the pod does not exist yet. Nothing is reported.
+    Wait,
+    /// The attempt failed with this message.
+    Failed(String),
 }
 
-/// Chooses a node for a pod. `tie` selects one of several nodes with the best score.
-pub(crate) fn schedule(pod: &Pod, snapshot: &Snapshot, tie: u64) -> Decision {
-    if !pod.spec.resource_claims.is_empty() {
-        let what = "resource claims are not supported by this scheduler yet.";
-        return impossible(snapshot, what, BTreeSet::new());
+/// The node of a pod, with volumes for its unbound claims and with its devices.
+#[derive(Debug)]
+pub(crate) struct Assignment {
+    pub(crate) node: String,
+    pub(crate) volumes: Vec<Choice>,
+    pub(crate) devices: Vec<Reservation>,
+}
+
+/// What a cycle would choose from: suitable nodes, or possible evictions if there is none.
+#[derive(Default)]
+pub(crate) struct Survey {
+    pub(crate) nodes: Vec<String>,
+    pub(crate) victims: Vec<Arc<Victims>>,
+}
+
+/// What extenders said about a [`Survey`].
+pub(crate) struct Advice {
+    /// The accepted nodes with their additional points.
+    pub(crate) scores: BTreeMap<String, i64>,
+    /// The other nodes with the reason.
+    pub(crate) rejected: BTreeMap<String, String>,
+    pub(crate) victims: Vec<Arc<Victims>>,
+}
+
+#[derive(Default)]
+struct Filtered<'a> {
+    fitting: Vec<(&'a Node, &'a NodeState)>,
+    rejected: Vec<Rejected<'a>>,
+}
+
+/// Chooses a node for a pod. `tie` selects the sample of nodes, and one of several nodes with the best score.
+pub(crate) fn schedule(
+    pod: &Pod,
+    class: &mut Class,
+    snapshot: &Snapshot,
+    advice: Option<&Advice>,
+    tie: usize,
+) -> Decision {
+    if !are_present(pod, &snapshot.devices) {
+        return Decision::Wait;
     }
-    let mut attempt = match Attempt::new(pod, snapshot) {
+    if let Some(claim) = left_over(pod, &snapshot.devices) {
+        let message = "waiting for the deletion of the ResourceClaim of an earlier attempt".to_owned();
+        return without_eviction(message, [Plugin::DynamicResources].into(), Some(claim));
+    }
+    let mut attempt = match Attempt::new(pod, class, snapshot) {
         Ok(attempt) => attempt,
-        // The end of the message is that of upstream's plugin for devices.
-        Err(what) => {
-            return impossible(snapshot, &format!("{what}. not found"), [Plugin::VolumeBinding].into());
-        }
+        Err((plugin, why)) => return impossible(snapshot, plugin, &why),
     };
     if let Some((node, state)) = snapshot.node(&pod.status.nominated_node_name)
+        && advice.is_none_or(|advice| advice.scores.contains_key(&node.metadata.name))
         && attempt.reject(node, state).is_none()
     {
-        return assigned(&attempt, node);
+        return assigned(&attempt, node, state);
     }
-    let named = named_nodes(pod);
-    let (mut fitting, mut rejected, mut total, mut excluded) = (Vec::new(), Vec::new(), 0, 0);
-    for (node, state) in snapshot.nodes() {
-        total += 1;
-        if named.as_ref().is_some_and(|named| !named.contains(node.metadata.name.as_str())) {
-            excluded += 1;
-            continue;
-        }
-        match attempt.reject(node, state) {
-            Some(rejection) => rejected.push((node, state, rejection)),
-            None => fitting.push((node, state)),
-        }
+    let Filtered { fitting, rejected } = filtered(&mut attempt, advice, tie);
+    if let Some(why) = attempt.devices.failure.take() {
+        return Decision::Failed(format!("running \"DynamicResources\" filter plugin: {why}"));
     }
     if fitting.is_empty() {
-        return unschedulable(&mut attempt, (total, excluded), &rejected, tie);
+        return unschedulable(&mut attempt, &rejected, advice, tie);
     }
-    let node = if let [(node, _)] = fitting.as_slice() {
-        *node
-    } else {
-        choose(&fitting, &score(&attempt.wanted, snapshot, &fitting), tie)
-    };
-    assigned(&attempt, node)
+    let mut scores = attempt.score(&fitting);
+    if let Some(advice) = advice {
+        for (score, (node, _)) in scores.iter_mut().zip(&fitting) {
+            *score = score.saturating_add(advice.scores[&node.metadata.name]);
+        }
+    }
+    let best = scores.iter().max();
+    let equal: Vec<usize> = (0..scores.len()).filter(|at| scores.get(*at) == best).collect();
+    let (node, state) = fitting[equal[tie % equal.len()]];
+    assigned(&attempt, node, state)
 }
 
-fn assigned(attempt: &Attempt<'_>, node: &Node) -> Decision {
-    let choices = attempt.claims.choose(node).expect("a node without volumes is rejected");
-    Decision::Node(node.metadata.name.clone(), choices)
+/// The first half of [`schedule`], for extenders.
+pub(crate) fn survey(pod: &Pod, class: &mut Class, snapshot: &Snapshot, tie: usize) -> Survey {
+    let Ok(mut attempt) = Attempt::new(pod, class, snapshot) else { return Survey::default() };
+    let Filtered { fitting, rejected } = filtered(&mut attempt, None, tie);
+    let victims = fitting.is_empty().then(|| candidates(&mut attempt, &rejected, tie).unwrap_or_default());
+    Survey {
+        nodes: fitting.iter().map(|(node, _)| node.metadata.name.clone()).collect(),
+        victims: victims.unwrap_or_default(),
+    }
 }
 
-fn choose<'a>(nodes: &[(&'a Node, &NodeState)], scores: &[i64], tie: u64) -> &'a Node {
-    let best = scores.iter().max().copied().expect("one node fits at least");
-    let equal: Vec<&Node> =
-        nodes.iter().zip(scores).filter(|(_, score)| **score == best).map(|((node, _), _)| *node).collect();
-    let count = u64::try_from(equal.len()).expect("a length fits");
-    equal[usize::try_from(tie % count).expect("smaller than a length")]
+/// Examines nodes until enough of them are suitable.
+fn filtered<'a>(attempt: &mut Attempt<'a>, advice: Option<&Advice>, tie: usize) -> Filtered<'a> {
+    let (snapshot, profile) = (attempt.snapshot, &attempt.class.wanted.profile);
+    let enough = profile.sample(snapshot.count());
+    let nodes: &mut dyn Iterator<Item = _> =
+        match named_nodes(attempt.pod).filter(|_| profile.filters.has(Plugin::NodeAffinity)) {
+            Some(names) => &mut names.into_iter().filter_map(|name| snapshot.node(name)),
+            None if snapshot.count() <= enough => &mut snapshot.nodes(),
+            None => &mut snapshot.scattered(tie),
+        };
+    let mut all = Filtered::default();
+    for (node, state) in nodes {
+        match attempt.reject(node, state).or_else(|| advice?.reject(node)) {
+            Some(rejection) => all.rejected.push((node, state, rejection)),
+            None => all.fitting.push((node, state)),
+        }
+        if all.fitting.len() == enough {
+            break;
+        }
+    }
+    all
+}
+
+impl Advice {
+    fn reject(&self, node: &Node) -> Option<Rejection> {
+        let name = &node.metadata.name;
+        let reasons = match self.rejected.get(name) {
+            Some(reason) => Reasons::Written([reason.clone()].into()),
+            None if self.scores.contains_key(name) => return None,
+            None => Reasons::Fixed("node(s) were not in the sample for the extenders"),
+        };
+        Some(Rejection { plugin: Plugin::Extender, reasons, unresolvable: true })
+    }
+}
+
+fn assigned(attempt: &Attempt<'_>, node: &Node, state: &NodeState) -> Decision {
+    // There is no choice if the profile has disabled the filter.
+    Decision::Node(Assignment {
+        node: node.metadata.name.clone(),
+        volumes: attempt.claims.choose(node).unwrap_or_default(),
+        devices: attempt.devices.choose(node, &state.allocatable).unwrap_or_default(),
+    })
 }
 
 /// A pod that no node can run, and for which evictions cannot help.
-fn impossible(snapshot: &Snapshot, what: &str, plugins: BTreeSet<Plugin>) -> Decision {
-    let message = format!("0/{} nodes are available: {what}", snapshot.nodes().count());
-    Decision::Unschedulable { message, plugins, preemption: Preemption::NotNow(String::new()) }
+fn impossible(snapshot: &Snapshot, plugin: Plugin, why: &str) -> Decision {
+    let total = snapshot.count();
+    // The end of the message is that of upstream's plugin for devices.
+    let end = match plugin {
+        Plugin::DynamicResources => format!(
+            "no new claims to deallocate, preemption: {}",
+            available(total, &[], super::preempt::NOT_HELPFUL)
+        ),
+        _ => "not found".to_owned(),
+    };
+    without_eviction(format!("0/{total} nodes are available: {why}. {end}"), [plugin].into(), None)
+}
+
+fn without_eviction(message: String, plugins: BTreeSet<Plugin>, misplaced: Option<Arc<Object>>) -> Decision {
+    Decision::Unschedulable { message, plugins, preemption: Preemption::NotNow(String::new()), misplaced }
 }
 
 fn unschedulable(
     attempt: &mut Attempt<'_>,
-    (total, excluded): (usize, usize),
-    rejected: &[(&Node, &NodeState, Rejection)],
-    tie: u64,
+    rejected: &[Rejected<'_>],
+    advice: Option<&Advice>,
+    tie: usize,
 ) -> Decision {
+    let total = attempt.snapshot.count();
     if total == 0 {
         // Without plugins the pod waits for a new node, and only that can help.
-        return Decision::Unschedulable {
-            message: "no nodes available to schedule pods".to_owned(),
-            plugins: BTreeSet::new(),
-            preemption: Preemption::NotNow(String::new()),
-        };
+        return without_eviction("no nodes available to schedule pods".to_owned(), BTreeSet::new(), None);
     }
-    let mut reasons = BTreeMap::<String, usize>::new();
-    for reason in rejected.iter().flat_map(|(_, _, rejection)| &rejection.reasons) {
-        *reasons.entry(reason.clone()).or_default() += 1;
+    let mut plugins = BTreeSet::new();
+    plugins.extend(rejected.iter().map(|(_, _, rejection)| rejection.plugin));
+    plugins.extend((total > rejected.len()).then_some(Plugin::NodeAffinity));
+    let reasons: Vec<&Reasons> = rejected.iter().map(|(_, _, rejection)| &rejection.reasons).collect();
+    let available = available(total, &reasons, "node(s) didn't satisfy plugin(s) [NodeAffinity]");
+    if let Some(claim) = attempt.devices.misplaced.take() {
+        return without_eviction(
+            format!("{available} deallocation of ResourceClaim completed"),
+            plugins,
+            Some(claim),
+        );
     }
-    let mut plugins: BTreeSet<Plugin> = rejected.iter().map(|(_, _, rejection)| rejection.plugin).collect();
-    if excluded > 0 {
-        *reasons.entry("node(s) didn't satisfy plugin(s) [NodeAffinity]".to_owned()).or_default() += excluded;
-        plugins.insert(Plugin::NodeAffinity);
+    let devices =
+        if attempt.devices.is_empty() { "no new claims to deallocate" } else { "still not schedulable" };
+    if !attempt.class.wanted.profile.preempts {
+        return without_eviction(format!("{available} {devices}"), plugins, None);
     }
-    let available = available(total, &reasons);
-    let preemption = preempt(attempt, rejected, total, tie);
+    let preemption = candidates(attempt, rejected, tie).map_or_else(std::convert::identity, |all| {
+        let best = advice.map_or(&all, |advice| &advice.victims).iter().min_by_key(|victims| victims.cost());
+        best.map_or_else(
+            || Preemption::NotNow("no candidate node for preemption".to_owned()),
+            |best| Preemption::Evict(Arc::clone(best)),
+        )
+    });
     let message = match &preemption {
         Preemption::Evict(_) => available,
-        // The first sentence is that of upstream's plugin for devices.
         Preemption::Useless(why) | Preemption::NotNow(why) => {
-            format!("{available} no new claims to deallocate, preemption: {why}")
+            format!("{available} {devices}, preemption: {why}")
         }
     };
-    Decision::Unschedulable { message, plugins, preemption }
-}
-
-/// The sentence that counts the nodes by the reason against them.
-pub(crate) fn available(total: usize, reasons: &BTreeMap<String, usize>) -> String {
-    let mut parts: Vec<String> = reasons.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
-    parts.sort();
-    format!("0/{total} nodes are available: {}.", parts.join(", "))
+    Decision::Unschedulable { message, plugins, preemption, misplaced: None }
 }

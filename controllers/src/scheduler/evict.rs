@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use runtime::{DeleteOptions, PatchKind, Severity, failure};
+use runtime::{DeleteOptions, PatchKind, failure};
 use serde_json::{Value, json};
 use values::time;
 
-use super::preempt::{REASON, Victims};
+use super::Scheduler;
+use super::preempt::REASON;
+use super::victims::Victims;
 use super::view::Pod;
-use super::{NAME, Scheduler};
 use crate::resources;
 
 impl Scheduler {
@@ -40,7 +41,7 @@ impl Scheduler {
             "type": "DisruptionTarget",
             "status": "True",
             "reason": REASON,
-            "message": format!("{NAME}: preempting to accommodate a higher priority pod"),
+            "message": format!("{}: preempting to accommodate a higher priority pod", preemptor.spec.scheduler_name),
             "observedGeneration": metadata.generation,
             "lastTransitionTime": time::format(Timestamp::now()),
         });
@@ -55,7 +56,7 @@ impl Scheduler {
             return Err(error);
         }
         let text = format!("Preempted by pod {} on node {node}", preemptor.metadata.uid);
-        self.event(pod, Severity::Normal, ("Preempted", "Preempting"), text);
+        self.single_event(preemptor, pod, ("Preempted", "Preempting"), text).await;
         Ok(())
     }
 

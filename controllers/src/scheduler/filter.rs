@@ -1,94 +1,110 @@
 //! Rejects the nodes that are not suitable for a pod, with upstream's messages.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use runtime::selector::includes;
 
+use super::plugin::{Plugin, Reasons, Rejection};
+use super::profile::Profile;
 use super::request::Request;
-use super::snapshot::{HostPort, NodeState};
-use super::view::{Node, NodeSelector, NodeSelectorTerm, Pod};
+use super::rules::Rules;
+use super::snapshot::{HostPort, NodeState, Snapshot, host_ports};
+use super::view::{Node, Pod};
 use crate::views::node::Taint;
 
-/// A scheduling plugin of upstream that can reject a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Plugin {
-    NodeUnschedulable,
-    NodeName,
-    TaintToleration,
-    NodeAffinity,
-    NodePorts,
-    NodeResourcesFit,
-    VolumeRestrictions,
-    NodeVolumeLimits,
-    VolumeBinding,
-    VolumeZone,
-    PodTopologySpread,
-    InterPodAffinity,
-}
-
-/// The reason why a node is not suitable.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Rejection {
-    pub(crate) plugin: Plugin,
-    pub(crate) reasons: Vec<String>,
-    /// Evicting pods from the node would not help.
-    pub(crate) unresolvable: bool,
-}
-
-impl Rejection {
-    pub(crate) fn new(plugin: Plugin, reason: &str, unresolvable: bool) -> Rejection {
-        Rejection { plugin, reasons: vec![reason.to_owned()], unresolvable }
-    }
-}
-
 /// A pod with values that the filters need for each node.
-pub(crate) struct Wanted<'a> {
-    pub(crate) pod: &'a Pod,
+pub(crate) struct Wanted {
+    pub(crate) pod: Arc<Pod>,
+    pub(crate) profile: Arc<Profile>,
     pub(crate) request: Request,
-    pub(crate) ports: Vec<HostPort>,
+    pub(crate) rules: Arc<Rules>,
+    /// The requested extended resources that a DeviceClass provides.
+    pub(crate) by_devices: Vec<String>,
+    ports: Vec<HostPort>,
 }
 
-/// Returns the first reason against a node.
-pub(crate) fn filter(wanted: &Wanted<'_>, node: &Node, state: &NodeState) -> Option<Rejection> {
-    let pod = wanted.pod;
-    if node.spec.unschedulable && !tolerated(pod, "node.kubernetes.io/unschedulable", "", "NoSchedule") {
-        return Some(Rejection::new(Plugin::NodeUnschedulable, "node(s) were unschedulable", true));
+impl Wanted {
+    pub(crate) fn new(pod: &Arc<Pod>, profile: &Arc<Profile>, snapshot: &Snapshot) -> Wanted {
+        let request = Request::of(pod);
+        let by_devices = request
+            .exact
+            .0
+            .keys()
+            .filter(|name| snapshot.devices.class_of(name).is_some())
+            .cloned()
+            .collect();
+        let rules = Rules::of(pod).unwrap_or_default();
+        Wanted {
+            pod: Arc::clone(pod),
+            profile: Arc::clone(profile),
+            request,
+            rules,
+            by_devices,
+            ports: host_ports(pod),
+        }
     }
-    if !pod.spec.node_name.is_empty() && pod.spec.node_name != node.metadata.name {
-        return Some(Rejection::new(Plugin::NodeName, "node(s) didn't match the requested node name", true));
-    }
-    if untolerated(pod, node).is_some() {
-        return Some(Rejection::new(Plugin::TaintToleration, "node(s) had untolerated taint(s)", true));
-    }
-    if !node_matches(pod, node) {
-        let reason = "node(s) didn't match Pod's node affinity/selector";
-        return Some(Rejection::new(Plugin::NodeAffinity, reason, true));
-    }
-    let taken = state.pods.values().flat_map(|placed| &placed.ports);
-    if !wanted.ports.is_empty()
-        && taken.into_iter().any(|taken| wanted.ports.iter().any(|port| port.collides(taken)))
-    {
-        let reason = "node(s) didn't have free ports for the requested pod ports";
-        return Some(Rejection::new(Plugin::NodePorts, reason, false));
-    }
-    fit(&wanted.request, state)
 }
 
-pub(crate) fn fit(request: &Request, state: &NodeState) -> Option<Rejection> {
+/// Returns the first reason against a node that depends only on the node and its pods.
+pub(crate) fn filter(wanted: &Wanted, node: &Node, state: &NodeState) -> Option<Rejection> {
+    let (pod, profile) = (&*wanted.pod, &wanted.profile);
+    let check = |plugin, rejects: bool, reason| {
+        (rejects && profile.filters.has(plugin))
+            .then(|| Rejection::new(plugin, reason, plugin != Plugin::NodePorts))
+    };
+    let is_cordoned =
+        node.spec.unschedulable && !tolerated(pod, "node.kubernetes.io/unschedulable", "", "NoSchedule");
+    let is_other = !pod.spec.node_name.is_empty() && pod.spec.node_name != node.metadata.name;
+    let is_excluded =
+        profile.added_affinity.required.as_ref().is_some_and(|selector| !selector.selects(node));
+    let taken = || state.pods.values().flat_map(|placed| &placed.ports);
+    let collides = wanted.ports.iter().any(|port| taken().any(|taken| port.collides(taken)));
+    check(Plugin::NodeUnschedulable, is_cordoned, "node(s) were unschedulable")
+        .or_else(|| check(Plugin::NodeName, is_other, "node(s) didn't match the requested node name"))
+        .or_else(|| {
+            check(
+                Plugin::TaintToleration,
+                untolerated(pod, node).is_some(),
+                "node(s) had untolerated taint(s)",
+            )
+        })
+        .or_else(|| {
+            check(Plugin::NodeAffinity, is_excluded, "node(s) didn't match scheduler-enforced node affinity")
+        })
+        .or_else(|| {
+            check(
+                Plugin::NodeAffinity,
+                !node_matches(pod, node),
+                "node(s) didn't match Pod's node affinity/selector",
+            )
+        })
+        .or_else(|| {
+            check(Plugin::NodePorts, collides, "node(s) didn't have free ports for the requested pod ports")
+        })
+        .or_else(|| fit(wanted, state).filter(|_| profile.filters.has(Plugin::NodeResourcesFit)))
+}
+
+fn fit(wanted: &Wanted, state: &NodeState) -> Option<Rejection> {
     let mut reasons = Vec::new();
     let mut unresolvable = false;
     let pods = i64::try_from(state.pods.len()).unwrap_or(i64::MAX);
     if pods + 1 > state.allocatable.get("pods") {
         reasons.push("Too many pods".to_owned());
     }
-    for name in in_order(request) {
-        let (requested, allocatable) = (request.exact.get(name), state.allocatable.get(name));
-        if requested > 0 && requested > allocatable - state.requested.get(name) {
+    for name in in_order(&wanted.request).filter(|name| !wanted.profile.ignores(name)) {
+        let (requested, allocatable) = (wanted.request.exact.get(name), state.allocatable.get(name));
+        let is_device = allocatable == 0 && wanted.by_devices.iter().any(|other| other == name);
+        if requested > 0 && !is_device && requested > allocatable - state.requested.get(name) {
             reasons.push(format!("Insufficient {name}"));
             unresolvable |= requested > allocatable;
         }
     }
-    (!reasons.is_empty()).then_some(Rejection { plugin: Plugin::NodeResourcesFit, reasons, unresolvable })
+    (!reasons.is_empty()).then(|| Rejection {
+        plugin: Plugin::NodeResourcesFit,
+        reasons: Reasons::Written(reasons.into()),
+        unresolvable,
+    })
 }
 
 fn in_order(request: &Request) -> impl Iterator<Item = &str> {
@@ -112,22 +128,7 @@ pub(crate) fn untolerated<'a>(pod: &Pod, node: &'a Node) -> Option<&'a Taint> {
 pub(crate) fn node_matches(pod: &Pod, node: &Node) -> bool {
     let required = pod.spec.affinity.node_affinity.required.as_ref();
     includes(&node.metadata.labels, &pod.spec.node_selector)
-        && required.is_none_or(|selector| selected(selector, node))
-}
-
-/// Whether a node selector has a term that the node matches.
-pub(crate) fn selected(selector: &NodeSelector, node: &Node) -> bool {
-    selector.node_selector_terms.iter().any(|term| term_matches(term, node))
-}
-
-/// Whether the node matches a term of a node affinity. An empty term matches no node.
-pub(crate) fn term_matches(term: &NodeSelectorTerm, node: &Node) -> bool {
-    if term.match_expressions.is_empty() && term.match_fields.is_empty() {
-        return false;
-    }
-    let fields = [("metadata.name".to_owned(), node.metadata.name.clone())].into();
-    term.match_expressions.iter().all(|requirement| requirement.matches(&node.metadata.labels))
-        && term.match_fields.iter().all(|requirement| requirement.matches(&fields))
+        && required.is_none_or(|selector| selector.selects(node))
 }
 
 /// The names of the nodes that the pod's affinity allows, if every term selects nodes by name.

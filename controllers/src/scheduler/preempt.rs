@@ -1,95 +1,68 @@
 //! Chooses the node on which evicting pods of a lower priority makes room for a pod, and the fewest and least
 //! important pods that must go. Disruption budgets are broken only if there is no other way.
-//!
-//! Import circle with `scheduler::cycle`: both write the sentence that counts the nodes by the reason against them.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
 
 use super::attempt::Attempt;
-use super::filter::Rejection;
+use super::plugin::{Reasons, Rejection, available};
 use super::snapshot::{NodeState, Placed};
+use super::victims::Victims;
 use super::view::{Budget, Node, Pod};
-
-/// Nodes that are examined at least, if there are as many. Upstream's defaults.
-const CANDIDATES_MIN: usize = 100;
-const CANDIDATES_PERCENT: usize = 10;
 
 /// Condition reason of an evicted pod.
 pub(crate) const REASON: &str = "PreemptionByScheduler";
+pub(crate) const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
+
+/// A node with the reason against it.
+pub(crate) type Rejected<'a> = (&'a Node, &'a NodeState, Rejection);
 
 /// The result for a pod that no node accepts.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(crate) enum Preemption {
     /// These pods of a node must go. The waiting pod is nominated for the node.
-    Evict(Victims),
+    Evict(Arc<Victims>),
     /// No eviction helps, for this reason. The pod is nominated for no node.
     Useless(String),
     /// The pod may not evict others now, for this reason. Its nomination stays.
     NotNow(String),
 }
 
-#[derive(Debug, Clone)]
-pub(crate) struct Victims {
-    pub(crate) node: String,
-    /// The most important pod first.
-    pub(crate) pods: Vec<Arc<Pod>>,
-    /// Number of pods whose disruption budget does not allow the eviction.
-    violations: usize,
-}
-
-impl PartialEq for Victims {
-    fn eq(&self, other: &Victims) -> bool {
-        let uids = |victims: &Victims| -> Vec<String> {
-            victims.pods.iter().map(|pod| pod.metadata.uid.clone()).collect()
-        };
-        self.node == other.node && self.violations == other.violations && uids(self) == uids(other)
-    }
-}
-
-impl Eq for Victims {}
-
-/// `rejected` has the nodes on which an eviction may help, and `total` counts all. `random` selects the first of
-/// the nodes to examine.
-pub(crate) fn preempt(
+/// The evictions to choose from, or the reason why there is none. `random` selects the first of the nodes to examine.
+pub(crate) fn candidates(
     attempt: &mut Attempt<'_>,
-    rejected: &[(&Node, &NodeState, Rejection)],
-    total: usize,
-    random: u64,
-) -> Preemption {
+    rejected: &[Rejected<'_>],
+    random: usize,
+) -> Result<Vec<Arc<Victims>>, Preemption> {
     if let Some(reason) = ineligible(attempt, rejected) {
-        return Preemption::NotNow(reason.to_owned());
+        return Err(Preemption::NotNow(reason.to_owned()));
     }
     let helpful: Vec<_> = rejected.iter().filter(|(_, _, rejection)| !rejection.unresolvable).collect();
-    let enough = (helpful.len() * CANDIDATES_PERCENT / 100).max(CANDIDATES_MIN);
-    let count = u64::try_from(helpful.len()).expect("a length fits").max(1);
-    let start = usize::try_from(random % count).expect("smaller than a length");
-    let (mut candidates, mut reasons) = (Vec::new(), BTreeMap::<String, usize>::new());
-    for (node, state, _) in helpful.iter().cycle().skip(start).take(helpful.len()) {
-        match victims(attempt, node, state) {
+    let profile = &attempt.class.wanted.profile;
+    let enough = (helpful.len() * profile.candidates_percent / 100).max(profile.candidates_min);
+    let (before, after) = helpful.split_at(random % helpful.len().max(1));
+    let (mut candidates, mut reasons) = (Vec::new(), Vec::new());
+    for (node, state, _) in after.iter().chain(before) {
+        match shared_victims(attempt, node, state) {
             Ok(victims) => candidates.push(victims),
-            Err(why) => why.into_iter().for_each(|reason| *reasons.entry(reason).or_default() += 1),
+            Err(why) => reasons.push(why),
         }
         if candidates.len() >= enough && candidates.iter().any(|victims| victims.violations == 0) {
             break;
         }
     }
-    if let Some(best) = candidates.into_iter().min_by_key(cost) {
-        return Preemption::Evict(best);
+    if candidates.is_empty() {
+        let reasons: Vec<&Reasons> = reasons.iter().collect();
+        return Err(Preemption::Useless(available(attempt.snapshot.count(), &reasons, NOT_HELPFUL)));
     }
-    let hopeless = total - helpful.len();
-    if hopeless > 0 {
-        reasons.insert("Preemption is not helpful for scheduling".to_owned(), hopeless);
-    }
-    Preemption::Useless(super::cycle::available(total, &reasons))
+    Ok(candidates)
 }
 
 /// The reason why the pod may not evict others.
 fn ineligible(attempt: &Attempt<'_>, rejected: &[(&Node, &NodeState, Rejection)]) -> Option<&'static str> {
-    let pod = attempt.wanted.pod;
+    let pod = attempt.pod;
     if pod.spec.preemption_policy == "Never" {
         return Some("not eligible due to preemptionPolicy=Never.");
     }
@@ -105,29 +78,33 @@ fn ineligible(attempt: &Attempt<'_>, rejected: &[(&Node, &NodeState, Rejection)]
         .then_some("not eligible due to a terminating pod on the nominated node.")
 }
 
-/// Order of the candidates. The best one is the smallest.
-fn cost(victims: &Victims) -> (usize, i32, i64, usize, Reverse<Option<Timestamp>>) {
-    let highest = victims.pods.first().map_or(0, |pod| pod.spec.priority);
-    // Without this offset, several pods of a negative priority would cost less than one.
-    let sum = victims.pods.iter().map(|pod| i64::from(pod.spec.priority) + i64::from(i32::MAX) + 1).sum();
-    let most_important = victims.pods.iter().filter(|pod| pod.spec.priority == highest);
-    let started = most_important.filter_map(|pod| pod.status.start_time).min();
-    (victims.violations, highest, sum, victims.pods.len(), Reverse(started))
+/// Like [`victims`], with the result of an earlier pod of the class if only the node decides it.
+fn shared_victims(
+    attempt: &mut Attempt<'_>,
+    node: &Node,
+    state: &NodeState,
+) -> Result<Arc<Victims>, Reasons> {
+    if !attempt.is_local || !attempt.shares(state) || attempt.snapshot.budgets().next().is_some() {
+        return victims(attempt, node, state);
+    }
+    let known =
+        attempt.class.rows[state.slot].victims.take().unwrap_or_else(|| victims(attempt, node, state));
+    attempt.class.rows[state.slot].victims.insert(known).clone()
 }
 
 /// The pods that must go from a node, or the reasons why no eviction helps.
-fn victims(attempt: &mut Attempt<'_>, node: &Node, state: &NodeState) -> Result<Victims, Vec<String>> {
-    let priority = attempt.wanted.pod.spec.priority;
+fn victims(attempt: &mut Attempt<'_>, node: &Node, state: &NodeState) -> Result<Arc<Victims>, Reasons> {
+    let priority = attempt.pod.spec.priority;
     let mut lower: Vec<&Placed> =
         state.pods.values().filter(|placed| placed.pod.spec.priority < priority).collect();
     if lower.is_empty() {
-        return Err(vec!["No preemption victims found for incoming pod".to_owned()]);
+        return Err(Reasons::Fixed("No preemption victims found for incoming pod"));
     }
     let mut left = state.clone();
     for placed in &lower {
         attempt.without(placed, node, &mut left);
     }
-    if let Some(rejection) = attempt.reject(node, &left) {
+    if let Some(rejection) = attempt.reject_changed(node, &left) {
         for placed in &lower {
             attempt.with(placed, node, &mut left);
         }
@@ -139,7 +116,7 @@ fn victims(attempt: &mut Attempt<'_>, node: &Node, state: &NodeState) -> Result<
     let ordered = violating.into_iter().map(|placed| (placed, true));
     for (placed, violates) in ordered.chain(allowed.into_iter().map(|placed| (placed, false))) {
         attempt.with(placed, node, &mut left);
-        if attempt.reject(node, &left).is_some() {
+        if attempt.reject_changed(node, &left).is_some() {
             attempt.without(placed, node, &mut left);
             victims.push(placed);
             violations += usize::from(violates);
@@ -150,7 +127,7 @@ fn victims(attempt: &mut Attempt<'_>, node: &Node, state: &NodeState) -> Result<
     }
     victims.sort_by_key(|placed| importance(&placed.pod));
     let pods = victims.into_iter().map(|placed| Arc::clone(&placed.pod)).collect();
-    Ok(Victims { node: node.metadata.name.clone(), pods, violations })
+    Ok(Arc::new(Victims { node: node.metadata.name.clone(), pods, violations }))
 }
 
 /// The most important pod is the smallest. Of equal priorities, it is the one that has run the longest.

@@ -8,17 +8,27 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 use runtime::Key;
 
-use super::filter::Plugin;
+use super::plugin::Plugin;
 use super::request::Request;
 use super::snapshot::NodeState;
 use super::view::Pod;
 use crate::metrics::Waiting;
 
-/// Pause after the first failed attempt. Each further one doubles it.
-const BACKOFF_MIN: SignedDuration = SignedDuration::from_secs(1);
-const BACKOFF_MAX: SignedDuration = SignedDuration::from_secs(10);
 /// A pod is retried after this time even if no change could have helped it, as upstream does.
 const WAITING_MAX: SignedDuration = SignedDuration::from_mins(5);
+
+/// The pause after the first failed attempt, and the longest one. Each further attempt doubles it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Backoff {
+    pub(crate) first: SignedDuration,
+    pub(crate) max: SignedDuration,
+}
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Backoff { first: SignedDuration::from_secs(1), max: SignedDuration::from_secs(10) }
+    }
+}
 
 /// A change of the cluster that may make a pod schedulable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +45,7 @@ pub(crate) enum ClusterEvent {
     PodRemoved,
     /// A pod was assigned to a node, or an assigned pod changed.
     PodPlaced,
-    /// A claim changed.
+    /// A claim for a volume or for devices changed.
     Claim,
     /// A volume or a storage class changed.
     Volume,
@@ -43,6 +53,10 @@ pub(crate) enum ClusterEvent {
     Drivers,
     /// The labels of a namespace changed.
     Namespace,
+    /// Devices were added or became free.
+    Devices,
+    /// A DeviceClass changed.
+    DeviceClass,
 }
 
 impl ClusterEvent {
@@ -50,6 +64,9 @@ impl ClusterEvent {
     fn helps(self, plugin: Plugin) -> bool {
         match self {
             ClusterEvent::NodeAdded => true,
+            // The reasons of an extender are unknown.
+            _ if plugin == Plugin::Extender => true,
+            ClusterEvent::Devices => plugin == Plugin::DynamicResources,
             ClusterEvent::NodeLabels => {
                 matches!(
                     plugin,
@@ -58,6 +75,7 @@ impl ClusterEvent {
                         | Plugin::InterPodAffinity
                         | Plugin::VolumeBinding
                         | Plugin::VolumeZone
+                        | Plugin::DynamicResources
                 )
             }
             ClusterEvent::NodeTaints => {
@@ -66,7 +84,9 @@ impl ClusterEvent {
                     Plugin::TaintToleration | Plugin::NodeUnschedulable | Plugin::PodTopologySpread
                 )
             }
-            ClusterEvent::NodeCapacity => plugin == Plugin::NodeResourcesFit,
+            ClusterEvent::NodeCapacity | ClusterEvent::DeviceClass => {
+                matches!(plugin, Plugin::NodeResourcesFit | Plugin::DynamicResources)
+            }
             ClusterEvent::PodRemoved => matches!(
                 plugin,
                 Plugin::NodeResourcesFit
@@ -77,7 +97,9 @@ impl ClusterEvent {
                     | Plugin::InterPodAffinity
             ),
             ClusterEvent::PodPlaced => matches!(plugin, Plugin::PodTopologySpread | Plugin::InterPodAffinity),
-            ClusterEvent::Claim => matches!(plugin, Plugin::VolumeBinding | Plugin::NodeVolumeLimits),
+            ClusterEvent::Claim => {
+                matches!(plugin, Plugin::VolumeBinding | Plugin::NodeVolumeLimits | Plugin::DynamicResources)
+            }
             ClusterEvent::Volume => matches!(plugin, Plugin::VolumeBinding | Plugin::VolumeZone),
             ClusterEvent::Drivers => plugin == Plugin::NodeVolumeLimits,
             ClusterEvent::Namespace => plugin == Plugin::InterPodAffinity,
@@ -104,7 +126,8 @@ struct Entry {
     place: Place,
     attempts: u32,
     queued: Timestamp,
-    last_tried: Timestamp,
+    /// The end of the pause after the last attempt.
+    rested: Timestamp,
 }
 
 /// The pods without a node. Each query uses an ordered set or an index, so that thousands of waiting pods
@@ -118,7 +141,11 @@ pub(crate) struct Pending {
     timed: BTreeSet<(Timestamp, String)>,
     /// Waiting pods by the plugins that rejected nodes. `None` has the pods that only a new node can help.
     waiting: BTreeMap<Option<Plugin>, BTreeSet<String>>,
+    /// The pods that are being scheduled and have not seen an event since.
     trying: BTreeSet<String>,
+    /// Waiting pods by the keys of their claims.
+    claiming: BTreeSet<(Key, String)>,
+    pub(crate) backoff: Backoff,
     /// Number of entries in the place `Waiting`.
     unschedulable: usize,
 }
@@ -129,8 +156,7 @@ impl Pending {
         let uid = pod.metadata.uid.clone();
         let Some(mut entry) = self.take(&uid) else {
             let request = Request::of(&pod);
-            let entry =
-                Entry { pod, request, place: Place::Active, attempts: 0, queued: now, last_tried: now };
+            let entry = Entry { pod, request, place: Place::Active, attempts: 0, queued: now, rested: now };
             return self.keep(uid, entry);
         };
         let matters = entry.pod.metadata.generation != pod.metadata.generation
@@ -163,7 +189,11 @@ impl Pending {
 
     /// Retries the pods that use a claim.
     pub(crate) fn on_claim(&mut self, claim: &Key, now: Timestamp) {
-        self.retry_if(ClusterEvent::Claim, now, &|entry, _| entry.pod.claims().any(|used| used == *claim));
+        let users = self.claiming.range((claim.clone(), String::new())..).take_while(|(key, _)| key == claim);
+        let retried: Vec<String> = users.map(|(_, uid)| uid).chain(&self.trying).cloned().collect();
+        for uid in retried {
+            self.change(&uid, |entry| entry.retry(now));
+        }
     }
 
     fn retry_if(&mut self, event: ClusterEvent, now: Timestamp, may: &dyn Fn(&Entry, Plugin) -> bool) {
@@ -191,11 +221,12 @@ impl Pending {
         {
             self.change(&uid, |entry| entry.place = Place::Active);
         }
+        let Backoff { first, max } = self.backoff;
         let (_, _, uid) = self.active.first().cloned()?;
         self.change(&uid, |entry| {
             entry.place = Place::Trying { changed: false };
             entry.attempts += 1;
-            entry.last_tried = now;
+            entry.rested = now + (first * (1 << (entry.attempts - 1).min(20))).min(max);
         });
         self.entries.get(&uid).map(|entry| Arc::clone(&entry.pod))
     }
@@ -214,7 +245,7 @@ impl Pending {
 
     /// Returns a pod whose attempt failed for another reason.
     pub(crate) fn failed(&mut self, uid: &str) {
-        self.change(uid, |entry| entry.place = Place::Backoff(entry.last_tried + entry.backoff()));
+        self.change(uid, |entry| entry.place = Place::Backoff(entry.rested));
     }
 
     /// The next time at which a pod becomes ready without an event.
@@ -231,8 +262,7 @@ impl Pending {
     pub(crate) fn waiting(&self) -> Waiting {
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         // Waiting pods are in `timed` as well, and those with several plugins are in several sets of `waiting`.
-        let idle = self.entries.len() - self.active.len() - self.trying.len();
-        let backoff = idle.saturating_sub(self.unschedulable);
+        let backoff = self.timed.len() - self.unschedulable;
         Waiting {
             active: number(self.active.len()),
             backoff: number(backoff),
@@ -257,7 +287,12 @@ impl Pending {
             Place::Trying { .. } => {
                 self.trying.remove(uid);
             }
-            Place::Waiting { .. } => self.unschedulable -= 1,
+            Place::Waiting { .. } => {
+                self.unschedulable -= 1;
+                for claim in entry.claims() {
+                    self.claiming.remove(&(claim, uid.to_owned()));
+                }
+            }
             Place::Backoff(_) => {}
         }
         for plugin in entry.refused_by() {
@@ -276,11 +311,14 @@ impl Pending {
             Place::Active => {
                 self.active.insert(entry.turn(&uid));
             }
-            Place::Trying { .. } => {
+            Place::Trying { changed: false } => {
                 self.trying.insert(uid.clone());
             }
-            Place::Waiting { .. } => self.unschedulable += 1,
-            Place::Backoff(_) => {}
+            Place::Waiting { .. } => {
+                self.unschedulable += 1;
+                self.claiming.extend(entry.claims().map(|claim| (claim, uid.clone())));
+            }
+            Place::Backoff(_) | Place::Trying { changed: true } => {}
         }
         for plugin in entry.refused_by() {
             self.waiting.entry(plugin).or_default().insert(uid.clone());
@@ -305,16 +343,15 @@ impl Entry {
         }
     }
 
-    fn backoff(&self) -> SignedDuration {
-        let doublings = self.attempts.saturating_sub(1).min(8);
-        (BACKOFF_MIN * (1 << doublings)).min(BACKOFF_MAX)
+    fn claims(&self) -> impl Iterator<Item = Key> {
+        self.pod.claims().chain(self.pod.device_claims().map(|(claim, _)| claim))
     }
 
     /// Makes the pod ready as soon as the pause after its last attempt is over.
     fn retry(&mut self, now: Timestamp) {
         match self.place {
             Place::Waiting { .. } => {
-                let at = self.last_tried + self.backoff();
+                let at = self.rested;
                 self.place = if at > now { Place::Backoff(at) } else { Place::Active };
             }
             Place::Trying { .. } => self.place = Place::Trying { changed: true },

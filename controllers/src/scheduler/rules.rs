@@ -1,11 +1,11 @@
 //! The rules of a pod for the pods near it, in a form that is quickly compared with many pods.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use runtime::{LabelSelector, Requirement};
 
-use super::view::{Pod, PodAffinityTerm};
+use super::view::{Node, Pod, PodAffinityTerm};
 
 /// The labels of each namespace.
 pub(crate) type Namespaces = BTreeMap<String, BTreeMap<String, String>>;
@@ -97,4 +97,43 @@ pub(crate) fn with_label_keys(
         }
     }
     Some(selector)
+}
+
+/// A number for each domain, by the key and the value of a node label. Domains with zero have no entry.
+#[derive(Debug, Default)]
+pub(crate) struct Tally(Vec<(String, HashMap<String, i64>)>);
+
+impl Tally {
+    pub(crate) fn add(&mut self, key: &str, node: &Node, by: i64) {
+        let Some(value) = node.metadata.labels.get(key) else { return };
+        let at = self.0.iter().position(|(known, _)| known == key).unwrap_or_else(|| {
+            self.0.push((key.to_owned(), HashMap::new()));
+            self.0.len() - 1
+        });
+        let domains = &mut self.0[at].1;
+        let number = domains.entry(value.clone()).or_default();
+        *number += by;
+        if *number == 0 {
+            domains.remove(value);
+        }
+        if domains.is_empty() {
+            self.0.remove(at);
+        }
+    }
+
+    /// `None` if the node does not have the label.
+    pub(crate) fn get(&self, key: &str, node: &Node) -> Option<i64> {
+        let value = node.metadata.labels.get(key)?;
+        let domains = self.0.iter().find(|(known, _)| known == key);
+        Some(domains.and_then(|(_, domains)| domains.get(value)).copied().unwrap_or(0))
+    }
+
+    /// The sum over all domains of a node.
+    pub(crate) fn sum(&self, node: &Node) -> i64 {
+        self.0.iter().filter_map(|(key, domains)| domains.get(node.metadata.labels.get(key)?)).sum()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }

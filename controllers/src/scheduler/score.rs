@@ -1,55 +1,49 @@
-//! Scores the suitable nodes with upstream's plugins and weights.
+//! The scores of upstream's plugins that depend only on a node and its pods.
 
-use super::filter::{Wanted, term_matches};
-use super::preferences;
+use super::filter::Wanted;
+use super::plugin::Plugin;
 use super::snapshot::{NodeState, Snapshot};
 use super::view::Node;
 
-const MAX: i64 = 100;
-const WEIGHT_TAINTS: i64 = 3;
-const WEIGHT_NODE_AFFINITY: i64 = 2;
-const WEIGHT_NEIGHBORS: i64 = 2;
-const WEIGHT_SPREAD: i64 = 2;
+pub(crate) const MAX: i64 = 100;
 const MIB: i64 = 1024 * 1024;
 /// Total size up to which present images do not raise the score.
 const IMAGES_MIN: i64 = 23 * MIB;
 /// Total size per container above which present images do not raise the score further.
 const IMAGES_MAX: i64 = 1000 * MIB;
 
-/// The weighted score of each node, in the order of `nodes`.
-pub(crate) fn score(wanted: &Wanted<'_>, snapshot: &Snapshot, nodes: &[(&Node, &NodeState)]) -> Vec<i64> {
-    let taints = inverted(nodes.iter().map(|(node, _)| avoided_taints(wanted, node)).collect());
-    let affinity = normalized(nodes.iter().map(|(node, _)| preference(wanted, node)).collect());
-    let neighbors = preferences::neighbors(wanted.pod, snapshot, nodes);
-    let spread = preferences::spread(wanted.pod, snapshot, nodes);
-    let total = nodes.len();
-    nodes
-        .iter()
-        .enumerate()
-        .map(|(at, (node, state))| {
-            WEIGHT_TAINTS * taints[at]
-                + WEIGHT_NODE_AFFINITY * affinity[at]
-                + WEIGHT_NEIGHBORS * neighbors[at]
-                + WEIGHT_SPREAD * spread[at]
-                + least_allocated(wanted, state)
-                + balanced(wanted, state)
-                + images(wanted, snapshot, node, total)
-        })
-        .collect()
+/// The scores of one node.
+#[derive(Clone, Copy)]
+pub(crate) struct Local {
+    /// These two become scores by comparison with the other nodes.
+    pub(crate) avoided_taints: i64,
+    pub(crate) preference: i64,
+    /// The weighted sum of the other scores.
+    pub(crate) weighted: i64,
 }
 
-/// Scales the scores so that the best becomes `MAX`. If all are zero, they stay zero.
-fn normalized(scores: Vec<i64>) -> Vec<i64> {
-    let best = scores.iter().copied().max().unwrap_or(0);
-    scores.into_iter().map(|score| if best == 0 { 0 } else { score * MAX / best }).collect()
+impl Local {
+    pub(crate) fn of(wanted: &Wanted, snapshot: &Snapshot, node: &Node, state: &NodeState) -> Local {
+        let weight = |plugin| wanted.profile.weight(plugin);
+        Local {
+            avoided_taints: avoided_taints(wanted, node),
+            preference: preference(wanted, node),
+            weighted: weight(Plugin::NodeResourcesFit) * allocated(wanted, state)
+                + weight(Plugin::NodeResourcesBalancedAllocation) * balanced(wanted, state)
+                + weight(Plugin::ImageLocality) * images(wanted, snapshot, node, snapshot.count()),
+        }
+    }
 }
 
-/// Scales the scores so that zero becomes `MAX` and the highest becomes zero.
-fn inverted(scores: Vec<i64>) -> Vec<i64> {
-    normalized(scores).into_iter().map(|score| MAX - score).collect()
+/// Scales the scores so that the best becomes `MAX`. The result is empty if all are zero.
+pub(crate) fn normalized(scores: Vec<i64>) -> Vec<i64> {
+    match scores.iter().copied().max() {
+        None | Some(0) => Vec::new(),
+        Some(best) => scores.into_iter().map(|score| score * MAX / best).collect(),
+    }
 }
 
-fn avoided_taints(wanted: &Wanted<'_>, node: &Node) -> i64 {
+fn avoided_taints(wanted: &Wanted, node: &Node) -> i64 {
     let tolerations = &wanted.pod.spec.tolerations;
     let avoided = node.spec.taints.iter().filter(|taint| {
         taint.effect == "PreferNoSchedule"
@@ -60,57 +54,67 @@ fn avoided_taints(wanted: &Wanted<'_>, node: &Node) -> i64 {
     i64::try_from(avoided.count()).unwrap_or(i64::MAX)
 }
 
-fn preference(wanted: &Wanted<'_>, node: &Node) -> i64 {
+fn preference(wanted: &Wanted, node: &Node) -> i64 {
     let preferred = &wanted.pod.spec.affinity.node_affinity.preferred;
-    let matching = preferred.iter().filter(|preferred| {
+    let matching = preferred.iter().chain(&wanted.profile.added_affinity.preferred).filter(|preferred| {
         let term = &preferred.preference;
         // An empty preference matches every node, unlike an empty required term.
-        (term.match_expressions.is_empty() && term.match_fields.is_empty()) || term_matches(term, node)
+        (term.match_expressions.is_empty() && term.match_fields.is_empty()) || term.selects(node)
     });
     matching.map(|preferred| preferred.weight).sum()
 }
 
-/// The share of CPU and memory that would remain free with the pod.
-fn least_allocated(wanted: &Wanted<'_>, state: &NodeState) -> i64 {
-    let mut scores = Vec::new();
-    for name in ["cpu", "memory"] {
-        let allocatable = state.allocatable.get(name);
-        if allocatable == 0 {
-            continue;
-        }
-        let requested = state.nonzero.get(name) + wanted.request.nonzero.get(name);
-        scores.push(if requested > allocatable { 0 } else { (allocatable - requested) * MAX / allocatable });
-    }
-    let count = i64::try_from(scores.len()).unwrap_or(1).max(1);
-    scores.iter().sum::<i64>() / count
+/// Whether a resource counts for the scores: the node has it, and the pod requests it if it is an extended one.
+fn counts(wanted: &Wanted, state: &NodeState, name: &str) -> bool {
+    state.allocatable.get(name) > 0 && (!name.contains('/') || wanted.request.exact.get(name) > 0)
 }
 
-/// Higher if the pod makes the usage of CPU and memory more balanced.
-fn balanced(wanted: &Wanted<'_>, state: &NodeState) -> i64 {
-    let exact = &wanted.request.exact;
-    if exact.get("cpu") == 0 && exact.get("memory") == 0 {
+/// The profile's score for the share of the resources that would be requested with the pod.
+fn allocated(wanted: &Wanted, state: &NodeState) -> i64 {
+    let (mut sum, mut weights) = (0, 0);
+    for (name, weight) in wanted.profile.scored.iter().filter(|(name, _)| counts(wanted, state, name)) {
+        let requested = match name.as_str() {
+            "cpu" | "memory" => state.nonzero.get(name) + wanted.request.nonzero.get(name),
+            _ => state.requested.get(name) + wanted.request.exact.get(name),
+        };
+        sum += weight * shaped(&wanted.profile.shape, requested, state.allocatable.get(name));
+        weights += weight;
+    }
+    sum / i64::max(weights, 1)
+}
+
+/// The value of a line through the points at the percentage `part` of `whole`, rounded down.
+fn shaped(points: &[(i64, i64)], part: i64, whole: i64) -> i64 {
+    let (at, whole) = (i128::from(part) * 100, i128::from(whole));
+    let next = points.partition_point(|(percent, _)| i128::from(*percent) * whole < at);
+    let ((left, low), (right, high)) = (points[next.saturating_sub(1)], points[next.min(points.len() - 1)]);
+    let rise = i128::from(high - low) * (at - i128::from(left) * whole);
+    low + rise
+        .checked_div_euclid(i128::from(right - left) * whole)
+        .and_then(|rise| i64::try_from(rise).ok())
+        .unwrap_or(0)
+}
+
+/// Higher if the pod makes the usage of the resources more balanced.
+fn balanced(wanted: &Wanted, state: &NodeState) -> i64 {
+    let (exact, names) = (&wanted.request.exact, wanted.profile.balanced.iter().map(|(name, _)| name));
+    if names.clone().all(|name| exact.get(name) == 0) {
         return 0;
     }
-    let evenness = |with_pod: bool| {
-        let mut shares = Vec::new();
-        for name in ["cpu", "memory"] {
-            let allocatable = state.allocatable.get(name);
-            if allocatable > 0 {
-                let requested = state.requested.get(name) + if with_pod { exact.get(name) } else { 0 };
-                shares.push((ratio(requested, allocatable)).min(1.0));
-            }
-        }
-        let deviation = match shares.as_slice() {
-            [one, other] => (one - other).abs() / 2.0,
-            _ => 0.0,
+    let evenness = |pods: i64| {
+        let share = |name: &String| {
+            ratio(state.requested.get(name) + pods * exact.get(name), state.allocatable.get(name)).min(1.0)
         };
-        percent(1.0 - deviation)
+        let shares: Vec<f64> = names.clone().filter(|name| counts(wanted, state, name)).map(share).collect();
+        let each = ratio(1, i64::try_from(shares.len()).unwrap_or(1).max(1));
+        let mean = shares.iter().sum::<f64>() * each;
+        percent(1.0 - (shares.iter().map(|share| (share - mean).powi(2)).sum::<f64>() * each).sqrt())
     };
-    MAX / 2 + (MAX / 2 + evenness(true) - evenness(false)) / 2
+    MAX / 2 + (MAX / 2 + evenness(1) - evenness(0)) / 2
 }
 
 /// Higher the more of the pod's images the node already has.
-fn images(wanted: &Wanted<'_>, snapshot: &Snapshot, node: &Node, total: usize) -> i64 {
+fn images(wanted: &Wanted, snapshot: &Snapshot, node: &Node, total: usize) -> i64 {
     let spec = &wanted.pod.spec;
     let mut sum = 0;
     for container in spec.init_containers.iter().chain(&spec.containers) {

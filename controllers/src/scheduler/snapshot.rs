@@ -3,15 +3,20 @@
 //! Import circle with `scheduler::storage`: the claims of a pod are compared with the pods of a node in the snapshot, which
 //! contains the storage objects.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use runtime::Key;
+use runtime::selector::includes;
+use runtime::{Key, LabelSelector};
 
+use super::devices::inventory::Inventory;
 use super::request::{Amounts, Request};
 use super::rules::{Namespaces, Rules};
 use super::storage::Storage;
 use super::view::{Budget, Node, Pod};
+
+/// Number of moves that the journal keeps. A class that was not used for longer counts all pods again.
+const JOURNAL_MAX: usize = 1024;
 
 /// A port that a pod uses on its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,14 +56,14 @@ pub(crate) fn host_ports(pod: &Pod) -> Vec<HostPort> {
 #[derive(Debug, Clone)]
 pub(crate) struct Placed {
     pub(crate) pod: Arc<Pod>,
-    pub(crate) request: Request,
+    pub(crate) request: Arc<Request>,
     pub(crate) ports: Vec<HostPort>,
     pub(crate) rules: Option<Arc<Rules>>,
 }
 
 impl Placed {
     pub(crate) fn new(pod: Arc<Pod>) -> Placed {
-        Placed { request: Request::of(&pod), ports: host_ports(&pod), rules: Rules::of(&pod), pod }
+        Placed { request: Arc::new(Request::of(&pod)), ports: host_ports(&pod), rules: Rules::of(&pod), pod }
     }
 
     pub(crate) fn uid(&self) -> &str {
@@ -74,13 +79,20 @@ pub(crate) struct NodeState {
     pub(crate) allocatable: Amounts,
     pub(crate) requested: Amounts,
     pub(crate) nonzero: Amounts,
+    /// Number of claims that the pods refer to.
+    pub(crate) volumes: usize,
     /// Pods by uid.
     pub(crate) pods: BTreeMap<String, Placed>,
+    /// Waiting pods for which other pods of the node were evicted.
+    pub(crate) nominated: Vec<Placed>,
+    /// Position in the snapshot, and in the results of each class.
+    pub(crate) slot: usize,
 }
 
 impl NodeState {
     pub(crate) fn put(&mut self, placed: Placed) {
         self.requested.add(&placed.request.exact);
+        self.volumes += placed.pod.claims().count();
         self.nonzero.add(&placed.request.nonzero);
         self.pods.insert(placed.pod.metadata.uid.clone(), placed);
     }
@@ -91,7 +103,10 @@ impl NodeState {
         let mut used = self.requested.clone();
         lower.for_each(|placed| used.subtract(&placed.request.exact));
         let fits = |(name, amount): (&String, &i64)| {
-            *amount == 0 || *amount <= self.allocatable.get(name) - used.get(name)
+            // Devices or an extender may provide a resource that the node does not report.
+            self.allocatable.get(name) == 0
+                || *amount == 0
+                || *amount <= self.allocatable.get(name) - used.get(name)
         };
         request.exact.0.iter().all(fits)
     }
@@ -99,15 +114,33 @@ impl NodeState {
     pub(crate) fn take(&mut self, uid: &str) -> Option<Placed> {
         let placed = self.pods.remove(uid)?;
         self.requested.subtract(&placed.request.exact);
+        self.volumes -= placed.pod.claims().count();
         self.nonzero.subtract(&placed.request.nonzero);
         Some(placed)
     }
 }
 
+/// A pod that is counted `by` times more on a node. With zero, its nomination has changed.
+#[derive(Debug)]
+pub(crate) struct Move {
+    pub(crate) placed: Placed,
+    pub(crate) slot: usize,
+    pub(crate) by: i64,
+}
+
 /// All nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
-    nodes: BTreeMap<String, NodeState>,
+    /// By slot. Those in `free` are empty.
+    states: Vec<NodeState>,
+    free: Vec<usize>,
+    slots: BTreeMap<String, usize>,
+    /// Number of nodes that exist.
+    count: usize,
+    /// The latest moves. Every other change that filters or scores depend on empties it.
+    journal: VecDeque<Move>,
+    /// Number of all changes.
+    position: u64,
     /// Node of each counted pod, by uid.
     placed: BTreeMap<String, String>,
     /// Number of nodes that have an image, by its name.
@@ -116,8 +149,11 @@ pub(crate) struct Snapshot {
     ruled: BTreeSet<String>,
     /// For each controlling owner, the number of its pods on each node.
     owned: BTreeMap<String, BTreeMap<String, i64>>,
-    /// Waiting pods for which other pods of the node were evicted, by node and uid.
-    nominated: BTreeMap<String, BTreeMap<String, Placed>>,
+    /// Node of each nominated pod, by uid.
+    nominated: BTreeMap<String, String>,
+    /// The selectors of Services.
+    services: BTreeMap<Key, BTreeMap<String, String>>,
+    pub(crate) devices: Inventory,
     namespaces: Namespaces,
     budgets: BTreeMap<Key, Arc<Budget>>,
     pub(crate) storage: Storage,
@@ -126,13 +162,62 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     /// The existing nodes, by name.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = (&Node, &NodeState)> {
-        self.nodes.values().filter_map(|state| Some((state.node.as_deref()?, state)))
+        self.slots.values().filter_map(|slot| self.slot(*slot))
+    }
+
+    /// The existing nodes in an order in which any first part is a sample of all zones and pools.
+    pub(crate) fn scattered(&self, first: usize) -> impl Iterator<Item = (&Node, &NodeState)> {
+        // Steps in the golden ratio cover a circle most evenly. Without a common divisor, they reach every slot.
+        let slots = self.states.len().max(1);
+        let step = (slots * 618 / 1000..).find(|step| common_divisor(*step, slots) == 1).unwrap_or(1);
+        (0..slots).filter_map(move |at| self.slot((first % slots + at * step) % slots))
     }
 
     /// One node, if it exists.
     pub(crate) fn node(&self, name: &str) -> Option<(&Node, &NodeState)> {
-        let state = self.nodes.get(name)?;
+        self.slot(*self.slots.get(name)?)
+    }
+
+    pub(crate) fn slot(&self, slot: usize) -> Option<(&Node, &NodeState)> {
+        let state = self.states.get(slot)?;
         Some((state.node.as_deref()?, state))
+    }
+
+    pub(crate) fn slots(&self) -> usize {
+        self.states.len()
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.count
+    }
+
+    pub(crate) fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// The moves after a position. `None` if they are not all that has changed.
+    pub(crate) fn since(&self, position: u64) -> Option<impl Iterator<Item = &Move>> {
+        let first = self.journal.len().checked_sub(usize::try_from(self.position - position).ok()?)?;
+        Some(self.journal.range(first..))
+    }
+
+    /// Records a change after which no result of a class holds.
+    pub(crate) fn invalidate(&mut self) {
+        self.journal.clear();
+        self.position += 1;
+    }
+
+    fn record(&mut self, placed: Placed, slot: usize, by: i64) {
+        if self.journal.len() == JOURNAL_MAX {
+            self.journal.pop_front();
+        }
+        self.journal.push_back(Move { placed, slot, by });
+        self.position += 1;
+    }
+
+    /// All counted pods, and their nodes.
+    pub(crate) fn pods(&self) -> impl Iterator<Item = (&Placed, &Node)> {
+        self.nodes().flat_map(|(node, state)| state.pods.values().map(move |placed| (placed, node)))
     }
 
     /// The counted pods with rules for other pods, and their nodes.
@@ -151,20 +236,44 @@ impl Snapshot {
 
     /// The waiting pods that are nominated for a node.
     pub(crate) fn nominated(&self, node: &str) -> impl Iterator<Item = &Placed> {
-        self.nominated.get(node).into_iter().flat_map(BTreeMap::values)
+        self.node(node).into_iter().flat_map(|(_, state)| &state.nominated)
     }
 
     /// Keeps a node for a waiting pod. An empty name ends that.
     pub(crate) fn nominate(&mut self, pod: &Arc<Pod>, node: &str) {
         let uid = &pod.metadata.uid;
-        self.nominated.retain(|_, pods| {
-            pods.remove(uid);
-            !pods.is_empty()
-        });
-        if !node.is_empty() {
-            let pods = self.nominated.entry(node.to_owned()).or_default();
-            pods.insert(uid.clone(), Placed::new(Arc::clone(pod)));
+        if let Some(before) = self.nominated.remove(uid) {
+            let slot = self.slots[&before];
+            let placed = self.states[slot].nominated.extract_if(.., |other| other.uid() == uid).next();
+            self.record(placed.expect("a nominated pod is in the list of its node"), slot, 0);
+            self.drop_if_empty(&before);
         }
+        if !node.is_empty() {
+            let (slot, placed) = (self.slot_for(node), Placed::new(Arc::clone(pod)));
+            self.states[slot].nominated.push(placed.clone());
+            self.nominated.insert(uid.clone(), node.to_owned());
+            self.record(placed, slot, 0);
+        }
+    }
+
+    /// Replaces the selector of a Service. An empty one removes it.
+    pub(crate) fn set_service(&mut self, key: Key, selector: BTreeMap<String, String>) {
+        if self.services.remove(&key).unwrap_or_default() != selector {
+            self.invalidate();
+        }
+        self.services.extend((!selector.is_empty()).then_some((key, selector)));
+    }
+
+    /// Selects the pods that are endpoints of all Services of this pod. `None` if it has no Service.
+    pub(crate) fn services_selector(&self, pod: &Pod) -> Option<LabelSelector> {
+        let namespace = pod.metadata.namespace.as_str();
+        let services =
+            self.services.range(Key::new(namespace, "")..).take_while(|(key, _)| key.namespace == namespace);
+        let mut all = LabelSelector::default();
+        for (_, selector) in services.filter(|(_, selector)| includes(&pod.metadata.labels, selector)) {
+            all.match_labels.extend(selector.clone());
+        }
+        (!all.is_empty()).then_some(all)
     }
 
     pub(crate) fn namespaces(&self) -> &Namespaces {
@@ -173,6 +282,7 @@ impl Snapshot {
 
     /// Replaces the labels of a namespace, or removes it.
     pub(crate) fn set_namespace(&mut self, name: &str, labels: Option<BTreeMap<String, String>>) {
+        self.invalidate();
         match labels {
             Some(labels) => self.namespaces.insert(name.to_owned(), labels),
             None => self.namespaces.remove(name),
@@ -198,44 +308,82 @@ impl Snapshot {
     /// Adds a node, or replaces it by its new state.
     pub(crate) fn put_node(&mut self, node: Arc<Node>) {
         let name = node.metadata.name.clone();
-        self.count_images(&name, false);
-        let state = self.nodes.entry(name.clone()).or_default();
-        state.allocatable = Amounts::of(&node.status.allocatable);
-        state.node = Some(node);
-        self.count_images(&name, true);
+        let is_same = |old: &Node| {
+            old.metadata.labels == node.metadata.labels && old.spec == node.spec && old.status == node.status
+        };
+        if !self.node(&name).is_some_and(|(old, _)| is_same(old)) {
+            self.invalidate();
+        }
+        self.count_node(&name, false);
+        let slot = self.slot_for(&name);
+        self.states[slot].allocatable = Amounts::of(&node.status.allocatable);
+        self.states[slot].node = Some(node);
+        self.count_node(&name, true);
     }
 
     /// Removes a node. Its pods stay counted until they are removed.
     pub(crate) fn remove_node(&mut self, name: &str) {
-        self.count_images(name, false);
-        if let Some(state) = self.nodes.get_mut(name) {
-            state.node = None;
+        self.invalidate();
+        self.count_node(name, false);
+        if let Some(slot) = self.slots.get(name) {
+            self.states[*slot].node = None;
         }
         self.drop_if_empty(name);
     }
 
-    /// Counts a pod on a node, and no longer on the node where it was counted before.
-    pub(crate) fn place(&mut self, pod: Arc<Pod>, node: &str) {
+    fn slot_for(&mut self, name: &str) -> usize {
+        if let Some(slot) = self.slots.get(name) {
+            return *slot;
+        }
+        self.invalidate();
+        let slot = self.free.pop().unwrap_or(self.states.len());
+        self.states.resize_with(self.states.len().max(slot + 1), NodeState::default);
+        self.states[slot] = NodeState { slot, ..NodeState::default() };
+        self.slots.insert(name.to_owned(), slot);
+        slot
+    }
+
+    /// Counts a pod on a node, and no longer on the node where it was counted before. Returns false if that changes nothing
+    /// for other pods, as for most updates of a status.
+    pub(crate) fn place(&mut self, pod: Arc<Pod>, node: &str) -> bool {
+        fn compared(pod: &Pod) -> impl PartialEq {
+            let metadata = &pod.metadata;
+            (
+                metadata.generation,
+                &metadata.labels,
+                metadata.controller(),
+                metadata.deleting(),
+                pod.status.start_time,
+            )
+        }
         let uid = pod.metadata.uid.clone();
+        let known = self.slots.get(node).and_then(|slot| self.states[*slot].pods.get_mut(&uid));
+        if let Some(known) = known.filter(|known| compared(&known.pod) == compared(&pod)) {
+            known.pod = pod;
+            return false;
+        }
         self.unplace(&uid);
-        let placed = Placed::new(pod);
+        let (slot, placed) = (self.slot_for(node), Placed::new(pod));
         if placed.rules.is_some() {
             self.ruled.insert(uid.clone());
         }
         self.count_owned(&placed, node, 1);
         self.storage.use_claims(&placed.pod, true);
-        self.nodes.entry(node.to_owned()).or_default().put(placed);
+        self.states[slot].put(placed.clone());
         self.placed.insert(uid, node.to_owned());
+        self.record(placed, slot, 1);
+        true
     }
 
     /// Stops counting a pod, and returns the name of its node.
     pub(crate) fn unplace(&mut self, uid: &str) -> Option<String> {
         let node = self.placed.remove(uid)?;
         self.ruled.remove(uid);
-        if let Some(placed) = self.nodes.get_mut(&node).and_then(|state| state.take(uid)) {
-            self.count_owned(&placed, &node, -1);
-            self.storage.use_claims(&placed.pod, false);
-        }
+        let slot = self.slots[&node];
+        let placed = self.states[slot].take(uid).expect("a placed pod is counted on its node");
+        self.count_owned(&placed, &node, -1);
+        self.storage.use_claims(&placed.pod, false);
+        self.record(placed, slot, -1);
         self.drop_if_empty(&node);
         Some(node)
     }
@@ -255,13 +403,18 @@ impl Snapshot {
     }
 
     fn drop_if_empty(&mut self, name: &str) {
-        if self.nodes.get(name).is_some_and(|state| state.node.is_none() && state.pods.is_empty()) {
-            self.nodes.remove(name);
+        let state = self.slots.get(name).map(|slot| &self.states[*slot]);
+        if state
+            .is_some_and(|state| state.node.is_none() && state.pods.is_empty() && state.nominated.is_empty())
+        {
+            self.free.extend(self.slots.remove(name));
         }
     }
 
-    fn count_images(&mut self, name: &str, add: bool) {
-        let Some(node) = self.nodes.get(name).and_then(|state| state.node.clone()) else { return };
+    /// Counts a node and its images, or stops counting them.
+    fn count_node(&mut self, name: &str, add: bool) {
+        let Some(node) = self.node(name).and_then(|(_, state)| state.node.clone()) else { return };
+        self.count = if add { self.count + 1 } else { self.count - 1 };
         for image in node.status.images.iter().flat_map(|image| &image.names) {
             let count = self.images.entry(image.clone()).or_default();
             *count = if add { *count + 1 } else { count.saturating_sub(1) };
@@ -270,4 +423,8 @@ impl Snapshot {
             }
         }
     }
+}
+
+fn common_divisor(one: usize, other: usize) -> usize {
+    if other == 0 { one } else { common_divisor(other, one % other) }
 }

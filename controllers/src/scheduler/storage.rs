@@ -2,15 +2,15 @@
 //!
 //! Claims and volumes are JSON trees, as for the controller that binds them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use kinds::tree::{at, str_at, strings_at};
-use runtime::{Key, View as _};
+use kinds::tree::{at, list_at, str_at, strings_at};
+use runtime::{Key, LabelSelector, View as _};
 use serde_json::Value;
 use values::quantity;
 
-use super::filter::{Plugin, Rejection, selected};
+use super::plugin::{Plugin, Plugins, Rejection};
 use super::snapshot::NodeState;
 use super::view::{Node, NodeSelector, Pod};
 use crate::ephemeral;
@@ -33,8 +33,11 @@ pub(crate) struct Storage {
     pub(crate) claims: BTreeMap<Key, Arc<Object>>,
     pub(crate) volumes: BTreeMap<Key, Arc<Object>>,
     pub(crate) classes: BTreeMap<Key, Arc<Object>>,
-    /// The drivers of each node.
-    pub(crate) nodes: BTreeMap<Key, Arc<Object>>,
+    pub(crate) drivers: BTreeMap<Key, Arc<Object>>,
+    /// The free space that drivers report.
+    pub(crate) capacities: BTreeMap<Key, Arc<Object>>,
+    /// For each node, the number of volumes that its drivers allow.
+    limits: HashMap<String, Vec<(String, usize)>>,
     /// Number of assigned pods that use a claim.
     users: BTreeMap<Key, usize>,
     /// Names of volumes that were chosen for a claim which does not refer to them yet.
@@ -42,6 +45,44 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
+    /// Replaces or removes the CSINode of a node.
+    pub(crate) fn set_limits(&mut self, node: String, object: Option<&Object>) {
+        self.limits.remove(&node);
+        let drivers = object.into_iter().flat_map(|object| list_at(&object.tree, "spec.drivers"));
+        for driver in drivers {
+            if let Some(limit) = at(driver, "allocatable.count").and_then(Value::as_u64) {
+                let limit = (str_at(driver, "name").to_owned(), usize::try_from(limit).unwrap_or(usize::MAX));
+                self.limits.entry(node.clone()).or_default().push(limit);
+            }
+        }
+    }
+
+    /// The driver of a claim's volume and the name of the volume. A volume that does not exist yet has the claim's uid.
+    fn handle<'a>(&'a self, claim: &'a Object) -> Option<(&'a str, &'a str)> {
+        match str_at(&claim.tree, "spec.volumeName") {
+            "" => Some((str_at(&self.class(claim)?.tree, "provisioner"), &claim.metadata.uid)),
+            name => {
+                let source = at(&self.volumes.get(&Key::new("", name))?.tree, "spec.csi")?;
+                Some((str_at(source, "driver"), str_at(source, "volumeHandle")))
+            }
+        }
+    }
+
+    /// The nodes on which the driver has room for a claim. `None` if the driver does not report that.
+    fn room(&self, claim: &Object) -> Option<Vec<LabelSelector>> {
+        let class = self.class(claim)?;
+        let driver = self.drivers.get(&Key::new("", str_at(&class.tree, "provisioner")))?;
+        let size = bytes(&claim.tree, "spec.resources.requests.storage");
+        let enough = self.capacities.values().map(|capacity| &capacity.tree).filter(|capacity| {
+            let field =
+                if capacity["maximumVolumeSize"].is_null() { "capacity" } else { "maximumVolumeSize" };
+            capacity["storageClassName"] == class.metadata.name && bytes(capacity, field) >= size
+        });
+        let nodes =
+            enough.filter_map(|capacity| serde_json::from_value(capacity["nodeTopology"].clone()).ok());
+        (driver.tree["spec"]["storageCapacity"] == true).then(|| nodes.collect())
+    }
+
     pub(super) fn use_claims(&mut self, pod: &Pod, uses: bool) {
         for claim in pod.claims() {
             let count = self.users.entry(claim.clone()).or_default();
@@ -80,15 +121,6 @@ pub(crate) struct Choice {
     pub(crate) volume: Option<Arc<Object>>,
 }
 
-impl PartialEq for Choice {
-    fn eq(&self, other: &Choice) -> bool {
-        let name = |choice: &Choice| choice.volume.as_ref().map(|volume| volume.metadata.name.clone());
-        self.claim.metadata.uid == other.claim.metadata.uid && name(self) == name(other)
-    }
-}
-
-impl Eq for Choice {}
-
 /// A volume with the nodes that can use it.
 struct Candidate<'a> {
     volume: &'a Arc<Object>,
@@ -102,7 +134,7 @@ impl Candidate<'_> {
     }
 
     fn usable(&self, node: &Node) -> bool {
-        self.nodes.as_ref().is_none_or(|nodes| selected(nodes, node))
+        self.nodes.as_ref().is_none_or(|nodes| nodes.selects(node))
     }
 }
 
@@ -112,6 +144,8 @@ struct Wanted<'a> {
     class: Option<&'a Arc<Object>>,
     /// The matching free volumes, best first.
     candidates: Vec<Candidate<'a>>,
+    /// See [`Storage::room`].
+    room: Option<Vec<LabelSelector>>,
 }
 
 impl<'a> Wanted<'a> {
@@ -139,6 +173,8 @@ pub(crate) struct Claims<'a> {
     wanted: Vec<Wanted<'a>>,
     /// Claims that only one pod may use.
     exclusive: Vec<Key>,
+    /// See [`Storage::handle`].
+    handles: Vec<(&'a str, &'a str)>,
     /// Bytes of the built-in provisioner's volumes on each host. Empty if the pod needs none of them.
     provisioned: BTreeMap<&'a str, i64>,
 }
@@ -152,6 +188,7 @@ impl<'a> Claims<'a> {
             is_lost: false,
             wanted: Vec::new(),
             exclusive: Vec::new(),
+            handles: Vec::new(),
             provisioned: BTreeMap::new(),
         };
         for (key, is_ephemeral) in pod.volume_claims() {
@@ -172,6 +209,7 @@ impl<'a> Claims<'a> {
             if strings_at(&claim.tree, "spec.accessModes").contains(&"ReadWriteOncePod") {
                 all.exclusive.push(key);
             }
+            all.handles.extend(storage.handle(claim));
             all.add(claim)?;
         }
         if all.wanted.iter().any(Wanted::is_local) {
@@ -185,10 +223,18 @@ impl<'a> Claims<'a> {
 
     /// Whether the node has too little storage for the volumes that it would have to provide.
     fn is_full(&self, node: &Node) -> bool {
+        let mut rooms = self
+            .wanted
+            .iter()
+            .filter(|wanted| wanted.free(node, &[]).is_none())
+            .filter_map(|wanted| wanted.room.as_ref());
+        if rooms.any(|room| !room.iter().any(|nodes| nodes.matches(&node.metadata.labels))) {
+            return true;
+        }
         let new = self.wanted.iter().filter(|wanted| wanted.is_local() && wanted.free(node, &[]).is_none());
         let new: i64 = new.map(|wanted| bytes(&wanted.claim.tree, "spec.resources.requests.storage")).sum();
-        let capacity = node.status.allocatable.get("ephemeral-storage");
-        let Some(capacity) = capacity.and_then(|size| quantity::whole(size)).filter(|_| new > 0) else {
+        let capacity = (new > 0).then(|| node.status.allocatable.get("ephemeral-storage")).flatten();
+        let Some(capacity) = capacity.and_then(|size| quantity::whole(size)) else {
             return false;
         };
         let hostname = node.metadata.labels.get(provision::HOSTNAME).unwrap_or(&node.metadata.name);
@@ -216,37 +262,55 @@ impl<'a> Claims<'a> {
         });
         let matching = plan::matching(&claim.tree, free, |volume| &volume.tree);
         let candidates = matching.into_iter().map(Candidate::of).collect();
-        self.wanted.push(Wanted { claim, class, candidates });
+        self.wanted.push(Wanted { claim, class, candidates, room: self.storage.room(claim) });
         Ok(())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.bound.is_empty() && self.wanted.is_empty() && !self.is_lost
     }
 
     /// Returns the first reason against a node. `original` is the state in which the pods of the node are
     /// counted as users of their claims.
-    pub(crate) fn reject(&self, node: &Node, state: &NodeState, original: &NodeState) -> Option<Rejection> {
-        if self.exclusive.iter().any(|claim| self.in_use(claim, state, original)) {
+    pub(crate) fn reject(
+        &self,
+        filters: Plugins,
+        node: &Node,
+        state: &NodeState,
+        original: &NodeState,
+    ) -> Option<Rejection> {
+        if self.is_empty() {
+            return None;
+        }
+        if filters.has(Plugin::VolumeRestrictions)
+            && self.exclusive.iter().any(|claim| self.in_use(claim, state, original))
+        {
             let reason = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
             return Some(Rejection::new(Plugin::VolumeRestrictions, reason, false));
         }
-        if self.is_too_many(node, state) {
+        if filters.has(Plugin::NodeVolumeLimits) && self.is_too_many(node, state) {
             return Some(Rejection::new(Plugin::NodeVolumeLimits, "node(s) exceed max volume count", false));
         }
-        let binding = |reason: &str| Some(Rejection::new(Plugin::VolumeBinding, reason, true));
-        if self.is_lost {
-            return binding("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
+        if let Some(reason) = self.cannot_bind(node).filter(|_| filters.has(Plugin::VolumeBinding)) {
+            return Some(Rejection::new(Plugin::VolumeBinding, reason, true));
         }
-        if !self.bound.iter().all(|volume| volume.usable(node)) {
-            return binding("node(s) didn't match PersistentVolume's node affinity");
-        }
-        if self.choose(node).is_none() {
-            return binding("node(s) didn't find available persistent volumes to bind");
-        }
-        if self.is_full(node) {
-            return binding("node(s) did not have enough free storage");
-        }
-        if !self.bound.iter().all(|volume| in_zone(&volume.volume.tree, node)) {
+        if filters.has(Plugin::VolumeZone) && !self.bound.iter().all(|volume| in_zone(volume.volume, node)) {
             return Some(Rejection::new(Plugin::VolumeZone, "node(s) had no available volume zone", true));
         }
         None
+    }
+
+    fn cannot_bind(&self, node: &Node) -> Option<&'static str> {
+        if self.is_lost {
+            return Some("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
+        }
+        if !self.bound.iter().all(|volume| volume.usable(node)) {
+            return Some("node(s) didn't match PersistentVolume's node affinity");
+        }
+        if self.choose(node).is_none() {
+            return Some("node(s) didn't find available persistent volumes to bind");
+        }
+        self.is_full(node).then_some("node(s) did not have enough free storage")
     }
 
     fn in_use(&self, claim: &Key, state: &NodeState, original: &NodeState) -> bool {
@@ -259,29 +323,15 @@ impl<'a> Claims<'a> {
 
     /// Whether the node would have more volumes of a driver than the driver allows.
     fn is_too_many(&self, node: &Node, state: &NodeState) -> bool {
-        let mine: Vec<_> = self.bound.iter().filter_map(|volume| handle(&volume.volume.tree)).collect();
-        let Some(drivers) = self.storage.nodes.get(&Key::new("", node.metadata.name.as_str())) else {
-            return false;
-        };
-        let drivers = at(&drivers.tree, "spec.drivers").and_then(Value::as_array).into_iter().flatten();
-        let mut limits = drivers.filter_map(|driver| {
-            let limit = at(driver, "allocatable.count")?.as_u64()?;
-            Some((str_at(driver, "name"), usize::try_from(limit).unwrap_or(usize::MAX)))
-        });
-        limits.any(|(driver, limit)| {
-            let new: Vec<_> = mine.iter().filter(|(name, _)| *name == driver).collect();
-            if new.is_empty() {
+        let storage = self.storage;
+        storage.limits.get(&node.metadata.name).into_iter().flatten().any(|(driver, limit)| {
+            let new = self.handles.iter().copied().filter(|(name, _)| name == driver);
+            if new.clone().next().is_none() || state.volumes + self.handles.len() <= *limit {
                 return false;
             }
             let claims = state.pods.values().flat_map(|placed| placed.pod.claims());
-            let volumes = claims.filter_map(|claim| {
-                let name = str_at(&self.storage.claims.get(&claim)?.tree, "spec.volumeName");
-                handle(&self.storage.volumes.get(&Key::new("", name))?.tree)
-            });
-            let mut used: std::collections::BTreeSet<_> =
-                volumes.filter(|(name, _)| *name == driver).collect();
-            used.extend(new);
-            used.len() > limit
+            let used = claims.filter_map(|claim| storage.handle(storage.claims.get(&claim)?));
+            used.filter(|(name, _)| name == driver).chain(new).collect::<BTreeSet<_>>().len() > *limit
         })
     }
 
@@ -321,21 +371,14 @@ fn provisions(class: &Value, node: &Node) -> bool {
         && terms.is_none_or(|terms| terms.is_empty() || terms.iter().any(allowed))
 }
 
-/// The driver of a CSI volume and its name there.
-fn handle(volume: &Value) -> Option<(&str, &str)> {
-    let source = at(volume, "spec.csi")?;
-    Some((str_at(source, "driver"), str_at(source, "volumeHandle")))
-}
-
 /// Whether the zone labels of a volume allow the node. Several zones are separated by `__`.
-fn in_zone(volume: &Value, node: &Node) -> bool {
+fn in_zone(volume: &Object, node: &Node) -> bool {
     let labels = &node.metadata.labels;
-    if !ZONE_LABELS.iter().any(|key| labels.contains_key(*key)) {
+    if volume.metadata.labels.is_empty() || !ZONE_LABELS.iter().any(|key| labels.contains_key(*key)) {
         return true;
     }
-    let volume = at(volume, "metadata.labels");
     ZONE_LABELS.iter().all(|key| {
-        let zones = volume.and_then(|labels| labels.get(key)).and_then(Value::as_str);
+        let zones = volume.metadata.labels.get(*key);
         zones.is_none_or(|zones| {
             labels.get(*key).is_some_and(|mine| zones.split("__").any(|zone| zone == mine))
         })

@@ -1,11 +1,16 @@
 //! Scheduling decisions for small clusters.
 
+mod profiles;
+mod sharing;
+
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 
 use super::cycle::{Decision, schedule};
+use super::memo::Memo;
 use super::preempt::Preemption;
+use super::profile::Profile;
 use super::snapshot::Snapshot;
 use super::view::{Node, Pod};
 
@@ -58,13 +63,18 @@ fn check(nodes: &[Arc<Node>], placed: &[(Arc<Pod>, &str)], pod: &Pod, expect: &s
 
 /// The name of a node, the victims of an eviction, or the message why there is none.
 fn result(pod: &Pod, snapshot: &Snapshot) -> String {
-    match schedule(pod, snapshot, 0) {
-        Decision::Node(node, _) => node,
+    result_with(&mut Memo::default(), &Arc::default(), pod, snapshot)
+}
+
+fn result_with(memo: &mut Memo, profile: &Arc<Profile>, pod: &Pod, snapshot: &Snapshot) -> String {
+    match schedule(pod, memo.class(&Arc::new(pod.clone()), profile, snapshot), snapshot, None, 0) {
+        Decision::Node(assignment) => assignment.node,
+        Decision::Wait => "waits".to_owned(),
         Decision::Unschedulable { preemption: Preemption::Evict(victims), .. } => {
             let names: Vec<&str> = victims.pods.iter().map(|pod| pod.metadata.name.as_str()).collect();
             format!("{}: -{}", victims.node, names.join(" -"))
         }
-        Decision::Unschedulable { message, .. } => message,
+        Decision::Unschedulable { message, .. } | Decision::Failed(message) => message,
     }
 }
 

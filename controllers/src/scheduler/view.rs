@@ -7,7 +7,7 @@ use runtime::{Key, LabelSelector, Metadata, Requirement, View};
 use serde::Deserialize;
 
 use crate::views::node::Taint;
-use crate::views::pod::{self, Condition, Toleration};
+use crate::views::pod::{self, Condition, DeviceClaim, Toleration};
 
 /// Quantities by the name of the resource, as in the object.
 pub(crate) type ResourceList = BTreeMap<String, String>;
@@ -41,12 +41,13 @@ pub(crate) struct PodSpec {
     pub(crate) topology_spread_constraints: Vec<SpreadConstraint>,
     #[serde(deserialize_with = "runtime::exact")]
     pub(crate) volumes: Vec<Volume>,
-    pub(crate) resource_claims: Vec<Gate>,
+    pub(crate) resource_claims: Vec<DeviceClaim>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Container {
+    pub(crate) name: String,
     pub(crate) image: String,
     pub(crate) restart_policy: String,
     pub(crate) resources: Resources,
@@ -54,13 +55,13 @@ pub(crate) struct Container {
     pub(crate) ports: Vec<Port>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(crate) struct Resources {
     pub(crate) requests: ResourceList,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Port {
     pub(crate) host_port: i32,
@@ -89,7 +90,7 @@ pub(crate) struct ClaimSource {
     pub(crate) claim_name: String,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Affinity {
     pub(crate) node_affinity: NodeAffinity,
@@ -97,7 +98,7 @@ pub(crate) struct Affinity {
     pub(crate) pod_anti_affinity: PodAffinity,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(crate) struct NodeAffinity {
     #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
@@ -106,27 +107,27 @@ pub(crate) struct NodeAffinity {
     pub(crate) preferred: Vec<PreferredNode>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct NodeSelector {
     pub(crate) node_selector_terms: Vec<NodeSelectorTerm>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct NodeSelectorTerm {
     pub(crate) match_expressions: Vec<Requirement>,
     pub(crate) match_fields: Vec<Requirement>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(crate) struct PreferredNode {
     pub(crate) weight: i64,
     pub(crate) preference: NodeSelectorTerm,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(crate) struct PodAffinity {
     #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
@@ -135,14 +136,14 @@ pub(crate) struct PodAffinity {
     pub(crate) preferred: Vec<PreferredPods>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct PreferredPods {
     pub(crate) weight: i64,
     pub(crate) pod_affinity_term: PodAffinityTerm,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct PodAffinityTerm {
     pub(crate) label_selector: Option<LabelSelector>,
@@ -153,7 +154,7 @@ pub(crate) struct PodAffinityTerm {
     pub(crate) mismatch_label_keys: Vec<String>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct SpreadConstraint {
     pub(crate) max_skew: i64,
@@ -172,11 +173,87 @@ pub(crate) struct PodStatus {
     pub(crate) phase: String,
     pub(crate) nominated_node_name: String,
     pub(crate) start_time: Option<Timestamp>,
+    pub(crate) resource_claim_statuses: Vec<DeviceClaim>,
+    pub(crate) extended_resource_claim_status: Option<Box<DeviceClaim>>,
     #[serde(deserialize_with = "runtime::exact")]
     pub(crate) conditions: Vec<Condition>,
 }
 
+impl NodeSelector {
+    pub(crate) fn selects(&self, node: &Node) -> bool {
+        self.node_selector_terms.iter().any(|term| term.selects(node))
+    }
+}
+
+impl NodeSelectorTerm {
+    /// An empty term selects no node.
+    pub(crate) fn selects(&self, node: &Node) -> bool {
+        // The only field is the name, with the operator In or NotIn.
+        let has_name =
+            |field: &Requirement| field.values.contains(&node.metadata.name) == (field.operator == "In");
+        !(self.match_expressions.is_empty() && self.match_fields.is_empty())
+            && self.match_expressions.iter().all(|requirement| requirement.matches(&node.metadata.labels))
+            && self.match_fields.iter().all(has_name)
+    }
+}
+
+impl SpreadConstraint {
+    pub(crate) fn is_hard(&self) -> bool {
+        self.when_unsatisfiable == "DoNotSchedule"
+    }
+}
+
 impl Pod {
+    /// Whether filters and scores treat two waiting pods equally, apart from their volumes and devices.
+    pub(crate) fn is_like(&self, other: &Pod) -> bool {
+        // A new field does not compile until it is compared or left out here.
+        fn compared(pod: &Pod) -> impl PartialEq {
+            let PodSpec {
+                scheduler_name,
+                priority,
+                node_selector,
+                affinity,
+                tolerations,
+                containers,
+                init_containers,
+                overhead,
+                resources,
+                topology_spread_constraints,
+                node_name,
+                preemption_policy: _,
+                scheduling_gates: _,
+                volumes: _,
+                resource_claims: _,
+            } = &pod.spec;
+            let identity = (
+                &pod.metadata.namespace,
+                &pod.metadata.labels,
+                pod.metadata.controller(),
+                scheduler_name,
+                priority,
+            );
+            let places = (node_name, node_selector, affinity, tolerations, topology_spread_constraints);
+            (identity, places, containers, init_containers, overhead, resources)
+        }
+        compared(self) == compared(other)
+    }
+
+    /// Whether the controller has created a ResourceClaim for each template.
+    pub(crate) fn knows_device_claims(&self) -> bool {
+        self.spec
+            .resource_claims
+            .iter()
+            .all(|claim| claim.resolve(&self.status.resource_claim_statuses).is_some())
+    }
+
+    /// The ResourceClaims of the pod, and whether each was created for it.
+    pub(crate) fn device_claims(&self) -> impl Iterator<Item = (Key, bool)> {
+        self.spec.resource_claims.iter().filter_map(|claim| {
+            let name = claim.resolve(&self.status.resource_claim_statuses).filter(|name| !name.is_empty())?;
+            Some((Key::new(self.metadata.namespace.as_str(), name), claim.resource_claim_name.is_empty()))
+        })
+    }
+
     pub(crate) fn terminal(&self) -> bool {
         pod::is_terminal(&self.status.phase)
     }
@@ -247,14 +324,14 @@ pub(crate) struct Node {
     pub(crate) status: NodeStatus,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(crate) struct NodeSpec {
     pub(crate) unschedulable: bool,
     pub(crate) taints: Vec<Taint>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(crate) struct NodeStatus {
     pub(crate) allocatable: ResourceList,

@@ -9,12 +9,13 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::devices::slice::Slice;
 use super::queue::ClusterEvent;
 use super::storage::{self, Storage};
 use super::view::{Budget, Node};
 use super::{Scheduler, State};
 use crate::resources;
-use crate::views::Named;
+use crate::views::{Named, Service};
 
 /// Tasks, and futures that end when the first lists have been read.
 type Started = (Vec<JoinHandle<()>>, Vec<BoxFuture<'static, ()>>);
@@ -51,7 +52,18 @@ pub(super) fn start(scheduler: &Arc<Scheduler>, client: &Client, cancel: &Cancel
     all.storage(&resources::CLAIMS, ClusterEvent::Claim, |storage| &mut storage.claims);
     all.storage(&resources::VOLUMES, ClusterEvent::Volume, |storage| &mut storage.volumes);
     all.storage(&resources::STORAGE_CLASSES, ClusterEvent::Volume, |storage| &mut storage.classes);
-    all.storage(&resources::CSI_NODES, ClusterEvent::Drivers, |storage| &mut storage.nodes);
+    all.storage(&resources::CSI_DRIVERS, ClusterEvent::Volume, |storage| &mut storage.drivers);
+    all.storage(&resources::CSI_CAPACITIES, ClusterEvent::Volume, |storage| &mut storage.capacities);
+    all.put::<storage::Object>(&resources::CSI_NODES, |state, key, object| {
+        state.snapshot.storage.set_limits(key.name, object.as_deref());
+        state.pending.on_event(ClusterEvent::Drivers, Timestamp::now());
+    });
+    all.put::<Service>(&resources::SERVICES, |state, key, service| {
+        state
+            .snapshot
+            .set_service(key, service.map(|service| service.spec.selector.clone()).unwrap_or_default());
+    });
+    all.devices();
     all.follow(&scheduler.pods, &resources::PODS);
     all.follow(&nodes, &resources::NODES);
     all.started
@@ -76,11 +88,32 @@ impl Watches<'_> {
         cache.on_change(move |change| {
             if let Some(scheduler) = scheduler.upgrade() {
                 put(&mut scheduler.lock(), change.latest().key(), change.new.cloned());
-                scheduler.storage_changed.send_replace(());
+                scheduler.claims_changed.send_replace(());
                 scheduler.changed.notify_one();
             }
         });
         self.follow(&cache, resource);
+    }
+
+    fn devices(&mut self) {
+        self.put::<Slice>(&resources::RESOURCE_SLICES, |state, key, slice| {
+            state.snapshot.devices.set_slice(&key.name, slice);
+            state.pending.on_event(ClusterEvent::Devices, Timestamp::now());
+        });
+        self.put::<storage::Object>(&resources::DEVICE_CLASSES, |state, key, class| {
+            state.snapshot.devices.classes.remove(&key);
+            state.snapshot.devices.classes.extend(class.map(|class| (key, class)));
+            state.snapshot.invalidate();
+            state.pending.on_event(ClusterEvent::DeviceClass, Timestamp::now());
+        });
+        self.put::<storage::Object>(&resources::RESOURCE_CLAIMS, |state, key, claim| {
+            let position = claim.as_ref().map_or(0, |claim| claim.metadata.position());
+            state.claims_position = state.claims_position.max(position);
+            state.pending.on_claim(&key, Timestamp::now());
+            if state.snapshot.devices.set_claim(key, claim) {
+                state.pending.on_event(ClusterEvent::Devices, Timestamp::now());
+            }
+        });
     }
 
     fn storage(

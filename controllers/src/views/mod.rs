@@ -7,6 +7,7 @@ pub(crate) mod pod;
 pub(crate) mod service;
 pub(crate) mod sets;
 mod text;
+pub(crate) mod tree;
 mod whole;
 pub(crate) mod workload;
 

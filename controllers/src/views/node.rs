@@ -48,9 +48,11 @@ impl Taint {
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 pub(crate) struct NodeStatus {
     pub(crate) conditions: Vec<Condition>,
+    pub(crate) volumes_in_use: Vec<String>,
+    pub(crate) volumes_attached: Vec<serde_json::Value>,
 }
 
 impl Node {

@@ -5,9 +5,11 @@
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
+use kinds::tree::str_at;
 use runtime::{Metadata, View};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
+use serde_json::Value;
 
 use super::sets::PlacedAffinity;
 
@@ -34,9 +36,39 @@ pub(crate) struct PodSpec {
     pub(crate) init_containers: Vec<Container>,
     #[serde(deserialize_with = "runtime::exact")]
     pub(crate) tolerations: Vec<Toleration>,
-    /// The names of the volumes that have claims of their own.
-    #[serde(rename = "volumes", deserialize_with = "ephemeral")]
-    pub(crate) ephemeral_volumes: Box<[String]>,
+    /// Only the volumes with claims.
+    #[serde(deserialize_with = "claimed")]
+    pub(crate) volumes: Box<[Claimed]>,
+    pub(crate) resource_claims: Box<[DeviceClaim]>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum Claimed {
+    /// The name of a claim.
+    Persistent(String),
+    /// The name of a volume that has a claim of its own.
+    Ephemeral(String),
+}
+
+/// A reference to a ResourceClaim in the specification or the status of a pod.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct DeviceClaim {
+    pub(crate) name: String,
+    pub(crate) resource_claim_name: String,
+    pub(crate) resource_claim_template_name: String,
+}
+
+impl DeviceClaim {
+    /// The name of the ResourceClaim; empty if none is needed, and `None` until it was created from its template.
+    pub(crate) fn resolve<'a>(&'a self, statuses: &'a [DeviceClaim]) -> Option<&'a str> {
+        let named = if self.resource_claim_name.is_empty() {
+            statuses.iter().find(|status| status.name == self.name)?
+        } else {
+            self
+        };
+        Some(&named.resource_claim_name)
+    }
 }
 
 fn single_node<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<str>>, D::Error> {
@@ -44,15 +76,19 @@ fn single_node<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<
     Ok(affinity.and_then(|affinity| affinity.node_affinity.single_node().map(Box::from)))
 }
 
-fn ephemeral<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<[String]>, D::Error> {
+fn claimed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<[Claimed]>, D::Error> {
     #[derive(Default, Deserialize)]
-    #[serde(default)]
+    #[serde(rename_all = "camelCase", default)]
     struct Volume {
         name: String,
         ephemeral: Option<IgnoredAny>,
+        persistent_volume_claim: Value,
     }
-    let volumes = Option::<Vec<Volume>>::deserialize(deserializer)?.unwrap_or_default();
-    Ok(volumes.into_iter().filter(|volume| volume.ephemeral.is_some()).map(|volume| volume.name).collect())
+    let claimed = |volume: Volume| match volume.persistent_volume_claim["claimName"].as_str() {
+        Some(claim) => Some(Claimed::Persistent(claim.to_owned())),
+        None => volume.ephemeral.map(|_| Claimed::Ephemeral(volume.name)),
+    };
+    Ok(Option::<Vec<Volume>>::deserialize(deserializer)?.into_iter().flatten().filter_map(claimed).collect())
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -110,6 +146,7 @@ impl Toleration {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct PodStatus {
     pub(crate) phase: String,
+    pub(crate) resource_claim_statuses: Box<[DeviceClaim]>,
     #[serde(deserialize_with = "runtime::exact")]
     pub(crate) conditions: Vec<Condition>,
     #[serde(rename = "podIP")]
@@ -162,6 +199,14 @@ pub(crate) struct Condition {
 }
 
 impl Pod {
+    /// The names of the claims of the pod's volumes.
+    pub(crate) fn claims(&self) -> impl Iterator<Item = String> {
+        self.spec.volumes.iter().map(|volume| match volume {
+            Claimed::Persistent(claim) => claim.clone(),
+            Claimed::Ephemeral(volume) => format!("{}-{volume}", self.metadata.name),
+        })
+    }
+
     /// Neither terminal nor being deleted.
     pub(crate) fn active(&self) -> bool {
         !self.terminal() && !self.metadata.deleting()
@@ -234,6 +279,27 @@ pub(crate) fn orphans_of(namespace: &str) -> String {
     format!("orphans={namespace}")
 }
 
+/// Whether a toleration of a ResourceClaim tolerates a taint of a device.
+pub(crate) fn tolerates_device(toleration: &Value, taint: &Value) -> bool {
+    let [key, operator, value, effect] =
+        ["key", "operator", "value", "effect"].map(|field| str_at(toleration, field).to_owned());
+    Toleration { key, operator, value, effect, toleration_seconds: None }.tolerates(
+        str_at(taint, "key"),
+        str_at(taint, "value"),
+        str_at(taint, "effect"),
+    )
+}
+
+/// Cache group of the pods with a volume of a claim.
+pub(crate) fn using_claim(namespace: &str, name: &str) -> String {
+    format!("claim={namespace}/{name}")
+}
+
+/// Cache group of the pods that use a ResourceClaim, or wait for one from a template, of this name.
+pub(crate) fn naming_devices(namespace: &str, name: &str) -> String {
+    format!("devices={namespace}/{name}")
+}
+
 /// Cache group of the pods of a node.
 pub(crate) fn on_node(name: &str) -> String {
     format!("node={name}")
@@ -251,6 +317,12 @@ impl View for Pod {
         }];
         if !self.spec.node_name.is_empty() {
             groups.push(on_node(&self.spec.node_name));
+        }
+        let namespace = &self.metadata.namespace;
+        groups.extend(self.claims().map(|claim| using_claim(namespace, &claim)));
+        for claim in &self.spec.resource_claims {
+            let name = claim.resolve(&self.status.resource_claim_statuses);
+            groups.push(naming_devices(namespace, name.unwrap_or(&claim.resource_claim_template_name)));
         }
         groups
     }

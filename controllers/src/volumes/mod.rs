@@ -112,7 +112,10 @@ impl Binder {
         if claim.metadata().deleting() && plan::is_waiting(&claim.tree) {
             return Ok(());
         }
-        let volumes = self.storage.volumes.all();
+        let volumes = match str_at(&claim.tree, "spec.volumeName") {
+            "" => self.storage.volumes.all(),
+            name => self.storage.volumes.get(&Key::new("", name)).into_iter().collect(),
+        };
         let trees: Vec<&Value> = volumes.iter().map(|volume| &volume.tree).collect();
         let classes: Vec<Value> = self.classes.all().iter().map(|class| class.tree.clone()).collect();
         match plan::claim_step(&claim.tree, &Objects { volumes: &trees, classes: &classes }) {

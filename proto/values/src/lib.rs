@@ -3,6 +3,7 @@
 //!
 //! Every function is pure: it takes the time as an argument and does no I/O.
 
+pub mod csi;
 pub mod duration;
 pub mod go;
 pub mod metrics;

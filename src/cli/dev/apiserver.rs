@@ -161,6 +161,7 @@ impl Flags {
             extra_names: Vec::new(),
             accept_unreadable_secrets: false,
             node_grace: None,
+            scheduler: None,
             access: self.access.read()?,
             administrator: Administrator::Privileged,
             peers: None,

@@ -1,0 +1,92 @@
+//! Decides the next step for one CSI volume on one node.
+//!
+//! A node reports a volume as in use before it mounts it, and mounts it only while the Node object lists it as attached. The
+//! volume is taken from that list before it is detached, on the condition that the object has not changed. A volume is
+//! therefore never detached from a healthy node that has it mounted.
+
+use jiff::SignedDuration;
+
+/// Time for an unhealthy node to unmount a volume before it is detached anyway, as upstream.
+pub(super) const UNMOUNT_MAX: SignedDuration = SignedDuration::from_mins(6);
+
+/// The state of the VolumeAttachment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Attachment {
+    Missing,
+    Requested,
+    Attached,
+    Deleting,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct View {
+    pub(super) attachment: Attachment,
+    /// How long no pod of the node has needed the volume. `None` if one does.
+    pub(super) unneeded: Option<SignedDuration>,
+    /// Whether only one node can have the volume, and another one has it.
+    pub(super) is_taken: bool,
+    pub(super) is_listed: bool,
+    /// False on a node that was deleted or declared out of service.
+    pub(super) is_in_use: bool,
+    pub(super) is_node_ready: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Step {
+    Attach,
+    /// Tells the pods that another node has the volume.
+    Refuse,
+    List,
+    Unlist,
+    Detach,
+    Wait(SignedDuration),
+}
+
+pub(super) fn plan(view: &View) -> Option<Step> {
+    match (view.attachment, view.unneeded) {
+        (Attachment::Missing | Attachment::Deleting, _) if view.is_listed => Some(Step::Unlist),
+        (Attachment::Missing, None) => Some(if view.is_taken { Step::Refuse } else { Step::Attach }),
+        (Attachment::Attached, None) => (!view.is_listed).then_some(Step::List),
+        (Attachment::Missing | Attachment::Deleting, _) | (Attachment::Requested, None) => None,
+        (_, Some(_)) if view.is_in_use && view.is_node_ready => None,
+        (_, Some(time)) if view.is_in_use && time < UNMOUNT_MAX => Some(Step::Wait(UNMOUNT_MAX - time)),
+        (_, Some(_)) => Some(if view.is_listed { Step::Unlist } else { Step::Detach }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `facts` are words; `minutes` is the time for which the volume is not needed.
+    fn check(attachment: Attachment, minutes: Option<i64>, facts: &str, step: Option<Step>) {
+        let view = View {
+            attachment,
+            unneeded: minutes.map(SignedDuration::from_mins),
+            is_taken: facts.contains("taken"),
+            is_listed: facts.contains("listed"),
+            is_in_use: facts.contains("mounted"),
+            is_node_ready: !facts.contains("silent"),
+        };
+        assert_eq!(plan(&view), step, "{view:?}");
+    }
+
+    #[test]
+    fn a_volume_is_attached_to_one_node_and_detached_after_it_is_unmounted() {
+        check(Attachment::Missing, None, "taken", Some(Step::Refuse));
+        check(Attachment::Missing, None, "", Some(Step::Attach));
+        check(Attachment::Requested, None, "", None);
+        check(Attachment::Attached, None, "", Some(Step::List));
+        check(Attachment::Attached, Some(60), "listed mounted", None);
+        check(
+            Attachment::Attached,
+            Some(1),
+            "listed mounted silent",
+            Some(Step::Wait(SignedDuration::from_mins(5))),
+        );
+        check(Attachment::Attached, Some(6), "listed mounted silent", Some(Step::Unlist));
+        check(Attachment::Attached, Some(0), "listed", Some(Step::Unlist));
+        check(Attachment::Attached, Some(0), "", Some(Step::Detach));
+        check(Attachment::Deleting, None, "", None);
+    }
+}

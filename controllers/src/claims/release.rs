@@ -1,0 +1,104 @@
+//! Ends the reservations of pods that have ended, frees unused devices, and deletes the claims of such pods.
+
+use std::sync::Arc;
+
+use kinds::tree::{str_at, strings_at};
+use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile, failure};
+use serde_json::{Value, json};
+
+use super::plan::{self, Claim, FINALIZER, Step};
+use crate::Starter;
+use crate::resources::{PODS, RESOURCE_CLAIMS};
+use crate::views::Pod;
+
+const WORKERS: usize = 8;
+
+struct Release {
+    client: Client,
+    pods: Cache<Pod>,
+    claims: Cache<Claim>,
+}
+
+pub(super) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache<Claim>) {
+    let queue = Queue::new();
+    let (changed, all) = (queue.clone(), claims.clone());
+    pods.on_change(move |change| {
+        let uid = &change.old.unwrap_or(change.latest()).metadata.uid;
+        if change.new.is_none_or(|new| is_done(new) || new.metadata.uid != *uid) {
+            all.group(uid).iter().for_each(|claim| changed.add(claim.metadata.key()));
+        }
+    });
+    let changed = queue.clone();
+    claims.on_change(move |change| changed.add(change.latest().metadata.key()));
+    let controller = Release {
+        client: starter.client("resource-claim-controller"),
+        pods: pods.clone(),
+        claims: claims.clone(),
+    };
+    starter.work(Arc::new(controller), queue, WORKERS, vec![pods.synced(), claims.synced()]);
+}
+
+fn is_done(pod: &Pod) -> bool {
+    pod.terminal() || (pod.metadata.deleting() && pod.spec.node_name.is_empty())
+}
+
+impl Reconcile for Release {
+    fn name(&self) -> &'static str {
+        "resource_claim"
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        let Some(claim) = self.claims.get(key) else { return Ok(Next::Change) };
+        let (mut ended, pods): (_, Vec<&Value>) =
+            (Vec::new(), plan::users(&claim.tree).chain(plan::owner(&claim.tree)).collect());
+        for pod in pods {
+            let uid = str_at(pod, "uid");
+            if self.has_ended(&Key::new(key.namespace.as_str(), str_at(pod, "name")), uid).await? {
+                ended.push(uid);
+            }
+        }
+        let Some(step) = plan::release(&claim.tree, &ended) else { return Ok(Next::Change) };
+        let (mut tree, status) = (claim.tree.clone(), (key.namespace.as_str(), key.name.as_str(), "status"));
+        match step {
+            Step::Status(new) => {
+                tree["status"] = new;
+                self.client.update(&RESOURCE_CLAIMS, status, &tree).await?;
+            }
+            Step::Deallocate => {
+                tree["status"] = json!({});
+                self.unprotect(key, self.client.update_whole(&RESOURCE_CLAIMS, status, &tree).await?).await?;
+            }
+            Step::Unprotect => self.unprotect(key, tree).await?,
+            Step::Delete => {
+                self.client
+                    .delete(
+                        &RESOURCE_CLAIMS,
+                        &key.namespace,
+                        &key.name,
+                        &DeleteOptions::of(&claim.metadata.uid),
+                    )
+                    .await?
+            }
+        }
+        Ok(Next::Change)
+    }
+}
+
+impl Release {
+    /// The cache may not have a new pod yet, so that the server is asked before its devices are taken away.
+    async fn has_ended(&self, key: &Key, uid: &str) -> Result<bool, kube::Error> {
+        if let Some(pod) = self.pods.get(key).filter(|pod| pod.metadata.uid == uid) {
+            return Ok(is_done(&pod));
+        }
+        match self.client.get_metadata(&PODS, &key.namespace, &key.name).await {
+            Err(error) if failure::is_not_found(&error) => Ok(true),
+            live => Ok(live?.metadata.uid != uid),
+        }
+    }
+
+    async fn unprotect(&self, key: &Key, mut claim: Value) -> Result<(), kube::Error> {
+        let others = strings_at(&claim, "metadata.finalizers").into_iter().filter(|name| *name != FINALIZER);
+        claim["metadata"]["finalizers"] = others.collect();
+        self.client.update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, ""), &claim).await.map(drop)
+    }
+}

@@ -1,0 +1,119 @@
+//! Deletes the pods that use a device with a `NoExecute` taint which their claim does not tolerate.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kinds::tree::{list_at, str_at};
+use runtime::{
+    Cache, Client, DeleteOptions, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity,
+    Source,
+};
+use serde_json::{Value, json};
+
+use super::plan::{self, Claim};
+use crate::Starter;
+use crate::resources::{PODS, RESOURCE_SLICES};
+use crate::views::Pod;
+use crate::views::tree::{Index, Indexed};
+
+/// Finds the slices with tainted devices by their pool.
+struct Tainted;
+
+impl Index for Tainted {
+    fn groups(slice: &Value) -> Vec<String> {
+        let is_tainted = list_at(slice, "spec.devices").iter().any(|device| device.get("taints").is_some());
+        is_tainted
+            .then(|| plan::pool(str_at(slice, "spec.driver"), str_at(slice, "spec.pool.name")))
+            .into_iter()
+            .collect()
+    }
+}
+
+struct Taints {
+    client: Client,
+    recorder: Recorder,
+    pods: Cache<Pod>,
+    claims: Cache<Claim>,
+    slices: Cache<Indexed<Tainted>>,
+}
+
+pub(super) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache<Claim>) {
+    let (queue, slices) = (Queue::new(), Cache::<Indexed<Tainted>>::new());
+    let (changed, all) = (queue.clone(), claims.clone());
+    let on_pool =
+        move |group: &String| all.group(group).iter().for_each(|claim| changed.add(claim.metadata.key()));
+    let on_pod = on_pool.clone();
+    slices.on_change(move |change| Tainted::groups(&change.latest().tree).iter().for_each(&on_pool));
+    pods.on_change(move |change| {
+        if change.old.is_none_or(|old| old.spec.node_name.is_empty()) {
+            on_pod(&change.latest().metadata.uid);
+        }
+    });
+    let changed = queue.clone();
+    claims.on_change(move |change| changed.add(change.latest().metadata.key()));
+    starter.follow(&slices, Source::all(&RESOURCE_SLICES));
+    let client = starter.client("device-taint-eviction-controller");
+    let recorder = starter.recorder(&client, "device-taint-eviction-controller");
+    let ready = vec![pods.synced(), claims.synced(), slices.synced()];
+    starter.work(
+        Arc::new(Taints { client, recorder, pods: pods.clone(), claims: claims.clone(), slices }),
+        queue,
+        1,
+        ready,
+    );
+}
+
+impl Reconcile for Taints {
+    fn name(&self) -> &'static str {
+        "device-taint-eviction"
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        let Some(claim) = self.claims.get(key) else { return Ok(Next::Change) };
+        let results = list_at(&claim.tree, "status.allocation.devices.results").iter();
+        let Some(at) = results.filter_map(|result| self.evict_at(result)).min() else {
+            return Ok(Next::Change);
+        };
+        if let Ok(pause) = Duration::try_from(at.duration_since(Timestamp::now())) {
+            return Ok(Next::After(pause));
+        }
+        for user in plan::users(&claim.tree).collect::<Vec<_>>() {
+            let pod = self.pods.get(&Key::new(key.namespace.as_str(), str_at(user, "name")));
+            if let Some(pod) = pod.filter(|pod| {
+                user["uid"] == pod.metadata.uid && pod.active() && !pod.spec.node_name.is_empty()
+            }) {
+                self.evict(&pod).await?;
+            }
+        }
+        Ok(Next::Change)
+    }
+}
+
+impl Taints {
+    fn evict_at(&self, result: &Value) -> Option<Timestamp> {
+        let slices = self.slices.group(&plan::pool(str_at(result, "driver"), str_at(result, "pool")));
+        let mut devices = slices.iter().flat_map(|slice| list_at(&slice.tree, "spec.devices"));
+        plan::evict_at(result, devices.find(|device| device["name"] == result["device"])?)
+    }
+
+    async fn evict(&self, pod: &Pod) -> Result<(), kube::Error> {
+        let pod = &pod.metadata;
+        let condition = json!({
+            "type": "DisruptionTarget",
+            "status": "True",
+            "reason": "DeletionByDeviceTaintManager",
+            "message": "Device Taint manager: deleting due to NoExecute taint",
+            "lastTransitionTime": values::time::format(Timestamp::now()),
+        });
+        let patch = json!({ "metadata": { "uid": pod.uid }, "status": { "conditions": [condition] } });
+        self.client.patch(&PODS, (&pod.namespace, &pod.name, "status"), PatchKind::Strategic, &patch).await?;
+        self.recorder.event(
+            Regarding::new(&PODS, pod),
+            Severity::Normal,
+            "DeviceTaintManagerEviction",
+            "Marking for deletion".to_owned(),
+        );
+        self.client.delete(&PODS, &pod.namespace, &pod.name, &DeleteOptions::of(&pod.uid)).await
+    }
+}

@@ -1,0 +1,155 @@
+//! Creates the claims of a pod from their templates, and reserves claims for pods that bypass the scheduler.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use runtime::{
+    Cache, Client, Expectations, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity,
+    Source, failure,
+};
+use serde_json::json;
+
+use super::plan::{self, Claim, NAME_IN_POD};
+use crate::Starter;
+use crate::resources::{CLAIM_TEMPLATES, PODS, RESOURCE_CLAIMS};
+use crate::views::pod::{DeviceClaim, naming_devices};
+use crate::views::{Named, Pod, Whole};
+
+const WORKERS: usize = 32;
+
+struct Templates {
+    client: Client,
+    recorder: Recorder,
+    pods: Cache<Pod>,
+    claims: Cache<Claim>,
+    templates: Cache<Whole<Named>>,
+    /// Claims have generated names, so that a second attempt must see those of the first.
+    created: Expectations,
+}
+
+pub(super) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache<Claim>) {
+    let (queue, templates) = (Queue::new(), Cache::<Whole<Named>>::new());
+    let changed = queue.clone();
+    pods.on_change(move |change| {
+        if !change.latest().spec.resource_claims.is_empty() {
+            changed.add(change.latest().metadata.key());
+        }
+    });
+    let (changed, all) = (queue.clone(), pods.clone());
+    let on_template = move |key: Key| {
+        all.group(&naming_devices(&key.namespace, &key.name))
+            .iter()
+            .for_each(|pod| changed.add(pod.metadata.key()))
+    };
+    let on_claim = on_template.clone();
+    templates.on_change(move |change| on_template(change.latest().metadata.key()));
+    claims.on_change(move |change| on_claim(change.latest().metadata.key()));
+    starter.follow(&templates, Source::all(&CLAIM_TEMPLATES));
+    let client = starter.client("resource-claim-controller");
+    let recorder = starter.recorder(&client, "resource_claim");
+    let ready = vec![pods.synced(), claims.synced(), templates.synced()];
+    let controller = Templates {
+        client,
+        recorder,
+        pods: pods.clone(),
+        claims: claims.clone(),
+        templates,
+        created: Expectations::default(),
+    };
+    starter.work(Arc::new(controller), queue, WORKERS, ready);
+}
+
+impl Reconcile for Templates {
+    fn name(&self) -> &'static str {
+        "resource_claim_templates"
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        let Some(pod) = self.pods.get(key).filter(|pod| pod.active()) else {
+            self.created.forget(key);
+            return Ok(Next::Change);
+        };
+        if !self.created.satisfied(key, &self.claims, Timestamp::now()) {
+            return Ok(Next::Retry);
+        }
+        let mut statuses = Vec::new();
+        for wanted in &pod.spec.resource_claims {
+            if let Some(name) = wanted.resolve(&pod.status.resource_claim_statuses)
+                && (name.is_empty()
+                    || self.reserve(&pod, name).await?
+                    || !wanted.resource_claim_name.is_empty())
+            {
+                continue;
+            }
+            match self.provide(&pod, wanted).await {
+                Ok(name) => statuses.push(json!({ "name": wanted.name, "resourceClaimName": name })),
+                Err(why) => {
+                    let text = format!("PodResourceClaim {}: {why}", wanted.name);
+                    self.recorder.event(
+                        Regarding::new(&PODS, &pod.metadata),
+                        Severity::Warning,
+                        "FailedResourceClaimCreation",
+                        text,
+                    );
+                    return Ok(Next::Retry);
+                }
+            }
+        }
+        if !statuses.is_empty() {
+            let patch = json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "resourceClaimStatuses": statuses } });
+            self.client
+                .patch(&PODS, (&key.namespace, &key.name, "status"), PatchKind::Strategic, &patch)
+                .await?;
+        }
+        Ok(Next::Change)
+    }
+}
+
+impl Templates {
+    /// Creates the claim unless it exists, and returns its name.
+    async fn provide(&self, pod: &Pod, wanted: &DeviceClaim) -> Result<String, String> {
+        let pod = &pod.metadata;
+        let is_it = |claim: &Arc<Claim>| {
+            claim.metadata.annotations.get(NAME_IN_POD) == Some(&wanted.name)
+                && claim.metadata.controller().is_some_and(|owner| owner.uid == pod.uid)
+        };
+        if let Some(claim) = self.claims.group(&pod.uid).into_iter().find(is_it) {
+            return Ok(claim.metadata.name.clone());
+        }
+        let name = wanted.resource_claim_template_name.as_str();
+        let template = self.templates.get(&Key::new(pod.namespace.as_str(), name)).ok_or_else(|| {
+            format!(
+                "resource claim template {name:?}: resourceclaimtemplate.resource.k8s.io {name:?} not found"
+            )
+        })?;
+        let claim = plan::from_template(&template.tree, pod, &wanted.name);
+        let created = self.client.create(&RESOURCE_CLAIMS, (&pod.namespace, "", ""), &claim).await;
+        let created =
+            created.map_err(|error| format!("create ResourceClaim: {}", failure::message(&error)))?.metadata;
+        self.created.wrote(&pod.key(), created.position(), Timestamp::now());
+        Ok(created.name)
+    }
+
+    /// Reserves an allocated claim for a pod that has a node. Returns whether the claim exists.
+    async fn reserve(&self, pod: &Pod, name: &str) -> Result<bool, kube::Error> {
+        let Some(claim) = self.claims.get(&Key::new(pod.metadata.namespace.as_str(), name)) else {
+            return Ok(false);
+        };
+        let is_due = !pod.spec.node_name.is_empty()
+            && !claim.metadata.deleting()
+            && !claim.tree["status"]["allocation"].is_null();
+        if is_due && !plan::users(&claim.tree).any(|user| user["uid"] == pod.metadata.uid) {
+            let user = json!({ "resource": "pods", "name": pod.metadata.name, "uid": pod.metadata.uid });
+            let patch = json!({ "metadata": { "resourceVersion": claim.metadata.resource_version }, "status": { "reservedFor": [user] } });
+            self.client
+                .patch(
+                    &RESOURCE_CLAIMS,
+                    (&pod.metadata.namespace, name, "status"),
+                    PatchKind::Strategic,
+                    &patch,
+                )
+                .await?;
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,326 @@
+//! Reads upstream's KubeSchedulerConfiguration. A field that would have no effect is refused, except for those that
+//! concern a scheduler in a process of its own.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::SignedDuration;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::extender::{Connect, Extender};
+use super::plugin::{Plugin, Plugins};
+use super::profile::Profile;
+use super::queue::Backoff;
+
+/// Settings of upstream's process. Here, the scheduler runs in the leading server.
+const OF_PROCESS: &str = "leaderElection clientConnection parallelism enableProfiling enableContentionProfiling delayCacheUntilActive";
+const WEIGHTS: RangeInclusive<i64> = 0..=1_000_000;
+
+/// The settings of the scheduler.
+#[derive(Debug, Clone)]
+pub struct Config {
+    pub(super) profiles: Vec<Arc<Profile>>,
+    pub(super) extenders: Vec<Extender>,
+    pub(super) backoff: Backoff,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Config { profiles: vec![Arc::default()], extenders: Vec::new(), backoff: Backoff::default() }
+    }
+}
+
+impl Config {
+    /// Reads a KubeSchedulerConfiguration. The error names the field that is invalid or not supported.
+    pub fn read(tree: &Value, connect: &Connect) -> Result<Config, String> {
+        if tree["apiVersion"] != "kubescheduler.config.k8s.io/v1"
+            || tree["kind"] != "KubeSchedulerConfiguration"
+        {
+            let head = "apiVersion: kubescheduler.config.k8s.io/v1 and kind: KubeSchedulerConfiguration";
+            return Err(format!("it must begin with {head}"));
+        }
+        let file = Field { path: String::new(), tree };
+        let own = "profiles extenders percentageOfNodesToScore podInitialBackoffSeconds podMaxBackoffSeconds";
+        file.only(&format!("apiVersion kind {own} {OF_PROCESS}"))?;
+        let first = file.get("podInitialBackoffSeconds").number(1..=86_400, 1)?;
+        let max = file.get("podMaxBackoffSeconds").number(first..=86_400, first.max(10))?;
+        let backoff =
+            Backoff { first: SignedDuration::from_secs(first), max: SignedDuration::from_secs(max) };
+        let sample_percent = file.get("percentageOfNodesToScore").count(100, 0)?;
+        let mut base = Profile { sample_percent, ..Profile::default() };
+        let mut config = Config { profiles: Vec::new(), extenders: Vec::new(), backoff };
+        for field in file.get("extenders").items()? {
+            config.extenders.push(extender(&field, connect, &mut base.ignored)?);
+        }
+        if config.extenders.iter().filter(|extender| !extender.bind.is_empty()).count() > 1 {
+            return Err("extenders: only one can have a bindVerb".to_owned());
+        }
+        for field in file.get("profiles").items()? {
+            let profile = profile(&field, base.clone())?;
+            if config.profiles.iter().any(|other| other.name == profile.name) {
+                return Err(field.get("schedulerName").wrong("another profile has this name"));
+            }
+            config.profiles.push(Arc::new(profile));
+        }
+        if config.profiles.is_empty() {
+            config.profiles.push(Arc::new(base));
+        }
+        Ok(config)
+    }
+}
+
+fn profile(field: &Field<'_>, mut profile: Profile) -> Result<Profile, String> {
+    field.only("schedulerName percentageOfNodesToScore plugins pluginConfig")?;
+    profile.name = field.get("schedulerName").or(profile.name)?;
+    profile.sample_percent = field.get("percentageOfNodesToScore").count(100, profile.sample_percent)?;
+    let points = field.get("plugins");
+    // The plugins prepare their filters and scores by themselves.
+    points.only("multiPoint filter postFilter score preFilter preScore")?;
+    for point in ["multiPoint", "filter", "postFilter", "score", "preFilter", "preScore"] {
+        let set = points.get(point);
+        set.only("enabled disabled")?;
+        for (list, is_on) in [("disabled", false), ("enabled", true)] {
+            for entry in set.get(list).items()? {
+                switch(&mut profile, point, &entry, is_on)?;
+            }
+        }
+    }
+    for entry in field.get("pluginConfig").items()? {
+        entry.only("name args")?;
+        arguments(&mut profile, entry.get("name").required()?, &entry.get("args"))?;
+    }
+    Ok(profile)
+}
+
+/// Enables or disables a plugin at an extension point. `*` disables all.
+fn switch(profile: &mut Profile, point: &str, entry: &Field<'_>, is_on: bool) -> Result<(), String> {
+    entry.only("name weight")?;
+    let name = entry.get("name");
+    let plugin: Option<Plugin> = if name.tree == "*" && !is_on { None } else { Some(name.required()?) };
+    if !is_on
+        && matches!(plugin, Some(Plugin::SchedulingGates | Plugin::PrioritySort | Plugin::DefaultBinder))
+    {
+        return Err(name.wrong("this plugin cannot be disabled"));
+    }
+    let is_at = |wanted: &str| point == wanted || point == "multiPoint";
+    if is_at("filter") {
+        match plugin {
+            Some(plugin) => profile.filters.set(plugin, is_on),
+            None => profile.filters = Plugins::NONE,
+        }
+    }
+    if is_at("postFilter") && plugin.is_none_or(|plugin| plugin == Plugin::DefaultPreemption) {
+        profile.preempts = is_on;
+    }
+    if is_at("score") {
+        let weight = entry.get("weight").number(WEIGHTS, 1)?.max(1);
+        profile.weights.retain(|other, _| plugin.is_some_and(|plugin| plugin != *other));
+        profile.weights.extend(plugin.filter(|_| is_on).map(|plugin| (plugin, weight)));
+    }
+    Ok(())
+}
+
+fn arguments(profile: &mut Profile, plugin: Plugin, args: &Field<'_>) -> Result<(), String> {
+    let known = match plugin {
+        Plugin::NodeResourcesFit => {
+            for name in ["ignoredResources", "ignoredResourceGroups"] {
+                profile.ignored.extend(args.get(name).or(Vec::<String>::new())?);
+            }
+            strategy(profile, &args.get("scoringStrategy"))?;
+            "ignoredResources ignoredResourceGroups scoringStrategy"
+        }
+        Plugin::NodeResourcesBalancedAllocation => {
+            resources(&args.get("resources"), &mut profile.balanced)?;
+            "resources"
+        }
+        Plugin::NodeAffinity => {
+            let added = args.get("addedAffinity");
+            added.only("requiredDuringSchedulingIgnoredDuringExecution preferredDuringSchedulingIgnoredDuringExecution")?;
+            profile.added_affinity = added.or(Default::default())?;
+            "addedAffinity"
+        }
+        Plugin::InterPodAffinity => {
+            profile.hard_affinity_weight = args.get("hardPodAffinityWeight").number(0..=100, 1)?;
+            profile.ignores_preferences_of_others =
+                args.get("ignorePreferredTermsOfExistingPods").or(false)?;
+            "hardPodAffinityWeight ignorePreferredTermsOfExistingPods"
+        }
+        Plugin::PodTopologySpread => {
+            default_spread(profile, args)?;
+            "defaultConstraints defaultingType"
+        }
+        Plugin::DefaultPreemption => {
+            profile.candidates_percent = args.get("minCandidateNodesPercentage").count(100, 10)?;
+            profile.candidates_min = args.get("minCandidateNodesAbsolute").count(1_000_000, 100)?;
+            "minCandidateNodesPercentage minCandidateNodesAbsolute"
+        }
+        Plugin::VolumeBinding => {
+            let seconds = args.get("bindTimeoutSeconds").number(0..=86_400, 600)?;
+            profile.volumes_max = Duration::from_secs(seconds.unsigned_abs());
+            "bindTimeoutSeconds"
+        }
+        Plugin::DynamicResources => {
+            profile.devices_max = args.get("bindingTimeout").duration(profile.devices_max)?;
+            "bindingTimeout"
+        }
+        _ => return Err(args.wrong("this plugin has no arguments")),
+    };
+    args.only(&format!("{known} apiVersion kind"))
+}
+
+fn default_spread(profile: &mut Profile, args: &Field<'_>) -> Result<(), String> {
+    let (kind, constraints) = (args.get("defaultingType"), args.get("defaultConstraints").items()?);
+    match kind.or("System".to_owned())?.as_str() {
+        "System" if constraints.is_empty() => return Ok(()),
+        "List" => profile.default_spread.clear(),
+        _ => return Err(kind.wrong("must be List, or System without defaultConstraints")),
+    }
+    for constraint in constraints {
+        constraint
+            .only("maxSkew topologyKey whenUnsatisfiable minDomains nodeAffinityPolicy nodeTaintsPolicy")?;
+        constraint.get("maxSkew").number(1..=1_000_000, 0)?;
+        constraint.get("topologyKey").required::<String>()?;
+        let action = constraint.get("whenUnsatisfiable");
+        if action.tree != "DoNotSchedule" && action.tree != "ScheduleAnyway" {
+            return Err(action.wrong("must be DoNotSchedule or ScheduleAnyway"));
+        }
+        profile.default_spread.push(constraint.required()?);
+    }
+    Ok(())
+}
+
+fn strategy(profile: &mut Profile, field: &Field<'_>) -> Result<(), String> {
+    field.only("type resources requestedToCapacityRatio")?;
+    resources(&field.get("resources"), &mut profile.scored)?;
+    match field.get("type").or("LeastAllocated".to_owned())?.as_str() {
+        "LeastAllocated" => {}
+        "MostAllocated" => profile.shape = vec![(0, 0), (100, 100)],
+        "RequestedToCapacityRatio" => {
+            let shape = field.get("requestedToCapacityRatio").get("shape");
+            profile.shape.clear();
+            for point in shape.items()? {
+                point.only("utilization score")?;
+                let least = profile.shape.last().map_or(0, |(before, _)| before + 1);
+                let used = point.get("utilization").number(least..=100, 0)?;
+                profile.shape.push((used, 10 * point.get("score").number(0..=10, 0)?));
+            }
+            if profile.shape.is_empty() {
+                return Err(shape.wrong("at least one point is required"));
+            }
+        }
+        _ => {
+            return Err(field
+                .get("type")
+                .wrong("must be LeastAllocated, MostAllocated or RequestedToCapacityRatio"));
+        }
+    }
+    Ok(())
+}
+
+fn resources(field: &Field<'_>, into: &mut Vec<(String, i64)>) -> Result<(), String> {
+    for (at, resource) in field.items()?.iter().enumerate() {
+        resource.only("name weight")?;
+        into.truncate(at);
+        into.push((resource.get("name").required()?, resource.get("weight").number(1..=100, 1)?));
+    }
+    Ok(())
+}
+
+fn extender(field: &Field<'_>, connect: &Connect, ignored: &mut Vec<String>) -> Result<Extender, String> {
+    let verbs = "filterVerb prioritizeVerb preemptVerb bindVerb";
+    field.only(&format!("urlPrefix {verbs} weight enableHTTPS tlsConfig httpTimeout nodeCacheCapable managedResources ignorable"))?;
+    field.get("tlsConfig").only("insecure serverName certFile keyFile caFile certData keyData caData")?;
+    let mut resources = Vec::new();
+    for resource in field.get("managedResources").items()? {
+        resource.only("name ignoredByScheduler")?;
+        let name: String = resource.get("name").required()?;
+        ignored.extend(resource.get("ignoredByScheduler").or(false)?.then(|| name.clone()));
+        resources.push(name);
+    }
+    let verb = |name: &str| field.get(name).or(String::new());
+    Ok(Extender {
+        url: field.get("urlPrefix").required()?,
+        transport: connect(field.tree).map_err(|why| field.wrong(&why))?,
+        filter: verb("filterVerb")?,
+        prioritize: verb("prioritizeVerb")?,
+        preempt: verb("preemptVerb")?,
+        bind: verb("bindVerb")?,
+        weight: field.get("weight").number(WEIGHTS, 1)?,
+        timeout: field.get("httpTimeout").duration(Duration::from_secs(5))?,
+        knows_nodes: field.get("nodeCacheCapable").or(false)?,
+        is_ignorable: field.get("ignorable").or(false)?,
+        resources,
+    })
+}
+
+/// A part of the file with its path. It is null if the file does not have it.
+struct Field<'a> {
+    path: String,
+    tree: &'a Value,
+}
+
+impl<'a> Field<'a> {
+    fn get(&self, name: &str) -> Field<'a> {
+        Field { path: format!("{}.{name}", self.path), tree: &self.tree[name] }
+    }
+
+    fn wrong(&self, why: &str) -> String {
+        format!("{}: {why}", self.path.trim_start_matches('.'))
+    }
+
+    /// Refuses fields other than those in `names`, which are separated by spaces.
+    fn only(&self, names: &str) -> Result<(), String> {
+        if self.tree.is_null() {
+            return Ok(());
+        }
+        let fields = self.tree.as_object().ok_or_else(|| self.wrong("must be an object"))?;
+        match fields.keys().find(|field| !names.split(' ').any(|name| name == *field)) {
+            Some(other) => {
+                Err(self.get(other).wrong(&format!("not supported; use one of {}", names.replace(' ', ", "))))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn items(&self) -> Result<Vec<Field<'a>>, String> {
+        if self.tree.is_null() {
+            return Ok(Vec::new());
+        }
+        let items = self.tree.as_array().ok_or_else(|| self.wrong("must be a list"))?;
+        Ok(items
+            .iter()
+            .enumerate()
+            .map(|(at, tree)| Field { path: format!("{}[{at}]", self.path), tree })
+            .collect())
+    }
+
+    fn required<T: DeserializeOwned>(&self) -> Result<T, String> {
+        if self.tree.is_null() {
+            return Err(self.wrong("a value is required"));
+        }
+        serde_json::from_value(self.tree.clone()).map_err(|error| self.wrong(&error.to_string()))
+    }
+
+    fn or<T: DeserializeOwned>(&self, default: T) -> Result<T, String> {
+        if self.tree.is_null() { Ok(default) } else { self.required() }
+    }
+
+    fn number(&self, valid: RangeInclusive<i64>, default: i64) -> Result<i64, String> {
+        let number = self.or(default).ok().filter(|number| valid.contains(number));
+        number
+            .ok_or_else(|| self.wrong(&format!("must be a number from {} to {}", valid.start(), valid.end())))
+    }
+
+    fn count(&self, max: i64, default: usize) -> Result<usize, String> {
+        self.number(0..=max, 0).and_then(|_| self.or(default))
+    }
+
+    fn duration(&self, default: Duration) -> Result<Duration, String> {
+        let parsed = values::duration::parse(&self.or("0s".to_owned())?).ok();
+        let time = parsed.and_then(|time| Duration::try_from(time).ok());
+        let time = time.ok_or_else(|| self.wrong("must be a duration such as 30s"))?;
+        Ok(if time.is_zero() { default } else { time })
+    }
+}

@@ -1,0 +1,243 @@
+//! What the ResourceClaims of one pod require from its node, and what must be written for the chosen node.
+
+use std::cell::{Cell, OnceCell};
+use std::sync::Arc;
+
+use kinds::tree::{at, list_at};
+use serde_json::Value;
+
+use super::extended::{Translated, translate};
+use super::inventory::{Inventory, Object};
+use super::request::{Alternative, Request};
+use super::result::allocation;
+use super::search::{Miss, Pick, search};
+use super::slice::Reach;
+use crate::scheduler::plugin::{Plugin, Rejection};
+use crate::scheduler::request::Amounts;
+use crate::scheduler::view::{Node, Pod};
+
+/// Number of pods that can use one claim, as limited by the API.
+const CONSUMERS_MAX: usize = 256;
+/// Number of alternatives of a request, as limited by the API.
+const ALTERNATIVES_MAX: usize = 8;
+
+/// The claims of one pod.
+pub(crate) struct DeviceClaims<'a> {
+    pod: &'a Pod,
+    inventory: &'a Inventory,
+    allocated: Vec<(&'a Arc<Object>, Reach)>,
+    unallocated: Vec<&'a Arc<Object>>,
+    requests: Vec<Request<'a>>,
+    extended: Vec<Extended<'a>>,
+    retreats: Cell<usize>,
+    /// The first failure of a selector. It ends the attempt, so that a wrong expression is noticed.
+    pub(crate) failure: OnceCell<String>,
+    /// A claim without other users whose devices are the only reason against a node.
+    pub(crate) misplaced: OnceCell<Arc<Object>>,
+}
+
+/// An extended resource. Devices serve it on the nodes that do not report it themselves.
+struct Extended<'a> {
+    resource: String,
+    translated: Translated,
+    requests: Vec<Request<'a>>,
+}
+
+/// A claim that is reserved for a pod before the pod is bound.
+#[derive(Debug, Clone)]
+pub(crate) struct Reservation {
+    pub(crate) claim: Target,
+    /// The new allocation, or null if the claim has one.
+    pub(crate) allocation: Value,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum Target {
+    Existing(Arc<Object>),
+    /// A claim that the scheduler creates for extended resources.
+    Extended {
+        requests: Vec<Value>,
+        mappings: Vec<Value>,
+    },
+}
+
+impl Reservation {
+    /// Keeps the devices from other pods until [`Reservation::release`].
+    pub(crate) fn hold(&self, inventory: &mut Inventory) {
+        inventory.count(&self.allocation, 1);
+        inventory.allocating.extend(self.allocated_uid().cloned());
+    }
+
+    pub(crate) fn release(&self, inventory: &mut Inventory) {
+        inventory.count(&self.allocation, -1);
+        if let Some(uid) = self.allocated_uid() {
+            inventory.allocating.remove(uid);
+        }
+    }
+
+    fn allocated_uid(&self) -> Option<&String> {
+        match &self.claim {
+            Target::Existing(claim) if !self.allocation.is_null() => Some(&claim.metadata.uid),
+            _ => None,
+        }
+    }
+}
+
+/// Whether all claims of the pod exist and can be used by it. Until then, it is not tried.
+pub(crate) fn are_present(pod: &Pod, inventory: &Inventory) -> bool {
+    pod.device_claims().all(|(key, is_own)| {
+        inventory.claim(&key).is_some_and(|claim| {
+            let owner = claim.metadata.controller();
+            !claim.metadata.deleting()
+                && (!is_own || owner.is_some_and(|owner| owner.uid == pod.metadata.uid))
+        })
+    })
+}
+
+/// The claim for extended resources that still holds devices for an interrupted attempt.
+pub(crate) fn left_over(pod: &Pod, inventory: &Inventory) -> Option<Arc<Object>> {
+    let name = &pod.status.extended_resource_claim_status.as_ref()?.resource_claim_name;
+    let claim = inventory.claim(&runtime::Key::new(pod.metadata.namespace.as_str(), name.as_str()))?;
+    at(&claim.tree, "status.allocation").map(|_| Arc::clone(claim))
+}
+
+impl<'a> DeviceClaims<'a> {
+    /// An error if the pod can run on no node. `extended` has the resources of the pod that a class provides.
+    pub(crate) fn of(pod: &'a Pod, extended: &[String], inventory: &'a Inventory) -> Result<Self, String> {
+        let mut all = DeviceClaims {
+            pod,
+            inventory,
+            allocated: Vec::new(),
+            unallocated: Vec::new(),
+            requests: Vec::new(),
+            extended: Vec::new(),
+            retreats: Cell::new(0),
+            failure: OnceCell::new(),
+            misplaced: OnceCell::new(),
+        };
+        let mut seen = std::collections::BTreeSet::new();
+        for (key, _) in pod.device_claims().filter(|(key, _)| seen.insert(key.clone())) {
+            all.add(inventory.claim(&key).ok_or_else(|| format!("could not find ResourceClaim \"{key}\""))?)?;
+        }
+        for resource in extended {
+            let Some(class) = inventory.class_of(resource) else { continue };
+            let translated = translate(pod, resource, &class.metadata.name);
+            let mut requests = Vec::new();
+            for request in &translated.requests {
+                let options = Alternative::all(request, &pod.metadata.key(), inventory)?;
+                requests.push(Request { claim: all.unallocated.len(), constraints: &[], options });
+            }
+            all.extended.push(Extended { resource: resource.clone(), translated, requests });
+        }
+        Ok(all)
+    }
+
+    fn add(&mut self, claim: &'a Arc<Object>) -> Result<(), String> {
+        let key = claim.metadata.key();
+        if let Some(allocation) = at(&claim.tree, "status.allocation") {
+            if self.other_users(claim) >= CONSUMERS_MAX {
+                return Err("resourceclaim in use".to_owned());
+            }
+            self.allocated.push((claim, Reach::of(allocation)));
+            return Ok(());
+        }
+        if self.inventory.allocating.contains(&claim.metadata.uid) {
+            return Err(format!("resource claim {key} is in the process of being allocated"));
+        }
+        let constraints = list_at(&claim.tree, "spec.devices.constraints");
+        for request in list_at(&claim.tree, "spec.devices.requests") {
+            let options = Alternative::all(request, &key, self.inventory)?;
+            self.requests.push(Request { claim: self.unallocated.len(), constraints, options });
+        }
+        self.unallocated.push(claim);
+        Ok(())
+    }
+
+    fn other_users(&self, claim: &Object) -> usize {
+        list_at(&claim.tree, "status.reservedFor")
+            .iter()
+            .filter(|user| user["uid"] != self.pod.metadata.uid)
+            .count()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.allocated.is_empty() && self.unallocated.is_empty() && self.extended.is_empty()
+    }
+
+    /// Returns the reason against a node with these resources of its own.
+    pub(crate) fn reject(&self, node: &Node, allocatable: &Amounts) -> Option<Rejection> {
+        if self.is_empty() {
+            return None;
+        }
+        let reason = match self.search(node, allocatable, &self.retreats) {
+            Err(Miss::Unavailable) => "cannot allocate all claims",
+            Err(Miss::TooHard) => "timed out trying to allocate devices",
+            Err(Miss::Selector(why)) => {
+                self.failure.get_or_init(|| why);
+                "cannot allocate all claims"
+            }
+            Ok(_) => {
+                let (claim, _) = self.allocated.iter().find(|(_, reach)| !reach.includes(node))?;
+                if self.other_users(claim) == 0 {
+                    self.misplaced.get_or_init(|| Arc::clone(claim));
+                }
+                "resourceclaim not available on the node"
+            }
+        };
+        Some(Rejection::new(Plugin::DynamicResources, reason, true))
+    }
+
+    /// Higher the more of the preferred alternatives a suitable node has.
+    pub(crate) fn score(&self, node: &Node, allocatable: &Amounts) -> i64 {
+        if self.requests.iter().all(|request| request.options.len() == 1) {
+            return 0;
+        }
+        let mut picks = self.search(node, allocatable, &Cell::new(0)).unwrap_or_default();
+        picks.dedup_by(|one, other| std::ptr::eq(one.option, other.option));
+        let points: usize = picks.iter().map(|pick| ALTERNATIVES_MAX.saturating_sub(pick.option.rank)).sum();
+        i64::try_from(points).unwrap_or(0)
+    }
+
+    /// What must be written for a node. `None` if the node is not suitable.
+    pub(crate) fn choose(&self, node: &Node, allocatable: &Amounts) -> Option<Vec<Reservation>> {
+        let picks = self.search(node, allocatable, &Cell::new(0)).ok()?;
+        let of_claim = |at: usize, owner: &str, configs: &[Value]| {
+            let picks: Vec<&Pick<'_>> = picks.iter().filter(|pick| pick.claim == at).collect();
+            allocation(&picks, owner, configs, &node.metadata.name)
+        };
+        let existing = |claim: &Arc<Object>, allocation| Reservation {
+            claim: Target::Existing(Arc::clone(claim)),
+            allocation,
+        };
+        let mut all: Vec<Reservation> =
+            self.allocated.iter().map(|(claim, _)| existing(claim, Value::Null)).collect();
+        for (at, claim) in self.unallocated.iter().enumerate() {
+            all.push(existing(
+                claim,
+                of_claim(at, &claim.metadata.uid, list_at(&claim.tree, "spec.devices.config")),
+            ));
+        }
+        let (mut requests, mut mappings) = (Vec::new(), Vec::new());
+        for extended in self.extended.iter().filter(|extended| allocatable.get(&extended.resource) == 0) {
+            requests.extend_from_slice(&extended.translated.requests);
+            mappings.extend_from_slice(&extended.translated.mappings);
+        }
+        if !requests.is_empty() {
+            let allocation = of_claim(self.unallocated.len(), &self.pod.metadata.uid, &[]);
+            all.push(Reservation { claim: Target::Extended { requests, mappings }, allocation });
+        }
+        Some(all)
+    }
+
+    fn search(
+        &self,
+        node: &Node,
+        allocatable: &Amounts,
+        retreats: &Cell<usize>,
+    ) -> Result<Vec<Pick<'_>>, Miss> {
+        let extended = self.extended.iter().filter(|extended| allocatable.get(&extended.resource) == 0);
+        let requests: Vec<&Request<'_>> =
+            self.requests.iter().chain(extended.flat_map(|extended| &extended.requests)).collect();
+        if requests.is_empty() { Ok(Vec::new()) } else { search(self.inventory, node, &requests, retreats) }
+    }
+}

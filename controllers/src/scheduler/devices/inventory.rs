@@ -1,0 +1,172 @@
+//! The devices, classes and claims of the cluster, and which devices are in use. Each change updates it in place.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use kinds::resource_claims::DeviceSelector;
+use kinds::tree::{list_at, str_at};
+use runtime::Key;
+use serde_json::Value;
+
+use super::capacity::{Consumed, amount, entries};
+use super::slice::{Device, PoolId, Selector, Slice};
+use crate::views::{Named, Whole};
+
+/// A ResourceClaim or a DeviceClass.
+pub(crate) type Object = Whole<Named>;
+
+/// Number of compiled expressions that are kept.
+const SELECTORS_MAX: usize = 256;
+/// Each class provides the extended resource with this prefix and its name.
+const CLASS_RESOURCE: &str = "deviceclass.resource.kubernetes.io/";
+
+#[derive(Debug, Default)]
+pub(crate) struct Inventory {
+    pub(crate) classes: BTreeMap<Key, Arc<Object>>,
+    claims: BTreeMap<Key, Arc<Object>>,
+    slices: BTreeMap<String, Arc<Slice>>,
+    pools: BTreeMap<PoolId, Pool>,
+    /// The pools with slices for a node. The empty name has those with slices for several nodes.
+    by_node: BTreeMap<String, BTreeSet<PoolId>>,
+    /// Uids of the claims whose allocation is being written.
+    pub(super) allocating: BTreeSet<String>,
+    /// Compiled expressions, and the number of the last one.
+    selectors: Mutex<(BTreeMap<String, Selector>, u64)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Pool {
+    slices: BTreeMap<String, Arc<Slice>>,
+    /// The slices of the latest generation. Empty while some are missing or two devices have the same name.
+    pub(super) current: Vec<Arc<Slice>>,
+    /// The allocated devices by name.
+    pub(super) used: BTreeMap<String, Use>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Use {
+    /// Number of allocations of the whole device. One that is being written counts twice for a moment.
+    pub(super) whole: i64,
+    shares: i64,
+    pub(super) consumed: Consumed,
+}
+
+impl Inventory {
+    pub(crate) fn claim(&self, key: &Key) -> Option<&Arc<Object>> {
+        self.claims.get(key)
+    }
+
+    /// Replaces or removes a claim. Returns whether devices became free.
+    pub(crate) fn set_claim(&mut self, key: Key, claim: Option<Arc<Object>>) -> bool {
+        let old = self.claims.remove(&key);
+        let [before, after] = [&old, &claim]
+            .map(|claim| claim.as_ref().map_or(&Value::Null, |claim| &claim.tree["status"]["allocation"]));
+        self.count(before, -1);
+        self.count(after, 1);
+        let freed = !before.is_null() && before != after;
+        self.claims.extend(claim.map(|claim| (key, claim)));
+        freed
+    }
+
+    /// Counts the devices of an allocation `by` times more.
+    pub(super) fn count(&mut self, allocation: &Value, by: i64) {
+        for result in
+            list_at(allocation, "devices.results").iter().filter(|result| result["adminAccess"] != true)
+        {
+            let id = (str_at(result, "driver").to_owned(), str_at(result, "pool").to_owned());
+            let (pool, name) = (self.pools.entry(id.clone()).or_default(), str_at(result, "device"));
+            let used = pool.used.entry(name.to_owned()).or_default();
+            let count = if result["shareID"].is_null() { &mut used.whole } else { &mut used.shares };
+            *count += by;
+            assert!(*count >= 0, "a device is released only after it was counted");
+            for (capacity, taken) in entries(&result["consumedCapacity"]) {
+                *used.consumed.entry(capacity.clone()).or_default() += i128::from(by) * amount(taken);
+            }
+            if used.whole == 0 && used.shares == 0 {
+                pool.used.remove(name);
+            }
+            self.drop_if_empty(&id);
+        }
+    }
+
+    /// Replaces or removes a slice.
+    pub(crate) fn set_slice(&mut self, name: &str, slice: Option<Arc<Slice>>) {
+        if let Some(old) = self.slices.remove(name) {
+            let pool = self.pools.get_mut(&old.pool).expect("a slice has a pool");
+            pool.slices.remove(name);
+            pool.update();
+            let pools = self.by_node.entry(old.node.clone()).or_default();
+            if !pool.slices.values().any(|other| other.node == old.node) {
+                pools.remove(&old.pool);
+            }
+            if pools.is_empty() {
+                self.by_node.remove(&old.node);
+            }
+            self.drop_if_empty(&old.pool);
+        }
+        let Some(slice) = slice else { return };
+        let pool = self.pools.entry(slice.pool.clone()).or_default();
+        pool.slices.insert(name.to_owned(), Arc::clone(&slice));
+        pool.update();
+        self.by_node.entry(slice.node.clone()).or_default().insert(slice.pool.clone());
+        self.slices.insert(name.to_owned(), slice);
+    }
+
+    fn drop_if_empty(&mut self, id: &PoolId) {
+        if self.pools.get(id).is_some_and(|pool| pool.slices.is_empty() && pool.used.is_empty()) {
+            self.pools.remove(id);
+        }
+    }
+
+    /// The pools that may have devices for a node.
+    pub(super) fn pools(&self, node: &str) -> impl Iterator<Item = (&PoolId, &Pool)> {
+        static NONE: BTreeSet<PoolId> = BTreeSet::new();
+        let of = |node: &str| self.by_node.get(node).unwrap_or(&NONE);
+        of(node).union(of("")).filter_map(|id| self.pools.get_key_value(id))
+    }
+
+    /// The class that provides an extended resource: the newest one, and of those the first by name.
+    pub(crate) fn class_of(&self, resource: &str) -> Option<&Arc<Object>> {
+        if let Some(name) = resource.strip_prefix(CLASS_RESOURCE) {
+            return self.classes.get(&Key::new("", name));
+        }
+        let named = self
+            .classes
+            .values()
+            .rev()
+            .filter(|class| class.tree["spec"]["extendedResourceName"] == resource);
+        named.max_by_key(|class| class.metadata.creation_timestamp)
+    }
+
+    pub(super) fn selector(&self, expression: &str) -> Result<Selector, String> {
+        let (known, last) = &mut *self.selectors.lock().expect("no holder panics");
+        if let Some(selector) = known.get(expression) {
+            return Ok(selector.clone());
+        }
+        if known.len() == SELECTORS_MAX {
+            known.clear();
+        }
+        *last += 1;
+        let selector = Selector { number: *last, program: DeviceSelector::compile(expression)? };
+        known.insert(expression.to_owned(), selector.clone());
+        Ok(selector)
+    }
+}
+
+impl Pool {
+    pub(super) fn devices(&self) -> impl Iterator<Item = &Device> {
+        self.current.iter().flat_map(|slice| &slice.devices)
+    }
+
+    fn update(&mut self) {
+        let latest = self.slices.values().map(|slice| slice.generation).max();
+        self.current =
+            self.slices.values().filter(|slice| Some(slice.generation) == latest).cloned().collect();
+        let is_complete =
+            self.current.iter().all(|slice| usize::try_from(slice.count) == Ok(self.current.len()));
+        let mut names = BTreeSet::new();
+        if !is_complete || !self.devices().all(|device| names.insert(device.name.as_str())) {
+            self.current.clear();
+        }
+    }
+}

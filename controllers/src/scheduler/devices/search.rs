@@ -1,0 +1,200 @@
+//! Finds devices for requests on one node. It takes the first devices that fit, and goes back if a later request then
+//! has none.
+
+use std::cell::Cell;
+
+use kinds::tree::{list_at, str_at};
+use serde_json::Value;
+
+use super::capacity::{self, Consumed, amount, entries};
+use super::inventory::{Inventory, Pool};
+use super::request::{Alternative, Request};
+use super::slice::{Device, PoolId};
+use crate::scheduler::view::Node;
+
+/// Number of devices that the status of a claim can list.
+const CLAIM_DEVICES_MAX: usize = 32;
+/// Number of devices for one pod. It bounds the depth of the recursion.
+const POD_DEVICES_MAX: usize = 512;
+/// Number of times that the searches for one pod may go back, on one node and on all. Constraints make the search
+/// exponential, and other pods wait meanwhile.
+const NODE_RETREATS_MAX: usize = 10_000;
+const POD_RETREATS_MAX: usize = 200_000;
+
+/// A device that a node can use.
+#[derive(Clone, Copy)]
+pub(super) struct Offer<'a> {
+    pub(super) id: &'a PoolId,
+    pool: &'a Pool,
+    pub(super) device: &'a Device,
+}
+
+/// A device that was chosen for a request.
+pub(super) struct Pick<'a> {
+    pub(super) claim: usize,
+    pub(super) option: &'a Alternative<'a>,
+    pub(super) offer: Offer<'a>,
+    /// Empty unless the device is shared.
+    pub(super) consumed: Consumed,
+}
+
+/// Why a search found no devices.
+pub(super) enum Miss {
+    Unavailable,
+    /// The search was given up.
+    TooHard,
+    /// A selector failed, with this message.
+    Selector(String),
+}
+
+struct Search<'a> {
+    offers: Vec<Offer<'a>>,
+    /// Whether the driver of each pool has published all its devices.
+    is_complete: bool,
+    picks: Vec<Pick<'a>>,
+    retreats_left: usize,
+}
+
+/// `retreats` counts how often the searches for this pod went back.
+pub(super) fn search<'a>(
+    inventory: &'a Inventory,
+    node: &Node,
+    requests: &[&'a Request<'a>],
+    retreats: &Cell<usize>,
+) -> Result<Vec<Pick<'a>>, Miss> {
+    let allowed = NODE_RETREATS_MAX.min(POD_RETREATS_MAX - retreats.get());
+    let mut search =
+        Search { offers: Vec::new(), is_complete: true, picks: Vec::new(), retreats_left: allowed };
+    for (id, pool) in inventory.pools(&node.metadata.name) {
+        search.is_complete &= !pool.current.is_empty();
+        let devices = pool.devices().filter(|device| device.reach.includes(node));
+        search.offers.extend(devices.map(|device| Offer { id, pool, device }));
+    }
+    let found = search.serve(requests);
+    retreats.set(retreats.get() + allowed - search.retreats_left);
+    if found? { Ok(search.picks) } else { Err(Miss::Unavailable) }
+}
+
+impl<'a> Search<'a> {
+    fn serve(&mut self, requests: &[&'a Request<'a>]) -> Result<bool, Miss> {
+        let Some(request) = requests.first() else { return Ok(true) };
+        for option in &request.options {
+            // If nothing else depends on the choice, the first free devices are as good as any.
+            let is_independent = requests.len() == 1 && request.constraints.is_empty();
+            let (mut free, mut matching, mut interfere) = (Vec::new(), 0, false);
+            for offer in &self.offers {
+                if is_independent && !interfere && Some(free.len()) == option.count {
+                    break;
+                }
+                if option.selects(&offer.id.0, offer.device).map_err(Miss::Selector)? {
+                    matching += 1;
+                    interfere |= offer.device.tree.get("consumesCounters").is_some();
+                    free.extend(self.pick(request, option, *offer).map(|pick| pick.offer));
+                }
+            }
+            let count = option.count.unwrap_or(if self.is_complete { matching } else { 0 });
+            let of_claim = self.picks.iter().filter(|pick| pick.claim == request.claim).count();
+            let room = (CLAIM_DEVICES_MAX - of_claim).min(POD_DEVICES_MAX - self.picks.len());
+            if (1..=room).contains(&count) && self.take(requests, option, &free, count)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Takes `count` of the devices for the first request, and then serves the others.
+    fn take(
+        &mut self,
+        requests: &[&'a Request<'a>],
+        option: &'a Alternative<'a>,
+        free: &[Offer<'a>],
+        count: usize,
+    ) -> Result<bool, Miss> {
+        if count == 0 {
+            return self.serve(&requests[1..]);
+        }
+        for at in 0..(free.len() + 1).saturating_sub(count) {
+            let Some(pick) = self.pick(requests[0], option, free[at]) else { continue };
+            self.picks.push(pick);
+            if self.take(requests, option, &free[at + 1..], count - 1)? {
+                return Ok(true);
+            }
+            self.picks.pop();
+            self.retreats_left = self.retreats_left.checked_sub(1).ok_or(Miss::TooHard)?;
+        }
+        Ok(false)
+    }
+
+    /// `None` if the device cannot be added to those that are chosen.
+    fn pick(&self, request: &Request<'_>, option: &'a Alternative<'a>, offer: Offer<'a>) -> Option<Pick<'a>> {
+        let device = offer.device;
+        let used = offer.pool.used.get(&device.name).filter(|_| !option.is_admin);
+        let picked = self.picks.iter().filter(|pick| {
+            std::ptr::eq(pick.offer.device, device)
+                && (pick.claim == request.claim || !(option.is_admin || pick.option.is_admin))
+        });
+        let is_used = used.is_some() || picked.clone().next().is_some();
+        if (is_used && !device.is_shared)
+            || used.is_some_and(|used| used.whole > 0)
+            || !option.tolerates(device)
+        {
+            return None;
+        }
+        let mut consumed = Consumed::new();
+        if device.is_shared {
+            let capacities = &device.tree["capacity"];
+            consumed = capacity::consumed(capacities, &option.capacity)?;
+            for (name, wanted) in &consumed {
+                let others = picked.clone().map(|pick| &pick.consumed).chain(used.map(|used| &used.consumed));
+                if others.filter_map(|other| other.get(name)).sum::<i128>() + wanted
+                    > amount(&capacities[name]["value"])
+                {
+                    return None;
+                }
+            }
+        }
+        let pick = Pick { claim: request.claim, option, offer, consumed };
+        let fits = (is_used || option.is_admin || self.has_counters(offer))
+            && request.constraints.iter().all(|constraint| self.fulfills(constraint, &pick));
+        fits.then_some(pick)
+    }
+
+    /// Whether the counters that the device shares with other partitions of the same hardware suffice.
+    fn has_counters(&self, offer: Offer<'_>) -> bool {
+        let is_taken = |device: &&Device| {
+            std::ptr::eq(*device, offer.device)
+                || offer.pool.used.contains_key(&device.name)
+                || self
+                    .picks
+                    .iter()
+                    .any(|pick| std::ptr::eq(pick.offer.device, *device) && !pick.option.is_admin)
+        };
+        list_at(&offer.device.tree, "consumesCounters").iter().all(|wanted| {
+            let name = &wanted["counterSet"];
+            let mut sets = offer.pool.current.iter().flat_map(|slice| &slice.counters);
+            let Some(set) = sets.find(|set| set["name"] == *name) else { return false };
+            let taken = offer
+                .pool
+                .devices()
+                .filter(is_taken)
+                .flat_map(|device| list_at(&device.tree, "consumesCounters"));
+            let taken: Vec<&Value> = taken.filter(|taken| taken["counterSet"] == *name).collect();
+            entries(&wanted["counters"]).all(|(counter, _)| {
+                let of = |tree: &Value| amount(&tree["counters"][counter]["value"]);
+                taken.iter().map(|taken| of(taken)).sum::<i128>() <= of(set)
+            })
+        })
+    }
+
+    fn fulfills(&self, constraint: &Value, new: &Pick<'a>) -> bool {
+        if !new.option.is_named_by(constraint) {
+            return true;
+        }
+        let must_match = constraint.get("matchAttribute").is_some();
+        let name = str_at(constraint, if must_match { "matchAttribute" } else { "distinctAttribute" });
+        let value = |pick: &Pick<'a>| pick.offer.device.attribute(&pick.offer.id.0, name);
+        let mut others =
+            self.picks.iter().filter(|pick| pick.claim == new.claim && pick.option.is_named_by(constraint));
+        value(new).is_some() && others.all(|other| (value(other) == value(new)) == must_match)
+    }
+}

@@ -1,0 +1,133 @@
+//! A ResourceSlice, prepared for many searches.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use kinds::resource_claims::DeviceSelector;
+use kinds::tree::{at, list_at, str_at};
+use runtime::{Metadata, View};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+use crate::scheduler::view::{Node, NodeSelector};
+use crate::views::{Named, Whole};
+
+/// Number of selectors whose results a device remembers. A cluster has a few for each class.
+const RESULTS_MAX: usize = 64;
+
+/// The driver and the name of a pool.
+pub(crate) type PoolId = (String, String);
+
+#[derive(Debug)]
+pub(crate) struct Slice {
+    pub(crate) metadata: Metadata,
+    pub(crate) pool: PoolId,
+    pub(super) generation: i64,
+    /// Number of slices of the pool in this generation.
+    pub(super) count: u64,
+    /// Empty unless all devices belong to one node.
+    pub(super) node: String,
+    pub(super) counters: Vec<Value>,
+    pub(crate) devices: Vec<Device>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Device {
+    pub(crate) name: String,
+    pub(crate) tree: Value,
+    pub(super) reach: Reach,
+    pub(super) is_shared: bool,
+    /// Results by the number of the selector.
+    results: Mutex<BTreeMap<u64, bool>>,
+}
+
+/// The nodes that can use a device.
+#[derive(Debug)]
+pub(super) enum Reach {
+    Node(String),
+    Selected(NodeSelector, Value),
+    All,
+}
+
+/// A compiled expression with a number that no other expression has.
+#[derive(Debug, Clone)]
+pub(super) struct Selector {
+    pub(super) number: u64,
+    pub(super) program: DeviceSelector,
+}
+
+impl View for Slice {
+    fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+}
+
+impl<'de> Deserialize<'de> for Slice {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Whole::<Named>::deserialize(deserializer).map(|whole| Slice::of(&whole))
+    }
+}
+
+impl Slice {
+    fn of(whole: &Whole<Named>) -> Slice {
+        let spec = &whole.tree["spec"];
+        let device = |tree: &Value| Device {
+            name: str_at(tree, "name").to_owned(),
+            reach: Reach::of(if spec["perDeviceNodeSelection"] == true { tree } else { spec }),
+            is_shared: tree["allowMultipleAllocations"] == true,
+            tree: tree.clone(),
+            results: Mutex::default(),
+        };
+        Slice {
+            metadata: whole.metadata.clone(),
+            pool: (str_at(spec, "driver").to_owned(), str_at(spec, "pool.name").to_owned()),
+            generation: spec["pool"]["generation"].as_i64().unwrap_or(0),
+            count: spec["pool"]["resourceSliceCount"].as_u64().unwrap_or(1),
+            node: str_at(spec, "nodeName").to_owned(),
+            counters: list_at(spec, "sharedCounters").to_vec(),
+            devices: list_at(spec, "devices").iter().map(device).collect(),
+        }
+    }
+}
+
+impl Device {
+    pub(super) fn matches(&self, driver: &str, selector: &Selector) -> Result<bool, String> {
+        let mut results = self.results.lock().expect("no holder panics");
+        if let Some(known) = results.get(&selector.number) {
+            return Ok(*known);
+        }
+        let matches = selector.program.matches(driver, &self.tree)?;
+        if results.len() == RESULTS_MAX {
+            results.pop_first();
+        }
+        results.insert(selector.number, matches);
+        Ok(matches)
+    }
+
+    /// An attribute by its name with a domain. The slice may leave out the domain of its driver.
+    pub(super) fn attribute(&self, driver: &str, name: &str) -> Option<&Value> {
+        let attributes = &self.tree["attributes"];
+        attributes.get(name).or_else(|| attributes.get(name.strip_prefix(driver)?.strip_prefix('/')?))
+    }
+}
+
+impl Reach {
+    /// Reads the fields `nodeName` and `nodeSelector` of a slice, a device or an allocation.
+    pub(super) fn of(tree: &Value) -> Reach {
+        match (str_at(tree, "nodeName"), at(tree, "nodeSelector")) {
+            ("", None) => Reach::All,
+            ("", Some(nodes)) => {
+                Reach::Selected(serde_json::from_value(nodes.clone()).unwrap_or_default(), nodes.clone())
+            }
+            (name, _) => Reach::Node(name.to_owned()),
+        }
+    }
+
+    pub(super) fn includes(&self, node: &Node) -> bool {
+        match self {
+            Reach::Node(name) => *name == node.metadata.name,
+            Reach::Selected(nodes, _) => nodes.selects(node),
+            Reach::All => true,
+        }
+    }
+}

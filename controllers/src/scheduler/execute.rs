@@ -1,0 +1,252 @@
+//! Carries out the decision for a pod: binds it, or reports why it waits.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kinds::tree::list_at;
+use runtime::{Key, Regarding, Severity, failure};
+use serde_json::{Value, json};
+use values::time;
+
+use super::cycle::{Assignment, Decision};
+use super::devices::claims::Target;
+use super::preempt::Preemption;
+use super::profile::Profile;
+use super::queue::ClusterEvent;
+use super::view::Pod;
+use super::{Scheduler, Try};
+use crate::metrics::Attempt;
+use crate::resources;
+
+/// Length limit of the message of an event in events.k8s.io/v1.
+const NOTE_MAX: usize = 1024;
+
+impl Scheduler {
+    /// Starts the requests for a decision as soon as few enough others are under way.
+    pub(super) async fn execute(self: &Arc<Self>, pod: Arc<Pod>, decision: Decision, attempt: Try) {
+        let permit = Arc::clone(&self.bindings).acquire_owned().await.expect("never closed");
+        let scheduler = Arc::clone(self);
+        tokio::spawn(async move {
+            let ended = |result| scheduler.metrics.scheduling().ended(result, attempt.began.elapsed());
+            match decision {
+                Decision::Node(assignment) => {
+                    // Provisioners and drivers may take minutes, in which other pods are bound.
+                    if !assignment.volumes.is_empty() || has_device_with(&assignment, "bindingConditions") {
+                        drop(permit);
+                    }
+                    scheduler.assign(&pod, &assignment, &attempt).await;
+                }
+                Decision::Unschedulable { message, preemption, misplaced, .. } => {
+                    ended(Attempt::Unschedulable);
+                    if let Some(claim) = misplaced {
+                        scheduler.give_up(&pod, &claim.tree).await;
+                    }
+                    scheduler.warn(&pod, &message);
+                    scheduler.report(&pod, &message, &preemption).await;
+                }
+                Decision::Failed(why) => {
+                    ended(Attempt::Error);
+                    scheduler.warn(&pod, &why);
+                    scheduler.write_condition(&pod, ("SchedulerError", &why), None).await;
+                }
+                Decision::Wait => {}
+            }
+        });
+    }
+
+    /// Writes why the pod waits, and evicts pods for it.
+    async fn report(&self, pod: &Pod, message: &str, preemption: &Preemption) {
+        let nominated = match preemption {
+            Preemption::Evict(victims) => Some(victims.node.as_str()),
+            Preemption::Useless(_) => Some(""),
+            Preemption::NotNow(_) => None,
+        };
+        self.write_condition(pod, ("Unschedulable", message), nominated).await;
+        if let Preemption::Evict(victims) = preemption
+            && let Err(error) = self.evict_all(pod, victims).await
+        {
+            let what = failure::message(&error);
+            tracing::warn!(pod = %pod.metadata.key(), error = %what, "failed to evict pods of a lower priority");
+            self.lock().pending.failed(&pod.metadata.uid);
+            self.changed.notify_one();
+        }
+    }
+
+    async fn assign(&self, pod: &Pod, assignment: &Assignment, attempt: &Try) {
+        let mut reserved = Vec::new();
+        let mut bound = self.prepare(pod, assignment, &attempt.profile, &mut reserved).await.map_err(Some);
+        if bound.is_ok() {
+            self.release(assignment, has_device_with(assignment, "shareID"));
+            bound = self.bind(pod, &assignment.node).await;
+        } else {
+            self.release(assignment, true);
+        }
+        let scheduling = self.metrics.scheduling();
+        scheduling
+            .ended(if bound.is_ok() { Attempt::Scheduled } else { Attempt::Error }, attempt.began.elapsed());
+        if let Err(why) = bound {
+            for claim in &reserved {
+                self.give_up(pod, claim).await;
+            }
+            return self.unbind(pod, why).await;
+        }
+        let waited = Timestamp::now().duration_since(attempt.queued);
+        scheduling.bound(attempt.attempts, Duration::try_from(waited).unwrap_or_default());
+        let text = format!("Successfully assigned {} to {}", pod.metadata.key(), assignment.node);
+        self.single_event(pod, pod, ("Scheduled", "Binding"), text).await;
+    }
+
+    /// Writes the volumes and devices of the pod.
+    async fn prepare(
+        &self,
+        pod: &Pod,
+        assignment: &Assignment,
+        profile: &Profile,
+        reserved: &mut Vec<Value>,
+    ) -> Result<(), String> {
+        if !assignment.volumes.is_empty() {
+            let bound = self.bind_volumes(&assignment.node, &assignment.volumes, profile.volumes_max).await;
+            bound
+                .map_err(|why| format!("running PreBind plugin \"VolumeBinding\": binding volumes: {why}"))?;
+        }
+        let written = self.reserve(pod, &assignment.devices, reserved, profile.devices_max).await;
+        written.map_err(|why| format!("running PreBind plugin \"DynamicResources\": {why}"))
+    }
+
+    /// Stops keeping volumes and devices for a pod: their objects say so now, or will not. That `frees` devices if they were
+    /// not written, or if their shares were counted twice.
+    fn release(&self, assignment: &Assignment, frees: bool) {
+        if assignment.volumes.is_empty() && assignment.devices.is_empty() {
+            return;
+        }
+        let (mut state, now) = (self.lock(), Timestamp::now());
+        state.snapshot.storage.release(&assignment.volumes);
+        for reservation in &assignment.devices {
+            reservation.release(&mut state.snapshot.devices);
+            if let Target::Existing(claim) = &reservation.claim {
+                state.pending.on_claim(&claim.metadata.key(), now);
+            }
+        }
+        if frees {
+            state.pending.on_event(ClusterEvent::Devices, now);
+        }
+        self.changed.notify_one();
+    }
+
+    /// The error has no reason if the pod was deleted.
+    async fn bind(&self, pod: &Pod, node: &str) -> Result<(), Option<String>> {
+        if let Some(extender) =
+            self.extenders.iter().find(|one| !one.bind.is_empty() && one.is_interested(pod))
+        {
+            return extender.bind(pod, node).await.map_err(Some);
+        }
+        let (namespace, name) = (pod.metadata.namespace.as_str(), pod.metadata.name.as_str());
+        let binding = json!({
+            "apiVersion": "v1",
+            "kind": "Binding",
+            "metadata": { "name": name, "namespace": namespace, "uid": pod.metadata.uid },
+            "target": { "kind": "Node", "name": node },
+        });
+        let bound = self.client.create(&resources::PODS, (namespace, name, "binding"), &binding).await;
+        bound.map(drop).map_err(|error| {
+            (!failure::is_not_found(&error))
+                .then(|| format!("running Bind plugin \"DefaultBinder\": {}", failure::message(&error)))
+        })
+    }
+
+    /// Returns a pod to the queue, and reports the reason if there is one.
+    async fn unbind(&self, pod: &Pod, why: Option<String>) {
+        let uid = &pod.metadata.uid;
+        let now = Timestamp::now();
+        let key = Key::new(pod.metadata.namespace.clone(), pod.metadata.name.clone());
+        let live = self.pods.get(&key).filter(|live| live.metadata.uid == *uid);
+        let is_done = {
+            let mut state = self.lock();
+            let still_assumed = state.assumed.remove(uid);
+            if still_assumed {
+                state.remove_placed(uid, now);
+            }
+            match live {
+                Some(live) if still_assumed && self.is_schedulable(&live) => {
+                    state.pending.put(live, now);
+                    state.pending.failed(uid);
+                    false
+                }
+                _ => true,
+            }
+        };
+        self.changed.notify_one();
+        if let Some(text) = why.filter(|_| !is_done) {
+            self.warn(pod, &text);
+            self.write_condition(pod, ("SchedulerError", &text), None).await;
+        }
+    }
+
+    /// Writes the condition `PodScheduled`, and the node for which the pod is nominated if that is decided.
+    async fn write_condition(&self, pod: &Pod, (reason, message): (&str, &str), nominated: Option<&str>) {
+        let old = pod.condition("PodScheduled");
+        let same =
+            old.is_some_and(|old| old.status == "False" && old.reason == reason && old.message == message);
+        let nominated = nominated.filter(|node| *node != pod.status.nominated_node_name);
+        if same && nominated.is_none() {
+            return;
+        }
+        let mut condition = json!({
+            "type": "PodScheduled",
+            "status": "False",
+            "reason": reason,
+            "message": message,
+            "observedGeneration": pod.metadata.generation,
+            "lastProbeTime": Value::Null,
+        });
+        if old.is_none_or(|old| old.status != "False") {
+            condition["lastTransitionTime"] = time::format(Timestamp::now()).into();
+        }
+        let mut status = json!({ "conditions": [condition] });
+        if let Some(node) = nominated {
+            status["nominatedNodeName"] = if node.is_empty() { Value::Null } else { node.into() };
+        }
+        self.patch_status(pod, json!({ "status": status })).await;
+    }
+
+    fn warn(&self, pod: &Pod, message: &str) {
+        let Some((_, recorder)) = self.profile(pod) else { return };
+        let regarding = Regarding::new(&resources::PODS, &pod.metadata);
+        recorder.event_of_action(
+            regarding,
+            Severity::Warning,
+            ("FailedScheduling", "Scheduling"),
+            shortened(message),
+        );
+    }
+
+    /// Writes an event about `pod` in the name of the scheduler of `scheduled`.
+    pub(super) async fn single_event(&self, scheduled: &Pod, pod: &Pod, why: (&str, &str), message: String) {
+        if let Some((_, recorder)) = self.profile(scheduled) {
+            recorder.write_single(Regarding::new(&resources::PODS, &pod.metadata), why, message).await;
+        }
+    }
+}
+
+/// Whether the allocation of one of the devices has this field.
+fn has_device_with(assignment: &Assignment, field: &str) -> bool {
+    let mut allocations = assignment.devices.iter().map(|reservation| match &reservation.claim {
+        Target::Existing(claim) if reservation.allocation.is_null() => &claim.tree["status"]["allocation"],
+        _ => &reservation.allocation,
+    });
+    allocations.any(|allocation| {
+        list_at(allocation, "devices.results").iter().any(|result| result.get(field).is_some())
+    })
+}
+
+fn shortened(message: &str) -> String {
+    if message.len() <= NOTE_MAX {
+        return message.to_owned();
+    }
+    let mut end = NOTE_MAX - " ...".len();
+    while !message.is_char_boundary(end) {
+        end -= 1;
+    }
+    format!("{} ...", &message[..end])
+}

@@ -1,0 +1,90 @@
+//! Results that pods with the same requirements share, such as the replicas of a Deployment.
+//!
+//! The first pod of a class counts the pods of the cluster that its rules select. For each further one, only the pods that
+//! were placed or removed since then are counted, and only their nodes are examined again.
+
+use std::sync::Arc;
+
+use super::affinity::Affinities;
+use super::filter::Wanted;
+use super::plugin::{Reasons, Rejection};
+use super::preferences::Preferences;
+use super::profile::Profile;
+use super::score::Local;
+use super::snapshot::Snapshot;
+use super::victims::Victims;
+use super::view::Pod;
+
+/// Number of classes that are remembered. Each takes about 100 bytes for each node.
+const CLASSES_MAX: usize = 16;
+
+/// The classes that were used last, the latest at the end.
+#[derive(Default)]
+pub(crate) struct Memo(Vec<Class>);
+
+pub(crate) struct Class {
+    /// The first pod, which stands for all.
+    pub(crate) wanted: Wanted,
+    pub(crate) affinities: Affinities,
+    pub(crate) preferences: Preferences,
+    /// By the slot of the node.
+    pub(crate) rows: Vec<Row>,
+    /// Position in the journal of the snapshot up to which the results hold.
+    position: u64,
+}
+
+/// The results that depend only on one node and its pods. Each is computed when it is needed.
+#[derive(Clone, Default)]
+pub(crate) struct Row {
+    pub(crate) filter: Option<Result<(), Rejection>>,
+    pub(crate) score: Option<Local>,
+    pub(crate) victims: Option<Result<Arc<Victims>, Reasons>>,
+}
+
+impl Memo {
+    /// The class of a pod, with the state of the snapshot.
+    pub(crate) fn class(
+        &mut self,
+        pod: &Arc<Pod>,
+        profile: &Arc<Profile>,
+        snapshot: &Snapshot,
+    ) -> &mut Class {
+        let known =
+            self.0.iter().rposition(|class| class.wanted.pod.is_like(pod)).map(|at| self.0.remove(at));
+        let class = known
+            .and_then(|class| class.updated(snapshot))
+            .unwrap_or_else(|| Class::new(pod, profile, snapshot));
+        if self.0.len() == CLASSES_MAX {
+            self.0.remove(0);
+        }
+        self.0.push(class);
+        self.0.last_mut().expect("pushed above")
+    }
+}
+
+impl Class {
+    fn new(pod: &Arc<Pod>, profile: &Arc<Profile>, snapshot: &Snapshot) -> Class {
+        let wanted = Wanted::new(pod, profile, snapshot);
+        Class {
+            affinities: Affinities::of(&wanted, snapshot),
+            preferences: Preferences::of(&wanted, snapshot),
+            wanted,
+            rows: vec![Row::default(); snapshot.slots()],
+            position: snapshot.position(),
+        }
+    }
+
+    /// `None` if the snapshot has changed in other ways than its journal says.
+    fn updated(mut self, snapshot: &Snapshot) -> Option<Class> {
+        for moved in snapshot.since(self.position)? {
+            self.rows[moved.slot] = Row::default();
+            if let Some((node, _)) = snapshot.slot(moved.slot) {
+                self.affinities.shift(&self.wanted, snapshot, (&moved.placed, node), moved.by);
+                self.preferences.shift(&self.wanted, snapshot, (&moved.placed, node), moved.by);
+            }
+        }
+        assert_eq!(self.rows.len(), snapshot.slots(), "a change of the slots ends the journal");
+        self.position = snapshot.position();
+        Some(self)
+    }
+}

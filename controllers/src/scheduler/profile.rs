@@ -1,0 +1,104 @@
+//! The settings with which the pods that name one scheduler are placed. The defaults are upstream's.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::plugin::{Plugin, Plugins};
+use super::view::{NodeAffinity, SpreadConstraint};
+
+/// The scheduler of pods that name none.
+pub(crate) const DEFAULT_NAME: &str = "default-scheduler";
+pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
+/// Number of suitable nodes that are compared at least.
+const SAMPLE_MIN: usize = 100;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Profile {
+    pub(crate) name: String,
+    /// Share of all nodes after which the search for suitable ones ends. With zero, it depends on their number.
+    pub(crate) sample_percent: usize,
+    pub(crate) filters: Plugins,
+    pub(crate) preempts: bool,
+    /// The plugins that score nodes.
+    pub(crate) weights: BTreeMap<Plugin, i64>,
+    /// Extended resources, and domains of them, that need not fit.
+    pub(crate) ignored: Vec<String>,
+    /// The score of a node by the percentage of a resource that is requested; linear between these points.
+    pub(crate) shape: Vec<(i64, i64)>,
+    /// The resources for that score, with weights.
+    pub(crate) scored: Vec<(String, i64)>,
+    /// The resources that should be used evenly.
+    pub(crate) balanced: Vec<(String, i64)>,
+    /// Applies to each pod in addition to its own.
+    pub(crate) added_affinity: NodeAffinity,
+    /// How much a pod prefers the place of pods that require it nearby.
+    pub(crate) hard_affinity_weight: i64,
+    pub(crate) ignores_preferences_of_others: bool,
+    /// For replicas without constraints.
+    pub(crate) default_spread: Vec<SpreadConstraint>,
+    /// Number and percentage of the nodes on which evictions are compared at least.
+    pub(crate) candidates_min: usize,
+    pub(crate) candidates_percent: usize,
+    /// Time for provisioners to create volumes, and for drivers to attach devices.
+    pub(crate) volumes_max: Duration,
+    pub(crate) devices_max: Duration,
+}
+
+impl Default for Profile {
+    fn default() -> Self {
+        let usual = || vec![("cpu".to_owned(), 1), ("memory".to_owned(), 1)];
+        let spread = |key: &str, max_skew| SpreadConstraint {
+            topology_key: key.to_owned(),
+            max_skew,
+            ..Default::default()
+        };
+        Profile {
+            name: DEFAULT_NAME.to_owned(),
+            sample_percent: 0,
+            filters: Plugins::ALL,
+            preempts: true,
+            weights: BTreeMap::from([
+                (Plugin::TaintToleration, 3),
+                (Plugin::NodeAffinity, 2),
+                (Plugin::InterPodAffinity, 2),
+                (Plugin::PodTopologySpread, 2),
+                (Plugin::DynamicResources, 2),
+                (Plugin::NodeResourcesFit, 1),
+                (Plugin::NodeResourcesBalancedAllocation, 1),
+                (Plugin::ImageLocality, 1),
+            ]),
+            ignored: Vec::new(),
+            shape: vec![(0, 100), (100, 0)],
+            scored: usual(),
+            balanced: usual(),
+            added_affinity: NodeAffinity::default(),
+            hard_affinity_weight: 1,
+            ignores_preferences_of_others: false,
+            default_spread: vec![spread(HOSTNAME, 3), spread("topology.kubernetes.io/zone", 5)],
+            candidates_min: 100,
+            candidates_percent: 10,
+            volumes_max: Duration::from_mins(10),
+            devices_max: Duration::from_mins(10),
+        }
+    }
+}
+
+impl Profile {
+    pub(crate) fn weight(&self, plugin: Plugin) -> i64 {
+        self.weights.get(&plugin).copied().unwrap_or(0)
+    }
+
+    /// Number of suitable nodes after which the search ends.
+    pub(crate) fn sample(&self, nodes: usize) -> usize {
+        let percent = match self.sample_percent {
+            0 => 50_usize.saturating_sub(nodes / 125).max(5),
+            percent => percent,
+        };
+        (nodes * percent / 100).max(SAMPLE_MIN)
+    }
+
+    pub(crate) fn ignores(&self, resource: &str) -> bool {
+        let Some((domain, _)) = resource.split_once('/') else { return false };
+        self.ignored.iter().any(|ignored| ignored == resource || ignored == domain)
+    }
+}

@@ -1,0 +1,144 @@
+//! Counts the pods that a topology spread constraint selects in each domain.
+
+use std::collections::BTreeMap;
+
+use runtime::LabelSelector;
+
+use super::filter::{Wanted, node_matches, untolerated};
+use super::rules::with_label_keys;
+use super::snapshot::Snapshot;
+use super::view::{Node, Pod, SpreadConstraint};
+
+/// The owners whose pods are spread by default.
+const OWNERS: [&str; 3] = ["ReplicaSet", "ReplicationController", "StatefulSet"];
+
+pub(crate) struct Spread {
+    pub(crate) constraint: SpreadConstraint,
+    members: Members,
+    /// Number of pods by value of the label. For a hard constraint, empty domains have an entry too.
+    counts: BTreeMap<String, i64>,
+    /// Number of domains by their number of pods.
+    levels: BTreeMap<i64, usize>,
+    /// Whether the constraint selects its own pod.
+    selects_itself: bool,
+}
+
+/// The pods that are spread.
+#[derive(Clone)]
+enum Members {
+    Selected(Option<LabelSelector>),
+    /// The pods with the controller of this uid.
+    Owned(String),
+}
+
+impl Spread {
+    /// The hard or the soft constraints of a pod. Without any, the replicas of an owner and the endpoints of a Service get
+    /// those of the profile.
+    pub(crate) fn all(wanted: &Wanted, snapshot: &Snapshot, hard: bool) -> Vec<Spread> {
+        let pod = &*wanted.pod;
+        let own = &pod.spec.topology_spread_constraints;
+        let members = |constraint: &SpreadConstraint| {
+            if !own.is_empty() {
+                let selector = constraint.label_selector.as_ref();
+                return Some(Members::Selected(with_label_keys(
+                    selector,
+                    &constraint.match_label_keys,
+                    &[],
+                    pod,
+                )));
+            }
+            match pod.metadata.controller().filter(|owner| OWNERS.contains(&owner.kind.as_str())) {
+                Some(owner) => Some(Members::Owned(owner.uid.clone())),
+                None => snapshot.services_selector(pod).map(|selector| Members::Selected(Some(selector))),
+            }
+        };
+        let constraints = if own.is_empty() { &wanted.profile.default_spread } else { own };
+        let constraints = constraints.iter().filter(|constraint| constraint.is_hard() == hard);
+        constraints
+            .filter_map(|constraint| Some(Spread::new(constraint, members(constraint)?, pod, snapshot)))
+            .collect()
+    }
+
+    fn new(constraint: &SpreadConstraint, members: Members, pod: &Pod, snapshot: &Snapshot) -> Spread {
+        let mut spread = Spread {
+            constraint: constraint.clone(),
+            selects_itself: members.include(pod, pod),
+            members: members.clone(),
+            counts: BTreeMap::new(),
+            levels: BTreeMap::new(),
+        };
+        if constraint.is_hard() {
+            snapshot.nodes().for_each(|(node, _)| spread.add(pod, node, 0));
+        }
+        match members {
+            Members::Owned(uid) => snapshot.owned(&uid).for_each(|(node, pods)| spread.add(pod, node, pods)),
+            Members::Selected(_) => {
+                snapshot.pods().for_each(|(placed, node)| spread.shift(pod, &placed.pod, node, 1))
+            }
+        }
+        spread
+    }
+
+    /// Counts `other` on a node `by` times more.
+    pub(crate) fn shift(&mut self, pod: &Pod, other: &Pod, node: &Node, by: i64) {
+        if self.members.include(pod, other) {
+            self.add(pod, node, by);
+        }
+    }
+
+    fn add(&mut self, pod: &Pod, node: &Node, by: i64) {
+        let Some(domain) = self.domain(node).filter(|_| eligible(&self.constraint, pod, node)) else {
+            return;
+        };
+        let before = self.counts.get(domain).copied();
+        if let Some(before) = before {
+            let level = self.levels.remove(&before).expect("each count has a level");
+            self.levels.extend((level > 1).then_some((before, level - 1)));
+        }
+        let after = before.unwrap_or(0) + by;
+        self.counts.insert(domain.to_owned(), after);
+        *self.levels.entry(after).or_default() += 1;
+    }
+
+    pub(crate) fn domain<'a>(&self, node: &'a Node) -> Option<&'a str> {
+        node.metadata.labels.get(&self.constraint.topology_key).map(String::as_str)
+    }
+
+    pub(crate) fn count(&self, domain: &str) -> i64 {
+        self.counts.get(domain).copied().unwrap_or(0)
+    }
+
+    /// How many more pods than the emptiest domain this one would have with the pod.
+    pub(crate) fn skew(&self, domain: &str) -> i64 {
+        let domains = i64::try_from(self.counts.len()).unwrap_or(i64::MAX);
+        let least =
+            self.levels.first_key_value().filter(|_| domains >= self.constraint.min_domains.unwrap_or(1));
+        self.count(domain) + i64::from(self.selects_itself) - least.map_or(0, |(count, _)| *count)
+    }
+}
+
+impl Members {
+    fn include(&self, pod: &Pod, other: &Pod) -> bool {
+        let other = &other.metadata;
+        !other.deleting()
+            && match self {
+                Members::Owned(uid) => other.controller().is_some_and(|owner| owner.uid == *uid),
+                Members::Selected(selector) => {
+                    other.namespace == pod.metadata.namespace
+                        && selector.as_ref().is_some_and(|selector| selector.matches(&other.labels))
+                }
+            }
+    }
+}
+
+/// Whether a node and its pods count for a constraint.
+fn eligible(constraint: &SpreadConstraint, pod: &Pod, node: &Node) -> bool {
+    let honors_affinity = constraint.node_affinity_policy.as_deref() != Some("Ignore");
+    let honors_taints = constraint.node_taints_policy.as_deref() == Some("Honor");
+    let constraints = pod.spec.topology_spread_constraints.iter();
+    constraints
+        .filter(|other| other.when_unsatisfiable == constraint.when_unsatisfiable)
+        .all(|other| node.metadata.labels.contains_key(&other.topology_key))
+        && (!honors_affinity || node_matches(pod, node))
+        && (!honors_taints || untolerated(pod, node).is_none())
+}

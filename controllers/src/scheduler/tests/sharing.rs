@@ -1,0 +1,84 @@
+//! Results that are shared between pods equal those that are computed for each pod.
+
+use proptest::prelude::*;
+
+use super::*;
+
+const NODES: [&str; 4] = ["a1", "a2", "b1", "c1"];
+
+/// A pod of one of eight classes that depend on each other.
+fn of_class(class: usize, number: usize) -> Arc<Pod> {
+    let term = |app: &str, key: &str| json!({ "labelSelector": { "matchLabels": { "app": app } }, "topologyKey": key });
+    let required = |kind: &str, term| json!({ "affinity": { kind: { "requiredDuringSchedulingIgnoredDuringExecution": [term] } } });
+    let spread = |app, action: &str| {
+        let mut constraint = term(app, "zone");
+        merge(&mut constraint, json!({ "maxSkew": 1, "whenUnsatisfiable": action }));
+        json!({ "topologySpreadConstraints": [constraint] })
+    };
+    let liked = json!([{ "weight": 50, "podAffinityTerm": term("0", "zone") }]);
+    let mut spec = match class {
+        0 => cpu("1"),
+        1 | 2 => cpu("3"),
+        3 => required("podAffinity", term("3", "zone")),
+        4 => required("podAntiAffinity", term("1", "zone")),
+        5 => spread("5", "DoNotSchedule"),
+        6 => spread("6", "ScheduleAnyway"),
+        _ => {
+            json!({ "affinity": { "podAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": liked } } })
+        }
+    };
+    spec["priority"] = (class % 3).into();
+    pod(&format!("{class}-{number}"), spec)
+}
+
+proptest! {
+    #[test]
+    fn remembered_results_follow_every_change(steps in prop::collection::vec((0..16, 0..8_usize, 0..4_usize), 60)) {
+        let (mut snapshot, mut memo, profile) = (Snapshot::default(), Memo::default(), Arc::default());
+        NODES.iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
+        for (action, class, number) in steps {
+            let (pod, name) = (of_class(class, number), NODES[number]);
+            snapshot.unplace(&pod.metadata.uid);
+            let shared = result_with(&mut memo, &profile, &pod, &snapshot);
+            prop_assert_eq!(&shared, &result(&pod, &snapshot));
+            match action {
+                0 => snapshot.remove_node(name),
+                1 => snapshot.put_node(node(name, json!({ "metadata": { "labels": { "zone": "a" } } }))),
+                2..=4 => snapshot.nominate(&pod, name),
+                _ => {
+                    snapshot.nominate(&pod, "");
+                    snapshot.place(pod, if NODES.contains(&shared.as_str()) { &shared } else { name });
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_sample_covers_all_zones_and_the_search_reaches_every_node() {
+    let mut snapshot = Snapshot::default();
+    for number in 0..1000 {
+        snapshot.put_node(node(&format!("{number:03}"), json!({})));
+    }
+    let names: Vec<&str> = snapshot.scattered(7).map(|(node, _)| node.metadata.name.as_str()).collect();
+    let distinct = |names: &[&str], digits: usize| {
+        names.iter().map(|name| &name[..digits]).collect::<std::collections::BTreeSet<_>>().len()
+    };
+    assert_eq!((distinct(&names[..30], 1), distinct(&names, 3)), (10, 1000));
+    assert_eq!(
+        result(&pod("w", json!({ "nodeSelector": { "kubernetes.io/hostname": "999" } })), &snapshot),
+        "999"
+    );
+}
+
+#[test]
+fn the_endpoints_of_a_service_are_spread() {
+    let (mut snapshot, mut memo, profile) = (Snapshot::default(), Memo::default(), Arc::default());
+    for (name, other) in [("a1", "w1"), ("a2", "x1")] {
+        snapshot.put_node(node(name, json!({})));
+        snapshot.place(pod(other, json!({})), name);
+    }
+    assert_eq!(result_with(&mut memo, &profile, &pod("w2", json!({})), &snapshot), "a1");
+    snapshot.set_service(runtime::Key::new("a", "w"), [("app".to_owned(), "w".to_owned())].into());
+    assert_eq!(result_with(&mut memo, &profile, &pod("w2", json!({})), &snapshot), "a2");
+}

@@ -1,0 +1,41 @@
+//! An object as a JSON tree, which a cache finds by groups that are computed from the tree.
+
+use std::marker::PhantomData;
+use std::ops::Deref;
+
+use runtime::{Metadata, View};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+use super::{Named, Whole};
+
+/// Computes the groups of an object.
+pub(crate) trait Index: Send + Sync + 'static {
+    fn groups(tree: &Value) -> Vec<String>;
+}
+
+pub(crate) struct Indexed<I>(Whole<Named>, PhantomData<I>);
+
+impl<I> Deref for Indexed<I> {
+    type Target = Whole<Named>;
+
+    fn deref(&self) -> &Whole<Named> {
+        &self.0
+    }
+}
+
+impl<'de, I> Deserialize<'de> for Indexed<I> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Whole::deserialize(deserializer).map(|whole| Indexed(whole, PhantomData))
+    }
+}
+
+impl<I: Index> View for Indexed<I> {
+    fn metadata(&self) -> &Metadata {
+        &self.0.metadata
+    }
+
+    fn groups(&self) -> Vec<String> {
+        I::groups(&self.0.tree)
+    }
+}

@@ -1,0 +1,18 @@
+//! The names by which controllers, node agents and drivers refer to a CSI volume.
+
+use sha2::{Digest as _, Sha256};
+
+/// The name in `volumesInUse` and `volumesAttached` of a Node.
+pub fn unique_name(driver: &str, handle: &str) -> String {
+    format!("kubernetes.io/csi/{driver}^{handle}")
+}
+
+/// The name of the VolumeAttachment.
+pub fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
+    format!("csi-{}", digest(&format!("{handle}{driver}{node}")))
+}
+
+/// A form of any text that is valid in names of objects and files.
+pub fn digest(text: &str) -> String {
+    format!("{:x}", Sha256::digest(text))
+}
