@@ -10,6 +10,7 @@ mod certificates;
 mod client;
 pub mod clock;
 pub mod data_dir;
+mod host_shutdown;
 mod joining;
 mod leading;
 mod metrics;
@@ -86,6 +87,8 @@ pub struct ServerConfig {
     pub accept_unreadable_secrets: bool,
     /// Time without a report after which a node is not ready; the default if `None`.
     pub node_grace: Option<SignedDuration>,
+    /// The profiles and extenders of the scheduler; the defaults if `None`.
+    pub scheduler: Option<controllers::scheduler::Config>,
     /// Connections to other servers; `None` for a server that never gets any. Requires a data directory.
     pub peers: Option<PeersConfig>,
     /// What another program has prepared for a server that only it uses.
@@ -136,6 +139,8 @@ pub enum Administrator {
 
 /// A running server.
 pub struct Server {
+    /// `None` without a worker node.
+    shutdown: Option<host_shutdown::HostShutdown>,
     api: ApiServer,
     store: Store,
     stop: CancellationToken,
@@ -183,6 +188,7 @@ impl Server {
             tokens: prepared.tokens,
             metrics: metrics.controllers.clone(),
             is_for_tests: config.test.is_some(),
+            scheduler: config.scheduler.clone().unwrap_or_default(),
             node_grace: config.node_grace.unwrap_or(controllers::NODE_GRACE),
         };
         leading::spawn(&mut tasks, &api, &store, &leader, &stop);
@@ -199,13 +205,14 @@ impl Server {
             let watching = report_exclusion(peers, store.clone(), sender.clone());
             tasks.spawn(stop.clone().run_until_cancelled_owned(watching).map(drop));
         }
+        let mut shutdown = None;
         if let Some(node) = config.node {
             let (clients, serving) = node::Clients::of_server(&api, &material, &node, renewal.dir())?;
             renewal.add_node(serving);
-            node::spawn(&mut tasks, clients, (node, &cluster, &metrics), &stop, sender)?;
+            shutdown = Some(node::spawn(&mut tasks, clients, (node, &cluster, &metrics), &stop, sender)?);
         }
         tasks.spawn(stop.clone().run_until_cancelled_owned(renewal.run()).map(drop));
-        Ok(Self { api, store, stop, peering: prepared.peering, tasks, node, failed })
+        Ok(Self { api, store, stop, peering: prepared.peering, tasks, node, shutdown, failed })
     }
 
     /// An API client with the permissions of the administrator.
@@ -264,6 +271,9 @@ impl Server {
                 None => ended.await,
             },
         };
+        if let Some(shutdown) = &self.shutdown {
+            shutdown.end_pods_if_begun().await;
+        }
         // Transferred first, so that the cluster does not wait for an election.
         self.store.hand_over().await;
         self.stop.cancel();

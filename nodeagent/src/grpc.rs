@@ -10,13 +10,23 @@ use http::uri::PathAndQuery;
 use prost::Message;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status, Streaming};
 
 /// Largest accepted response, in bytes. The runtime permits 16 MiB each for stdout and stderr of an exec.
 const RESPONSE_MAX: usize = 32 << 20;
 /// Time after the timeout of a call in which the server can still report the timeout itself.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(5);
+
+/// A channel to a Unix socket that connects when it is used.
+pub fn unix(path: std::path::PathBuf) -> Channel {
+    Endpoint::from_static("http://localhost").connect_with_connector_lazy(tower::service_fn(
+        move |_: http::Uri| {
+            let path = path.clone();
+            async move { tokio::net::UnixStream::connect(path).await.map(hyper_util::rt::TokioIo::new) }
+        },
+    ))
+}
 
 /// Calls `method`, a path such as `/runtime.v1.RuntimeService/Version`, and returns the encoded response.
 pub async fn unary(

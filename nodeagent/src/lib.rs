@@ -8,6 +8,7 @@ mod cgroups;
 mod container;
 mod events;
 mod grpc;
+mod hardware;
 mod images;
 pub mod logs;
 mod metrics;
@@ -15,7 +16,9 @@ mod node;
 mod objects;
 mod options;
 mod pause;
+mod plugins;
 mod pod;
+mod pressure;
 mod probe;
 pub mod runtime;
 pub mod server;
@@ -23,6 +26,7 @@ mod settings;
 mod shared;
 mod state;
 mod statics;
+mod turns;
 mod uninstall;
 mod usage;
 mod volumes;
@@ -42,7 +46,8 @@ use events::Recorder;
 use images::{Images, Ledger};
 use node::facts::Facts;
 use objects::Objects;
-use pod::supervisor::{self, Pods};
+use pod::pods::Pods;
+use pod::supervisor;
 use runtime::Runtime;
 use shared::Shared;
 use state::State;
@@ -60,8 +65,8 @@ pub enum RunError {
     Serve { address: std::net::SocketAddr, source: server::ServeError },
 }
 
-/// Runs the agent until `shutdown` is cancelled. Containers keep running afterwards, and the next agent on the same
-/// node adopts them.
+/// Runs the agent until `shutdown` is cancelled. Unless the host shuts down, containers keep running
+/// afterwards, and the next agent on the same node adopts them.
 pub async fn run(
     client: kube::Client,
     options: Options,
@@ -79,7 +84,8 @@ pub async fn run_with(
     options: Options,
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
-    for path in [options.pods_dir.join("pods"), options.logs_dir.clone()] {
+    let of_plugins = plugins::discovery::DIRECTORIES.map(|name| options.pods_dir.join(name));
+    for path in [options.pods_dir.join("pods"), options.logs_dir.clone()].into_iter().chain(of_plugins) {
         node::private_directory(&path).map_err(|source| RunError::Directory { path, source })?;
     }
     let pods = Pods::default();
@@ -95,51 +101,63 @@ pub async fn run_with(
             Some(server.renewing(options.renewed_tls.clone(), options.metrics.clone()))
         }
     };
-    let port = server.as_ref().map(server::Server::port);
-    let work = async {
-        let client = ::runtime::Client::new(client);
-        let shared = Arc::new(shared(client, runtime, options, &shutdown).await);
-        let serving = async {
-            if let Some(server) = server {
-                server.run(Arc::clone(&shared), pods.clone(), shutdown.clone()).await;
-            }
-        };
-        let working = async {
-            let (labels, current) = tokio::sync::watch::channel(None);
-            let of_the_cluster = async {
-                let node = node::sync::register(&shared, port).await;
-                labels.send_replace(Some(node.metadata.labels.clone().unwrap_or_default()));
-                tokio::join!(
-                    node::labels::follow(Arc::clone(&shared), labels, shutdown.clone()),
-                    node::sync::run(Arc::clone(&shared), node, port, shutdown.clone()),
-                    volumes::reclaim::run(Arc::clone(&shared), shutdown.clone()),
-                );
-            };
-            // Static pods start while no API server answers.
-            let (files, views) =
-                (statics::Files::follow(&shared, &shutdown), statics::mirror::Views::default());
-            let of_the_pods = async {
-                pause::ensure(shared.runtime.as_ref()).await;
-                let sources = supervisor::Sources { labels: current, files, mirrors: views.clone() };
-                supervisor::run(Arc::clone(&shared), pods.clone(), sources, shutdown.clone()).await;
-            };
-            tokio::join!(
-                of_the_cluster,
-                of_the_pods,
-                statics::mirror::run(Arc::clone(&shared), views.clone(), shutdown.clone()),
-                logs::rotate::run(shared.runtime.as_ref(), pods.clone(), shutdown.clone()),
-                usage::rates::run(shared.options.metrics.clone(), shutdown.clone()),
-            );
-        };
-        // One future for all, so that the port is closed when this function returns. The next agent can then bind it
-        // at once.
-        tokio::join!(serving, working);
+    let (stop, host_stopping) = (shutdown.child_token(), options.host_stopping.clone());
+    let shared = tokio::select! {
+        shared = shared(::runtime::Client::new(client), runtime, options, &stop) => Arc::new(shared),
+        () = stop.cancelled() => return Ok(()),
+        () = host_stopping.cancelled() => return Ok(()),
     };
-    tokio::select! {
-        () = work => {}
-        () = shutdown.cancelled() => {}
+    // One future for all, so that the port is closed when this function returns. The next agent can then bind it at once.
+    let deadline = tokio::select! {
+        () = Box::pin(work(&shared, &pods, server, &stop)) => None,
+        () = stop.cancelled() => None,
+        deadline = pressure::shutdown::end_pods(&shared, &pods) => deadline,
+    };
+    stop.cancel();
+    if let Some(deadline) = deadline {
+        pressure::shutdown::stop_containers(&shared, &pods, deadline).await;
     }
     Ok(())
+}
+
+/// Runs all parts of the agent.
+async fn work(shared: &Arc<Shared>, pods: &Pods, server: Option<server::Server>, stop: &CancellationToken) {
+    let port = server.as_ref().map(server::Server::port);
+    let serving = async {
+        if let Some(server) = server {
+            server.run(Arc::clone(shared), pods.clone(), stop.clone()).await;
+        }
+    };
+    let (labels, current) = tokio::sync::watch::channel(None);
+    let of_the_cluster = async {
+        let node = node::sync::register(shared, port).await;
+        labels.send_replace(Some(node.metadata.labels.clone().unwrap_or_default()));
+        tokio::join!(
+            node::labels::follow(Arc::clone(shared), labels, stop.clone()),
+            node::sync::run(Arc::clone(shared), node, port, stop.clone()),
+            volumes::reclaim::run(Arc::clone(shared), stop.clone()),
+            Box::pin(plugins::discovery::run(shared)),
+        );
+    };
+    // Static pods start while no API server answers.
+    let (files, views) = (statics::Files::follow(shared, stop), statics::mirror::Views::default());
+    let of_the_pods = async {
+        pause::ensure(shared.runtime.as_ref()).await;
+        let sources = supervisor::Sources { labels: current, files, mirrors: views.clone() };
+        supervisor::run(Arc::clone(shared), pods.clone(), sources, stop.clone()).await;
+    };
+    let device_plugins = shared.options.pods_dir.join("device-plugins");
+    tokio::join!(
+        serving,
+        of_the_cluster,
+        of_the_pods,
+        statics::mirror::run(Arc::clone(shared), views.clone(), stop.clone()),
+        logs::rotate::run(shared.runtime.as_ref(), &shared.options.kubelet, pods.clone(), stop.clone()),
+        usage::rates::run(shared.options.metrics.clone(), stop.clone()),
+        Box::pin(pressure::evict::run(shared, pods)),
+        hardware::cpusets::run(shared),
+        shared.devices.listen(&device_plugins),
+    );
 }
 
 /// Waits for the runtime and collects what all workers share.
@@ -154,7 +172,7 @@ async fn shared(
     let recorder = Recorder::new(client, options.node_name.clone());
     let state = State::open(&options.state_dir()).await;
     let images = Images {
-        ledger: Ledger::new(state, runtime.as_ref()).await,
+        ledger: Ledger::new(state.clone(), runtime.as_ref()).await,
         runtime: Arc::clone(&runtime),
         objects: objects.clone(),
         recorder: recorder.clone(),
@@ -170,7 +188,23 @@ async fn shared(
     // The node's status follows later changes.
     let status = runtime.status().await.unwrap_or_default();
     let support = std::sync::RwLock::new(node::support::Support::of(&status));
-    Shared { options, runtime, runtime_name, objects, images, recorder, facts, cgroups, support }
+    Shared {
+        options,
+        runtime,
+        runtime_name,
+        objects,
+        images,
+        recorder,
+        facts,
+        cgroups,
+        support,
+        devices: plugins::devices::Devices::new(state.clone()),
+        state,
+        plugins: Default::default(),
+        turns: Default::default(),
+        strain: Default::default(),
+        cpus_changed: Default::default(),
+    }
 }
 
 /// Waits until the runtime answers, because the agent can do nothing without it.

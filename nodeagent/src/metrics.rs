@@ -1,6 +1,6 @@
 //! The metrics of the node agent, with the names of upstream's kubelet.
 //!
-//! Import circle with `pod::supervisor`: some metrics are read from the running pods when they are requested.
+//! Import circle with `pod::pods`: some metrics are read from the running pods when they are requested.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,7 @@ use values::metrics::{DEFAULT, Histogram, Text};
 
 use crate::cgroups::Cgroups;
 use crate::pod::observed::State;
-use crate::pod::supervisor::Pods;
+use crate::pod::pods::Pods;
 use crate::probe::Kind;
 use crate::probe::counts::{Counts, Results};
 use crate::usage::disk::Sizes;

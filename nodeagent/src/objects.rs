@@ -10,7 +10,7 @@ use ::runtime::failure::is_not_found;
 use ::runtime::{Cache, Client, Resource, Source, Typed};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 /// A token is renewed after this time at the latest, like upstream's.
@@ -75,6 +75,29 @@ impl Objects {
     /// Returns a Secret, if it exists.
     pub async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, kube::Error> {
         optional(self.client.get(&Resource::of::<Secret>(), namespace, name).await)
+    }
+
+    /// Returns an object of any kind, if it exists.
+    pub async fn tree(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Value>, kube::Error> {
+        optional(self.client.get(resource, namespace, name).await)
+    }
+
+    /// Returns an object that a pod needs. The error is a message for an event.
+    pub async fn required(&self, resource: &Resource, namespace: &str, name: &str) -> Result<Value, String> {
+        let read = self.client.get(resource, namespace, name).await;
+        read.map_err(|error| {
+            format!("cannot read the {} {name:?}: {}", resource.kind, ::runtime::failure::message(&error))
+        })
+    }
+
+    /// Returns the end of the token that [`Objects::token`] has returned.
+    pub fn token_expiry(&self, key: &TokenKey) -> Option<Timestamp> {
+        self.tokens.lock().expect("no panic while held").get(key).map(|token| token.expires_at)
     }
 
     /// Returns a token for a pod, from the cache unless it is due for renewal.

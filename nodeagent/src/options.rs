@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::Taint;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::Metrics;
 use crate::settings::Kubelet;
@@ -73,6 +74,8 @@ pub struct Options {
     pub renewed_tls: Option<watch::Receiver<ServerTls>>,
     /// CPU and memory to report instead of the host's, for nodes that share one host.
     pub capacity: Capacity,
+    /// Cancelled when the host shuts down. The agent then ends its pods, and stops.
+    pub host_stopping: CancellationToken,
     /// Where the agent counts its work.
     pub metrics: Metrics,
 }
@@ -145,6 +148,7 @@ impl Options {
             tls: None,
             renewed_tls: None,
             capacity: Capacity::default(),
+            host_stopping: CancellationToken::new(),
             metrics: Metrics::default(),
         }
     }

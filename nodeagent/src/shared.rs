@@ -3,6 +3,7 @@
 use std::sync::{Arc, RwLock};
 
 use k8s_openapi::api::core::v1::Pod;
+use tokio::sync::{Notify, watch};
 
 use crate::Options;
 use crate::cgroups::Cgroups;
@@ -12,8 +13,13 @@ use crate::images::Images;
 use crate::node::facts::Facts;
 use crate::node::support::Support;
 use crate::objects::Objects;
+use crate::plugins::devices::Devices;
+use crate::plugins::registry::Registry;
 use crate::pod::spec;
+use crate::pressure::plan::Strain;
 use crate::runtime::Runtime;
+use crate::state::State;
+use crate::turns::Turns;
 
 /// Handles and constant facts.
 pub struct Shared {
@@ -28,6 +34,13 @@ pub struct Shared {
     pub cgroups: Arc<Cgroups>,
     /// What the runtime supports, as of its last status.
     pub support: RwLock<Support>,
+    pub state: State,
+    pub plugins: Registry,
+    pub devices: Devices,
+    pub turns: Turns,
+    pub strain: watch::Sender<Strain>,
+    /// Notified when CPUs become exclusive or shared.
+    pub cpus_changed: Notify,
 }
 
 impl Shared {

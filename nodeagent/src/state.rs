@@ -52,6 +52,12 @@ pub enum StateError {
     Format { found: u32, path: PathBuf },
 }
 
+impl From<StateError> for String {
+    fn from(error: StateError) -> String {
+        error.to_string()
+    }
+}
+
 /// The open database. Clones share it.
 #[derive(Clone)]
 pub struct State(Arc<Inner>);
@@ -169,6 +175,19 @@ impl State {
         work.await.unwrap_or_else(|error| Err(self.failed("write", io::Error::other(error))))
     }
 
+    /// Writes or removes a record that only one task changes at a time.
+    pub async fn put<T: Record>(&self, key: &str, record: Option<&T>) -> Result<(), StateError> {
+        self.put_encoded(full_key::<T>(key), self.encode(record)?).await
+    }
+
+    /// Readers see the change before the first wait, so that a cancelled caller cannot overtake a later one.
+    async fn put_encoded(&self, key: String, record: Option<Vec<u8>>) -> Result<(), StateError> {
+        self.change(&key, record)?;
+        let state = self.clone();
+        let synced = tokio::task::spawn_blocking(move || state.sync()).await;
+        synced.unwrap_or_else(|error| Err(self.failed("sync", io::Error::other(error))))
+    }
+
     fn database(&self) -> &sled::Db {
         self.0.database.as_ref().expect("taken only when dropped")
     }
@@ -185,17 +204,27 @@ impl State {
 
     /// Writes or removes a record. It is durable afterwards.
     fn write<T: Serialize>(&self, key: &str, value: Option<&T>) -> Result<(), StateError> {
-        let database = self.database();
-        let written = match value {
-            Some(value) => {
-                let value = codec()
-                    .serialize(value)
-                    .map_err(|error| self.failed("encode", io::Error::other(error)))?;
-                database.insert(key, value)
-            }
-            None => database.remove(key),
+        self.change(key, self.encode(value)?)?;
+        self.sync()
+    }
+
+    fn encode<T: Serialize>(&self, value: Option<&T>) -> Result<Option<Vec<u8>>, StateError> {
+        value
+            .map(|value| codec().serialize(value))
+            .transpose()
+            .map_err(|error| self.failed("encode", io::Error::other(error)))
+    }
+
+    fn change(&self, key: &str, value: Option<Vec<u8>>) -> Result<(), StateError> {
+        let changed = match value {
+            Some(value) => self.database().insert(key, value),
+            None => self.database().remove(key),
         };
-        written.and_then(|_| database.flush()).map_err(|error| self.failed("write", error))?;
+        changed.map(drop).map_err(|error| self.failed("write", error))
+    }
+
+    fn sync(&self) -> Result<(), StateError> {
+        self.database().flush().map_err(|error| self.failed("write", error))?;
         self.0.data.sync_data().map_err(|error| self.failed("sync", error))
     }
 

@@ -49,3 +49,9 @@ pub mod containerd {
 pub mod health {
     include!("generated/grpc.health.v1.inc");
 }
+
+/// The messages for storage drivers, device plugins and drivers for ResourceClaims.
+#[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated; documented in plugins.proto")]
+pub mod plugins {
+    include!("generated/plugins.inc");
+}

@@ -59,6 +59,7 @@ pub struct Agent {
     socket: PathBuf,
     client: kube::Client,
     stop: CancellationToken,
+    shutdown: super::host_shutdown::HostShutdown,
     tasks: JoinSet<()>,
     failed: mpsc::Receiver<Failure>,
 }
@@ -102,7 +103,8 @@ impl Agent {
             renewed: Some(renewed),
         };
         let address = node.address;
-        node::spawn(&mut tasks, clients, (node, &known.cluster, &Metrics::default()), &stop, sender)?;
+        let shutdown =
+            node::spawn(&mut tasks, clients, (node, &known.cluster, &Metrics::default()), &stop, sender)?;
         let known = Arc::new(known);
         let mut keep = |task: futures::future::BoxFuture<'static, ()>| {
             tasks.spawn(stop.clone().run_until_cancelled_owned(task).map(drop));
@@ -111,7 +113,7 @@ impl Agent {
         keep(known.clone().renew_client(client.clone(), servers.clone(), name.clone()).boxed());
         keep(known.renew_serving(client.clone(), (name.clone(), address), serving).boxed());
         keep(async move { servers.check().await }.boxed());
-        Ok(Self { name, socket, client, stop, tasks, failed })
+        Ok(Self { name, socket, client, stop, shutdown, tasks, failed })
     }
 
     /// Logs what the node waits for, until it is Ready.
@@ -138,7 +140,7 @@ impl Agent {
         self.stop.clone()
     }
 
-    /// Runs until SIGINT or SIGTERM. The containers continue to run afterwards.
+    /// Runs until SIGINT or SIGTERM. The containers continue to run afterwards, unless the host shuts down.
     ///
     /// # Errors
     /// A component failed and cannot recover.
@@ -147,6 +149,7 @@ impl Agent {
             signal = signalled() => signal,
             Some(failure) = self.failed.recv() => Err(failure),
         };
+        self.shutdown.end_pods_if_begun().await;
         self.stop.cancel();
         let ended = async { while self.tasks.join_next().await.is_some() {} };
         if tokio::time::timeout(STOP_MAX, ended).await.is_err() {

@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::host_shutdown::HostShutdown;
 use super::metrics::Metrics;
 use super::renewal::{NodeServing, server_tls};
 use super::{VERSION, client};
@@ -142,7 +143,7 @@ pub(super) fn spawn(
     (node, cluster, metrics): (Node, &ClusterSettings, &Metrics),
     stop: &CancellationToken,
     failed: mpsc::Sender<Failure>,
-) -> Result<(), Failure> {
+) -> Result<HostShutdown, Failure> {
     netproxy::usable(node.proxy_mode).map_err(|error| {
         Failure::new(Code::Unfit, "cannot start the service proxy").why(error).fix("use --proxy-mode auto")
     })?;
@@ -151,9 +152,13 @@ pub(super) fn spawn(
     options.tls = Some(clients.tls);
     options.renewed_tls = clients.renewed;
     options.metrics = metrics.agent.clone();
+    let shutdown = HostShutdown::default();
+    options.host_stopping = shutdown.begun.clone();
+    let running = shutdown.ended.clone().drop_guard();
     let (cancel, failure) = (stop.clone(), failed.clone());
     let own = netproxy::routes::OwnNode { name: node.name.clone(), client: clients.agent.clone() };
     tasks.spawn(async move {
+        let _running = running;
         if let Err(error) = nodeagent::run(clients.agent, options, cancel).await {
             report(&failure, Failure::new(Code::Other, "the node agent failed").why(causes(&error))).await;
         }
@@ -185,7 +190,7 @@ pub(super) fn spawn(
             report(&failed, Failure::new(Code::Other, "the service proxy failed").why(error)).await;
         }
     });
-    Ok(())
+    Ok(shutdown)
 }
 
 async fn report(failed: &mpsc::Sender<Failure>, failure: Failure) {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use nix::sched::{CloneFlags, setns};
+use nodeagent::Kubelet;
 use serde::{Deserialize, Serialize};
 
 use super::layout::{Cluster, Host, Role};
@@ -40,7 +41,11 @@ pub struct HostProcess {
     host: String,
     #[arg(long)]
     timeout: u64,
-    /// As the flag of `kontiki server`.
+    /// This and the following are the flags of `kontiki server`.
+    #[arg(long, env = "KONTIKI_KUBELET_CONFIG", value_parser = |path: &str| Kubelet::read(path.as_ref()))]
+    kubelet_config: Option<Kubelet>,
+    #[arg(long, env = "KONTIKI_SCHEDULER_CONFIG", value_parser = crate::config::scheduler::read)]
+    scheduler_config: Option<controllers::scheduler::Config>,
     #[arg(long, env = "KONTIKI_NODE_MONITOR_GRACE_PERIOD", default_value = "40s")]
     node_monitor_grace_period: jiff::SignedDuration,
 }
@@ -100,12 +105,13 @@ impl HostProcess {
             public: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
             advertise: SocketAddr::from((host.address(), API_PORT)),
             context: format!("kontiki-{}", cluster.name),
-            node: Some(node(host, &settings)),
+            node: Some(node(host, &settings, self.kubelet_config)),
             cluster: Wishes::default(),
             extra_names: Vec::new(),
             access: compose::Access::default(),
             administrator: compose::Administrator::Privileged,
             accept_unreadable_secrets: false,
+            scheduler: self.scheduler_config,
             node_grace: Some(self.node_monitor_grace_period),
             peers: Some(peers(cluster, host)?),
         };
@@ -130,7 +136,7 @@ impl HostProcess {
         let config = compose::AgentConfig {
             data_dir: host.dir().join("agent"),
             join: Some(compose::Target::new(&server, &token)?),
-            node: node(host, &settings),
+            node: node(host, &settings, self.kubelet_config),
             cluster: Wishes::default(),
         };
         compose::run(async {
@@ -203,21 +209,20 @@ async fn ready(client: kube::Client, host: &Host) -> Result<(), Failure> {
     Ok(())
 }
 
-fn node(host: &Host, settings: &Settings) -> Node {
+fn node(host: &Host, settings: &Settings, kubelet: Option<Kubelet>) -> Node {
     let load = super::about("image load FILE", &host.cluster().name);
     let dir = host.dir();
     let (pods_dir, logs_dir) = match host.has_own_root() {
         true => ("/var/lib/kubelet".into(), "/var/log/pods".into()),
         false => (dir.join("kubelet"), dir.join("log/pods")),
     };
+    let mut kubelet = kubelet.unwrap_or_default().on_shared_disk();
+    kubelet.static_pod_path.get_or_insert(dir.join("static-pods"));
     Node {
         name: host.name.clone(),
         address: host.address().into(),
         pod_cidr: (hosts(host.cluster()).len() == 1).then(|| ONLY_PODS.to_owned()),
-        profile: compose::Profile {
-            kubelet: nodeagent::Kubelet::of_local_node(dir.join("static-pods")),
-            ..compose::Profile::default()
-        },
+        profile: compose::Profile { kubelet, ..compose::Profile::default() },
         runtime_endpoint: host.runtime_socket(),
         pods_dir,
         logs_dir,

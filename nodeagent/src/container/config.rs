@@ -62,6 +62,7 @@ pub fn config(pod: &Pod, container: &Container, parts: Parts<'_>) -> Result<Cont
         envs: envs.collect(),
         mounts: mapped(parts.mounts, &security_context),
         devices: Vec::new(),
+        cdi_devices: Vec::new(),
         labels: labels(pod, container, parts.node_name),
         annotations: annotations(container, parts.attempt),
         log_path: format!("{}/{}.log", container.name, parts.attempt),

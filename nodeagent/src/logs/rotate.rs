@@ -7,26 +7,26 @@ use std::time::Duration;
 use jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
-use crate::pod::supervisor::Pods;
+use crate::Kubelet;
+use crate::pod::pods::Pods;
 use crate::runtime::Runtime;
 
-/// Size in bytes above which a file is rotated; upstream's default.
-const SIZE_MAX: u64 = 10 << 20;
-/// Number of files per container, including the current one; upstream's default.
-const FILES_MAX: usize = 5;
 /// Time between two checks of the sizes.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 
 /// Rotates the logs of running containers until `shutdown`.
-pub async fn run(runtime: &dyn Runtime, pods: Pods, shutdown: CancellationToken) {
+pub async fn run(runtime: &dyn Runtime, settings: &Kubelet, pods: Pods, shutdown: CancellationToken) {
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(CHECK_EVERY) => {}
         }
         for (id, path) in pods.running_logs() {
-            if std::fs::metadata(&path).is_ok_and(|metadata| metadata.len() > SIZE_MAX)
-                && let Err(error) = rotate(runtime, id, &path, Timestamp::now()).await
+            if std::fs::metadata(&path)
+                .is_ok_and(|metadata| metadata.len() > settings.container_log_max_size.0)
+                && let Err(error) = rotate(runtime, id, &path, Timestamp::now())
+                    .await
+                    .and_then(|()| remove_oldest(&path, settings.container_log_max_files))
             {
                 tracing::warn!(%error, log = %path.display(), "failed to rotate log");
             }
@@ -42,7 +42,7 @@ async fn rotate(runtime: &dyn Runtime, id: String, path: &Path, now: Timestamp) 
         std::fs::rename(&aside, path)?;
         return Err(io::Error::other(error));
     }
-    remove_oldest(path)
+    Ok(())
 }
 
 /// Returns the name of the rotated file: `0.log` becomes `0.log.20260701-100000`.
@@ -52,7 +52,8 @@ fn aside(path: &Path, now: Timestamp) -> PathBuf {
     PathBuf::from(name)
 }
 
-fn remove_oldest(path: &Path) -> io::Result<()> {
+/// `files_max` includes the current file.
+fn remove_oldest(path: &Path, files_max: usize) -> io::Result<()> {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
     let prefix = format!("{}.", name.to_string_lossy());
     let mut old: Vec<PathBuf> = std::fs::read_dir(dir)?
@@ -62,7 +63,7 @@ fn remove_oldest(path: &Path) -> io::Result<()> {
         .collect();
     // The names contain the time, so that they sort by age.
     old.sort();
-    let surplus = old.len().saturating_sub(FILES_MAX - 1);
+    let surplus = old.len().saturating_sub(files_max - 1);
     old.into_iter().take(surplus).try_for_each(std::fs::remove_file)
 }
 

@@ -1,11 +1,13 @@
 //! Facts about the host, read once at the start: the host does not change while it runs.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::{Options, Reserved};
+use values::quantity::{Format, Quantity};
 
-/// Memory that pods may not request, in bytes: upstream's threshold for hard eviction. The one for disks is a tenth.
-const MEMORY_RESERVED: u64 = 100 << 20;
+use crate::hardware::machine::Machine;
+use crate::settings::{CpuPolicy, Signal};
+use crate::{Options, Reserved};
 
 /// Facts about the host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -17,6 +19,13 @@ pub struct Facts {
     pub disk_bytes: u64,
     /// What pods may not request.
     pub reserved: Reserved,
+    /// The thresholds of hard eviction. Pods may not request them either.
+    pub margin: Reserved,
+    /// The CPUs that no container gets for itself.
+    pub reserved_cpus: BTreeSet<u32>,
+    pub machine: Machine,
+    /// Bytes by the name of the resource, such as `hugepages-2Mi`.
+    pub huge_pages: BTreeMap<String, u64>,
     pub machine_id: String,
     /// UUID of the mainboard, or the machine id if there is none.
     pub system_uuid: String,
@@ -35,11 +44,27 @@ impl Facts {
         let machine_id = line("/etc/machine-id");
         let uuid = line("/sys/class/dmi/id/product_uuid");
         let uname = rustix::system::uname();
+        let (memory_bytes, disk_bytes) =
+            (options.capacity.memory_bytes.unwrap_or_else(memory), disk(&options.pods_dir));
+        let margin = |signal, capacity| {
+            options.kubelet.eviction_hard.get(&signal).map_or(0, |amount| amount.of(capacity))
+        };
+        let machine = Machine::read(memory_bytes);
+        let reserved_cpus = reserved_cpus(options, &machine);
+        let reserved_millis = options.reserved.cpu_millis.max(1000 * reserved_cpus.len() as u64);
         Facts {
             cpu_millis: options.capacity.cpu_millis.unwrap_or(1000 * cores as u64),
-            memory_bytes: options.capacity.memory_bytes.unwrap_or_else(memory),
-            disk_bytes: disk(&options.pods_dir),
-            reserved: options.reserved,
+            memory_bytes,
+            disk_bytes,
+            reserved: Reserved { cpu_millis: reserved_millis, ..options.reserved },
+            margin: Reserved {
+                cpu_millis: 0,
+                memory_bytes: margin(Signal::Memory, memory_bytes),
+                disk_bytes: margin(Signal::NodeSpace, disk_bytes),
+            },
+            reserved_cpus,
+            machine,
+            huge_pages: huge_pages(Path::new("/sys/kernel/mm/hugepages")),
             system_uuid: if uuid.is_empty() { machine_id.clone() } else { uuid },
             machine_id,
             boot_id: line("/proc/sys/kernel/random/boot_id"),
@@ -56,13 +81,39 @@ impl Facts {
 
     /// Returns the memory that pods may request, in bytes.
     pub fn allocatable_memory(&self) -> u64 {
-        self.memory_bytes.saturating_sub(MEMORY_RESERVED).saturating_sub(self.reserved.memory_bytes)
+        self.memory_bytes
+            .saturating_sub(self.margin.memory_bytes + self.huge_pages.values().sum::<u64>())
+            .saturating_sub(self.reserved.memory_bytes)
     }
 
     /// Returns the space of the file system with the pods' volumes that pods may request, in bytes.
     pub fn allocatable_disk(&self) -> u64 {
-        (self.disk_bytes / 10 * 9).saturating_sub(self.reserved.disk_bytes)
+        self.disk_bytes.saturating_sub(self.margin.disk_bytes).saturating_sub(self.reserved.disk_bytes)
     }
+}
+
+/// The static policy keeps at least one CPU for the containers that share CPUs.
+fn reserved_cpus(options: &Options, machine: &Machine) -> BTreeSet<u32> {
+    let all = machine.cpus.iter().map(|cpu| cpu.id);
+    let named: BTreeSet<u32> =
+        all.clone().filter(|cpu| options.kubelet.reserved_cpus.0.contains(cpu)).collect();
+    if !named.is_empty() || options.kubelet.cpu_manager_policy == CpuPolicy::None {
+        return named;
+    }
+    all.zip(0..options.reserved.cpu_millis.div_ceil(1000).max(1)).map(|(cpu, _)| cpu).collect()
+}
+
+fn huge_pages(directory: &Path) -> BTreeMap<String, u64> {
+    let read = |entry: std::fs::DirEntry| {
+        let kib: u32 =
+            entry.file_name().to_str()?.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
+        let pages: u64 = line(entry.path().join("nr_hugepages").to_str()?).parse().ok()?;
+        Some((
+            format!("hugepages-{}", Quantity::new(i64::from(kib) * 1024, Format::BinarySi)),
+            pages * u64::from(kib) * 1024,
+        ))
+    };
+    std::fs::read_dir(directory).into_iter().flatten().flatten().filter_map(read).collect()
 }
 
 fn line(path: &str) -> String {
@@ -94,5 +145,21 @@ fn go_architecture(arch: &str) -> &str {
         "x86" => "386",
         "powerpc64" => "ppc64le",
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn huge_pages_are_a_resource_and_not_ordinary_memory() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::create_dir(directory.path().join("hugepages-2048kB")).unwrap();
+        std::fs::write(directory.path().join("hugepages-2048kB/nr_hugepages"), "3\n").unwrap();
+        let facts =
+            Facts { huge_pages: huge_pages(directory.path()), memory_bytes: 10 << 20, ..Facts::default() };
+        assert_eq!(facts.huge_pages, [("hugepages-2Mi".to_owned(), 6 << 20)].into());
+        assert_eq!(facts.allocatable_memory(), 4 << 20);
     }
 }

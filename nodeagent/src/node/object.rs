@@ -1,6 +1,6 @@
 //! Content of the Node object at registration, and its status.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -32,6 +32,10 @@ pub struct Observation {
     pub port: Option<u16>,
     /// What the runtime supports.
     pub support: Support,
+    /// For each resource of a device plugin, the number of all devices and of the healthy ones.
+    pub devices: Vec<(String, usize, usize)>,
+    /// Types of the conditions for pressure that are true.
+    pub pressure: BTreeSet<&'static str>,
     pub now: Timestamp,
 }
 
@@ -69,37 +73,43 @@ pub fn fresh(options: &Options, facts: &Facts, observation: &Observation) -> Nod
 
 /// Returns the new status. Conditions that have not changed keep the transition time of `old`.
 pub fn status(options: &Options, facts: &Facts, observation: &Observation, old: &NodeStatus) -> NodeStatus {
-    let quantities = |cpu_millis: u64, memory: u64, disk: u64| -> BTreeMap<String, Quantity> {
-        let cpu = match cpu_millis % 1000 {
-            0 => (cpu_millis / 1000).to_string(),
-            _ => format!("{cpu_millis}m"),
+    let quantities =
+        |cpu_millis: u64, memory: u64, disk: u64, only_healthy: bool| -> BTreeMap<String, Quantity> {
+            let cpu = match cpu_millis % 1000 {
+                0 => (cpu_millis / 1000).to_string(),
+                _ => format!("{cpu_millis}m"),
+            };
+            [
+                ("cpu", cpu),
+                ("memory", format!("{}Ki", memory / 1024)),
+                (
+                    "ephemeral-storage",
+                    if disk == facts.disk_bytes { format!("{}Ki", disk / 1024) } else { disk.to_string() },
+                ),
+                ("pods", options.max_pods.to_string()),
+            ]
+            .into_iter()
+            .chain(
+                facts.huge_pages.iter().map(|(name, bytes)| (name.as_str(), format!("{}Ki", bytes / 1024))),
+            )
+            .chain(observation.devices.iter().map(|(name, all, healthy)| {
+                (name.as_str(), if only_healthy { healthy } else { all }.to_string())
+            }))
+            .map(|(key, value)| (key.to_owned(), Quantity(value)))
+            .collect()
         };
-        [
-            ("cpu", cpu),
-            ("memory", format!("{}Ki", memory / 1024)),
-            (
-                "ephemeral-storage",
-                if disk == facts.disk_bytes { format!("{}Ki", disk / 1024) } else { disk.to_string() },
-            ),
-            ("pods", options.max_pods.to_string()),
-            ("hugepages-1Gi", "0".to_owned()),
-            ("hugepages-2Mi", "0".to_owned()),
-        ]
-        .into_iter()
-        .map(|(key, value)| (key.to_owned(), Quantity(value)))
-        .collect()
-    };
     let address = |type_: &str, address: String| NodeAddress { address, type_: type_.to_owned() };
     let ips = std::iter::once(options.node_ip).chain(options.node_ip_secondary);
     let mut addresses: Vec<NodeAddress> = ips.map(|ip| address("InternalIP", ip.to_string())).collect();
     addresses.push(address("Hostname", options.node_name.clone()));
     NodeStatus {
         addresses: Some(addresses),
-        capacity: Some(quantities(facts.cpu_millis, facts.memory_bytes, facts.disk_bytes)),
+        capacity: Some(quantities(facts.cpu_millis, facts.memory_bytes, facts.disk_bytes, false)),
         allocatable: Some(quantities(
             facts.allocatable_cpu(),
             facts.allocatable_memory(),
             facts.allocatable_disk(),
+            true,
         )),
         conditions: Some(conditions(observation, old.conditions.as_deref().unwrap_or_default())),
         daemon_endpoints: observation
@@ -135,8 +145,18 @@ fn conditions(observation: &Observation, old: &[NodeCondition]) -> Vec<NodeCondi
         ("DiskPressure", "KubeletHasNoDiskPressure", "kubelet has no disk pressure"),
         ("PIDPressure", "KubeletHasSufficientPID", "kubelet has sufficient PID available"),
     ];
-    let fine = fine.map(|(kind, reason, message)| (kind, false, reason, message.to_owned()));
-    let all = fine.into_iter().chain([ready]);
+    let short = [
+        ("KubeletHasInsufficientMemory", "kubelet has insufficient memory available"),
+        ("KubeletHasDiskPressure", "kubelet has disk pressure"),
+        ("KubeletHasInsufficientPID", "kubelet has insufficient PID available"),
+    ];
+    let pressure = fine.into_iter().zip(short).map(|((kind, reason, message), short)| {
+        match observation.pressure.contains(kind) {
+            true => (kind, true, short.0, short.1.to_owned()),
+            false => (kind, false, reason, message.to_owned()),
+        }
+    });
+    let all = pressure.chain([ready]);
     all.map(|(kind, status, reason, message)| {
         let status = if status { "True" } else { "False" };
         let before = old.iter().find(|condition| condition.type_ == kind && condition.status == status);

@@ -89,6 +89,7 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
     let mut stored = node.status.clone().unwrap_or_default();
     let mut cidrs = pod_cidrs(&shared, &node);
     let mut sent: Option<Timestamp> = None;
+    let (mut strain, mut devices) = (shared.strain.subscribe(), shared.devices.offers.subscribe());
     loop {
         // The controllers change the conditions of a node that was silent for a while, and only the node can correct them.
         match get(&shared).await {
@@ -123,6 +124,8 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
+            _ = strain.changed() => {}
+            _ = devices.changed() => tokio::time::sleep(CHECK_EARLY).await,
         }
     }
 }
@@ -210,8 +213,11 @@ async fn observe(shared: &Shared, port: Option<u16>, pod_cidrs: &[String]) -> Ob
         }
     }
     let version = shared.runtime.version().await.unwrap_or_default();
+    let strain = shared.strain.borrow().clone();
     Observation {
-        not_ready,
+        not_ready: not_ready.or_else(|| strain.is_shutting_down.then(|| "node is shutting down".to_owned())),
+        devices: shared.devices.counts(),
+        pressure: strain.conditions,
         images: shared.runtime.images().await.unwrap_or_default(),
         runtime_version: format!(
             "{}://{}",

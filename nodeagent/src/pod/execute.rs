@@ -18,6 +18,8 @@ use super::resources::{self, Amounts, Totals};
 use super::{isolation, resize, spec, start, stop};
 use crate::container::{dns, sandbox};
 use crate::events::Severity;
+use crate::hardware::claims;
+use crate::hardware::grant::{self, Denial};
 use crate::node;
 use crate::shared::Shared;
 use crate::volumes;
@@ -50,6 +52,8 @@ pub enum Update {
     ResizeFailed(Option<(String, Timestamp)>),
     /// The container with this id is stopped because a resize demands a new one.
     Replaced(String),
+    /// The topology policy of the node rejects the pod.
+    Misplaced,
     /// All volumes are unmounted.
     TornDown,
 }
@@ -80,6 +84,7 @@ impl Update {
             Update::Replaced(id) => {
                 memory.replaced.insert(id);
             }
+            Update::Misplaced => memory.is_misplaced = true,
             Update::TornDown => memory.torn_down = true,
         }
     }
@@ -193,13 +198,15 @@ impl Round {
             self.send(Update::Volumes(self.memory.volumes.after_failure(self.now())));
             return Ok(());
         }
+        // Running containers have their hardware, also while its driver is absent.
+        if self.observed.running().next().is_none()
+            && self.unless_cancelled(Box::pin(self.get_hardware())).await != Some(true)
+        {
+            return Ok(());
+        }
         let place = self.shared.place(pod, &self.ips());
-        let context = volumes::Context {
-            objects: &self.shared.objects,
-            pod_dir: &pod_dir,
-            place: &place,
-            now: self.now(),
-        };
+        let context =
+            volumes::Context { shared: &self.shared, pod_dir: &pod_dir, place: &place, now: self.now() };
         match self.unless_cancelled(volumes::set_up(context, pod)).await {
             Some(Ok(refresh_at)) => self.send(Update::Volumes(Volumes::Ready { refresh_at })),
             Some(Err(failure)) => {
@@ -209,6 +216,26 @@ impl Round {
             None => {}
         }
         Ok(())
+    }
+
+    /// Returns whether the pod has its devices and exclusive CPUs.
+    async fn get_hardware(&self) -> bool {
+        let (reason, message) = match grant::assign(&self.shared, &self.pod).await {
+            Ok(()) => match claims::prepare(&self.shared, &self.pod).await {
+                Ok(()) => return true,
+                Err(why) => {
+                    ("FailedPrepareDynamicResources", format!("Failed to prepare dynamic resources: {why}"))
+                }
+            },
+            Err(Denial::Retry(why)) => ("FailedAllocation", format!("Failed to allocate resources: {why}")),
+            Err(Denial::Locality) => {
+                self.send(Update::Misplaced);
+                return false;
+            }
+        };
+        self.shared.recorder.pod(&self.pod, Severity::Warning, reason, message);
+        self.send(Update::Volumes(self.memory.volumes.after_failure(self.now())));
+        false
     }
 
     /// Creates the pod's cgroup. If its containers run already, a resize may be incomplete, and the next plan completes it.
@@ -229,8 +256,7 @@ impl Round {
         let pod_dir = self.shared.options.pod_dir(spec::uid(&self.pod));
         let place = self.shared.place(&self.pod, &self.ips());
         let now = self.now();
-        let context =
-            volumes::Context { objects: &self.shared.objects, pod_dir: &pod_dir, place: &place, now };
+        let context = volumes::Context { shared: &self.shared, pod_dir: &pod_dir, place: &place, now };
         let result = self.unless_cancelled(volumes::update(context, &self.pod)).await;
         // The old content remains if a source cannot be read.
         let refresh_at = match result {
@@ -284,8 +310,18 @@ impl Round {
 
     async fn tear_down(&self) -> Result<(), ()> {
         let pod_dir = self.shared.options.pod_dir(spec::uid(&self.pod));
-        if let Err(error) = volumes::tear_down(&pod_dir) {
-            tracing::warn!(pod = spec::full_name(&self.pod), %error, "failed to unmount volumes");
+        let (shared, uid) = (&self.shared, spec::uid(&self.pod));
+        let released = Box::pin(async {
+            grant::release(shared, uid).await?;
+            claims::release(shared, uid).await?;
+            volumes::tear_down(shared, uid).await.map_err(|error| error.to_string())
+        });
+        if let Err(error) = released.await {
+            tracing::warn!(
+                pod = spec::full_name(&self.pod),
+                error,
+                "failed to release volumes and devices, retrying"
+            );
             return Err(());
         }
         let runtime = self.shared.runtime.as_ref();

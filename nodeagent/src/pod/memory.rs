@@ -80,6 +80,8 @@ pub struct Memory {
     pub volumes: Volumes,
     /// No sandbox is created before this time.
     pub sandbox_retry_at: Option<Timestamp>,
+    /// The topology policy of the node rejects the pod.
+    pub is_misplaced: bool,
     /// Volumes are unmounted and cgroups removed.
     pub torn_down: bool,
 }

@@ -99,6 +99,16 @@ fn computed_qos(pod: &Pod) -> Qos {
     }
 }
 
+/// Whether the node needs the pod, and never evicts it.
+pub fn is_critical(pod: &Pod) -> bool {
+    spec::is_static(pod) || spec::spec(pod).priority.is_some_and(|priority| priority >= CRITICAL)
+}
+
+/// An amount in whole units, unless it is missing or zero.
+pub fn whole(list: Option<&List>, resource: &str) -> Option<u64> {
+    u64::try_from(millis(&list?.get(resource)?.0)? / 1000).ok().filter(|amount| *amount > 0)
+}
+
 /// Converts thousandths of a core to CPU shares.
 pub fn shares(milli_cpu: i128) -> i64 {
     i64::try_from(milli_cpu * 1024 / 1000).unwrap_or(CPU_SHARES_MAX).clamp(CPU_SHARES_MIN, CPU_SHARES_MAX)

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Service, VolumeMount};
-use proto::cri::{Image, Mount, MountPropagation};
+use proto::cri::{ContainerConfig, Device, Image, Mount, MountPropagation};
 
 use super::execute::{Round, START_RETRY, Update};
 use super::image_volumes::{self, ByRuntime};
@@ -20,6 +20,7 @@ use crate::container::env::{self, Environment, Sources};
 use crate::container::sandbox::Isolation;
 use crate::container::{config, files, sandbox};
 use crate::events::Severity;
+use crate::hardware::{claims, cpusets, grant};
 use crate::images::{Outcome, Wanted};
 use crate::probe::attempt::Subject;
 use crate::volumes::{self, subpath};
@@ -141,6 +142,10 @@ async fn create(
     let isolation = isolation.map_err(Failure::new("CreateContainerConfigError")).map_err(record)?;
     let given = Given { environment: &environment, images: &images, isolation: &isolation };
     let described = describe(round, container, image, attempt, given);
+    let described = match described {
+        Ok(config) => with_hardware(round, container, config).await,
+        failed => failed,
+    };
     let config = described.map_err(Failure::new("CreateContainerConfigError")).map_err(record)?;
     let attempt_of_sandbox = round.observed.sandboxes.first().map_or(0, |sandbox| sandbox.attempt);
     let cgroup_parent = round.shared.cgroups.parent(&round.pod);
@@ -149,6 +154,32 @@ async fn create(
         sandbox::config(&round.pod, attempt_of_sandbox, dns, cgroup_parent, &isolation, options);
     let created = round.shared.runtime.create_container(sandbox_id.to_owned(), config, sandbox_config).await;
     created.map_err(|error| record(Failure { reason: "CreateContainerError", message: error.message }))
+}
+
+/// Adds the block volumes, devices and CPUs of the container.
+async fn with_hardware(
+    round: &Round,
+    container: &Container,
+    mut config: ContainerConfig,
+) -> Result<ContainerConfig, String> {
+    let (shared, pod) = (&round.shared, &round.pod);
+    for device in container.volume_devices.iter().flatten() {
+        let volume = spec::spec(pod).volumes.iter().flatten().find(|volume| volume.name == device.name);
+        let path = volume.and_then(|volume| volumes::path(&shared.options.pod_dir(spec::uid(pod)), volume));
+        config.devices.push(Device {
+            container_path: device.device_path.clone(),
+            host_path: path
+                .ok_or_else(|| format!("cannot find volume {:?}", device.name))?
+                .display()
+                .to_string(),
+            permissions: if volume.is_some_and(volumes::is_read_only) { "r" } else { "mrw" }.to_owned(),
+        });
+    }
+    config.cdi_devices = claims::devices(shared, pod, container)?;
+    let limits = config.linux.get_or_insert_default().resources.get_or_insert_default();
+    cpusets::confine(shared, spec::uid(pod), &container.name, limits)?;
+    grant::apply(shared, pod, &container.name, &mut config).await?;
+    Ok(config)
 }
 
 async fn environment(round: &Round, container: &Container) -> Result<Environment, String> {
@@ -185,7 +216,7 @@ fn describe(
     image: &Image,
     attempt: u32,
     given: Given<'_>,
-) -> Result<proto::cri::ContainerConfig, String> {
+) -> Result<ContainerConfig, String> {
     let shared = &round.shared;
     let log_dir = shared.options.pod_log_dir(
         spec::namespace(&round.pod),

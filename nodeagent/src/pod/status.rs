@@ -124,7 +124,8 @@ fn from_containers(view: &View<'_>) -> PodStatus {
     }
 }
 
-fn is_final(status: &PodStatus) -> bool {
+/// Whether the pod has ended and will not run again.
+pub fn is_final(status: &PodStatus) -> bool {
     matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 

@@ -3,7 +3,7 @@
 mod statics;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::runtime::{Event, Resource, Source, Watch};
@@ -14,123 +14,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::admission::{self, Capacity};
 use super::allocation::{self, Waiting};
-use super::observed::Observed;
+use super::pods::{Entry, Pods};
 use super::worker::{self, Assigned, Observation, Target};
 use super::{features, resize, spec};
 use crate::container::{NODE_LABEL, labels};
 use crate::events::Severity;
-use crate::metrics::Numbers;
+use crate::hardware::grant;
 use crate::node::labels::Labels;
 use crate::runtime::Inventory;
 use crate::shared::Shared;
 use crate::statics::{Files, mirror};
-
-/// The pods of this node, for the HTTPS server and the log rotation.
-#[derive(Clone, Default)]
-pub struct Pods {
-    entries: Arc<RwLock<BTreeMap<String, Entry>>>,
-    /// Whether all pods of the node are known.
-    is_listed: watch::Sender<bool>,
-}
-
-/// Longest time that a request waits for an agent that has just started and has not seen its pods yet.
-const START_MAX: Duration = Duration::from_secs(5);
-
-/// One pod, as its worker sees it.
-#[derive(Clone)]
-pub struct Entry {
-    /// The desired state.
-    pub target: watch::Receiver<Target>,
-    /// The observed state.
-    pub observation: watch::Receiver<Observation>,
-}
-
-impl Pods {
-    /// Finds a pod by namespace and name. If two pods have the same name, the newer one is returned.
-    pub fn find(&self, namespace: &str, name: &str) -> Option<Entry> {
-        let pods = self.entries.read().expect("no panic while held");
-        let mut same: Vec<&Entry> = pods
-            .values()
-            .filter(|entry| {
-                let target = entry.target.borrow();
-                spec::namespace(&target.pod) == namespace && spec::name(&target.pod) == name
-            })
-            .collect();
-        same.sort_by_key(|entry| {
-            let target = entry.target.borrow();
-            (!target.removed, target.pod.metadata.creation_timestamp.clone().map(|time| time.0))
-        });
-        same.pop().cloned()
-    }
-
-    /// Finds a pod whose state in the runtime is known. An agent that has just started waits for both, so that it
-    /// never answers that a running container does not exist.
-    pub async fn find_observed(&self, namespace: &str, name: &str) -> Option<Entry> {
-        let found = async {
-            // Fails only if the supervisor has ended. Then what is known must do.
-            let _ = self.is_listed.subscribe().wait_for(|listed| *listed).await;
-            if let Some(mut entry) = self.find(namespace, name) {
-                // The receiver in the map has never seen a value, so that this waits for the first one only.
-                let _ = entry.observation.changed().await;
-            }
-        };
-        // After that time, the answer is the one for what is known.
-        let _ = tokio::time::timeout(START_MAX, found).await;
-        self.find(namespace, name)
-    }
-
-    /// Whether there is a pod with this uid.
-    pub fn contains(&self, uid: &str) -> bool {
-        self.entries.read().expect("no panic while held").contains_key(uid)
-    }
-
-    /// Returns the running containers with their log files.
-    pub fn running_logs(&self) -> Vec<(String, std::path::PathBuf)> {
-        let pods = self.entries.read().expect("no panic while held");
-        let logs = |entry: &Entry| {
-            let observed = Arc::clone(&entry.observation.borrow().observed);
-            observed
-                .running()
-                .map(|container| (container.id.clone(), container.log_path.clone().into()))
-                .collect::<Vec<_>>()
-        };
-        pods.values().flat_map(logs).collect()
-    }
-
-    /// Returns all pods with what the runtime has of them.
-    pub(crate) fn observed(&self) -> Vec<(Arc<Pod>, Arc<Observed>)> {
-        let pods = self.entries.read().expect("no panic while held");
-        let known = |entry: &Entry| {
-            (Arc::clone(&entry.target.borrow().pod), Arc::clone(&entry.observation.borrow().observed))
-        };
-        pods.values().map(known).collect()
-    }
-
-    /// Counts the sandboxes and containers.
-    pub(crate) fn numbers(&self) -> Numbers {
-        let pods = self.entries.read().expect("no panic while held");
-        let mut numbers = Numbers::default();
-        for entry in pods.values() {
-            let observed = Arc::clone(&entry.observation.borrow().observed);
-            numbers.pods += usize::from(observed.sandboxes.iter().any(|sandbox| sandbox.ready));
-            numbers.containers.extend(observed.containers.iter().map(|container| container.state));
-        }
-        numbers
-    }
-
-    /// Returns all pods with their current status.
-    pub fn all(&self) -> Vec<Pod> {
-        let pods = self.entries.read().expect("no panic while held");
-        let entries = pods.values().filter(|entry| !entry.target.borrow().removed);
-        entries
-            .map(|entry| {
-                let mut pod = Pod::clone(&entry.target.borrow().pod);
-                pod.status = Some((*entry.observation.borrow().status).clone());
-                pod
-            })
-            .collect()
-    }
-}
 
 struct Handle {
     target: watch::Sender<Target>,
@@ -308,19 +201,28 @@ impl Supervisor {
             self.shared.recorder.pod(&pod, Severity::Warning, &refused.reason, refused.message.clone());
         }
         let object = Some(uid.clone());
-        self.assign(uid, Target { pod: Arc::new(pod), object, removed: false, refused, deferred: None });
+        self.assign(
+            uid,
+            Target { pod: Arc::new(pod), object, removed: false, refused, deferred: None, ending: None },
+        );
     }
 
     /// Allocates the resources of resized pods that fit beside the others.
     fn accept_resizes(&mut self) {
         for wanted in self.resizes.in_order() {
             let uid = spec::uid(&wanted).to_owned();
-            let fits = self.fits(&wanted);
+            let mut fits = self.fits(&wanted);
             let Some(handle) = self.handles.get(&uid) else {
                 self.resizes.take(&uid);
                 continue;
             };
             let recorder = &self.shared.recorder;
+            if grant::is_pinned(&self.shared, &wanted)
+                || grant::is_pinned(&self.shared, &handle.target.borrow().pod)
+            {
+                let message = "a pod with exclusive CPUs or memory cannot be resized; replace it".to_owned();
+                fits = Err(super::status::Forced { reason: "Infeasible".to_owned(), message });
+            }
             match fits {
                 Ok(()) => {
                     let message = format!("Pod resize started: {}", resize::summary(&wanted, None));
@@ -356,7 +258,7 @@ impl Supervisor {
         if let Some(refusal) = features::refusal(pod, abilities) {
             return Some(refusal);
         }
-        self.fits(pod).err()
+        self.shared.strain.borrow().refusal(pod).or_else(|| self.fits(pod).err())
     }
 
     /// Checks whether the node has room for the pod beside the others.
@@ -399,13 +301,13 @@ impl Supervisor {
         let handle = Handle { target: sender, wake: Arc::default(), done: CancellationToken::new() };
         let assigned = Assigned {
             shared: Arc::clone(&self.shared),
-            target: receiver.clone(),
+            target: receiver,
             wake: Arc::clone(&handle.wake),
             observation,
             predecessor,
             shutdown: self.shutdown.clone(),
         };
-        let entry = Entry { target: receiver, observation: shown };
+        let entry = Entry { target: handle.target.clone(), observation: shown };
         self.pods.entries.write().expect("no panic while held").insert(uid.clone(), entry);
         let (done, finished) = (handle.done.clone(), self.finished.0.clone());
         let other = self.handles.insert(uid.clone(), handle);
@@ -461,7 +363,10 @@ impl Supervisor {
         for uid in uids.into_iter().filter(|uid| !self.handles.contains_key(uid)).collect::<Vec<_>>() {
             let pod = Arc::new(remembered(&uid, inventory));
             tracing::info!(pod = spec::full_name(&pod), "pod no longer exists, removing its remains");
-            self.assign(uid, Target { pod, object: None, removed: true, refused: None, deferred: None });
+            self.assign(
+                uid,
+                Target { pod, object: None, removed: true, refused: None, deferred: None, ending: None },
+            );
         }
     }
 }

@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::backoff::Backoff;
+use super::ending::{self, Ending, deadline, overdue};
 use super::execute::{Round, Update};
 use super::memory::{Failed, Memory, Waiting};
 use super::observe::{Cache, observe};
@@ -24,6 +25,7 @@ use super::report::{self, Report};
 use super::status::{self, Forced};
 use super::{reset, resize, resources, spec};
 use crate::events::Severity;
+use crate::hardware;
 use crate::metrics::Work;
 use crate::probe::attempt::Subject;
 use crate::probe::task::{Assignment, Task, Verdict};
@@ -48,6 +50,7 @@ pub struct Target {
     pub refused: Option<Forced>,
     /// The reason why the node has not accepted a resize.
     pub deferred: Option<String>,
+    pub ending: Option<Ending>,
 }
 
 /// The observed state of the pod, for other parts of the agent.
@@ -265,7 +268,9 @@ impl Worker {
             self.generation = target.pod.metadata.generation;
             self.memory.retry_at.clear();
         }
-        let forced = target.refused.clone().or_else(|| overdue(&target.pod, &self.status, now));
+        let forced = target.refused.clone().or_else(|| Some(target.ending.as_ref()?.why.clone()));
+        let forced = forced.or_else(|| self.memory.is_misplaced.then(ending::misplaced));
+        let forced = forced.or_else(|| overdue(&target.pod, &self.status, now));
         let deleting = target.removed || spec::is_deleting(&target.pod);
         let ended = |status: &PodStatus| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
         let ending = deleting || forced.is_some() || ended(&self.status);
@@ -315,6 +320,7 @@ impl Worker {
             stopped,
             now,
         });
+        target.ending.iter().for_each(|ending| ending.mark(&mut status));
         resize::report(
             &mut status,
             resize::Progress {
@@ -357,7 +363,9 @@ impl Worker {
             observed: Arc::clone(&self.observed),
             status: Arc::new(self.status.clone()),
         });
-        if target.removed {
+        // A final phase frees the devices of the pod's claims for other pods.
+        let holds_devices = !self.memory.torn_down && hardware::claims::has_any(&target.pod);
+        if target.removed || (holds_devices && status::is_final(&self.status)) {
             return;
         }
         let stored = target.pod.status.clone().unwrap_or_default();
@@ -387,7 +395,8 @@ impl Worker {
         if plan.actions.is_empty() || self.round.is_some() || held.is_some() {
             return [plan.wake_at, held].into_iter().flatten().min();
         }
-        let pod = Arc::clone(&self.target.borrow().pod);
+        let Target { pod, ending, .. } = self.target.borrow().clone();
+        let pod = ending.map(|ending| ending.hurried(&pod)).unwrap_or(pod);
         assert!(self.memory.starting.is_empty(), "only a running round starts containers");
         self.note_starts(&pod, &plan.actions, now);
         let cancelled = CancellationToken::new();
@@ -551,19 +560,4 @@ impl Worker {
         // There is no next plan. Errors were logged.
         let _ = round.run(actions).await;
     }
-}
-
-/// Returns when `activeDeadlineSeconds` ends the pod.
-fn deadline(pod: &Pod, status: &PodStatus) -> Option<Timestamp> {
-    let seconds = spec::spec(pod).active_deadline_seconds?;
-    let start = status.start_time.as_ref()?.0;
-    start.checked_add(SignedDuration::from_secs(seconds)).ok()
-}
-
-fn overdue(pod: &Pod, status: &PodStatus, now: Timestamp) -> Option<Forced> {
-    let late = deadline(pod, status).is_some_and(|deadline| now >= deadline);
-    (late && !matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))).then(|| Forced {
-        reason: "DeadlineExceeded".into(),
-        message: "Pod was active on the node longer than the specified deadline".into(),
-    })
 }

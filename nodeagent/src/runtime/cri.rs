@@ -9,14 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use hyper_util::rt::TokioIo;
 use prost::Message;
 use proto::containerd::{Envelope, FileSystem, SubscribeRequest, TaskExit};
 use proto::cri as api;
-use tokio::net::UnixStream;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::Channel;
 
 use super::{Answer, ExecOutput, Inventory, Runtime, RuntimeError, containerd, snapshots};
 use crate::cgroups::Driver;
@@ -55,14 +53,8 @@ struct Events {
 impl Cri {
     /// Creates a client for `endpoint`, a path or a `unix://` URL. It connects at the first call.
     pub fn new(endpoint: &str) -> Self {
-        let path = PathBuf::from(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
-        let socket = path.clone();
-        let channel = Endpoint::from_static("http://localhost").connect_with_connector_lazy(
-            tower::service_fn(move |_: Uri| {
-                let path = path.clone();
-                async move { UnixStream::connect(path).await.map(TokioIo::new) }
-            }),
-        );
+        let socket = PathBuf::from(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
+        let channel = grpc::unix(socket.clone());
         let events = Arc::new(Events::default());
         let stop = CancellationToken::new();
         tokio::spawn(stop.clone().run_until_cancelled_owned(listen(channel.clone(), Arc::clone(&events))));
@@ -348,6 +340,12 @@ impl Runtime for Cri {
         self.call("/runtime.v1.RuntimeService/PortForward", request, |answer: api::PortForwardResponse| {
             Ok(answer.url)
         })
+    }
+
+    fn remove_image(&self, id: String) -> Answer<'_, ()> {
+        let request =
+            api::RemoveImageRequest { image: Some(api::ImageSpec { image: id, ..Default::default() }) };
+        self.call("/runtime.v1.ImageService/RemoveImage", request, |(): ()| Ok(()))
     }
 
     fn images(&self) -> Answer<'_, Vec<api::Image>> {

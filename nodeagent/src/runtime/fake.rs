@@ -413,6 +413,13 @@ impl Runtime for Fake {
         self.apply(|state| state.stream_url.clone().ok_or_else(|| unimplemented("port-forward")))
     }
 
+    fn remove_image(&self, id: String) -> Answer<'_, ()> {
+        self.apply(|state| {
+            state.images.remove(&id);
+            Ok(())
+        })
+    }
+
     fn images(&self) -> Answer<'_, Vec<api::Image>> {
         self.apply(|state| Ok(state.images.iter().filter_map(|name| state.image(name)).collect()))
     }

@@ -113,6 +113,8 @@ pub trait Runtime: Send + Sync + 'static {
     fn images(&self) -> Answer<'_, Vec<api::Image>>;
     /// Returns an image, if the runtime has it.
     fn image(&self, name: String) -> Answer<'_, Option<api::Image>>;
+    /// Deletes an image with all its names.
+    fn remove_image(&self, id: String) -> Answer<'_, ()>;
     /// Pulls an image. Returns its reference.
     fn pull(&self, name: String, auth: Option<api::AuthConfig>) -> Answer<'_, String>;
     /// Keeps the files of an image, given by its id, until [`Runtime::release_files`] is called with the same key. Returns

@@ -11,7 +11,11 @@ use super::router::Agent;
 use crate::Options;
 
 pub async fn configz(State(agent): State<Agent>) -> Response {
-    reply::json(&json!({ "kubeletconfig": configuration(&agent.shared.options) }))
+    let mut all = configuration(&agent.shared.options);
+    for (name, value) in &agent.shared.options.kubelet.written {
+        all[name] = value.clone();
+    }
+    reply::json(&json!({ "kubeletconfig": all }))
 }
 
 /// Returns the settings that the agent has. Fields without a counterpart are left out.

@@ -24,7 +24,7 @@ use tower::Service;
 
 use super::identity::Identity;
 use super::router::{self, Agent};
-use crate::pod::supervisor::Pods;
+use crate::pod::pods::Pods;
 use crate::shared::Shared;
 use crate::{Metrics, ServerTls};
 

@@ -18,8 +18,8 @@ use super::reply::Refusal;
 use super::router::{Agent, ContainerPath};
 use crate::logs::line::Stream;
 use crate::logs::stream::{LogOptions, send};
+use crate::pod::pods::Entry;
 use crate::pod::spec;
-use crate::pod::supervisor::Entry;
 
 /// Chunks that are read ahead for a slow client. Each has at most 64 KiB.
 const CHUNKS_MAX: usize = 4;

@@ -18,7 +18,7 @@ use super::identity::Identity;
 use super::reply::{self, Refusal};
 use super::{configz, exec, files, logs, portforward, stats};
 use crate::Metrics;
-use crate::pod::supervisor::Pods;
+use crate::pod::pods::Pods;
 use crate::shared::Shared;
 
 /// The running agent, as handlers see it.

@@ -28,6 +28,12 @@ pub struct Size {
     pub inodes: u64,
 }
 
+impl Size {
+    pub fn plus(self, other: Size) -> Size {
+        Size { bytes: self.bytes + other.bytes, inodes: self.inodes + other.inodes }
+    }
+}
+
 /// The file system that contains the path.
 pub fn file_system(path: &Path) -> Option<FileSystem> {
     let stat = rustix::fs::statvfs(path).ok()?;
@@ -54,7 +60,7 @@ impl Sizes {
         {
             return *size;
         }
-        let size = count(directory);
+        let size = count(directory, FILES_MAX);
         let mut known = self.0.lock().expect("no panic while held");
         known.retain(|_, (at, _)| is_recent(*at));
         known.insert(directory.to_owned(), (now, size));
@@ -62,7 +68,8 @@ impl Sizes {
     }
 }
 
-fn count(directory: &Path) -> Option<Size> {
+/// The size of a directory now; `None` if it does not exist or has more than `files_max` files.
+pub fn count(directory: &Path, files_max: u64) -> Option<Size> {
     let device = std::fs::symlink_metadata(directory).ok()?.dev();
     let (mut size, mut open) = (Size::default(), vec![directory.to_owned()]);
     while let Some(path) = open.pop() {
@@ -73,7 +80,7 @@ fn count(directory: &Path) -> Option<Size> {
         }
         size.bytes += metadata.blocks() * 512;
         size.inodes += 1;
-        if size.inodes > FILES_MAX {
+        if size.inodes > files_max {
             return None;
         }
         if metadata.is_dir() {

@@ -8,11 +8,18 @@ pub fn memory() -> Option<Memory> {
     parse_memory(&std::fs::read_to_string("/proc/meminfo").ok()?)
 }
 
+/// The kernel's estimate of the memory that programs can still get, in bytes.
+pub fn available_memory() -> Option<u64> {
+    bytes(&std::fs::read_to_string("/proc/meminfo").ok()?, "MemAvailable")
+}
+
+fn bytes(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    line.trim().trim_end_matches("kB").trim().parse::<u64>().ok().map(|kib| kib * 1024)
+}
+
 fn parse_memory(text: &str) -> Option<Memory> {
-    let of = |name: &str| {
-        let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-        line.trim().trim_end_matches("kB").trim().parse::<u64>().ok().map(|kib| kib * 1024)
-    };
+    let of = |name: &str| bytes(text, name);
     let used = of("MemTotal")?.saturating_sub(of("MemFree")?);
     let value = |name: &str| of(name).unwrap_or_default();
     Some(Memory {

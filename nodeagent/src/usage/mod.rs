@@ -5,9 +5,9 @@
 //! a page grows with the number of containers and not with the processes of the machine.
 
 pub mod cadvisor;
-mod cgroup;
+pub mod cgroup;
 pub mod disk;
-mod machine;
+pub mod machine;
 pub mod measure;
 mod network;
 pub mod rates;

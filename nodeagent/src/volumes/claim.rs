@@ -1,19 +1,20 @@
 //! persistentVolumeClaim and ephemeral: a persistent volume whose data outlives the pod.
 //!
 //! The scheduler or the author of the pod chose this node; the API server lets the agent read the claims of its pods and
-//! the volumes that are bound to them. The volume is a directory of the node that is mounted into the pod's directory.
+//! the volumes that are bound to them. A directory of the node or of a file server is mounted into the pod's directory. For
+//! a device or a volume of a storage driver, the pod's directory has a link.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ::runtime::{Requirement, Resource};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{
-    HostPathVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod,
-    Volume as Spec,
+    HostPathVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume as Spec,
 };
-use serde::de::DeserializeOwned;
+use kinds::tree::{list_at, str_at, strings_at};
+use serde_json::Value;
 
-use super::{Request, Volume, VolumeError, empty_dir, host_path, mounts, ownership};
+use super::{Request, Volume, VolumeError, csi, empty_dir, host_path, mounts, nfs, ownership, volumes_dir};
 use crate::pod::spec;
 
 /// The objects in the specification of a persistent volume that are not its source.
@@ -33,37 +34,72 @@ impl Volume for Claim {
     fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(set_up(request))
     }
+
+    fn path(&self, pod_dir: &Path, volume: &Spec) -> PathBuf {
+        let own = own_path(pod_dir, volume);
+        own.read_link().unwrap_or(own)
+    }
+
+    fn changes(&self) -> bool {
+        true
+    }
+
+    fn is_read_only(&self, volume: &Spec) -> bool {
+        volume.persistent_volume_claim.as_ref().is_some_and(|source| source.read_only == Some(true))
+    }
 }
 
 async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
-    let path = request.path;
+    let (pod, path) = (request.pod, &own_path(request.context.pod_dir, request.volume));
     if mounts::is_mounted(path).map_err(VolumeError::io("read the mounts of", path))? {
         return Ok(());
     }
-    let volume = bound_volume(&request).await?;
-    let name = volume.metadata.name.as_deref().unwrap_or_default();
-    let spec = volume.spec.as_ref().ok_or_else(|| VolumeError::Source(format!("{name} has no spec")))?;
-    check_node(&request, spec).await?;
-    let (source, has_group) = source(spec)?;
-    mount(&source, path)?;
-    // The files of a hostPath belong to the node.
-    match spec::fs_group(request.pod).filter(|_| has_group) {
-        Some(group) => ownership::change_group(path, group, ownership::Access::ReadWrite)
-            .map_err(VolumeError::io("change the group of", path)),
-        None => Ok(()),
+    let (claim, volume) = bound_volume(&request).await.map_err(VolumeError::Source)?;
+    let spec = &volume["spec"];
+    if !path.is_symlink() {
+        check_mode(&request, spec).and(check_node(&request, spec).await).map_err(VolumeError::Source)?;
     }
+    if spec["csi"].is_object() {
+        return link(&csi::persistent(request, &claim, &volume).await.map_err(VolumeError::Source)?, path);
+    }
+    if spec["nfs"].is_object() {
+        return nfs::mount(&spec["nfs"], strings_at(spec, "mountOptions"), path).await;
+    }
+    let source = source(spec)?;
+    host_path::check(&source)?;
+    let from =
+        std::fs::canonicalize(&source.path).map_err(VolumeError::io("open", Path::new(&source.path)))?;
+    if spec["volumeMode"] == "Block" {
+        return link(&from, path);
+    }
+    // The files of a hostPath belong to the node.
+    if spec["local"].is_object() && !Claim.is_read_only(request.volume) {
+        ownership::give_to_pod(&from, pod).await.map_err(VolumeError::io("change the group of", &from))?;
+    }
+    mount(&from, path)
 }
 
-/// The volume that the claim is bound to.
-async fn bound_volume(request: &Request<'_>) -> Result<PersistentVolume, VolumeError> {
-    let name = claim_name(request.pod, request.volume);
-    let namespace = request.pod.metadata.namespace.as_deref().unwrap_or_default();
-    let claim: PersistentVolumeClaim = get(request, namespace, &name).await?;
-    let phase = claim.status.and_then(|status| status.phase).unwrap_or_default();
-    let volume = claim.spec.and_then(|spec| spec.volume_name).filter(|_| phase == "Bound");
+fn own_path(pod_dir: &Path, volume: &Spec) -> PathBuf {
+    volumes_dir(pod_dir, Claim.directory()).join(&volume.name)
+}
+
+/// The claim and the volume that it is bound to.
+async fn bound_volume(request: &Request<'_>) -> Result<(Value, Value), String> {
+    let (objects, pod, name) =
+        (&request.context.shared.objects, request.pod, claim_name(request.pod, request.volume));
+    let claim =
+        objects.required(&Resource::of::<PersistentVolumeClaim>(), spec::namespace(pod), &name).await?;
+    if claim["status"]["phase"] != "Bound" {
+        return Err(format!("PersistentVolumeClaim {name:?} is not bound"));
+    }
+    if request.volume.ephemeral.is_some()
+        && !list_at(&claim, "metadata.ownerReferences").iter().any(|owner| owner["uid"] == spec::uid(pod))
+    {
+        return Err(format!("PersistentVolumeClaim {name:?} was not created for this pod"));
+    }
     let volume =
-        volume.ok_or_else(|| VolumeError::Source(format!("PersistentVolumeClaim {name:?} is not bound")))?;
-    get(request, "", &volume).await
+        objects.required(&Resource::of::<PersistentVolume>(), "", str_at(&claim, "spec.volumeName")).await?;
+    Ok((claim, volume))
 }
 
 /// The claim of an ephemeral volume has a derived name.
@@ -74,62 +110,74 @@ fn claim_name(pod: &Pod, volume: &Spec) -> String {
     }
 }
 
-async fn get<K>(request: &Request<'_>, namespace: &str, name: &str) -> Result<K, VolumeError>
-where
-    K: k8s_openapi::Resource<Scope: 'static> + DeserializeOwned,
-{
-    let read = request.context.objects.client().get(&Resource::of::<K>(), namespace, name).await;
-    read.map_err(|error| {
-        let why = ::runtime::failure::message(&error);
-        VolumeError::Source(format!("cannot read the {} {name:?}: {why}", K::KIND))
+fn check_mode(request: &Request<'_>, volume: &Value) -> Result<(), String> {
+    let (name, mode) = (&request.volume.name, str_at(volume, "volumeMode"));
+    let wrong = spec::containers(request.pod).find_map(|(_, container)| match mode {
+        "Block" => container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .any(|mount| mount.name == *name)
+            .then_some("volumeMounts"),
+        _ => container
+            .volume_devices
+            .iter()
+            .flatten()
+            .any(|device| device.name == *name)
+            .then_some("volumeDevices"),
+    });
+    wrong.map_or(Ok(()), |field| {
+        Err(format!("volume {name} has volumeMode {mode}, but is specified in {field}"))
     })
 }
 
 /// A pod that names its node was never checked by the scheduler. On a wrong node, it would start with an empty directory.
-async fn check_node(request: &Request<'_>, volume: &PersistentVolumeSpec) -> Result<(), VolumeError> {
-    let required = volume.node_affinity.as_ref().and_then(|affinity| affinity.required.as_ref());
-    let Some(required) = required else { return Ok(()) };
-    let node = spec::spec(request.pod).node_name.as_deref().unwrap_or_default();
-    let node: Node = get(request, "", node).await?;
-    let labels = node.metadata.labels.unwrap_or_default();
-    let is_selected = required.node_selector_terms.iter().any(|term| {
-        let expressions = term.match_expressions.iter().flatten();
-        let mut requirements = expressions.map(|one| Requirement {
-            key: one.key.clone(),
-            operator: one.operator.clone(),
-            values: one.values.clone().unwrap_or_default(),
-        });
-        requirements.all(|requirement| requirement.matches(&labels))
-    });
-    if is_selected {
+async fn check_node(request: &Request<'_>, volume: &Value) -> Result<(), String> {
+    let (terms, shared) =
+        (list_at(volume, "nodeAffinity.required.nodeSelectorTerms"), request.context.shared);
+    if terms.is_empty() {
         return Ok(());
     }
-    Err(VolumeError::Source(
-        "no matching NodeSelectorTerms: the data of the volume is on another node".into(),
-    ))
+    let node = shared.objects.required(&Resource::of::<Node>(), "", &shared.options.node_name).await?;
+    let labels = serde_json::from_value(node["metadata"]["labels"].clone()).unwrap_or_default();
+    let holds = |one: &Value| {
+        serde_json::from_value::<Requirement>(one.clone()).is_ok_and(|one| one.matches(&labels))
+    };
+    if terms.iter().any(|term| list_at(term, "matchExpressions").iter().all(holds)) {
+        return Ok(());
+    }
+    Err("no matching NodeSelectorTerms: the data of the volume is on another node".into())
 }
 
-/// The directory or file on the node, and whether its group follows the pod's `fsGroup`.
-fn source(volume: &PersistentVolumeSpec) -> Result<(HostPathVolumeSource, bool), VolumeError> {
-    if let Some(local) = &volume.local {
-        return Ok((
-            HostPathVolumeSource { path: local.path.clone(), type_: Some("Directory".into()) },
-            true,
-        ));
-    }
-    if let Some(source) = &volume.host_path {
-        return Ok((source.clone(), false));
-    }
-    let tree = serde_json::to_value(volume).unwrap_or_default();
-    let is_source = |key: &String| tree[key].is_object() && !NOT_SOURCES.contains(&key.as_str());
-    let kind = tree.as_object().and_then(|map| map.keys().find(|key| is_source(key)).cloned());
-    let kind = kind.unwrap_or_else(|| "unknown".into());
-    Err(VolumeError::Source(format!("persistent volumes of type {kind} are not supported by this node")))
+/// The directory, file or device on the node.
+fn source(volume: &Value) -> Result<HostPathVolumeSource, VolumeError> {
+    let mut fields = volume.as_object().into_iter().flatten();
+    let found = fields.find(|(key, value)| value.is_object() && !NOT_SOURCES.contains(&key.as_str()));
+    let (kind, source) = found.map_or(("unknown", volume), |(kind, source)| (kind.as_str(), source));
+    let type_ = match kind {
+        "local" if volume["volumeMode"] == "Block" => "BlockDevice",
+        "local" => "Directory",
+        "hostPath" => str_at(source, "type"),
+        _ => {
+            return Err(VolumeError::Source(format!(
+                "persistent volumes of type {kind} are not supported by this node"
+            )));
+        }
+    };
+    Ok(HostPathVolumeSource { path: str_at(source, "path").to_owned(), type_: Some(type_.to_owned()) })
 }
 
-fn mount(source: &HostPathVolumeSource, path: &Path) -> Result<(), VolumeError> {
-    host_path::check(source)?;
-    let from = Path::new(&source.path);
+/// Records where a volume is that is not mounted at its own path. A device may have another name after a restart of the host.
+fn link(target: &Path, path: &Path) -> Result<(), VolumeError> {
+    if path.read_link().is_ok_and(|known| known == target) {
+        return Ok(());
+    }
+    path.parent().map_or(Ok(()), empty_dir::directory)?;
+    let _ = std::fs::remove_file(path);
+    std::os::unix::fs::symlink(target, path).map_err(VolumeError::io("create", path))
+}
+
+fn mount(from: &Path, path: &Path) -> Result<(), VolumeError> {
     let opened = std::fs::File::open(from).map_err(VolumeError::io("open", from))?;
     let is_directory = opened.metadata().map_err(VolumeError::io("read the metadata of", from))?.is_dir();
     if is_directory {

@@ -38,7 +38,7 @@ impl Volume for ConfigMapVolume {
 
 /// The files of a ConfigMap in the pod's namespace.
 pub async fn payload(request: Request<'_>, name: &str, items: Items<'_>) -> Result<Payload, VolumeError> {
-    let found = request.context.objects.config_map(spec::namespace(request.pod), name).await;
+    let found = request.context.shared.objects.config_map(spec::namespace(request.pod), name).await;
     let found = found.map_err(|error| VolumeError::Source(error.to_string()))?;
     let Some(ConfigMap { data, binary_data, .. }) = found else {
         return items.without_object(format!("configmap {name:?} not found"));

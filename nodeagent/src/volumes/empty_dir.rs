@@ -5,11 +5,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Volume as Spec};
+use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, Volume as Spec};
 use values::quantity;
 
 use super::{Request, Volume, VolumeError, mounts, ownership};
-use crate::pod::spec;
+use crate::pod::{resources, spec};
 
 pub struct EmptyDir;
 
@@ -24,12 +24,12 @@ impl Volume for EmptyDir {
 
     fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         let source = request.volume.empty_dir.as_ref().expect("the volume matches this type");
-        Box::pin(std::future::ready(create(request.path, source, spec::fs_group(request.pod))))
+        Box::pin(std::future::ready(create(request.path, source, request.pod)))
     }
 }
 
 /// Creates the directory, on disk or in memory.
-fn create(path: &Path, source: &EmptyDirVolumeSource, fs_group: Option<i64>) -> Result<(), VolumeError> {
+fn create(path: &Path, source: &EmptyDirVolumeSource, pod: &Pod) -> Result<(), VolumeError> {
     let is_new = !path.exists();
     directory(path)?;
     match source.medium.as_deref() {
@@ -43,13 +43,30 @@ fn create(path: &Path, source: &EmptyDirVolumeSource, fs_group: Option<i64>) -> 
             mounts::tmpfs(path, size.filter(|size| *size > 0))?;
             allow_all(path)?;
         }
+        Some(medium) if medium.starts_with("HugePages") => {
+            mounts::huge_pages(path, page_size(medium, pod)?)?;
+            allow_all(path)?;
+        }
         Some(other) => return Err(VolumeError::Source(format!("unknown storage medium {other:?}"))),
     }
     // Only a new directory: later, containers may have changed the ownership of their files on purpose.
-    match fs_group.filter(|_| is_new) {
+    match spec::fs_group(pod).filter(|_| is_new) {
         Some(group) => ownership::change_group(path, group, ownership::Access::ReadWrite)
             .map_err(VolumeError::io("change the group of", path)),
         None => Ok(()),
+    }
+}
+
+/// The size in a medium such as `HugePages-2Mi`, or the only one that the pod requests.
+fn page_size(medium: &str, pod: &Pod) -> Result<i64, VolumeError> {
+    let named = medium.strip_prefix("HugePages-").map(quantity::whole);
+    let requests = resources::summary(pod).requests.unwrap_or_default();
+    let sizes = requests.keys().filter_map(|name| quantity::whole(name.strip_prefix("hugepages-")?));
+    match sizes.filter(|size| named.is_none_or(|named| named == Some(*size))).collect::<Vec<_>>()[..] {
+        [size] => Ok(size),
+        _ => Err(VolumeError::Source(format!(
+            "the medium {medium} must match exactly one size of huge pages that the pod requests"
+        ))),
     }
 }
 

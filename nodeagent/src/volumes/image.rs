@@ -31,7 +31,7 @@ impl Volume for ImageVolume {
         Box::pin(std::future::ready(created.map_err(VolumeError::io("create", request.path))))
     }
 
-    fn is_read_only(&self) -> bool {
+    fn is_read_only(&self, _volume: &Spec) -> bool {
         true
     }
 }

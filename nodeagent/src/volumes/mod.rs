@@ -8,11 +8,13 @@ mod atomic;
 mod claim;
 mod config_map;
 mod content;
+mod csi;
 mod downward_api;
 mod empty_dir;
 mod host_path;
 pub mod image;
 mod mounts;
+mod nfs;
 mod ownership;
 mod projected;
 pub mod reclaim;
@@ -26,11 +28,13 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, Volume as Spec};
 
 use crate::container::downward::Place;
-use crate::objects::Objects;
 use crate::pod::spec;
+use crate::shared::Shared;
 
 /// The supported volume types. A volume has exactly one source, so the order does not matter.
-const TYPES: [&dyn Volume; 8] = [
+const TYPES: [&dyn Volume; 10] = [
+    &csi::Inline,
+    &nfs::Nfs,
     &empty_dir::EmptyDir,
     &host_path::HostPath,
     &config_map::ConfigMapVolume,
@@ -61,13 +65,13 @@ trait Volume: Sync {
     /// the content changes, for every update.
     fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>>;
 
-    /// Whether the content comes from API objects and has to follow them while the pod runs.
+    /// Whether the volume has to follow API objects while the pod runs.
     fn changes(&self) -> bool {
         false
     }
 
     /// Whether containers can never write to the volume, whatever their `volumeMounts` say.
-    fn is_read_only(&self) -> bool {
+    fn is_read_only(&self, _volume: &Spec) -> bool {
         self.changes()
     }
 
@@ -80,8 +84,7 @@ trait Volume: Sync {
 /// Facts that setting up needs besides the pod.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
-    /// Source of ConfigMaps, Secrets and tokens.
-    pub objects: &'a Objects,
+    pub shared: &'a Shared,
     pub pod_dir: &'a Path,
     /// Facts for downwardAPI.
     pub place: &'a Place,
@@ -129,9 +132,9 @@ pub fn path(pod_dir: &Path, volume: &Spec) -> Option<PathBuf> {
     Some(type_of(volume)?.path(pod_dir, volume))
 }
 
-/// Whether no container can write to the volume. This applies to files that come from the API or from an image.
+/// Whether no container can write to the volume.
 pub fn is_read_only(volume: &Spec) -> bool {
-    type_of(volume).is_some_and(Volume::is_read_only)
+    type_of(volume).is_some_and(|kind| kind.is_read_only(volume))
 }
 
 /// Sets up all volumes. Returns the time of the next update.
@@ -145,23 +148,30 @@ pub async fn set_up(context: Context<'_>, pod: &Pod) -> Result<Timestamp, MountF
 /// Updates the volumes whose content changes. Returns the time of the next update.
 pub async fn update(context: Context<'_>, pod: &Pod) -> Result<Timestamp, MountFailure> {
     let volumes = spec::spec(pod).volumes.iter().flatten();
+    // A volume that fails must not keep a token from being renewed.
+    let mut result = Ok(());
     for volume in volumes.filter(|volume| type_of(volume).is_some_and(Volume::changes)) {
-        set_up_one(context, pod, volume).await?;
+        result = result.and(set_up_one(context, pod, volume).await);
     }
-    Ok(next_update(context, pod))
+    result.map(|()| next_update(context, pod))
 }
 
 /// Releases every volume that has a directory, whether or not the pod's object still names it.
-pub fn tear_down(pod_dir: &Path) -> Result<(), VolumeError> {
+pub async fn tear_down(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError> {
+    let pod_dir = &shared.options.pod_dir(pod_uid);
     // Mounts of subPaths hold files of the volumes open, so they are removed first.
     unmount_below(&subpath::directory(pod_dir))?;
+    csi::release(shared, pod_uid).await.map_err(VolumeError::Source)?;
     for kind in TYPES {
         let volumes = std::fs::read_dir(volumes_dir(pod_dir, kind.directory()));
         for volume in volumes.into_iter().flatten().flatten() {
             kind.tear_down(&volume.path())?;
         }
     }
-    unmount_below(pod_dir)
+    unmount_below(pod_dir)?;
+    // The object of an evicted pod remains, but its space is needed. What is left is removed with the pod's directory.
+    let _ = tokio::fs::remove_dir_all(volumes_dir(pod_dir, empty_dir::EmptyDir.directory())).await;
+    Ok(())
 }
 
 /// Removes the pod's directory. Fails while anything is mounted below it, because deleting would then destroy data that
@@ -201,7 +211,7 @@ fn unsupported(volume: &Spec) -> String {
 /// One update period from now, or earlier if one of the pod's tokens has to be renewed.
 fn next_update(context: Context<'_>, pod: &Pod) -> Timestamp {
     let latest = context.now + UPDATE_EVERY;
-    context.objects.token_refresh_at(spec::uid(pod)).map_or(latest, |at| at.clamp(context.now, latest))
+    context.shared.objects.token_refresh_at(spec::uid(pod)).map_or(latest, |at| at.clamp(context.now, latest))
 }
 
 fn volumes_dir(pod_dir: &Path, directory: &str) -> PathBuf {

@@ -12,13 +12,21 @@ use super::VolumeError;
 
 /// Mounts a tmpfs on a directory unless something is mounted there. `size` is in bytes.
 pub fn tmpfs(path: &Path, size: Option<u64>) -> Result<(), VolumeError> {
+    in_memory("tmpfs", path, size.map(|size| format!("size={size}")).unwrap_or_default())
+}
+
+/// Like [`tmpfs`], with huge pages of this size in bytes.
+pub fn huge_pages(path: &Path, page: i64) -> Result<(), VolumeError> {
+    in_memory("hugetlbfs", path, format!("pagesize={page}"))
+}
+
+fn in_memory(kind: &str, path: &Path, data: String) -> Result<(), VolumeError> {
     if is_mount_point(path).map_err(VolumeError::io("read the metadata of", path))? {
         return Ok(());
     }
-    let data = size.map(|size| format!("size={size}")).unwrap_or_default();
     let data = std::ffi::CString::new(data).expect("digits hold no zero byte");
-    mount("tmpfs", path, "tmpfs", MountFlags::empty(), Some(data.as_c_str()))
-        .map_err(VolumeError::io("mount a tmpfs on", path))
+    mount(kind, path, kind, MountFlags::empty(), Some(data.as_c_str()))
+        .map_err(VolumeError::io("mount memory on", path))
 }
 
 /// Mounts the file or directory that `source` refers to on `target`.
@@ -74,7 +82,7 @@ pub fn is_mounted(path: &Path) -> io::Result<bool> {
 
 /// Unmounts what is mounted on `path`, if anything. Open files stay usable, so that no process can delay this.
 pub fn detach(path: &Path) -> io::Result<()> {
-    match unmount(path, UnmountFlags::DETACH) {
+    match unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
         // Not a mount point, or already removed.
         Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(()),
         Err(error) => Err(error.into()),
@@ -96,10 +104,13 @@ pub fn unmount_below(dir: &Path) -> io::Result<()> {
 
 /// Mount points on and below `dir` in the order of mounting.
 fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    // The kernel lists paths without links, and the agent's directory may be a link to another disk.
+    let real = dir.parent().and_then(|parent| parent.canonicalize().ok()).zip(dir.file_name());
+    let real = real.map_or_else(|| dir.to_owned(), |(parent, name)| parent.join(name));
     let table = std::fs::read_to_string("/proc/self/mountinfo")?;
     let points =
         table.lines().filter_map(|line| line.split(' ').nth(4)).map(|field| PathBuf::from(unescape(field)));
-    Ok(points.filter(|point| point.starts_with(dir)).collect())
+    Ok(points.filter_map(|point| Some(dir.iter().chain(point.strip_prefix(&real).ok()?).collect())).collect())
 }
 
 /// Replaces the octal escapes (`\040`) that mountinfo uses for blanks and backslashes.

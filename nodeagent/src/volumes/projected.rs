@@ -75,7 +75,7 @@ async fn token(
         audience: source.audience.clone().unwrap_or_default(),
         expiration_seconds: source.expiration_seconds.unwrap_or(3600),
     };
-    let token = request.context.objects.token(key, request.context.now).await;
+    let token = request.context.shared.objects.token(key, request.context.now).await;
     let token = token.map_err(|error| VolumeError::Source(format!("failed to fetch token: {error}")))?;
     let owner = common_user(pod);
     // The containers read the file as its owner or through fsGroup, so that other users need no permission.

@@ -37,7 +37,7 @@ impl Volume for SecretVolume {
 
 /// The files of a Secret in the pod's namespace.
 pub async fn payload(request: Request<'_>, name: &str, items: Items<'_>) -> Result<Payload, VolumeError> {
-    let found = request.context.objects.secret(spec::namespace(request.pod), name).await;
+    let found = request.context.shared.objects.secret(spec::namespace(request.pod), name).await;
     let found = found.map_err(|error| VolumeError::Source(error.to_string()))?;
     let Some(Secret { data, .. }) = found else {
         return items.without_object(format!("secret {name:?} not found"));

@@ -45,6 +45,7 @@ impl Bench {
     fn options(&self) -> Options {
         let dir: &Path = self.dir.path();
         let mut options = Options::new("node-a", "172.30.0.1".parse().expect("an address"));
+        options.kubelet = options.kubelet.on_shared_disk();
         options.pods_dir = dir.join("kubelet");
         options.logs_dir = dir.join("pods");
         options.log_links_dir = None;

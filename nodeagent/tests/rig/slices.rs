@@ -30,6 +30,7 @@ pub fn run() {
         assert!(import.is_ok_and(|status| status.success()), "the image cannot be imported");
         let (api, stop) = (Api::new(), CancellationToken::new());
         let mut options = Options::new("node-a", [127, 0, 0, 1].into());
+        options.kubelet = options.kubelet.on_shared_disk();
         options.pod_cidrs = vec!["10.244.1.0/24".into()];
         let agent = tokio::spawn(nodeagent::run(api.client(), options, stop.clone()));
         classes(&api).await;

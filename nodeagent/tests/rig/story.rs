@@ -22,6 +22,7 @@ struct Agent {
 impl Agent {
     fn start(api: &Api, pki: &Pki, dir: &Path) -> Self {
         let mut options = Options::new("node-a", "172.30.0.1".parse().expect("an address"));
+        options.kubelet = options.kubelet.on_shared_disk();
         options.pod_cidrs = vec!["10.244.1.0/24".into()];
         options.pods_dir = dir.join("kubelet");
         options.logs_dir = dir.join("pods");

@@ -39,7 +39,7 @@ impl Supervisor {
         if let Some(refused) = &refused {
             self.shared.recorder.pod(&pod, Severity::Warning, &refused.reason, refused.message.clone());
         }
-        self.assign(uid, Target { pod, object: None, removed: false, refused, deferred: None });
+        self.assign(uid, Target { pod, object: None, removed: false, refused, deferred: None, ending: None });
     }
 
     /// Static pods are critical: they start even if the requests of the other pods use the whole node.

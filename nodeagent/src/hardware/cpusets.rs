@@ -1,0 +1,64 @@
+//! Confines containers to their exclusive CPUs and NUMA nodes, and all others to the remaining CPUs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::cri::LinuxContainerResources;
+
+use super::grant::Grant;
+use super::plan::{CPU, MEMORY};
+use crate::container::{NODE_LABEL, labels};
+use crate::settings::CpuPolicy;
+use crate::shared::Shared;
+
+/// Time after which a container is corrected that was created during a change, as upstream.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
+
+/// Sets the CPUs and NUMA nodes of a container. They stay empty where it is not confined.
+pub fn confine(
+    shared: &Shared,
+    pod_uid: &str,
+    container: &str,
+    limits: &mut LinuxContainerResources,
+) -> Result<(), String> {
+    let own = shared.state.get::<Grant>(pod_uid)?.unwrap_or_default();
+    let list = |resource: &str| {
+        let shares = own.0.iter().filter(|share| share.container == container && share.resource == resource);
+        shares.flat_map(|share| share.units.keys().cloned()).collect::<Vec<_>>().join(",")
+    };
+    (limits.cpuset_cpus, limits.cpuset_mems) = (list(CPU), list(MEMORY));
+    if limits.cpuset_cpus.is_empty() && shared.options.kubelet.cpu_manager_policy == CpuPolicy::Static {
+        let (grants, all) =
+            (shared.state.all::<Grant>("")?, shared.facts.machine.cpus.iter().map(|cpu| cpu.id.to_string()));
+        limits.cpuset_cpus = all
+            .filter(|cpu| grants.iter().all(|(_, grant)| grant.used(CPU, cpu) == 0))
+            .collect::<Vec<_>>()
+            .join(",");
+    }
+    Ok(())
+}
+
+/// Moves running containers when CPUs become exclusive or shared. Runs until it is dropped.
+pub async fn run(shared: &Shared) {
+    if shared.options.kubelet.cpu_manager_policy != CpuPolicy::Static {
+        return;
+    }
+    let mut applied = BTreeMap::new();
+    loop {
+        let before = std::mem::take(&mut applied);
+        let inventory =
+            shared.runtime.inventory((NODE_LABEL.to_owned(), shared.options.node_name.clone())).await;
+        for container in inventory.unwrap_or_default().containers {
+            let label = |name: &str| container.labels.get(name).map_or("", String::as_str);
+            // The runtime keeps the limits that are zero here.
+            let mut limits = LinuxContainerResources::default();
+            if confine(shared, label(labels::POD_UID), label(labels::CONTAINER_NAME), &mut limits).is_ok()
+                && (before.get(&container.id) == Some(&limits.cpuset_cpus)
+                    || shared.runtime.resize_container(container.id.clone(), limits.clone()).await.is_ok())
+            {
+                applied.insert(container.id, limits.cpuset_cpus);
+            }
+        }
+        let _ = tokio::time::timeout(CHECK_EVERY, shared.cpus_changed.notified()).await;
+    }
+}

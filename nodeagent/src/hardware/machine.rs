@@ -1,0 +1,64 @@
+//! The CPUs and NUMA nodes of the host.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The highest number of a CPU in Linux.
+const CPU_MAX: u32 = 8191;
+
+/// A hardware thread. Threads are ordered so that those of one core and of one NUMA node are adjacent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Cpu {
+    pub numa: u32,
+    /// The lowest number of a thread of the same core.
+    pub core: u32,
+    pub id: u32,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Machine {
+    pub cpus: BTreeSet<Cpu>,
+    /// Bytes of each NUMA node.
+    pub memory: BTreeMap<u32, u64>,
+}
+
+impl Machine {
+    /// A kernel without NUMA has one node with all `memory`.
+    pub fn read(memory: u64) -> Machine {
+        let text =
+            |path: &str| std::fs::read_to_string(format!("/sys/devices/system/{path}")).unwrap_or_default();
+        let list = |path: &str| parse_list(&text(path)).unwrap_or_default();
+        let nodes: Vec<_> = list("node/online")
+            .into_iter()
+            .map(|node| (node, list(&format!("node/node{node}/cpulist"))))
+            .collect();
+        let mut machine = Machine { cpus: BTreeSet::new(), memory: BTreeMap::new() };
+        for id in list("cpu/online") {
+            let numa = nodes.iter().find(|(_, cpus)| cpus.contains(&id)).map_or(0, |(node, _)| *node);
+            let core = list(&format!("cpu/cpu{id}/topology/thread_siblings_list")).pop_first().unwrap_or(id);
+            machine.cpus.insert(Cpu { numa, core, id });
+        }
+        for (node, _) in nodes {
+            // Node 0 MemTotal: 1024 kB
+            let kib = text(&format!("node/node{node}/meminfo"))
+                .split_whitespace()
+                .nth(3)
+                .and_then(|kib| kib.parse::<u64>().ok());
+            machine.memory.insert(node, kib.unwrap_or(0) * 1024);
+        }
+        if machine.memory.is_empty() {
+            machine.memory.insert(0, memory);
+        }
+        machine
+    }
+}
+
+/// Reads the kernel's notation, such as `0-3,8`.
+pub fn parse_list(text: &str) -> Option<BTreeSet<u32>> {
+    let mut all = BTreeSet::new();
+    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        let first: u32 = first.parse().ok()?;
+        all.extend(first..=last.parse().ok().filter(|last| (first..=CPU_MAX).contains(last))?);
+    }
+    Some(all)
+}

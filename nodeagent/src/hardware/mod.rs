@@ -1,0 +1,11 @@
+//! Hardware that belongs to single containers: exclusive CPUs, memory of NUMA nodes, devices of device plugins, and devices
+//! of ResourceClaims.
+//!
+//! `machine` reads the layout of the host, and `plan` chooses from it. `grant` records the choice for each pod and applies it
+//! to containers. The scheduler has chosen the devices of ResourceClaims; `claims` asks their drivers to prepare them.
+
+pub mod claims;
+pub mod cpusets;
+pub mod grant;
+pub mod machine;
+mod plan;

@@ -1,0 +1,149 @@
+//! Registers the plugins that have a socket in the directory `plugins_registry`, and removes them with their sockets.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use ::runtime::{DeleteOptions, Resource};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use k8s_openapi::api::resource::v1::ResourceSlice;
+use kinds::tree::str_at;
+use proto::plugins::{Identity, Verdict};
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+
+use super::csi_node;
+use super::registry::{CLAIMS, DEVICES, Plugin, STORAGE, Socket};
+use crate::shared::Shared;
+
+/// The directories that plugins mount from the node.
+pub const DIRECTORIES: [&str; 3] = ["plugins_registry", "plugins", "device-plugins"];
+const SCAN_EVERY: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_mins(2);
+/// Time after which the devices of a driver that has left are no longer offered, as upstream.
+const ABSENCE_MAX: Duration = Duration::from_secs(30);
+
+/// Runs until it is dropped.
+pub async fn run(shared: &Shared) {
+    let directory = shared.options.pods_dir.join(DIRECTORIES[0]);
+    let (mut known, mut followed) = (BTreeMap::new(), FuturesUnordered::new());
+    let mut ticks = tokio::time::interval(SCAN_EVERY);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            Some(()) = followed.next() => continue,
+            _ = ticks.tick() => {}
+        }
+        let found = sockets(&directory);
+        known.retain(|socket, _| found.contains(socket));
+        for socket in found {
+            known.entry(socket).or_insert_with_key(|(path, _): &(PathBuf, _)| {
+                let removed = CancellationToken::new();
+                followed.push(follow(shared, path.clone(), removed.clone()));
+                removed.drop_guard()
+            });
+        }
+    }
+}
+
+/// The sockets in and below a directory, with the time of their creation.
+fn sockets(directory: &Path) -> Vec<(PathBuf, (i64, i64))> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        match entry.metadata() {
+            _ if entry.file_name().as_encoded_bytes().starts_with(b".") => {}
+            Ok(file) if file.is_dir() => found.extend(sockets(&entry.path())),
+            Ok(file) if file.file_type().is_socket() => {
+                found.push((entry.path(), (file.mtime(), file.mtime_nsec())))
+            }
+            _ => {}
+        }
+    }
+    found
+}
+
+/// Keeps the plugin of one socket registered until the socket is `removed`.
+async fn follow(shared: &Shared, origin: PathBuf, removed: CancellationToken) {
+    let mut pause = SCAN_EVERY;
+    let plugin = loop {
+        match removed.run_until_cancelled(register(shared, &origin)).await {
+            None => return,
+            Some(Ok(plugin)) => break plugin,
+            Some(Err(error)) => {
+                tracing::warn!(socket = %origin.display(), error, "failed to register plugin, retrying")
+            }
+        }
+        tokio::time::sleep(pause).await;
+        pause = RETRY_MAX.min(pause * 2);
+    };
+    let Identity { kind, name, .. } = &plugin.identity;
+    tracing::info!(kind, name, "plugin registered");
+    shared.plugins.0.send_modify(|all| all.push(plugin.clone()));
+    if kind == DEVICES {
+        removed.run_until_cancelled(shared.devices.follow(name, plugin.socket.clone())).await;
+    }
+    removed.cancelled().await;
+    shared
+        .plugins
+        .0
+        .send_if_modified(|all| all.extract_if(.., |other| other.origin == origin).next().is_some());
+    tracing::info!(kind, name, "plugin removed");
+    if kind == CLAIMS {
+        tokio::time::sleep(ABSENCE_MAX).await;
+    }
+    while shared.plugins.find(kind, name).await.is_none()
+        && let Err(error) = withdraw(shared, &plugin.identity).await
+    {
+        tracing::warn!(name, %error, "failed to remove plugin from the API, retrying");
+        tokio::time::sleep(ABSENCE_MAX).await;
+    }
+}
+
+async fn register(shared: &Shared, origin: &Path) -> Result<Plugin, String> {
+    let registrar = Socket::at(origin);
+    let identity: Identity = registrar.call("/pluginregistration.Registration/GetInfo", &()).await?;
+    let socket = match identity.endpoint.trim_start_matches("unix://") {
+        "" => registrar.clone(),
+        path => Socket::at(Path::new(path)),
+    };
+    let is_supported = identity.versions.iter().any(|version| match identity.kind.as_str() {
+        STORAGE => version.trim_start_matches('v').starts_with("1."),
+        CLAIMS => version == "v1.DRAPlugin" || version == "v1beta1.DRAPlugin",
+        DEVICES => version == "v1beta1" && super::devices::is_resource(&identity.name),
+        _ => false,
+    });
+    let mut verdict = Verdict { accepted: is_supported, error: String::new() };
+    if !is_supported {
+        let Identity { kind, name, versions, .. } = &identity;
+        verdict.error =
+            format!("the plugin {name:?} of type {kind:?} with the versions {versions:?} is not supported");
+    } else if identity.kind == STORAGE {
+        let node = socket.call("/csi.v1.Node/NodeGetInfo", &()).await?;
+        csi_node::set(shared, &identity.name, Some(node))
+            .await
+            .map_err(|error| ::runtime::failure::message(&error))?;
+    }
+    registrar.call::<()>("/pluginregistration.Registration/NotifyRegistrationStatus", &verdict).await?;
+    if is_supported { Ok(Plugin { identity, socket, origin: origin.to_owned() }) } else { Err(verdict.error) }
+}
+
+/// Removes what the API says about a plugin on this node.
+async fn withdraw(shared: &Shared, plugin: &Identity) -> Result<(), kube::Error> {
+    if plugin.kind == STORAGE {
+        csi_node::set(shared, &plugin.name, None).await?;
+    }
+    if plugin.kind == CLAIMS {
+        let (client, slices) = (shared.objects.client(), Resource::of::<ResourceSlice>());
+        let own = format!("spec.nodeName={}", shared.options.node_name);
+        for slice in client.list::<Value>(&slices, "", &[("fieldSelector", &own)]).await?.items {
+            if slice["spec"]["driver"] == plugin.name {
+                client
+                    .delete(&slices, "", str_at(&slice, "metadata.name"), &DeleteOptions::default())
+                    .await?;
+            }
+        }
+    }
+    Ok(())
+}

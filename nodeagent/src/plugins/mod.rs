@@ -1,0 +1,10 @@
+//! Programs that extend the node through Unix sockets: storage drivers (CSI), drivers for ResourceClaims, and device
+//! plugins.
+//!
+//! This module finds them and keeps their connections. `volumes::csi` and `hardware` use them for pods.
+
+mod csi_node;
+pub mod devices;
+pub mod discovery;
+mod kubelet_socket;
+pub mod registry;

@@ -1,0 +1,75 @@
+//! The registered plugins, and calls to them.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use prost::Message;
+use proto::plugins::Identity;
+use tokio::sync::watch;
+use tonic::transport::Channel;
+
+use crate::grpc;
+use crate::runtime::RuntimeError;
+
+/// The kinds of plugins, as they name themselves.
+pub const STORAGE: &str = "CSIPlugin";
+pub const CLAIMS: &str = "DRAPlugin";
+pub const DEVICES: &str = "DevicePlugin";
+
+/// Time limit of a call, as upstream's for storage drivers.
+const CALL_MAX: Duration = Duration::from_mins(2);
+/// How long a pod waits for a plugin before it reports that there is none. Plugins register again after each start of the
+/// agent.
+pub(super) const ARRIVAL_MAX: Duration = Duration::from_secs(3);
+
+/// A connection that is opened when it is needed.
+#[derive(Clone)]
+pub struct Socket(pub(super) Channel);
+
+impl Socket {
+    pub(super) fn at(path: &Path) -> Socket {
+        Socket(grpc::unix(path.to_owned()))
+    }
+
+    /// Calls a method. The error is a message for an event.
+    pub async fn call<A: Message + Default>(
+        &self,
+        method: &'static str,
+        request: &impl Message,
+    ) -> Result<A, String> {
+        grpc::decode(self.send(method, request.encode_to_vec()).await?)
+            .map_err(|status| status.message().to_owned())
+    }
+
+    fn send(&self, method: &'static str, request: Vec<u8>) -> BoxFuture<'static, Result<Bytes, String>> {
+        let answer = grpc::unary(self.0.clone(), method, request, CALL_MAX);
+        Box::pin(async move { answer.await.map_err(|status| RuntimeError::from(status).to_string()) })
+    }
+}
+
+#[derive(Clone)]
+pub struct Plugin {
+    pub identity: Identity,
+    pub socket: Socket,
+    /// The socket through which it has registered.
+    pub(super) origin: PathBuf,
+}
+
+/// The plugins in the order of their registration. While one is upgraded, two have the same name.
+#[derive(Default)]
+pub struct Registry(pub(super) watch::Sender<Vec<Plugin>>);
+
+impl Registry {
+    /// The newest plugin of a kind with this name.
+    pub async fn find(&self, kind: &str, name: &str) -> Option<Plugin> {
+        let is_it = |plugin: &Plugin| plugin.identity.kind == kind && plugin.identity.name == name;
+        let mut changes = self.0.subscribe();
+        let all = tokio::time::timeout(ARRIVAL_MAX, changes.wait_for(|all| all.iter().any(is_it)))
+            .await
+            .ok()?
+            .ok()?;
+        all.iter().rfind(|plugin| is_it(plugin)).cloned()
+    }
+}

@@ -1,0 +1,8 @@
+//! Keeps the node working when memory, disk space or process ids run short: removes unused images and ended containers, and
+//! evicts pods. It also evicts pods that exceed their own limits for local storage, and ends pods before the host shuts down.
+
+pub mod evict;
+mod images;
+pub mod plan;
+pub mod shutdown;
+mod storage;

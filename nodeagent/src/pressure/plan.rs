@@ -1,0 +1,171 @@
+//! Decides from measurements whether the node is under pressure, and which pod is evicted or rejected.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::pod::resources::{self, Qos};
+use crate::pod::spec;
+use crate::pod::status::Forced;
+use crate::settings::{Kubelet, Signal};
+
+const MEMORY: &str = "MemoryPressure";
+
+/// What is available of each signal, and the capacity.
+pub type Levels = BTreeMap<Signal, (u64, u64)>;
+
+/// The state of the node that keeps new pods away.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Strain {
+    /// Types of the conditions that are true.
+    pub conditions: BTreeSet<&'static str>,
+    pub is_shutting_down: bool,
+}
+
+/// A threshold that demands an eviction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Breach {
+    pub signal: Signal,
+    pub is_soft: bool,
+    pub threshold: u64,
+    pub available: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct History {
+    /// Since when a threshold is crossed, by its signal and whether it is soft.
+    since: BTreeMap<(Signal, bool), Timestamp>,
+    /// When a threshold of each condition was last crossed.
+    last: BTreeMap<&'static str, Timestamp>,
+}
+
+impl History {
+    /// Returns the most urgent threshold that has been crossed for long enough.
+    pub fn on_levels(&mut self, levels: &Levels, settings: &Kubelet, now: Timestamp) -> Option<Breach> {
+        let (before, mut urgent) = (std::mem::take(&mut self.since), None);
+        self.last.retain(|_, at| now.duration_since(*at) < settings.eviction_pressure_transition_period.0);
+        for (&signal, &(available, capacity)) in levels {
+            for (is_soft, thresholds) in [(false, &settings.eviction_hard), (true, &settings.eviction_soft)] {
+                let Some(threshold) = thresholds.get(&signal).map(|amount| amount.of(capacity)) else {
+                    continue;
+                };
+                let since = before.get(&(signal, is_soft)).copied();
+                let margin = since
+                    .and(settings.eviction_minimum_reclaim.get(&signal))
+                    .map_or(0, |amount| amount.of(capacity));
+                if available >= threshold.saturating_add(margin) {
+                    continue;
+                }
+                let since = since.unwrap_or(now);
+                self.since.insert((signal, is_soft), since);
+                self.last.insert(names(signal).0, now);
+                if !is_soft || now.duration_since(since) >= settings.eviction_soft_grace_period[&signal].0 {
+                    urgent.get_or_insert(Breach { signal, is_soft, threshold, available });
+                }
+            }
+        }
+        urgent
+    }
+
+    pub fn conditions(&self) -> BTreeSet<&'static str> {
+        self.last.keys().copied().collect()
+    }
+}
+
+/// The condition of the node and the resource that a signal concerns.
+pub fn names(signal: Signal) -> (&'static str, &'static str) {
+    match signal {
+        Signal::Memory => (MEMORY, "memory"),
+        Signal::NodeSpace | Signal::ImageSpace => ("DiskPressure", "ephemeral-storage"),
+        Signal::NodeInodes | Signal::ImageInodes => ("DiskPressure", "inodes"),
+        Signal::Pids => ("PIDPressure", "pids"),
+    }
+}
+
+/// The pod with the smallest rank is evicted: one that uses more than it requested, of the lowest priority, with the largest
+/// excess.
+pub fn rank(pod: &Pod, resource: &str, used: u64) -> (bool, i32, Reverse<i128>) {
+    let excess = i128::from(used)
+        - i128::from(resources::whole(resources::summary(pod).requests.as_ref(), resource).unwrap_or(0));
+    (excess <= 0, spec::spec(pod).priority.unwrap_or(0), Reverse(excess))
+}
+
+impl Strain {
+    /// The reason why the node rejects a new pod now.
+    pub fn refusal(&self, pod: &Pod) -> Option<Forced> {
+        if self.is_shutting_down {
+            return Some(Forced {
+                reason: "NodeShutdown".into(),
+                message: "Pod was rejected as the node is shutting down.".into(),
+            });
+        }
+        let mut tolerations = spec::spec(pod).tolerations.iter().flatten();
+        let bears_memory = resources::qos(pod) != Qos::BestEffort
+            || tolerations.any(|one| {
+                matches!(one.key.as_deref(), None | Some("" | "node.kubernetes.io/memory-pressure"))
+            });
+        if resources::is_critical(pod)
+            || self.conditions.iter().all(|condition| *condition == MEMORY && bears_memory)
+        {
+            return None;
+        }
+        let conditions = self.conditions.iter().copied().collect::<Vec<_>>().join(" ");
+        Some(Forced {
+            reason: "Evicted".into(),
+            message: format!("The node had condition: [{conditions}]. "),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn soft_thresholds_wait_and_conditions_outlast_the_shortage() {
+        let of = |amount: &str| json!({ "memory.available": amount });
+        let settings = json!({
+            "evictionHard": of("10"), "evictionSoft": of("20%"), "evictionSoftGracePeriod": of("30s"),
+            "evictionMinimumReclaim": of("5"), "evictionPressureTransitionPeriod": "1m",
+        });
+        let (settings, mut history): (Kubelet, _) = (from_value(settings).unwrap(), History::default());
+        // Second, available of 100, the threshold that evicts, and whether the node has the condition.
+        for (second, available, threshold, has_condition) in [
+            (0, 20, None, false),
+            (10, 19, None, true),
+            (20, 9, Some(10), true),
+            (30, 14, Some(10), true),
+            (40, 24, Some(20), true),
+            (50, 25, None, true),
+            (100, 20, None, false),
+        ] {
+            let breach = history.on_levels(
+                &[(Signal::Memory, (available, 100))].into(),
+                &settings,
+                Timestamp::constant(second, 0),
+            );
+            assert_eq!(
+                (breach.map(|one| one.threshold), history.conditions().contains(MEMORY)),
+                (threshold, has_condition),
+                "{second}"
+            );
+        }
+    }
+
+    #[test]
+    fn pods_within_their_requests_are_evicted_last() {
+        let of = |priority: i32, request: &str, used| {
+            let containers = json!([{ "name": "a", "resources": { "requests": { "memory": request } } }]);
+            rank(
+                &from_value(json!({ "spec": { "priority": priority, "containers": containers } })).unwrap(),
+                "memory",
+                used,
+            )
+        };
+        assert!([of(0, "1", 50), of(0, "90", 100), of(9, "1", 500), of(-9, "900", 800)].is_sorted());
+    }
+}

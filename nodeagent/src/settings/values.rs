@@ -1,0 +1,148 @@
+//! The types of values in a KubeletConfiguration.
+
+use std::collections::BTreeSet;
+
+use jiff::SignedDuration;
+use serde::Deserialize;
+use serde_json::Value;
+
+/// A measurement for which a threshold can be set. A shortage of an earlier one is more urgent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub enum Signal {
+    #[serde(rename = "memory.available")]
+    Memory,
+    #[serde(rename = "nodefs.available")]
+    NodeSpace,
+    #[serde(rename = "nodefs.inodesFree")]
+    NodeInodes,
+    #[serde(rename = "imagefs.available")]
+    ImageSpace,
+    #[serde(rename = "imagefs.inodesFree")]
+    ImageInodes,
+    #[serde(rename = "pid.available")]
+    Pids,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CpuPolicy {
+    None,
+    Static,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub enum MemoryPolicy {
+    None,
+    Static,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TopologyPolicy {
+    None,
+    BestEffort,
+    Restricted,
+    SingleNumaNode,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TopologyScope {
+    Container,
+    Pod,
+}
+
+/// A quantity or a percentage.
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+#[serde(try_from = "Value")]
+pub enum Amount {
+    Units(u64),
+    /// Thousandths of a percent.
+    Share(u64),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+#[serde(try_from = "Value")]
+pub struct Bytes(pub u64);
+
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+#[serde(try_from = "Value")]
+pub struct Time(pub SignedDuration);
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(try_from = "Value")]
+pub struct Cpus(pub BTreeSet<u32>);
+
+/// The memory of a NUMA node that containers do not get exclusively.
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct NodeMemory {
+    pub numa_node: u32,
+    pub limits: MemoryLimits,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MemoryLimits {
+    pub memory: Bytes,
+}
+
+impl Amount {
+    pub fn of(self, capacity: u64) -> u64 {
+        match self {
+            Amount::Units(units) => units,
+            Amount::Share(share) => {
+                u64::try_from(u128::from(capacity) * u128::from(share) / 100_000).unwrap_or(capacity)
+            }
+        }
+    }
+}
+
+/// YAML reads a text of digits as a number.
+fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+impl TryFrom<Value> for Amount {
+    type Error = String;
+
+    fn try_from(value: Value) -> Result<Self, String> {
+        let Some(percent) = value.as_str().and_then(|text| text.strip_suffix('%')) else {
+            return Bytes::try_from(value).map(|bytes| Amount::Units(bytes.0));
+        };
+        let share = values::quantity::millis(percent)
+            .and_then(|share| u64::try_from(share).ok())
+            .filter(|share| *share <= 100_000);
+        // In upstream, 100% disables a threshold, as 0% does.
+        share
+            .map(|share| Amount::Share(share % 100_000))
+            .ok_or_else(|| format!("{value} is not between 0% and 100%"))
+    }
+}
+
+impl TryFrom<Value> for Bytes {
+    type Error = String;
+
+    fn try_from(value: Value) -> Result<Self, String> {
+        let bytes = values::quantity::whole(&text(&value)).and_then(|bytes| u64::try_from(bytes).ok());
+        bytes.map(Bytes).ok_or_else(|| format!("{value} is not a quantity such as 100Mi"))
+    }
+}
+
+impl TryFrom<Value> for Time {
+    type Error = String;
+
+    fn try_from(value: Value) -> Result<Self, String> {
+        let time = values::duration::parse(&text(&value)).ok().filter(|time| !time.is_negative());
+        time.map(Time).ok_or_else(|| format!("{value} is not a duration such as 30s"))
+    }
+}
+
+impl TryFrom<Value> for Cpus {
+    type Error = String;
+
+    fn try_from(value: Value) -> Result<Self, String> {
+        let cpus = crate::hardware::machine::parse_list(&text(&value));
+        cpus.map(Cpus).ok_or_else(|| format!("{value} is not a list of CPUs such as 0-1,4"))
+    }
+}

@@ -1,0 +1,64 @@
+//! Volumes of storage drivers (CSI): inline in a pod, or persistent.
+//!
+//! A persistent volume is attached to the node by a controller, staged once on the node, and published for each pod.
+//! `describe` computes the requests, `mount` sends them, `expand` enlarges a mounted volume, and `record` remembers what must
+//! be undone.
+
+mod describe;
+mod expand;
+mod mount;
+mod record;
+
+use std::path::{Path, PathBuf};
+
+use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::Volume as Spec;
+use serde_json::Value;
+
+use self::describe::Source;
+pub use self::record::release;
+use super::{Request, Volume, VolumeError};
+
+pub struct Inline;
+
+impl Volume for Inline {
+    fn matches(&self, volume: &Spec) -> bool {
+        volume.csi.is_some()
+    }
+
+    fn directory(&self) -> &'static str {
+        describe::DIRECTORY
+    }
+
+    fn path(&self, pod_dir: &Path, volume: &Spec) -> PathBuf {
+        describe::target(pod_dir, &volume.name)
+    }
+
+    fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+        Box::pin(async move {
+            let source = Source::inline(request.pod, request.volume, request.context.pod_dir);
+            mount::ensure(request.context.shared, request.pod, &source).await.map_err(VolumeError::Source)
+        })
+    }
+
+    fn changes(&self) -> bool {
+        true
+    }
+
+    fn is_read_only(&self, volume: &Spec) -> bool {
+        volume.csi.as_ref().is_some_and(|source| source.read_only == Some(true))
+    }
+}
+
+/// Mounts a persistent volume, enlarges it if its claim waits for that, and returns its path.
+pub(super) async fn persistent(
+    request: Request<'_>,
+    claim: &Value,
+    volume: &Value,
+) -> Result<PathBuf, String> {
+    let (shared, pod) = (request.context.shared, request.pod);
+    let source = Source::persistent(pod, volume, &shared.options);
+    mount::ensure(shared, pod, &source).await?;
+    expand::if_due(shared, pod, &source, claim).await?;
+    Ok(source.target)
+}

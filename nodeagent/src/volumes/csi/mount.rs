@@ -1,0 +1,170 @@
+//! Waits for the attachment of a volume, and asks its driver to stage and publish it.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use ::runtime::{Resource, failure};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
+use kinds::tree::{list_at, str_at};
+use proto::plugins::{Abilities, Publish, Stage};
+use serde_json::{Value, json};
+
+use super::describe::{Source, texts};
+use super::record::{Mounted, Step, driver, report};
+use crate::objects::TokenKey;
+use crate::pod::spec;
+use crate::shared::Shared;
+use crate::volumes::ownership;
+
+/// Time after which a pod reports that its volume is not attached, as upstream.
+const ATTACH_MAX: Duration = Duration::from_mins(2);
+const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
+
+/// Makes the volume available at its target, unless it is.
+pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Result<(), String> {
+    let key = format!("{}/{}", spec::uid(pod), values::csi::unique_name(&source.driver, &source.handle));
+    let known = shared.state.get::<Mounted>(&key)?;
+    let is_ready = known.as_ref().is_some_and(Mounted::is_ready);
+    if is_ready && known.as_ref().is_some_and(|known| !known.repeats) {
+        return Ok(());
+    }
+    let settings = shared.objects.tree(&Resource::of::<CSIDriver>(), "", &source.driver).await;
+    let settings = settings.map_err(|error| failure::message(&error))?.unwrap_or_default()["spec"].take();
+    source.check_mode(&settings)?;
+    let socket = driver(shared, &source.driver).await?;
+    let abilities: Abilities = socket.call("/csi.v1.Node/NodeGetCapabilities", &()).await?;
+    let mut request = publishing(shared, pod, source, (&settings, &abilities)).await?;
+    let mut mounted = Mounted {
+        driver: source.driver.clone(),
+        handle: source.handle.clone(),
+        target: request.target.clone(),
+        staging: request.staging.clone(),
+        is_attached: source.staging.is_some() && settings["attachRequired"] != false,
+        repeats: settings["requiresRepublish"] == true,
+        step: known.map_or(Step::Released, |known| known.step),
+    };
+    if mounted.is_attached {
+        begin(shared, &key, &mut mounted, Step::Attaching).await?;
+        request.attachment = attachment(shared, &mounted).await?;
+    }
+    let _turn = shared.turns.take(&mounted.unique_name()).await;
+    if !is_ready && !mounted.staging.is_empty() && !mounted.others(shared)?.iter().any(Mounted::is_ready) {
+        let Publish { handle, attachment, staging, usage, .. } = request.clone();
+        let (secrets, attributes) = (
+            secrets(shared, pod, source, "nodeStageSecretRef").await?,
+            texts(&source.spec, "csi.volumeAttributes"),
+        );
+        begin(shared, &key, &mut mounted, Step::Staging).await?;
+        directory(Path::new(&staging))?;
+        let request = Stage { handle, attachment, staging, usage, secrets, attributes };
+        socket.call::<()>("/csi.v1.Node/NodeStageVolume", &request).await?;
+    }
+    begin(shared, &key, &mut mounted, Step::Publishing).await?;
+    source.target.parent().map_or(Ok(()), directory)?;
+    socket.call::<()>("/csi.v1.Node/NodePublishVolume", &request).await?;
+    if !is_ready && source.changes_group(&settings, &abilities) {
+        ownership::give_to_pod(&source.target, pod)
+            .await
+            .map_err(|error| format!("cannot change the group of the volume: {error}"))?;
+    }
+    begin(shared, &key, &mut mounted, Step::Ready).await
+}
+
+async fn begin(shared: &Shared, key: &str, mounted: &mut Mounted, step: Step) -> Result<(), String> {
+    if step > mounted.step {
+        mounted.step = step;
+        shared.state.put(key, Some(&*mounted)).await?;
+    }
+    Ok(())
+}
+
+fn directory(path: &Path) -> Result<(), String> {
+    let created = std::os::unix::fs::DirBuilderExt::mode(&mut std::fs::DirBuilder::new(), 0o750)
+        .recursive(true)
+        .create(path);
+    created.map_err(|error| format!("cannot create {}: {error}", path.display()))
+}
+
+async fn publishing(
+    shared: &Shared,
+    pod: &Pod,
+    source: &Source,
+    (settings, abilities): (&Value, &Abilities),
+) -> Result<Publish, String> {
+    let mut request = Publish {
+        handle: source.handle.clone(),
+        attachment: HashMap::new(),
+        staging: source.staging(abilities),
+        target: source.target.display().to_string(),
+        usage: Some(source.usage(pod, abilities)),
+        read_only: source.read_only,
+        secrets: secrets(shared, pod, source, "nodePublishSecretRef").await?,
+        attributes: source.attributes(pod, settings),
+    };
+    let mut tokens = Value::Null;
+    for wanted in list_at(settings, "tokenRequests") {
+        let key = TokenKey {
+            namespace: spec::namespace(pod).to_owned(),
+            service_account: spec::spec(pod).service_account_name.clone().unwrap_or_default(),
+            pod_name: spec::name(pod).to_owned(),
+            pod_uid: spec::uid(pod).to_owned(),
+            audience: str_at(wanted, "audience").to_owned(),
+            expiration_seconds: wanted["expirationSeconds"].as_i64().unwrap_or(3600),
+        };
+        let token = shared
+            .objects
+            .token(key.clone(), Timestamp::now())
+            .await
+            .map_err(|error| failure::message(&error))?;
+        tokens[&key.audience] =
+            json!({ "token": token, "expirationTimestamp": shared.objects.token_expiry(&key) });
+    }
+    if !tokens.is_null() {
+        let place = if settings["serviceAccountTokenInSecrets"] == true {
+            &mut request.secrets
+        } else {
+            &mut request.attributes
+        };
+        place.insert(TOKENS.to_owned(), tokens.to_string());
+    }
+    Ok(request)
+}
+
+/// The content of the Secret that a field of the volume refers to, if it does.
+pub(super) async fn secrets(
+    shared: &Shared,
+    pod: &Pod,
+    source: &Source,
+    field: &str,
+) -> Result<HashMap<String, String>, String> {
+    let reference = &source.spec["csi"][field];
+    let Some(name) = reference["name"].as_str() else { return Ok(HashMap::new()) };
+    let namespace = reference["namespace"].as_str().unwrap_or(spec::namespace(pod));
+    let secret = shared.objects.secret(namespace, name).await.map_err(|error| failure::message(&error))?;
+    let data = secret.ok_or_else(|| format!("the Secret {namespace}/{name} of {field} does not exist"))?.data;
+    Ok(data
+        .into_iter()
+        .flatten()
+        .map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()))
+        .collect())
+}
+
+/// Waits until the volume is attached, and returns what the driver has noted about that. The volume is reported as in use
+/// first, so that the controller does not detach it after the check.
+async fn attachment(shared: &Shared, mounted: &Mounted) -> Result<HashMap<String, String>, String> {
+    report(shared).await?;
+    let (began, node, id) = (Instant::now(), &shared.options.node_name, mounted.unique_name());
+    let name = values::csi::attachment_name(&mounted.driver, &mounted.handle, node);
+    while began.elapsed() < ATTACH_MAX {
+        let object = shared.objects.required(&Resource::of::<Node>(), "", node).await?;
+        if list_at(&object, "status.volumesAttached").iter().any(|volume| volume["name"] == id) {
+            let attachment = shared.objects.required(&Resource::of::<VolumeAttachment>(), "", &name).await?;
+            return Ok(texts(&attachment, "status.attachmentMetadata"));
+        }
+        tokio::time::sleep(Duration::from_millis(100) + began.elapsed() / 20).await;
+    }
+    Err(format!("the volume is not attached to the node yet; see the VolumeAttachment {name}"))
+}

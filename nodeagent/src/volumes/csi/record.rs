@@ -1,0 +1,123 @@
+//! Remembers each step before a driver is asked for it, and undoes the steps when the pod ends. The pod and its volumes may
+//! no longer be in the API by then, and a call without an answer may have succeeded.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use ::runtime::{PatchKind, Resource, failure};
+use k8s_openapi::api::core::v1::Node;
+use proto::plugins::Unmount;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::plugins::registry::{STORAGE, Socket};
+use crate::shared::Shared;
+use crate::state::Record;
+
+/// The last step that has begun.
+#[derive(Debug, Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub(super) enum Step {
+    /// The volume is no longer in use, which the Node object may not say yet.
+    Released,
+    Attaching,
+    Staging,
+    Publishing,
+    Ready,
+}
+
+/// A volume of a pod. The key is `POD-UID/UNIQUE-NAME`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Mounted {
+    pub(super) driver: String,
+    pub(super) handle: String,
+    pub(super) target: String,
+    /// Empty if the volume is not staged.
+    pub(super) staging: String,
+    pub(super) is_attached: bool,
+    /// Whether the driver wants to publish the volume periodically.
+    pub(super) repeats: bool,
+    pub(super) step: Step,
+}
+
+impl Record for Mounted {
+    const KIND: &'static str = "csi";
+}
+
+impl Mounted {
+    pub(super) fn unique_name(&self) -> String {
+        values::csi::unique_name(&self.driver, &self.handle)
+    }
+
+    /// A restart of the machine ends all mounts.
+    pub(super) fn is_ready(&self) -> bool {
+        self.step == Step::Ready
+            && crate::volumes::mounts::is_mounted(Path::new(&self.target)).unwrap_or(false)
+    }
+
+    /// The uses of the same volume by other pods.
+    pub(super) fn others(&self, shared: &Shared) -> Result<Vec<Mounted>, String> {
+        let all = shared.state.all::<Mounted>("")?.into_iter().map(|(_, other)| other);
+        Ok(all
+            .filter(|other| {
+                other.driver == self.driver && other.handle == self.handle && other.target != self.target
+            })
+            .collect())
+    }
+}
+
+pub(super) async fn driver(shared: &Shared, name: &str) -> Result<Socket, String> {
+    let plugin = shared.plugins.find(STORAGE, name).await;
+    Ok(plugin
+        .ok_or_else(|| format!("driver name {name} not found in the list of registered CSI drivers"))?
+        .socket)
+}
+
+/// Lists the volumes that must not be detached in the Node object.
+pub(super) async fn report(shared: &Shared) -> Result<(), String> {
+    let _turn = shared.turns.take("volumesInUse").await;
+    let all = shared.state.all::<Mounted>("")?;
+    let used: BTreeSet<String> = all
+        .iter()
+        .filter(|(_, one)| one.is_attached && one.step > Step::Released)
+        .map(|(_, one)| one.unique_name())
+        .collect();
+    let (place, patch) =
+        (("", shared.options.node_name.as_str(), "status"), json!({ "status": { "volumesInUse": used } }));
+    let written =
+        shared.objects.client().patch(&Resource::of::<Node>(), place, PatchKind::Merge, &patch).await;
+    written
+        .map(drop)
+        .map_err(|error| format!("cannot report the volumes in use: {}", failure::message(&error)))
+}
+
+/// Unpublishes the volumes of a pod, and unstages those that no other pod uses.
+pub async fn release(shared: &Shared, pod_uid: &str) -> Result<(), String> {
+    for (key, mut mounted) in shared.state.all::<Mounted>(&format!("{pod_uid}/"))? {
+        let _turn = shared.turns.take(&mounted.unique_name()).await;
+        if mounted.step >= Step::Publishing {
+            unmount(shared, &mounted, "/csi.v1.Node/NodeUnpublishVolume", &mounted.target).await?;
+        }
+        let is_last = mounted.others(shared)?.iter().all(|other| other.step < Step::Staging);
+        if mounted.step >= Step::Staging && is_last && !mounted.staging.is_empty() {
+            unmount(shared, &mounted, "/csi.v1.Node/NodeUnstageVolume", &mounted.staging).await?;
+        }
+        if mounted.is_attached {
+            mounted.step = Step::Released;
+            shared.state.put(&key, Some(&mounted)).await?;
+            report(shared).await?;
+        }
+        shared.state.put::<Mounted>(&key, None).await?;
+    }
+    Ok(())
+}
+
+async fn unmount(shared: &Shared, mounted: &Mounted, method: &'static str, path: &str) -> Result<(), String> {
+    let request = Unmount { handle: mounted.handle.clone(), path: path.to_owned() };
+    driver(shared, &mounted.driver).await?.call::<()>(method, &request).await?;
+    // Only what is empty is removed. The driver may have done so, and other pods may use the parent.
+    let _ = std::fs::remove_file(path);
+    for directory in Path::new(path).ancestors().take(2) {
+        let _ = std::fs::remove_dir(directory);
+    }
+    Ok(())
+}
