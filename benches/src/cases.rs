@@ -5,6 +5,7 @@ mod deployments;
 mod idle;
 mod kinds;
 mod lists;
+mod scheduler;
 mod start;
 mod watch;
 mod writes;
@@ -34,6 +35,7 @@ pub async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
             idle::idle(&Subject::start(options)?, table).await
         })
         .await;
+        scheduler::run(options, None, table).await;
     }
     if !LOADS.iter().any(|name| options.wants(name)) {
         return Ok(());
@@ -45,6 +47,7 @@ pub async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
 /// cases.
 pub async fn run_upstream(options: &Options, binaries: &Path) -> anyhow::Result<Table> {
     let mut table = Table::silent();
+    scheduler::run(options, Some(binaries), &mut table).await;
     let upstream = tests::upstream::Upstream::start(binaries)?;
     table.value("dev_ready", upstream.ready_after.as_secs_f64(), "s");
     let subject = Subject {
@@ -133,7 +136,7 @@ impl Subject {
         let (process, pids, path) = match &options.kubeconfig {
             Some(path) => (None, options.pids.clone(), path.clone()),
             None => {
-                let process = Kontiki::server(&options.kontiki)?;
+                let process = Kontiki::server(&options.kontiki, &[])?;
                 let (pid, path) = (process.pid(), process.kubeconfig.clone());
                 (Some(process), vec![pid], path)
             }

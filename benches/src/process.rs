@@ -32,7 +32,7 @@ impl Kontiki {
     }
 
     /// Starts `kontiki server --no-agent` with a separate data directory. All writes are durable, as upstream's are.
-    pub fn server(program: &Path) -> anyhow::Result<Self> {
+    pub fn server(program: &Path, flags: &[&str]) -> anyhow::Result<Self> {
         let folder = TempDir::new()?;
         // With port 0, the kubeconfig would not contain the port. The free port that is found here is used again at
         // once.
@@ -42,7 +42,7 @@ impl Kontiki {
         // The endpoints of the service `kubernetes` must not contain a loopback address. No client connects to this
         // one.
         command.args(["--advertise-address", "192.0.2.1", "--port", &port.to_string()]);
-        command.arg("--data-dir").arg(folder.path().join("data"));
+        command.args(flags).arg("--data-dir").arg(folder.path().join("data"));
         command.arg("--kubeconfig").arg(folder.path().join("kubeconfig"));
         let kontiki = Self::spawn(&mut command, folder)?;
         let text = std::fs::read_to_string(&kontiki.kubeconfig)?;

@@ -36,8 +36,19 @@ pub fn folder() -> Option<PathBuf> {
 impl Upstream {
     /// Starts all components and waits until the API is ready.
     pub fn start(binaries: &Path) -> Result<Self> {
+        Self::start_with(binaries, &[], &[])
+    }
+
+    /// As in upstream's benchmark of its scheduler: only the controllers that pods need, and no limit for the rate of requests.
+    pub fn for_scheduling(binaries: &Path) -> Result<Self> {
+        let [rate, burst] = ["--kube-api-qps=5000", "--kube-api-burst=5000"];
+        let controllers = "--controllers=serviceaccount-controller,resourceclaim-controller";
+        Self::start_with(binaries, &[rate, burst, controllers], &[rate, burst])
+    }
+
+    fn start_with(binaries: &Path, of_manager: &[&str], of_scheduler: &[&str]) -> Result<Self> {
         let mut upstream = Self::serve(binaries)?;
-        upstream.start_clients(binaries)?;
+        upstream.start_clients(binaries, of_manager, of_scheduler)?;
         // Pods are refused until a controller has created the service account of their namespace.
         upstream.wait_for(upstream.api, "/api/v1/namespaces/default/serviceaccounts/default", b"\"kind\"")?;
         Ok(upstream)
@@ -147,7 +158,10 @@ impl Upstream {
         self.spawn(binaries, "kube-apiserver", &arguments)
     }
 
-    fn start_clients(&mut self, binaries: &Path) -> Result<()> {
+    fn start_clients(&mut self, binaries: &Path, of_manager: &[&str], of_scheduler: &[&str]) -> Result<()> {
+        let with = |flags: &[String], more: &[&str]| {
+            flags.iter().cloned().chain(more.iter().map(ToString::to_string)).collect::<Vec<_>>()
+        };
         let kubeconfig = format!("--kubeconfig={}", self.kubeconfig.display());
         let manager = [
             kubeconfig.clone(),
@@ -160,9 +174,9 @@ impl Upstream {
             format!("--cert-dir={}", self.path("manager")),
             "--secure-port=0".to_owned(),
         ];
-        self.spawn(binaries, "kube-controller-manager", &manager)?;
+        self.spawn(binaries, "kube-controller-manager", &with(&manager, of_manager))?;
         let scheduler = [kubeconfig, "--leader-elect=false".to_owned(), "--secure-port=0".to_owned()];
-        self.spawn(binaries, "kube-scheduler", &scheduler)
+        self.spawn(binaries, "kube-scheduler", &with(&scheduler, of_scheduler))
     }
 
     /// Repeats a request until the answer contains `wanted`.

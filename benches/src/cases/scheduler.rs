@@ -1,0 +1,84 @@
+//! Measures scheduling: pods are created as fast as the server accepts them, until a watch has shown all of them on a node.
+//! The CPU time therefore includes their creation, their bindings and their events. Each row has a new control plane.
+
+mod workloads;
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use http_body_util::BodyExt as _;
+use tests::meter::Meter;
+use tests::upstream::Upstream;
+
+use self::workloads::Workload;
+use super::{Subject, case};
+use crate::client::{Call, Target};
+use crate::load::closed_loop;
+use crate::process::Kontiki;
+use crate::table::Table;
+use crate::{Options, kubeconfig, objects};
+
+const CLIENTS: usize = 16;
+/// Time without a binding after which a case fails.
+const STALL_MAX: Duration = Duration::from_secs(120);
+/// The nodes never report, and each needs a range of addresses.
+const FLAGS: [&str; 2] = ["--node-monitor-grace-period=24h", "--cluster-cidr=10.128.0.0/10"];
+
+/// Runs the selected workloads on kontiki, or on upstream's programs in a folder.
+pub(super) async fn run(options: &Options, upstream: Option<&Path>, table: &mut Table) {
+    for workload in workloads::all() {
+        let name = workload.name();
+        let workload = if options.quick { workload.tenth() } else { workload };
+        case(table, options, &[&name], async |table| {
+            let (theirs, ours);
+            let (pids, path) = if let Some(binaries) = upstream {
+                theirs = Upstream::for_scheduling(binaries)?;
+                (theirs.processes(), &theirs.kubeconfig)
+            } else {
+                ours = Kontiki::server(&options.kontiki, &FLAGS)?;
+                (vec![ours.pid()], &ours.kubeconfig)
+            };
+            let subject = Subject {
+                target: Target::new(&kubeconfig::read(path)?)?,
+                pids,
+                quick: options.quick,
+                _process: None,
+            };
+            measure(&subject, &workload, &name, table).await
+        })
+        .await;
+    }
+}
+
+async fn measure(subject: &Subject, workload: &Workload, name: &str, table: &mut Table) -> Result<()> {
+    subject.prepare().await?;
+    for calls in workload.cluster() {
+        closed_loop(&subject.target, &subject.pids, CLIENTS, calls).await?;
+    }
+    subject.settle().await?;
+    let (pods, count) = (objects::collection(objects::NAMESPACE, "pods"), workload.measured);
+    let watch = Call::get(format!(
+        "{pods}?watch=true&resourceVersion=0&labelSelector=measured&fieldSelector=spec.nodeName!%3D"
+    ));
+    let mut connection = subject.target.connect().await?;
+    let answer = connection.open(&watch).await?;
+    ensure!(answer.status().is_success(), "the watch of pods was answered with {}", answer.status());
+    let bound = async {
+        let (mut body, mut text, mut added) = (answer.into_body(), String::new(), 0);
+        while added < count {
+            let frame = tokio::time::timeout(STALL_MAX, body.frame()).await.ok().flatten();
+            let frame = frame.with_context(|| format!("only {added} of {count} pods were bound"))??;
+            text.push_str(std::str::from_utf8(&frame.into_data().unwrap_or_default())?);
+            let lines = text.drain(..text.rfind('\n').map_or(0, |end| end + 1));
+            added += lines.as_str().lines().filter(|line| line.starts_with(r#"{"type":"ADDED""#)).count();
+        }
+        anyhow::Ok(())
+    };
+    let (calls, meter) = (workload.pods(), Meter::start(&subject.pids)?);
+    let (mut outcome, ()) =
+        tokio::try_join!(closed_loop(&subject.target, &subject.pids, CLIENTS, calls), bound)?;
+    outcome.reading = meter.read()?;
+    table.load(name, CLIENTS, &outcome, count);
+    Ok(())
+}

@@ -1,0 +1,67 @@
+//! Storage, devices, evictions and scheduling on local clusters. Each test is a shell script in this folder with the commands
+//! of a user; `prelude.sh` describes what it can call.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use tests::cluster::{kontiki, kubectl};
+use tests::local::Local;
+
+/// Plays a script on a new cluster with this number of further nodes. Nothing may be left afterwards.
+fn play(name: &str, agents: u8) -> Result<()> {
+    if let Some(reason) = Local::unfit() {
+        eprintln!("SKIPPED: {reason}");
+        return Ok(());
+    }
+    let (here, work) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("node"), tempfile::tempdir()?);
+    let local = Local::create_with_agents(name, agents)?;
+    let status = Command::new("bash")
+        .args(["-c", r#". "$HERE/prelude.sh"; . "$HERE/$0.sh""#, name])
+        .env("PATH", format!("{}:{}", kubectl("1.36", work.path())?.display(), std::env::var("PATH")?))
+        .envs([
+            ("HERE", here),
+            ("KONTIKI", kontiki()?),
+            ("FOLDER", local.folder()),
+            ("KUBECONFIG", local.kubeconfig.clone()),
+        ])
+        .current_dir(local.folder())
+        .status()?;
+    ensure!(status.success(), "tests/node/{name}.sh failed");
+    assert_eq!(local.delete()?, Vec::<String>::new());
+    Ok(())
+}
+
+#[test]
+fn volumes_of_a_driver_are_attached_staged_published_expanded_and_released() -> Result<()> {
+    play("storage", 1)
+}
+
+#[test]
+fn containers_get_devices_and_exclusive_cpus() -> Result<()> {
+    play("devices", 0)
+}
+
+#[test]
+fn pods_are_evicted_under_pressure_and_ended_before_a_shutdown() -> Result<()> {
+    play("pressure", 0)
+}
+
+#[test]
+fn extenders_reject_score_and_approve_evictions() -> Result<()> {
+    play("extender", 2)
+}
+
+#[test]
+fn a_database_survives_its_pod_a_drain_and_a_crash() -> Result<()> {
+    play("database", 1)
+}
+
+#[test]
+fn the_published_host_path_driver_serves_volumes_and_snapshots() -> Result<()> {
+    if std::env::var_os("PROJECTS").is_none() {
+        eprintln!("SKIPPED: PROJECTS is not set");
+        return Ok(());
+    }
+    play("hostpath", 0)
+}

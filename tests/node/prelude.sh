@@ -1,0 +1,55 @@
+#!/bin/bash
+# Functions for the scripts of this folder. They run in FOLDER, the directory of the cluster, which the hosts share with the
+# machine. HERE is this folder.
+set -Eeuo pipefail
+export XDG_DATA_HOME=${FOLDER%/kontiki/*}
+trap 'echo "${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND failed" >&2' ERR
+trap finish EXIT
+
+finish() {
+    local code=$?
+    jobs -p | xargs -r kill || true
+    [ "$code" = 0 ] || { kubectl get pods -A -o wide; kubectl events | tail -n 30; tail -n 20 ./*/kontiki.log; } >&2
+}
+
+# cluster WORD…: runs `kontiki local` for this cluster.
+cluster() { "$KONTIKI" local "$@" --name "${FOLDER##*/}" >/dev/null; }
+
+# on HOST COMMAND…: runs a command in the namespaces of a host.
+on() { nsenter --mount --net -t "$(cat "$1/kontiki.pid")" "${@:2}"; }
+
+# serve HOST PROGRAM ARGUMENT…: starts a program of `programs` on a host, and appends its output to the file HOST.calls.
+serve() { nsenter --mount --net -t "$(cat "$1/kontiki.pid")" /usr/bin/python3 -Bu "$HERE/programs/$2.py" "${@:3}" >>"$1.calls" & }
+
+# configure SETTINGS: restarts the first host with these fields of a KubeletConfiguration.
+configure() {
+    echo "{apiVersion: kubelet.config.k8s.io/v1beta1, kind: KubeletConfiguration, $1}" >kubelet.yaml
+    export KONTIKI_KUBELET_CONFIG=$FOLDER/kubelet.yaml
+    cluster restart server-0
+}
+
+# crash HOST: kills the process of a host and starts it again.
+crash() { cluster kill "$1" && cluster restart "$1"; }
+
+# shows PATTERN COMMAND…: repeats the command until its whole output matches the pattern.
+shows() {
+    local output end=$((SECONDS + 150))
+    # shellcheck disable=SC2053
+    until output=$("${@:2}" 2>&1 || true) && [[ $output == $1 ]]; do
+        [ "$SECONDS" -lt "$end" ] || { printf 'line %s: %s\nwanted: %s\ngot: %s\n' "${BASH_LINENO[0]}" "${*:2}" "$1" "$output" >&2; exit 1; }
+        sleep 0.3
+    done
+}
+
+# field OBJECT PATH: prints a field.
+field() { kubectl get "$1" -o "jsonpath={$2}"; }
+
+# apply VERSION KIND NAME FIELDS: creates or changes an object.
+apply() { printf -- '---\n{apiVersion: %s, kind: %s, metadata: {name: %s}, %s}' "$@" | kubectl apply -f - >/dev/null; }
+
+# pod NAME [FIELDS OF THE CONTAINER] [FIELDS OF THE POD]: creates a pod that waits for its end.
+pod() { apply v1 Pod "$1" "spec: {containers: [{name: main, $WAITS, ${2:-}}], ${3:-}}"; }
+WAITS="image: 'busybox:1.36', command: [sh, -c, 'trap \"echo stopped; exit\" TERM; echo waits; sleep 9999 & wait']"
+
+runs() { shows 'Running' field "pod/$1" .status.phase; }
+remove() { kubectl delete --timeout=150s "$@" >/dev/null; }
