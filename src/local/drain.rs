@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use k8s::k8s_openapi::api::core::v1::{Node, Pod};
-use kube::api::{DeleteParams, EvictParams, ListParams};
-use kube::{Api, Client, ResourceExt as _};
+use runtime::client::PartialObject;
+use runtime::{Client, DeleteOptions, Metadata, PatchKind, Resource, failure};
+use serde_json::json;
 use tokio::time::Instant;
 
 use super::hosts;
@@ -16,16 +17,15 @@ use crate::failure::{Code, Failure, Step, with_causes};
 /// Pause between two looks at the remaining pods.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Closes a node for new pods and evicts those that it has, except those of DaemonSets. Disruption budgets are respected.
+/// Closes a node for new pods and evicts those that it has, except those that belong to it. Disruption budgets are respected.
 ///
 /// # Errors
 /// The API does not answer, or pods remain after `within`.
 pub fn drain(host: &Host, within: Duration) -> Result<(), Failure> {
     run(async {
         let client = client(host.cluster())?;
-        let nodes = Api::<Node>::all(client.clone());
-        match nodes.cordon(&host.name).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
+        match cordon(&client, host, true).await {
+            Err(error) if failure::is_not_found(&error) => return Ok(()),
             cordoned => cordoned.step(&format!("cannot close {} for new pods", host.name))?,
         };
         let deadline = Instant::now() + within;
@@ -46,15 +46,16 @@ pub fn drain(host: &Host, within: Duration) -> Result<(), Failure> {
 
 /// Evicts the pods of a node that are not ending yet. Returns those that remain.
 async fn evict(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
-    let on_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
-    let pods = Api::<Pod>::all(client.clone()).list(&on_node).await;
+    let (resource, active) =
+        (Resource::of::<Pod>(), format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed"));
+    let pods = client.list::<PartialObject>(&resource, "", &[("fieldSelector", &active)]).await;
     let mut left = Vec::new();
-    for pod in pods.step("cannot list the pods")?.items.into_iter().filter(moves) {
-        let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
-        if pod.metadata.deletion_timestamp.is_none() {
-            let evicted = Api::<Pod>::namespaced(client.clone(), &namespace)
-                .evict(&name, &EvictParams::default())
-                .await;
+    for pod in pods.step("cannot list the pods")?.items.into_iter().map(|pod| pod.metadata).filter(moves) {
+        let Metadata { namespace, name, .. } = &pod;
+        if !pod.deleting() {
+            let eviction =
+                json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": name } });
+            let evicted = client.create(&resource, (namespace, name, "eviction"), &eviction).await;
             match evicted {
                 Ok(_) => {}
                 // A disruption budget does not allow it now, or the pod has just ended.
@@ -70,11 +71,14 @@ async fn evict(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
     Ok(left)
 }
 
-/// Whether another node can run the pod instead. Those of DaemonSets belong to their node.
-fn moves(pod: &Pod) -> bool {
-    let is_daemon = pod.owner_references().iter().any(|owner| owner.kind == "DaemonSet");
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    !is_daemon && !matches!(phase, Some("Succeeded" | "Failed"))
+/// Whether another node can run the pod instead. Static pods and those of DaemonSets belong to their node.
+fn moves(pod: &Metadata) -> bool {
+    pod.owner_references.iter().all(|owner| owner.kind != "DaemonSet" && owner.kind != "Node")
+}
+
+async fn cordon(client: &Client, host: &Host, is_closed: bool) -> Result<(), kube::Error> {
+    let patch = json!({ "spec": { "unschedulable": is_closed } });
+    client.patch(&Resource::of::<Node>(), ("", &host.name, ""), PatchKind::Merge, &patch).await.map(drop)
 }
 
 /// Lets a node accept pods again.
@@ -84,8 +88,8 @@ fn moves(pod: &Pod) -> bool {
 pub fn uncordon(host: &Host) -> Result<(), Failure> {
     run(async {
         let client = client(host.cluster())?;
-        let opened = Api::<Node>::all(client).uncordon(&host.name).await;
-        opened.map(drop).step(&format!("cannot let {} accept pods", host.name))
+        let opened = cordon(&client, host, false).await;
+        opened.step(&format!("cannot let {} accept pods", host.name))
     })
 }
 
@@ -96,9 +100,9 @@ pub fn uncordon(host: &Host) -> Result<(), Failure> {
 pub fn forget(host: &Host) -> Result<(), Failure> {
     run(async {
         let client = client(host.cluster())?;
-        match Api::<Node>::all(client).delete(&host.name, &DeleteParams::default()).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-            deleted => deleted.map(drop).step(&format!("cannot delete the node {}", host.name)),
+        match client.delete(&Resource::of::<Node>(), "", &host.name, &DeleteOptions::default()).await {
+            Err(error) if failure::is_not_found(&error) => Ok(()),
+            deleted => deleted.step(&format!("cannot delete the node {}", host.name)),
         }
     })
 }
@@ -111,5 +115,5 @@ fn client(cluster: &Cluster) -> Result<Client, Failure> {
     let servers = hosts(cluster).into_iter().filter(|host| host.role == Role::Server);
     let known = servers.map(|host| keys(&host)).find(|dir| dir.join("pki/admin.crt").exists());
     let dir = known.unwrap_or_else(|| keys(&cluster.server()));
-    Ok(Administration::read(&dir, vec![address])?.client())
+    Ok(Client::new(Administration::read(&dir, vec![address])?.client()))
 }

@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use k8s::k8s_openapi::api::core::v1::Node as NodeObject;
 use nix::sched::{CloneFlags, setns};
 use nodeagent::Kubelet;
 use serde::{Deserialize, Serialize};
@@ -195,10 +196,10 @@ fn admitting(newcomer: &Host, file: &str) -> Result<(String, String), Failure> {
 
 /// Reports that the node is Ready, and where its pods are. The cluster may have no leader for a moment while servers join.
 async fn ready(client: kube::Client, host: &Host) -> Result<(), Failure> {
-    let nodes = kube::Api::<k8s::k8s_openapi::api::core::v1::Node>::all(client);
+    let (client, nodes) = (runtime::Client::new(client), runtime::Resource::of::<NodeObject>());
     let deadline = tokio::time::Instant::now() + LEADER_MAX;
     let node = loop {
-        match nodes.get(&host.name).await {
+        match client.get::<NodeObject>(&nodes, "", &host.name).await {
             Err(_) if tokio::time::Instant::now() < deadline => tokio::time::sleep(LEADER_PAUSE).await,
             node => break node.step("cannot read the node")?,
         }

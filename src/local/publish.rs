@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use k8s::k8s_openapi::api::core::v1::{Service, ServicePort};
-use kube::{Api, Client};
+use kube::Client;
 use nix::sched::{CloneFlags, setns};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -299,7 +299,8 @@ async fn read_address(to: &Target, client: Client) -> anyhow::Result<Address> {
         Target::NodePort(port) => return Ok(Address::Node(*port)),
         Target::Service { namespace, name, port } => (namespace, name, port),
     };
-    let service = Api::<Service>::namespaced(client, namespace).get(name).await?;
+    let service: Service =
+        runtime::Client::new(client).get(&runtime::Resource::of::<Service>(), namespace, name).await?;
     let spec = service.spec.unwrap_or_default();
     let ports = spec.ports.unwrap_or_default();
     let port = select_port(&ports, port.as_deref())

@@ -58,6 +58,7 @@ async fn a_node_joins_when_its_runtime_appears() -> Result<()> {
     let configuration = machine.folder.path().join("config.yaml");
     std::fs::write(&configuration, CONFIGURATION)?;
     command.env("KONTIKI_CONFIG", configuration);
+    command.env("KONTIKI_KUBELET_CONFIG", concat!(env!("CARGO_MANIFEST_DIR"), "/docs/kubelet.yaml"));
     let mut server = machine.start("late", command)?;
 
     let nodes = machine.get(&mut server, "/api/v1/nodes").await?;
