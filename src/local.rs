@@ -9,6 +9,7 @@ mod caller;
 mod cgroup;
 mod containerd;
 mod drain;
+mod exiting;
 mod host;
 mod images;
 mod layout;
@@ -304,6 +305,9 @@ fn running_process(pid_file: &Path, words: &[&str]) -> Option<i32> {
 
 fn command_line(pid: i32) -> Option<Vec<String>> {
     let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    if command.is_empty() {
+        exiting::wait(pid);
+    }
     Some(command.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect())
 }
 

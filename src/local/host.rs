@@ -17,6 +17,7 @@ use super::settings::Settings;
 use super::{containerd, existing, hosts, names, running};
 use crate::compose::{self, Node};
 use crate::config::cluster::Wishes;
+use crate::config::scheduler;
 use crate::failure::{Code, Failure, Step};
 
 /// Port of the API server inside the host, as on a real machine.
@@ -43,10 +44,10 @@ pub struct HostProcess {
     #[arg(long)]
     timeout: u64,
     /// This and the following are the flags of `kontiki server`.
-    #[arg(long, env = "KONTIKI_KUBELET_CONFIG", value_parser = |path: &str| Kubelet::read(path.as_ref()))]
-    kubelet_config: Option<Kubelet>,
-    #[arg(long, env = "KONTIKI_SCHEDULER_CONFIG", value_parser = crate::config::scheduler::read)]
-    scheduler_config: Option<controllers::scheduler::Config>,
+    #[arg(long, env = "KONTIKI_KUBELET_CONFIG")]
+    kubelet_config: Option<String>,
+    #[arg(long, env = "KONTIKI_SCHEDULER_CONFIG")]
+    scheduler_config: Option<String>,
     #[arg(long, env = "KONTIKI_NODE_MONITOR_GRACE_PERIOD", default_value = "40s")]
     node_monitor_grace_period: jiff::SignedDuration,
 }
@@ -86,6 +87,11 @@ impl HostProcess {
         result
     }
 
+    fn kubelet(&self) -> Result<Option<Kubelet>, Failure> {
+        let read = self.kubelet_config.as_ref().map(|path| Kubelet::read(path.as_ref())).transpose();
+        read.map_err(|error| unusable("KONTIKI_KUBELET_CONFIG", &error.to_string()))
+    }
+
     fn serve(self, cluster: &Cluster, host: &Host) -> Result<(), Failure> {
         let settings = Settings::read(cluster)?;
         let port = settings.selected_port.unwrap_or(settings.api_port);
@@ -106,13 +112,18 @@ impl HostProcess {
             public: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
             advertise: SocketAddr::from((host.address(), API_PORT)),
             context: format!("kontiki-{}", cluster.name),
-            node: Some(node(host, &settings, self.kubelet_config)),
+            node: Some(node(host, &settings, self.kubelet()?)),
             cluster: Wishes::default(),
             extra_names: Vec::new(),
             access: compose::Access::default(),
             administrator: compose::Administrator::Privileged,
             accept_unreadable_secrets: false,
-            scheduler: self.scheduler_config,
+            scheduler: self
+                .scheduler_config
+                .as_deref()
+                .map(scheduler::read)
+                .transpose()
+                .map_err(|why| unusable("KONTIKI_SCHEDULER_CONFIG", &why))?,
             node_grace: Some(self.node_monitor_grace_period),
             peers: Some(peers(cluster, host)?),
         };
@@ -137,7 +148,7 @@ impl HostProcess {
         let config = compose::AgentConfig {
             data_dir: host.dir().join("agent"),
             join: Some(compose::Target::new(&server, &token)?),
-            node: node(host, &settings, self.kubelet_config),
+            node: node(host, &settings, self.kubelet()?),
             cluster: Wishes::default(),
         };
         compose::run(async {
@@ -192,6 +203,12 @@ fn admitting(newcomer: &Host, file: &str) -> Result<(String, String), Failure> {
         }
         std::thread::sleep(Duration::from_millis(20));
     }
+}
+
+fn unusable(variable: &str, why: &str) -> Failure {
+    Failure::new(Code::Usage, format!("cannot use the file in {variable}"))
+        .why(why)
+        .fix("correct the file, or unset the variable")
 }
 
 /// Reports that the node is Ready, and where its pods are. The cluster may have no leader for a moment while servers join.

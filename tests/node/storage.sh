@@ -66,10 +66,9 @@ remove pod inline --wait=false
 shows '*driver name test.io not found*' cat server-0/kontiki.log
 kubectl get pod inline >/dev/null
 serve server-0 storage server-0 "$FOLDER/disks"
-remove pod inline far --ignore-not-found
+remove pod inline --ignore-not-found
 shows $'publish inline rw inline=true\nunpublish' tail -n 2 server-0.calls
 test -e disks/csi-*/own
-shows '' kubectl get volumeattachments -o name
 
 # A block device of a node.
 mknod device b 7 250
@@ -90,3 +89,9 @@ user remote server-0 'nfs: {server: files.example, path: /home, readOnly: true}'
 shows 'files.example:/home -o ro' kubectl exec remote -- cat /data/words
 remove pod remote
 test -e export/words
+
+# The volume leaves a node that is switched off, although the node has reported it as in use.
+cluster kill --containers agent-0
+kubectl patch node agent-0 --subresource status -p '{"status": {"conditions": [{"type": "Ready", "status": "False"}]}}' >/dev/null
+kubectl taint node agent-0 node.kubernetes.io/out-of-service=off:NoExecute >/dev/null
+shows '' kubectl get volumeattachments -o name

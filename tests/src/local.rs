@@ -137,7 +137,7 @@ impl Local {
         if !Command::new("kill").args(["-9", pid.trim()]).status()?.success() {
             bail!("process {pid} does not run");
         }
-        // The process holds its files and ports until its command line is empty. A zombie keeps its process id.
+        // A zombie keeps its process id, but has no command line.
         let command = Path::new("/proc").join(pid.trim()).join("cmdline");
         while std::fs::read(&command).is_ok_and(|words| !words.is_empty()) {
             std::thread::sleep(Duration::from_millis(10));

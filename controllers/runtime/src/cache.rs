@@ -67,6 +67,11 @@ impl<T> Cache<T> {
         self.store.position()
     }
 
+    /// Number of objects.
+    pub fn count(&self) -> usize {
+        self.store.read().objects.len()
+    }
+
     pub(crate) fn store(&self) -> &Store {
         &self.store
     }

@@ -27,8 +27,6 @@ const WORKERS: usize = 4;
 const VOLUME: &str = "spec.source.persistentVolumeName";
 /// Annotation of the nodes whose agent leaves attaching to this controller.
 const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
-/// Taint with which an administrator declares that a node is switched off.
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// Finds attachments by `volume=NAME` and `node=NAME`.
 struct ByEnds;
@@ -197,7 +195,7 @@ impl Attacher {
             since = unneeded.remove(&attachment.metadata.uid).unwrap_or(now);
             unneeded.extend(place.pods.is_empty().then(|| (attachment.metadata.uid.clone(), since)));
         }
-        let in_service = node.filter(|node| node.spec.taints.iter().all(|taint| taint.key != OUT_OF_SERVICE));
+        let in_service = node.filter(|node| !node.is_out_of_service());
         plan::View {
             attachment: match place.attachment {
                 None => Attachment::Missing,
@@ -210,9 +208,7 @@ impl Attacher {
             is_listed: node
                 .is_some_and(|node| node.status.volumes_attached.iter().any(|one| one["name"] == id)),
             is_in_use: in_service.is_some_and(|node| node.status.volumes_in_use.contains(&id)),
-            is_node_ready: node
-                .and_then(|node| node.condition("Ready"))
-                .is_some_and(|ready| ready.status == "True"),
+            is_node_ready: node.is_some_and(Node::is_ready),
         }
     }
 

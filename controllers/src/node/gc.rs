@@ -1,5 +1,5 @@
-//! Deletes pods that no other component deletes: pods of deleted nodes, terminating pods that were never
-//! assigned to a node, and the oldest terminal pods if there are too many.
+//! Deletes pods that no other component deletes: pods of deleted nodes, terminating pods that have no node or whose
+//! node is out of service, and the oldest terminal pods if there are too many.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,21 +30,22 @@ struct PodGc {
 
 pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
     let queue = Queue::new();
-    let deleted = queue.clone();
+    let (deleted, all) = (queue.clone(), pods.clone());
     nodes.on_change(move |change| {
         if change.new.is_none() {
             deleted.add_after(change.latest().metadata().key(), QUARANTINE);
+        }
+        if let Some(node) = change.new.filter(|node| node.is_out_of_service()) {
+            all.group(&on_node(&node.metadata.name)).iter().for_each(|pod| deleted.add(pod.metadata.key()));
         }
     });
     let (changed, known) = (queue.clone(), nodes.clone());
     pods.on_change(move |change| {
         let Some(pod) = change.new else { return };
         let node = Key::new("", pod.spec.node_name.clone());
-        if node.name.is_empty() {
-            if pod.metadata.deleting() {
-                changed.add(pod.metadata.key());
-            }
-        } else if known.get(&node).is_none() {
+        if is_stranded(pod, &known) {
+            changed.add(pod.metadata.key());
+        } else if !node.name.is_empty() && known.get(&node).is_none() {
             changed.add_after(node, QUARANTINE);
         }
         if pod.terminal() && change.old.is_none_or(|old| !old.terminal()) {
@@ -57,6 +58,13 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<
         pods: pods.clone(),
     });
     starter.work(controller, queue, 1, vec![nodes.synced(), pods.synced()]);
+}
+
+/// Whether the pod is being deleted, and no node agent will complete that.
+fn is_stranded(pod: &Pod, nodes: &Cache<Node>) -> bool {
+    let is_off = |node: Arc<Node>| node.is_out_of_service() && !node.is_ready();
+    let name = pod.spec.node_name.as_str();
+    pod.metadata.deleting() && (name.is_empty() || nodes.get(&Key::new("", name)).is_some_and(is_off))
 }
 
 /// The terminal pods beyond the limit, the oldest first.
@@ -83,10 +91,13 @@ impl Reconcile for PodGc {
         } else if key.namespace.is_empty() {
             self.collect_orphans(key).await?;
         } else if let Some(pod) = self.pods.get(key)
-            && pod.spec.node_name.is_empty()
-            && pod.metadata.deleting()
+            && is_stranded(&pod, &self.nodes)
         {
-            self.delete(&pod, "").await?;
+            self.delete(
+                &pod,
+                if pod.spec.node_name.is_empty() { "" } else { "PodGC: node is out of service" },
+            )
+            .await?;
         }
         Ok(Next::Change)
     }

@@ -43,27 +43,64 @@ impl Pool {
         length.max(self.prefix)
     }
 
-    /// The ranges for nodes, in ascending order.
-    fn ranges(self) -> impl Iterator<Item = String> {
+    /// The ranges for nodes with their positions, in ascending order from a position on.
+    fn ranges(self, from: u128) -> impl Iterator<Item = (u128, String)> {
         let bits = if self.ipv6 { 128 } else { 32 };
         let length = self.node_prefix();
         let count = 1_u128.checked_shl(length - self.prefix).unwrap_or(u128::MAX);
         let step = 1_u128.checked_shl(bits - length).unwrap_or(0);
-        (0..count).map(move |at| {
+        (from..count).map(move |at| {
             let address = self.base + at * step;
-            if self.ipv6 {
+            let range = if self.ipv6 {
                 format!("{}/{length}", std::net::Ipv6Addr::from(address))
             } else {
                 let address = u32::try_from(address).unwrap_or(u32::MAX);
                 format!("{}/{length}", std::net::Ipv4Addr::from(address))
-            }
+            };
+            (at, range)
         })
     }
 }
 
-/// The first free range of each pool. `None` if a pool has no free range.
-fn allocate(pools: &[Pool], taken: &BTreeSet<String>) -> Option<Vec<String>> {
-    pools.iter().map(|pool| pool.ranges().find(|range| !taken.contains(range))).collect()
+/// The ranges that this controller has assigned, which the cache may not contain yet.
+#[derive(Default)]
+struct Assigned {
+    by_node: BTreeMap<String, Vec<String>>,
+    ranges: BTreeSet<String>,
+    /// For each pool, the position before which no range is free.
+    searched: BTreeMap<usize, u128>,
+}
+
+impl Assigned {
+    /// The first free range of each pool. `None` if a pool has no free range.
+    fn allocate(
+        &mut self,
+        node: &str,
+        pools: &[Pool],
+        is_taken: &dyn Fn(&str) -> bool,
+    ) -> Option<Vec<String>> {
+        if let Some(ranges) = self.by_node.get(node) {
+            return Some(ranges.clone());
+        }
+        let mut ranges = Vec::new();
+        for (number, pool) in pools.iter().enumerate() {
+            let from = self.searched.entry(number).or_default();
+            let (at, range) =
+                pool.ranges(*from).find(|(_, range)| !self.ranges.contains(range) && !is_taken(range))?;
+            *from = at;
+            ranges.push(range);
+        }
+        self.ranges.extend(ranges.clone());
+        self.by_node.insert(node.to_owned(), ranges.clone());
+        Some(ranges)
+    }
+
+    fn release(&mut self, node: &str) {
+        for range in self.by_node.remove(node).into_iter().flatten() {
+            self.ranges.remove(&range);
+        }
+        self.searched.clear();
+    }
 }
 
 struct Ipam {
@@ -71,8 +108,7 @@ struct Ipam {
     recorder: Recorder,
     nodes: Cache<Node>,
     pools: Vec<Pool>,
-    /// Assigned ranges by node, which the cache may not contain yet.
-    assigned: Mutex<BTreeMap<String, Vec<String>>>,
+    assigned: Mutex<Assigned>,
 }
 
 pub(crate) fn start(starter: &mut Starter<'_>, nodes: &Cache<Node>, cidrs: &[String]) {
@@ -98,7 +134,7 @@ impl Reconcile for Ipam {
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let Some(node) = self.nodes.get(key) else {
-            self.lock().remove(&key.name);
+            self.lock().release(&key.name);
             return Ok(Next::Change);
         };
         if !node.spec.pod_cidrs.is_empty() || !node.spec.pod_cidr.is_empty() || self.pools.is_empty() {
@@ -121,19 +157,10 @@ impl Reconcile for Ipam {
 
 impl Ipam {
     fn ranges_for(&self, node: &Node) -> Option<Vec<String>> {
-        let mut assigned = self.lock();
-        if let Some(ranges) = assigned.get(&node.metadata.name) {
-            return Some(ranges.clone());
-        }
-        let nodes = self.nodes.all();
-        let seen = nodes.iter().flat_map(|node| node.spec.pod_cidrs.iter().chain([&node.spec.pod_cidr]));
-        let taken: BTreeSet<String> = seen.chain(assigned.values().flatten()).cloned().collect();
-        let ranges = allocate(&self.pools, &taken)?;
-        assigned.insert(node.metadata.name.clone(), ranges.clone());
-        Some(ranges)
+        self.lock().allocate(&node.metadata.name, &self.pools, &|range| !self.nodes.group(range).is_empty())
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Vec<String>>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Assigned> {
         self.assigned.lock().expect("no holder panics")
     }
 }
@@ -144,10 +171,13 @@ mod tests {
 
     fn check(cidrs: &[&str], taken: &[&str], expect: Option<&[&str]>) {
         let pools: Vec<Pool> = cidrs.iter().filter_map(|cidr| Pool::parse(cidr)).collect();
-        let taken = taken.iter().map(|range| (*range).to_owned()).collect();
         let expect =
             expect.map(|ranges| ranges.iter().map(|range| (*range).to_owned()).collect::<Vec<String>>());
-        assert_eq!(allocate(&pools, &taken), expect);
+        let (mut assigned, is_taken) = (Assigned::default(), |range: &str| taken.contains(&range));
+        assert_eq!(assigned.allocate("a", &pools, &is_taken), expect);
+        assert!(expect.is_none() || assigned.allocate("b", &pools, &is_taken) != expect);
+        assigned.release("a");
+        assert_eq!(assigned.allocate("c", &pools, &is_taken), expect);
     }
 
     #[test]

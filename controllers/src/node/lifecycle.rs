@@ -75,8 +75,7 @@ pub(crate) fn start(
         // Whether pods may be evicted from a node depends on how many other nodes are not ready.
         let readiness = |node: Option<&Arc<Node>>| node.map(|node| health::readiness(node));
         if readiness(change.old) != readiness(change.new) {
-            let down = others.all().into_iter().filter(|node| health::readiness(node) != Readiness::Ready);
-            for node in down {
+            for node in others.group(Node::NOT_READY) {
                 changed.add(node.metadata().key());
             }
         }
@@ -128,7 +127,9 @@ impl Reconcile for Lifecycle {
             self.enroll(&node).await?;
         }
         let report = self.report(&node, now);
-        let hold = self.hold(&node, now);
+        // Nearly every call is for the heartbeat of a healthy node, which does not depend on the other nodes.
+        let is_healthy = node.is_ready() && now.duration_since(report.at) < self.grace;
+        let hold = if is_healthy { Hold::No } else { self.hold(&node, now) };
         let view =
             View { node: &node, reported: report.at, grace: self.grace, may_evict: hold == Hold::No, now };
         let plan = health::plan(&view);
@@ -164,7 +165,7 @@ impl Reconcile for Lifecycle {
 impl Lifecycle {
     async fn enroll(&self, node: &Node) -> Result<(), kube::Error> {
         let name = node.metadata.name.as_str();
-        if let Some(patch) = enrollment::patch(&node.metadata, self.nodes.all().len()) {
+        if let Some(patch) = enrollment::patch(&node.metadata, self.nodes.count()) {
             self.client.patch(&resources::NODES, ("", name, ""), PatchKind::Merge, &patch).await?;
         }
         let text = format!("Node {name} event: Registered Node {name} in Controller");

@@ -56,12 +56,33 @@ pub(crate) struct NodeStatus {
 }
 
 impl Node {
+    /// Cache group of the nodes that are not ready. The group of a range of pod addresses has its name.
+    pub(crate) const NOT_READY: &str = "not-ready";
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.condition("Ready").is_some_and(|ready| ready.status == "True")
+    }
+
+    /// Whether an administrator has declared that the node is switched off.
+    pub(crate) fn is_out_of_service(&self) -> bool {
+        self.spec.taints.iter().any(|taint| taint.key == "node.kubernetes.io/out-of-service")
+    }
+
     pub(crate) fn condition(&self, kind: &str) -> Option<&Condition> {
         pod::condition(&self.status.conditions, kind)
     }
 }
 
 impl View for Node {
+    fn groups(&self) -> Vec<String> {
+        self.spec
+            .pod_cidrs
+            .iter()
+            .cloned()
+            .chain((!self.is_ready()).then(|| Node::NOT_READY.to_owned()))
+            .collect()
+    }
+
     fn metadata(&self) -> &Metadata {
         &self.metadata
     }
