@@ -250,7 +250,9 @@ impl Client {
 /// Namespace, name and subresource of an object. Parts that do not apply are empty.
 pub type Place<'a> = (&'a str, &'a str, &'a str);
 
-fn decode<T: DeserializeOwned>(text: &str) -> Result<T, kube::Error> {
+/// Decodes an object from JSON. Use it for large types also outside of requests: each other way to decode a type compiles its
+/// decoder again.
+pub fn decode<T: DeserializeOwned>(text: &str) -> Result<T, kube::Error> {
     json::object(text).map(|(object, _)| object).map_err(kube::Error::SerdeError)
 }
 

@@ -35,10 +35,16 @@ pub(crate) fn first<'a, T: Deserialize<'a>>(text: &'a str) -> Result<(T, usize),
 /// `text` does not start with such an object.
 pub(crate) fn object<T: DeserializeOwned>(text: &str) -> Result<(T, usize), Error> {
     first::<T>(text).or_else(|error| {
-        let Ok((mut object, length)) = first::<Value>(text) else { return Err(error) };
-        remove_nulls(&mut object);
-        serde_json::from_value(object).map(|object| (object, length)).map_err(|_| error)
+        let Some((text, length)) = without_nulls(text) else { return Err(error) };
+        first(&text).map(|(object, _)| (object, length)).map_err(|_| error)
     })
+}
+
+/// Returns a text and not a tree, so that the decoder of each type is compiled for one kind of input only.
+fn without_nulls(text: &str) -> Option<(String, usize)> {
+    let (mut object, length) = first::<Value>(text).ok()?;
+    remove_nulls(&mut object);
+    Some((object.to_string(), length))
 }
 
 fn remove_nulls(value: &mut Value) {

@@ -59,7 +59,7 @@ pub fn read(text: &[u8], source: &Path, node: &str, now: Timestamp) -> Result<Ma
     if let Some(kind) = reference(&tree["spec"]) {
         return Err(format!("static pods may not reference {kind}"));
     }
-    let pod = serde_json::from_value(tree).map_err(|error| error.to_string())?;
+    let pod = ::runtime::client::decode(&tree.to_string()).map_err(|error| error.to_string())?;
     Ok(Manifest { pod, ignored })
 }
 

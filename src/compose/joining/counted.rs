@@ -77,7 +77,7 @@ pub(super) async fn answer(
         }
         Err(error) => return Err(error),
     };
-    let typed: Secret = serde_json::from_value(secret.clone()).map_err(kube::Error::SerdeError)?;
+    let typed: Secret = runtime::client::decode(&secret.to_string())?;
     let mut uses = Uses::of(&typed).unwrap_or(Uses { max: 0, nodes: Vec::new() });
     let before = uses.nodes.len();
     if node.is_empty() || !uses.add(node) {
