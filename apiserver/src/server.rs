@@ -12,6 +12,7 @@ use crate::upkeep::bootstrap::{self, Endpoints};
 use access::UserInfo;
 use access::authn::expiry_of_certificate;
 use axum::body::Body;
+use futures::future::BoxFuture;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
@@ -67,11 +68,13 @@ impl ApiServer {
 
     /// Creates the objects of every cluster (system namespaces, bootstrap roles, the `kubernetes` Service) and starts the
     /// background tasks; afterwards the server is ready. Safe to call again, and on several servers at once.
-    pub async fn bootstrap(&self) {
-        bootstrap::run(&self.inner).await;
-        if !self.inner.set_bootstrapped() {
-            upkeep::start(&self.inner);
-        }
+    pub fn bootstrap(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            bootstrap::run(&self.inner).await;
+            if !self.inner.set_bootstrapped() {
+                upkeep::start(&self.inner);
+            }
+        })
     }
 
     /// Updates the endpoints of the `kubernetes` Service to the addresses of the servers, if the addresses or the objects
@@ -104,34 +107,38 @@ impl ApiServer {
     }
 
     /// Accepts connections until [`ApiServer::stop`].
-    pub async fn serve(&self, listener: TcpListener) -> Result<(), ServeError> {
-        let tls = self.inner.config.tls.as_ref().ok_or(ServeError::NoCertificate)?;
-        let request_header = self.inner.config.request_header.clone();
-        let proxies = request_header.as_ref().map_or(&[][..], |settings| &settings.authorities);
-        let acceptor = TlsAcceptor::from(Arc::new(tls_config(tls, proxies)?));
-        let front_proxies = match request_header {
-            Some(settings) => Some(Arc::new(FrontProxies::new(&tls.client_roots, settings)?)),
-            None => None,
-        };
-        let graceful = GracefulShutdown::new();
-        loop {
-            let accepted = tokio::select! {
-                () = self.inner.stopping.cancelled() => break,
-                accepted = listener.accept() => accepted,
+    pub fn serve(&self, listener: TcpListener) -> BoxFuture<'_, Result<(), ServeError>> {
+        Box::pin(async move {
+            let tls = self.inner.config.tls.as_ref().ok_or(ServeError::NoCertificate)?;
+            let request_header = self.inner.config.request_header.clone();
+            let proxies = request_header.as_ref().map_or(&[][..], |settings| &settings.authorities);
+            let acceptor = TlsAcceptor::from(Arc::new(tls_config(tls, proxies)?));
+            let front_proxies = match request_header {
+                Some(settings) => Some(Arc::new(FrontProxies::new(&tls.client_roots, settings)?)),
+                None => None,
             };
-            match accepted {
-                Ok((stream, _)) => self.spawn(stream, (acceptor.clone(), front_proxies.clone()), &graceful),
-                // Most likely out of file descriptors: wait for connections to end.
-                Err(error) => {
-                    tracing::warn!(%error, "failed to accept a connection");
-                    tokio::time::sleep(Duration::from_millis(50)).await;
+            let graceful = GracefulShutdown::new();
+            loop {
+                let accepted = tokio::select! {
+                    () = self.inner.stopping.cancelled() => break,
+                    accepted = listener.accept() => accepted,
+                };
+                match accepted {
+                    Ok((stream, _)) => {
+                        self.spawn(stream, (acceptor.clone(), front_proxies.clone()), &graceful)
+                    }
+                    // Most likely out of file descriptors: wait for connections to end.
+                    Err(error) => {
+                        tracing::warn!(%error, "failed to accept a connection");
+                        tokio::time::sleep(Duration::from_millis(50)).await;
+                    }
                 }
             }
-        }
-        // New clients get a refused connection at once and can try another server.
-        drop(listener);
-        let _ = tokio::time::timeout(Duration::from_secs(DRAIN_SECONDS_MAX), graceful.shutdown()).await;
-        Ok(())
+            // New clients get a refused connection at once and can try another server.
+            drop(listener);
+            let _ = tokio::time::timeout(Duration::from_secs(DRAIN_SECONDS_MAX), graceful.shutdown()).await;
+            Ok(())
+        })
     }
 
     fn spawn(

@@ -23,6 +23,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Endpoints, Node};
 use runtime::{Event, PatchKind, Resource, Source, Watch};
 use tokio::time::Instant;
@@ -66,20 +67,22 @@ pub struct OwnNode {
 }
 
 /// Keeps the routes of this machine up to date until `stop`. They remain afterwards, so that pods can still be reached.
-pub async fn run(client: kube::Client, options: Options, stop: CancellationToken) {
-    let source = Source::all(&Resource::of::<Node>());
-    let client = runtime::Client::new(client);
-    let nodes = Watch::<Node>::new(client.clone(), source);
-    let source = Source::all(&Resource::of::<Endpoints>()).fields("metadata.name=kubernetes");
-    let servers = Watch::<Endpoints>::new(client, source);
-    let routes = match Routes::new(options) {
-        Ok(routes) => routes,
-        Err(error) => {
-            tracing::error!(%error, "cannot read the addresses of this host: it has no routes to pods");
-            return;
-        }
-    };
-    stop.run_until_cancelled(routes.follow(nodes, servers)).await;
+pub fn run(client: kube::Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let source = Source::all(&Resource::of::<Node>());
+        let client = runtime::Client::new(client);
+        let nodes = Watch::<Node>::new(client.clone(), source);
+        let source = Source::all(&Resource::of::<Endpoints>()).fields("metadata.name=kubernetes");
+        let servers = Watch::<Endpoints>::new(client, source);
+        let routes = match Routes::new(options) {
+            Ok(routes) => routes,
+            Err(error) => {
+                tracing::error!(%error, "cannot read the addresses of this host: it has no routes to pods");
+                return;
+            }
+        };
+        stop.run_until_cancelled(routes.follow(nodes, servers)).await;
+    })
 }
 
 /// The size of the largest packet on the device with this address.

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use kube::Client;
 use tokio_util::sync::CancellationToken;
 
@@ -50,33 +51,35 @@ pub struct Options {
 ///
 /// # Errors
 /// The resolver cannot listen on its address, or the kernel does not support `options.mode`.
-pub async fn run(client: Client, options: Options, stop: CancellationToken) -> io::Result<()> {
-    let plane = open_plane(&options)?;
-    let upstreams = if options.upstreams.is_empty() {
-        dns::system_resolvers(options.dns_listen.ip())
-    } else {
-        options.upstreams.clone()
-    };
-    let zone = Zone::new(&options.domain).served_at(vec![options.dns_address]).incomplete();
-    let pods = options.pod_cidrs.iter().filter_map(|range| Range::parse(range)).collect();
-    let resolver = Arc::new(Resolver::new(zone, upstreams).only_for(Clients::Local(pods)));
-    let serving = dns::serve(resolver.clone(), Sockets::bind(options.dns_listen)?, stop.clone());
-    let inputs = Inputs::new(resolver);
-    let changes = Changes::watch(&runtime::Client::new(client));
-    let proxying = async {
-        match plane {
-            Choice::Ipvs(plane) => Proxy::new(&options, inputs, plane).follow(changes).await,
-            Choice::Nftables => {
-                let plane = NftablesPlane::new(Nft, networks(&options));
-                Proxy::new(&options, inputs, plane).follow(changes).await;
+pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, io::Result<()>> {
+    Box::pin(async move {
+        let plane = open_plane(&options)?;
+        let upstreams = if options.upstreams.is_empty() {
+            dns::system_resolvers(options.dns_listen.ip())
+        } else {
+            options.upstreams.clone()
+        };
+        let zone = Zone::new(&options.domain).served_at(vec![options.dns_address]).incomplete();
+        let pods = options.pod_cidrs.iter().filter_map(|range| Range::parse(range)).collect();
+        let resolver = Arc::new(Resolver::new(zone, upstreams).only_for(Clients::Local(pods)));
+        let serving = dns::serve(resolver.clone(), Sockets::bind(options.dns_listen)?, stop.clone());
+        let inputs = Inputs::new(resolver);
+        let changes = Changes::watch(&runtime::Client::new(client));
+        let proxying = async {
+            match plane {
+                Choice::Ipvs(plane) => Proxy::new(&options, inputs, plane).follow(changes).await,
+                Choice::Nftables => {
+                    let plane = NftablesPlane::new(Nft, networks(&options));
+                    Proxy::new(&options, inputs, plane).follow(changes).await;
+                }
             }
+        };
+        tokio::select! {
+            result = serving => result,
+            () = proxying => Ok(()),
+            () = stop.cancelled() => Ok(()),
         }
-    };
-    tokio::select! {
-        result = serving => result,
-        () = proxying => Ok(()),
-        () = stop.cancelled() => Ok(()),
-    }
+    })
 }
 
 /// Checks whether this machine supports `mode`, so that a server can report it before it starts other components.

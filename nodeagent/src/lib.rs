@@ -39,6 +39,7 @@ pub use uninstall::{UninstallError, uninstall};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 use cgroups::{Cgroups, Driver};
@@ -67,14 +68,16 @@ pub enum RunError {
 
 /// Runs the agent until `shutdown` is cancelled. Unless the host shuts down, containers keep running
 /// afterwards, and the next agent on the same node adopts them.
-pub async fn run(
+pub fn run(
     client: kube::Client,
     options: Options,
     shutdown: CancellationToken,
-) -> Result<(), RunError> {
-    let runtime: Arc<dyn Runtime> =
-        Arc::new(runtime::cri::Cri::new(&options.runtime_endpoint).counting(options.metrics.clone()));
-    run_with(client, runtime, options, shutdown).await
+) -> BoxFuture<'static, Result<(), RunError>> {
+    Box::pin(async move {
+        let runtime: Arc<dyn Runtime> =
+            Arc::new(runtime::cri::Cri::new(&options.runtime_endpoint).counting(options.metrics.clone()));
+        run_with(client, runtime, options, shutdown).await
+    })
 }
 
 /// Like [`run`], with another container runtime.

@@ -143,45 +143,47 @@ impl Store {
         Self::start(Arc::new(move || std::future::ready(medium()).boxed()), None, options, seams).await
     }
 
-    async fn start(
+    fn start(
         opener: Opener,
         space: Option<Arc<Space>>,
         options: Options,
         seams: Seams,
-    ) -> Result<Self, OpenError> {
-        let peering = options.peering.map(Arc::new);
-        let alarm = Alarm::default();
-        let held = options.limits.log_held_bytes_max;
-        let starting = Replica::start(opener, options.member, peering, held, &seams, alarm.clone());
-        let (replica, chores, shared) = starting.await?;
-        let tasks = CancellationToken::new();
-        let guarded = |part, work| tokio::spawn(guarded(tasks.clone(), alarm.guard(part), work));
-        guarded("the request forwarder", replica.clone().work(chores).boxed());
-        let leadership = Arc::new(watch::Sender::new(replica.leads()));
-        let membership = Arc::new(watch::Sender::new(replica.members()));
-        let supervised = replica.clone().supervise(leadership.clone(), membership.clone());
-        guarded("the supervisor", supervised.boxed());
-        let chores = House { replica: replica.clone(), shared: shared.clone(), space: space.clone() };
-        guarded("housekeeping", chores.keep(seams.clone(), options.limits).boxed());
-        if let Some(space) = &space {
-            let watching = watch_space(space.clone(), replica.clone(), shared.clone());
-            guarded("the check of free space", watching.boxed());
-        }
-        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX / IN_FLIGHT_UNIT));
-        let stopped = AtomicBool::new(false);
-        Ok(Self {
-            inner: Arc::new(Inner {
-                shared,
-                replica,
-                seams,
-                in_flight,
-                leadership,
-                membership,
-                stopped,
-                alarm,
-                tasks,
-                space,
-            }),
+    ) -> BoxFuture<'static, Result<Self, OpenError>> {
+        Box::pin(async move {
+            let peering = options.peering.map(Arc::new);
+            let alarm = Alarm::default();
+            let held = options.limits.log_held_bytes_max;
+            let starting = Replica::start(opener, options.member, peering, held, &seams, alarm.clone());
+            let (replica, chores, shared) = starting.await?;
+            let tasks = CancellationToken::new();
+            let guarded = |part, work| tokio::spawn(guarded(tasks.clone(), alarm.guard(part), work));
+            guarded("the request forwarder", replica.clone().work(chores).boxed());
+            let leadership = Arc::new(watch::Sender::new(replica.leads()));
+            let membership = Arc::new(watch::Sender::new(replica.members()));
+            let supervised = replica.clone().supervise(leadership.clone(), membership.clone());
+            guarded("the supervisor", supervised.boxed());
+            let chores = House { replica: replica.clone(), shared: shared.clone(), space: space.clone() };
+            guarded("housekeeping", chores.keep(seams.clone(), options.limits).boxed());
+            if let Some(space) = &space {
+                let watching = watch_space(space.clone(), replica.clone(), shared.clone());
+                guarded("the check of free space", watching.boxed());
+            }
+            let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX / IN_FLIGHT_UNIT));
+            let stopped = AtomicBool::new(false);
+            Ok(Self {
+                inner: Arc::new(Inner {
+                    shared,
+                    replica,
+                    seams,
+                    in_flight,
+                    leadership,
+                    membership,
+                    stopped,
+                    alarm,
+                    tasks,
+                    space,
+                }),
+            })
         })
     }
 
@@ -261,21 +263,23 @@ impl Store {
     ///
     /// # Errors
     /// A member does not support the level or does not answer, the members changed meanwhile, or there is no leader.
-    pub async fn raise_feature_level(&self) -> Result<u32, RaiseError> {
-        self.linearizable().await?;
-        if self.feature_level() >= FEATURE_LEVEL_MAX {
-            return Ok(self.feature_level());
-        }
-        let (membership, members) = self.inner.replica.member_levels().await;
-        members.iter().try_for_each(|member| member.check(FEATURE_LEVEL_MAX))?;
-        let body = CommandBody::RaiseFeatureLevel { level: FEATURE_LEVEL_MAX, membership };
-        match self.submit(body, 0).await? {
-            Outcome::Applied { .. } => {
-                tracing::info!(level = FEATURE_LEVEL_MAX, "feature level raised");
-                Ok(FEATURE_LEVEL_MAX)
+    pub fn raise_feature_level(&self) -> BoxFuture<'_, Result<u32, RaiseError>> {
+        Box::pin(async move {
+            self.linearizable().await?;
+            if self.feature_level() >= FEATURE_LEVEL_MAX {
+                return Ok(self.feature_level());
             }
-            Outcome::Refused { .. } => Err(RaiseError::MembersChanged),
-        }
+            let (membership, members) = self.inner.replica.member_levels().await;
+            members.iter().try_for_each(|member| member.check(FEATURE_LEVEL_MAX))?;
+            let body = CommandBody::RaiseFeatureLevel { level: FEATURE_LEVEL_MAX, membership };
+            match self.submit(body, 0).await? {
+                Outcome::Applied { .. } => {
+                    tracing::info!(level = FEATURE_LEVEL_MAX, "feature level raised");
+                    Ok(FEATURE_LEVEL_MAX)
+                }
+                Outcome::Refused { .. } => Err(RaiseError::MembersChanged),
+            }
+        })
     }
 
     async fn submit(&self, body: CommandBody, bytes: usize) -> Result<Outcome, ProposeError> {
@@ -382,8 +386,8 @@ impl Store {
     /// # Errors
     /// There is no leader, the member is the last voter, the remaining voters would be no quorum, or the outcome is
     /// unknown.
-    pub async fn remove(&self, id: MemberId) -> Result<(), MembershipError> {
-        self.inner.replica.remove(id).await
+    pub fn remove(&self, id: MemberId) -> BoxFuture<'_, Result<(), MembershipError>> {
+        Box::pin(async move { self.inner.replica.remove(id).await })
     }
 
     /// Asks the other members whether this one was removed from the cluster. Members that do not answer are ignored.
@@ -392,8 +396,8 @@ impl Store {
     }
 
     /// Transfers leadership to another voter. Returns whether another member leads now.
-    pub async fn hand_over(&self) -> bool {
-        self.inner.replica.hand_over().await
+    pub fn hand_over(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.inner.replica.hand_over().await })
     }
 
     /// Reports that the disk of this member is full. Reads, deletions and a limited number of small writes still
@@ -454,15 +458,17 @@ impl Store {
     }
 
     /// Transfers leadership, stops replication, ends every watch and closes the log. Acknowledged writes are kept.
-    pub async fn shutdown(&self) {
-        self.inner.replica.hand_over().await;
-        self.inner.stopped.store(true, Ordering::Release);
-        self.inner.in_flight.close();
-        // The tasks end first, so that the supervisor does not start another engine.
-        self.inner.tasks.cancel();
-        self.inner.replica.stop().await;
-        self.inner.leadership.send_replace(None);
-        self.inner.shared.hub.stop();
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.inner.replica.hand_over().await;
+            self.inner.stopped.store(true, Ordering::Release);
+            self.inner.in_flight.close();
+            // The tasks end first, so that the supervisor does not start another engine.
+            self.inner.tasks.cancel();
+            self.inner.replica.stop().await;
+            self.inner.leadership.send_replace(None);
+            self.inner.shared.hub.stop();
+        })
     }
 }
 

@@ -112,7 +112,16 @@ pub fn run(
     metrics: Metrics,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    let client = Client::new(client_for(IDENTITY));
+    start(Client::new(client_for(IDENTITY)), config, seed, metrics, cancel)
+}
+
+fn start(
+    client: Client,
+    config: Config,
+    seed: u64,
+    metrics: Metrics,
+    cancel: CancellationToken,
+) -> BoxFuture<'static, ()> {
     let holder = lease::holder();
     let profiles = config.profiles.into_iter().map(|profile| {
         let style = Style::Series { instance: format!("{}-{holder}", profile.name) };

@@ -80,7 +80,7 @@ mod tests {
                 .expect("written");
         }
         std::fs::write(dir.path().join("1.log"), "").expect("written");
-        remove_oldest(&path).expect("removed");
+        remove_oldest(&path, 5).expect("removed");
         let mut names: Vec<String> = std::fs::read_dir(dir.path())
             .expect("readable")
             .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())

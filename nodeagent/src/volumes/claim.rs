@@ -200,18 +200,18 @@ mod tests {
     #[test]
     fn directories_of_the_node_are_supported() {
         let check = |tree: serde_json::Value, expect: &str| {
-            let spec: PersistentVolumeSpec = serde_json::from_value(tree).unwrap();
-            let result = match source(&spec) {
-                Ok((source, has_group)) => format!("{} {has_group}", source.path),
+            let result = match source(&tree) {
+                Ok(source) => format!("{} {}", source.path, source.type_.unwrap()),
                 Err(error) => error.to_string(),
             };
             assert_eq!(result, expect);
         };
-        check(json!({ "local": { "path": "/a" } }), "/a true");
-        check(json!({ "hostPath": { "path": "/b" } }), "/b false");
+        check(json!({ "local": { "path": "/a" } }), "/a Directory");
+        check(json!({ "local": { "path": "/a" }, "volumeMode": "Block" }), "/a BlockDevice");
+        check(json!({ "hostPath": { "path": "/b", "type": "File" } }), "/b File");
         check(
-            json!({ "nfs": { "server": "s", "path": "/" }, "nodeAffinity": {} }),
-            "persistent volumes of type nfs are not supported by this node",
+            json!({ "fc": { "lun": 0 }, "nodeAffinity": {} }),
+            "persistent volumes of type fc are not supported by this node",
         );
     }
 }

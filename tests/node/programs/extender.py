@@ -1,4 +1,4 @@
-"""A scheduler extender that rejects server-0, prefers the node that a pod is named after, and lets only agent-0 evict."""
+"""An extender that rejects server-0, prefers the node that a pod is named after, and lets only agent-0 evict."""
 
 import http.server
 import json

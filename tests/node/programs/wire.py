@@ -59,7 +59,8 @@ def serve(socket, service, methods):
         kind = grpc.unary_stream_rpc_method_handler if name == "ListAndWatch" else grpc.unary_unary_rpc_method_handler
         return kind(lambda request, _: method(request) or {}, Message, encode)
 
-    handlers = grpc.method_handlers_generic_handler(service, {name: handler(name, one) for name, one in methods.items()})
+    by_name = {name: handler(name, one) for name, one in methods.items()}
+    handlers = grpc.method_handlers_generic_handler(service, by_name)
     server = grpc.server(concurrent.futures.ThreadPoolExecutor(8), [handlers])
     server.add_insecure_port(f"unix://{socket}")
     server.start()

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use proto::peer as wire;
 use proto::peer::peer_server::{Peer, PeerServer};
@@ -34,25 +35,27 @@ const OPENING_MAX: usize = 16;
 ///
 /// # Errors
 /// The listener failed.
-pub async fn serve(
+pub fn serve(
     store: Store,
     listener: TcpListener,
     mut tls: rustls::ServerConfig,
     stop: CancellationToken,
-) -> Result<(), tonic::transport::Error> {
-    tls.alpn_protocols = vec![b"h2".to_vec()];
-    let (sender, opened) = mpsc::channel(OPENING_MAX);
-    let accepting = accept(listener, TlsAcceptor::from(Arc::new(tls)), sender);
-    tokio::spawn(stop.clone().run_until_cancelled_owned(accepting));
-    let service = PeerServer::new(Answering { store }).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    Server::builder()
-        .http2_keepalive_interval(Some(KEEP_ALIVE))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE))
-        .initial_stream_window_size(Some(1 << 20))
-        .initial_connection_window_size(Some(4 << 20))
-        .add_service(service)
-        .serve_with_incoming_shutdown(ReceiverStream::new(opened), stop.cancelled_owned())
-        .await
+) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
+    Box::pin(async move {
+        tls.alpn_protocols = vec![b"h2".to_vec()];
+        let (sender, opened) = mpsc::channel(OPENING_MAX);
+        let accepting = accept(listener, TlsAcceptor::from(Arc::new(tls)), sender);
+        tokio::spawn(stop.clone().run_until_cancelled_owned(accepting));
+        let service = PeerServer::new(Answering { store }).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        Server::builder()
+            .http2_keepalive_interval(Some(KEEP_ALIVE))
+            .http2_keepalive_timeout(Some(KEEP_ALIVE))
+            .initial_stream_window_size(Some(1 << 20))
+            .initial_connection_window_size(Some(4 << 20))
+            .add_service(service)
+            .serve_with_incoming_shutdown(ReceiverStream::new(opened), stop.cancelled_owned())
+            .await
+    })
 }
 
 async fn accept(listener: TcpListener, tls: TlsAcceptor, opened: mpsc::Sender<io::Result<Connection>>) {
