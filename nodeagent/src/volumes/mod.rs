@@ -258,8 +258,8 @@ mod tests {
 
     #[test]
     fn unsupported_types_are_named() {
-        let volume = volume(json!({"nfs": {"server": "s", "path": "/"}}));
+        let volume = volume(json!({"fc": {"lun": 0}}));
         assert_eq!(path(Path::new("/pod"), &volume), None);
-        assert_eq!(unsupported(&volume), "volumes of type nfs are not supported by this node");
+        assert_eq!(unsupported(&volume), "volumes of type fc are not supported by this node");
     }
 }
