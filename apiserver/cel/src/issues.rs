@@ -48,6 +48,9 @@ impl Issues {
 impl Issue {
     fn display(&self, source: &str) -> String {
         let Some(at) = self.at else { return format!("ERROR: <input>:-1:0: {}", self.message) };
+        if source.is_empty() {
+            return format!("ERROR: <input>:1:0: {}", self.message);
+        }
         let before = &source[..(at as usize).min(source.len())];
         let begin = before.rfind('\n').map_or(0, |newline| newline + 1);
         let number = before.matches('\n').count() + 1;

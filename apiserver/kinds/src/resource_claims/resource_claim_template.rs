@@ -37,7 +37,9 @@ impl Strategy for ResourceClaimTemplates {
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
         // Earlier versions stored expressions that do not compile.
         let mut errors = if same_at(new, old, "spec") {
-            meta::validate(new, true, subdomain_rule)
+            let mut errors = meta::validate(new, true, subdomain_rule);
+            errors.extend(validate_metadata(new, &Path::new("spec.metadata")));
+            errors
         } else {
             self.validate(new)
         };
