@@ -3,7 +3,7 @@
 //! time includes all of it.
 
 use std::io::{Read, Write};
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use nix::sys::resource::{UsageWho, getrusage};
@@ -11,7 +11,6 @@ use nix::sys::time::TimeValLike as _;
 
 use crate::net::{Net, Underlay};
 
-const PORT: u16 = 8081;
 /// How long each connection sends, unless the variable `KONTIKI_SECONDS` has another value.
 const SECONDS: f64 = 0.1;
 
@@ -46,7 +45,8 @@ fn throughput_between_nodes() {
 
 fn measure(net: &Net, from: &str, to: &str) -> Figure {
     let address = net.address(to, true);
-    let listener = net.inside(to, || TcpListener::bind((address, PORT)).expect("a free port"));
+    let listener = net.inside(to, || TcpListener::bind((address, 0)).expect("a free port"));
+    let address = listener.local_addr().expect("the listener is bound");
     let receiving = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().expect("a connection");
         let (mut buffer, mut received) = (vec![0; 1 << 18], 0_u64);
@@ -62,10 +62,10 @@ fn measure(net: &Net, from: &str, to: &str) -> Figure {
     Figure { gigabits: received * 8.0 / seconds / 1e9, cost: used.as_nanos() as f64 / (received / 1e3) }
 }
 
-fn send(to: IpAddr) {
+fn send(to: SocketAddr) {
     let seconds = std::env::var("KONTIKI_SECONDS").ok().and_then(|text| text.parse().ok());
     let duration = Duration::from_secs_f64(seconds.unwrap_or(SECONDS));
-    let mut stream = TcpStream::connect(SocketAddr::new(to, PORT)).expect("the receiver listens");
+    let mut stream = TcpStream::connect(to).expect("the receiver listens");
     let (buffer, began) = (vec![0; 1 << 18], Instant::now());
     while began.elapsed() < duration {
         stream.write_all(&buffer).expect("the receiver reads");
