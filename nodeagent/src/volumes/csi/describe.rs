@@ -1,4 +1,4 @@
-//! What a driver is told about a volume. The paths are upstream's, because drivers and backup tools rely on them.
+//! Describes a volume in requests to its driver. The paths match upstream, because drivers and backup tools rely on them.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
