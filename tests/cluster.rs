@@ -9,7 +9,7 @@ mod load;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use http::{Method, StatusCode};
@@ -49,7 +49,9 @@ async fn story() -> Result<()> {
     leader_is_killed(&mut cluster, &load).await?;
     leader_is_cut_off(&cluster, &load).await?;
     leader_stops(&mut cluster, &load).await?;
-    custom_resources_are_everywhere(&cluster).await?;
+    for _ in 0..10 {
+        custom_resources_are_everywhere(&cluster).await?;
+    }
     load.end(&cluster).await?;
     strangers_stay_out(&mut cluster)?;
     lost_server_is_replaced(&mut cluster).await?;

@@ -115,7 +115,8 @@ impl Api {
         body: Option<&Value>,
     ) -> Result<(StatusCode, Value)> {
         let (status, bytes) = self.fetch(method, path, body).await?;
-        Ok((status, serde_json::from_slice(&bytes).context("a JSON answer")?))
+        let not_json = || format!("{path}: {status} is not JSON: {}", String::from_utf8_lossy(&bytes));
+        Ok((status, serde_json::from_slice(&bytes).with_context(not_json)?))
     }
 
     /// Like [`Api::send`], for an answer that is not JSON.

@@ -34,11 +34,16 @@ pub(crate) async fn current(server: &State, info: &RequestInfo) -> Arc<Catalog> 
     if kind.is_some_and(|kind| kind.custom.is_none()) {
         return catalog;
     }
+    if kind.is_none() && server.in_contact() && server.registered.load().remote(&info.path).is_none() {
+        // The client may have seen the definition on a server that is ahead of this one.
+        let _ = tokio::time::timeout(WAIT_MAX, Box::pin(server.store.linearizable())).await;
+    }
     let name = format!("{}.{}", info.resource, info.group);
     let newest = server.store.view().find(DEFINITIONS, "", &name).map(|entry| entry.revision);
-    let Some(newest) = newest.filter(|newest| *newest > *server.defined.borrow()) else { return catalog };
-    let mut defined = server.defined.subscribe();
-    let _ = tokio::time::timeout(WAIT_MAX, defined.wait_for(|seen| *seen >= newest)).await;
+    if let Some(newest) = newest.filter(|newest| *newest > *server.defined.borrow()) {
+        let mut defined = server.defined.subscribe();
+        let _ = tokio::time::timeout(WAIT_MAX, defined.wait_for(|seen| *seen >= newest)).await;
+    }
     server.catalog()
 }
 
