@@ -183,7 +183,7 @@ impl History {
                 Err(error) if !failure::is_not_found(&error) => return Err(error),
                 _ => {}
             }
-            self.written.deleted(&owner.key(), metadata.key(), metadata.uid.clone(), Timestamp::now());
+            self.written.deleted(&owner.key(), metadata.key(), metadata.uid.clone(), runtime::clock::now());
         }
         Ok(())
     }
@@ -266,7 +266,7 @@ impl History {
     }
 
     fn wrote(&self, owner: &Metadata, written: &Metadata) {
-        self.written.wrote(&owner.key(), written.position(), Timestamp::now());
+        self.written.wrote(&owner.key(), written.position(), runtime::clock::now());
     }
 }
 

@@ -15,6 +15,8 @@ use values::time;
 use crate::resources;
 
 const NAMESPACE: &str = "kube-system";
+/// The annotation with the term of the leader that has written the lease.
+const TERM: &str = "kontiki.local/term";
 /// Time between two renewals.
 const RENEW_EVERY: Duration = Duration::from_secs(10);
 /// Pause after a failed renewal.
@@ -30,13 +32,14 @@ pub(crate) fn holder() -> String {
 }
 
 /// Renews the lease of a component until cancelled.
-pub(crate) async fn keep(client: Client, name: &'static str, holder: String, cancel: CancellationToken) {
+pub(crate) async fn keep(client: Client, name: &'static str, term: Option<u64>, cancel: CancellationToken) {
+    let holder = holder();
     let mut last: Option<Value> = None;
     loop {
-        let pause = match renew(&client, name, &holder, last.take()).await {
+        let pause = match renew(&client, name, &holder, term, last.take()).await {
             Ok(lease) => {
                 last = Some(lease);
-                until_renewal(Timestamp::now(), RENEW_EVERY)
+                until_renewal(runtime::clock::now(), RENEW_EVERY)
             }
             Err(error) => {
                 tracing::debug!(%error, name, "failed to renew lease");
@@ -50,18 +53,30 @@ pub(crate) async fn keep(client: Client, name: &'static str, holder: String, can
     }
 }
 
-async fn renew(client: &Client, name: &str, holder: &str, last: Option<Value>) -> Result<Value, kube::Error> {
+async fn renew(
+    client: &Client,
+    name: &str,
+    holder: &str,
+    term: Option<u64>,
+    last: Option<Value>,
+) -> Result<Value, kube::Error> {
     let found = match last {
         Some(lease) => Ok(lease),
         None => client.get(&resources::LEASES, NAMESPACE, name).await,
     };
+    let renewed = |mut lease: Value| {
+        if let Some(term) = term {
+            lease["metadata"]["annotations"][TERM] = term.to_string().into();
+        }
+        renewed(lease, holder, runtime::clock::now())
+    };
     match found {
         Ok(lease) => {
-            let lease = renewed(lease, holder, Timestamp::now());
+            let lease = renewed(lease);
             client.update_whole(&resources::LEASES, (NAMESPACE, name, ""), &lease).await
         }
         Err(error) if failure::is_not_found(&error) => {
-            let lease = renewed(new(name), holder, Timestamp::now());
+            let lease = renewed(new(name));
             client.create_whole(&resources::LEASES, (NAMESPACE, "", ""), &lease).await
         }
         Err(error) => Err(error),

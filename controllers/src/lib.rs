@@ -178,6 +178,8 @@ pub struct Options {
     pub node_grace: jiff::SignedDuration,
     /// Where the controllers count their work.
     pub metrics: Metrics,
+    /// The term of the leader on which the controllers run. Their Lease shows it.
+    pub term: Option<u64>,
 }
 
 impl Options {
@@ -191,6 +193,7 @@ impl Options {
             controllers: Controller::ALL.to_vec(),
             node_grace: NODE_GRACE,
             metrics: Metrics::default(),
+            term: None,
         }
     }
 }
@@ -283,12 +286,8 @@ fn start(
     if wanted(Controller::HorizontalPodAutoscaler) {
         autoscaler::start(&mut starter);
     }
-    let lease = lease::keep(
-        starter.reader.clone(),
-        "kube-controller-manager",
-        lease::holder(),
-        starter.cancel.clone(),
-    );
+    let lease =
+        lease::keep(starter.reader.clone(), "kube-controller-manager", options.term, starter.cancel.clone());
     starter.spawn(Box::pin(lease));
     starter.follow(&nodes, Source::all(&resources::NODES));
     starter.follow(&pods, Source::all(&resources::PODS));

@@ -78,7 +78,7 @@ impl PodControl {
 
     /// Records a write to a pod that the controller made itself.
     pub(crate) fn wrote(&self, key: &Key, written: &Metadata) {
-        self.written.wrote(key, written.position(), Timestamp::now());
+        self.written.wrote(key, written.position(), runtime::clock::now());
     }
 
     /// Creates pods in batches of 1, 2, 4 and so on and stops after a batch with a failure: the cause, such
@@ -145,7 +145,7 @@ impl PodControl {
             }
         }
         let pod = Key::new(owner.namespace.clone(), name);
-        self.written.deleted(&owner.key(), pod, uid, Timestamp::now());
+        self.written.deleted(&owner.key(), pod, uid, runtime::clock::now());
         Ok(())
     }
 

@@ -41,6 +41,11 @@ pub(super) enum Member {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Make another server the leader if --server leads, for example before maintenance.
+    TransferLeader {
+        #[command(flatten)]
+        connection: Connection,
+    },
 }
 
 /// The server to ask, and the token that authenticates the request.
@@ -78,6 +83,10 @@ impl Member {
                     let members = connection.members()?;
                     let leaving = known(&members.list().await?, &member)?;
                     remove(&members, &leaving).await
+                }
+                Self::TransferLeader { connection } => {
+                    let led = connection.members()?.transfer_leader().await?;
+                    answer(if led { "leadership transferred" } else { "this server is not the leader" })
                 }
                 Self::Replace { member, with, timeout, connection } => {
                     let members = connection.members()?;

@@ -76,6 +76,7 @@ async fn lead(api: ApiServer, term: u64, parts: Parts, until: CancellationToken)
     options.certificates = Some(Arc::new(Signer(parts.authority)));
     options.tokens = Some(Arc::new(TokenSigner(parts.tokens)));
     options.metrics = parts.metrics.clone();
+    options.term = Some(term);
     options.node_grace = parts.node_grace;
     options.cluster_cidrs = vec![parts.cluster.cluster_cidr.to_string()];
     if parts.is_for_tests {

@@ -12,6 +12,8 @@ use crate::failure::{Code, Failure, Step};
 
 /// How long containerd may take to accept connections.
 const START_MAX: Duration = Duration::from_secs(20);
+/// Pause before containerd is started again, as in its systemd unit.
+const RESTART_PAUSE: Duration = Duration::from_secs(5);
 /// The image of the container that holds a pod's namespaces.
 pub const PAUSE_IMAGE: &str = "registry.k8s.io/pause:3.10";
 
@@ -52,11 +54,30 @@ pub fn cni_folder() -> Option<&'static Path> {
     CNI_FOLDERS.into_iter().map(Path::new).find(|folder| folder.join("bridge").exists())
 }
 
-/// Starts containerd unless it is already running. Must be called inside the host's namespaces.
+/// Starts containerd, and starts it again whenever it exits. Must be called inside the host's namespaces.
 ///
 /// # Errors
 /// containerd cannot be started, or does not accept connections in time.
-pub fn ensure(host: &Host) -> Result<(), Failure> {
+pub fn keep_running(host: &Host) -> Result<(), Failure> {
+    ensure(host)?;
+    let host = host.clone();
+    std::thread::spawn(move || {
+        loop {
+            // The connection ends when containerd exits, or when it has been idle for too long.
+            if let Ok(mut connection) = std::os::unix::net::UnixStream::connect(host.runtime_socket()) {
+                let _ = std::io::copy(&mut connection, &mut std::io::sink());
+            }
+            std::thread::sleep(RESTART_PAUSE);
+            if let Err(failure) = ensure(&host) {
+                tracing::warn!(?failure, "failed to restart containerd");
+            }
+        }
+    });
+    Ok(())
+}
+
+/// Starts containerd unless it is already running.
+fn ensure(host: &Host) -> Result<(), Failure> {
     if is_running(host) {
         return Ok(());
     }

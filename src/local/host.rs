@@ -97,7 +97,7 @@ impl HostProcess {
         let port = settings.selected_port.unwrap_or(settings.api_port);
         let machine = names::Machine::current()?;
         enter(host)?;
-        containerd::ensure(host)?;
+        containerd::keep_running(host)?;
         done("runtime", "containerd is running");
         let inside = TcpListener::bind((Ipv4Addr::UNSPECIFIED, API_PORT))
             .step("cannot listen on the API port inside the host")?;
@@ -143,7 +143,7 @@ impl HostProcess {
         let settings = Settings::read(cluster)?;
         let machine = names::Machine::current()?;
         enter(host)?;
-        containerd::ensure(host)?;
+        containerd::keep_running(host)?;
         let (server, token) = admitting(host, "agent-token")?;
         let config = compose::AgentConfig {
             data_dir: host.dir().join("agent"),

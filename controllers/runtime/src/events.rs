@@ -142,7 +142,7 @@ impl Recorder {
     ) -> BoxFuture<'_, ()> {
         let (reason, action) = (reason.to_owned(), action.to_owned());
         let note =
-            Note { regarding, severity: Severity::Normal, reason, action, message, at: Timestamp::now() };
+            Note { regarding, severity: Severity::Normal, reason, action, message, at: crate::clock::now() };
         Box::pin(async move { logged(&note, self.source.create(&note, &note.message)).await })
     }
 
@@ -165,7 +165,7 @@ impl Recorder {
             reason: reason.to_owned(),
             action: action.to_owned(),
             message,
-            at: Timestamp::now(),
+            at: crate::clock::now(),
         };
         if self.notes.try_send(note).is_err() {
             tracing::warn!(reason, "event dropped, backlog full");

@@ -9,6 +9,7 @@
 
 pub mod cache;
 pub mod client;
+pub mod clock;
 pub mod events;
 mod exact;
 pub mod expectations;

@@ -93,7 +93,7 @@ impl Reconcile for Attacher {
             self.created.forget(key);
             return Ok(Next::Change);
         };
-        if !self.created.satisfied(key, &self.attachments, Timestamp::now()) {
+        if !self.created.satisfied(key, &self.attachments, runtime::clock::now()) {
             return Ok(Next::Retry);
         }
         let (pods, mut attachments) =
@@ -188,7 +188,7 @@ impl Attacher {
     }
 
     fn view(&self, place: &Place<'_>, is_taken: bool) -> plan::View {
-        let (now, id, node) = (Timestamp::now(), unique_name(&place.volume.tree), place.node.as_deref());
+        let (now, id, node) = (runtime::clock::now(), unique_name(&place.volume.tree), place.node.as_deref());
         let mut since = now;
         if let Some(attachment) = place.attachment {
             let mut unneeded = self.unneeded.lock().expect("no holder panics");
@@ -226,7 +226,7 @@ impl Attacher {
                 self.created.wrote(
                     &place.volume.metadata.key(),
                     created.metadata.position(),
-                    Timestamp::now(),
+                    runtime::clock::now(),
                 );
             }
             (Step::List | Step::Unlist, Some(node), _) => {

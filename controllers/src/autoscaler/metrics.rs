@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
 use kinds::selector::Selector;
 use kinds::tree::{at, list_at, str_at, strings_at};
 use runtime::resource::push_segment;
@@ -143,7 +142,7 @@ impl Question<'_> {
         if usage.items.is_empty() {
             return Err(missing("no metrics returned from resource metrics API"));
         }
-        propose(source, self.wanted, (self.pods, &usage.items), self.tolerance, Timestamp::now())
+        propose(source, self.wanted, (self.pods, &usage.items), self.tolerance, runtime::clock::now())
     }
 
     async fn pods(&self, source: &OtherMetric) -> Answered {

@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use jiff::Timestamp;
 use kinds::selector::Selector;
 use kinds::tree::str_at;
 use runtime::{
@@ -130,7 +129,7 @@ impl Autoscalers {
         status.set("AbleToScale", true, "SucceededGetScale", text);
         let current = replicas(&scale, "spec");
         status.forget_metrics();
-        let now = Timestamp::now();
+        let now = runtime::clock::now();
         self.history(scaler, |history| history.begin(current, now));
         if current == 0 {
             let text = "scaling is disabled since the replica count of the target is zero";
@@ -193,7 +192,7 @@ impl Autoscalers {
         }
         let text = format!("the HPA controller was able to update the target scale to {replicas}");
         status.set("AbleToScale", true, "SucceededRescale", &text);
-        status.rescaled(Timestamp::now());
+        status.rescaled(runtime::clock::now());
         let text = format!("New size: {replicas}; reason: {reason}");
         self.event(scaler, Severity::Normal, "SuccessfulRescale", text);
         Ok(())

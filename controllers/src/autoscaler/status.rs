@@ -25,7 +25,7 @@ impl Status {
         let old = conditions.iter().position(|condition| condition["type"] == kind);
         let changed = match old.map(|at| &conditions[at]) {
             Some(old) if old["status"] == status => old["lastTransitionTime"].clone(),
-            _ => time::format(Timestamp::now()).into(),
+            _ => time::format(runtime::clock::now()).into(),
         };
         let condition = json!({
             "type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": changed,

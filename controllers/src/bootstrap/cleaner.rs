@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use jiff::Timestamp;
 use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile, View as _, failure};
 
 use super::secret::{Expiry, NAMESPACE, TokenSecret};
@@ -32,7 +31,7 @@ impl Reconcile for Cleaner {
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let Some(secret) = self.secrets.get(key) else { return Ok(Next::Change) };
-        match secret.expiry(Timestamp::now()) {
+        match secret.expiry(runtime::clock::now()) {
             Expiry::Never => Ok(Next::Change),
             Expiry::In(left) => Ok(Next::After(left)),
             Expiry::Past => {

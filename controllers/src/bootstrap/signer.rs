@@ -52,7 +52,7 @@ impl Reconcile for Signer {
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let Some(map) = self.maps.get(key) else { return Ok(Next::Change) };
         let secrets = self.secrets.in_namespace(NAMESPACE);
-        let Some(data) = plan(&map.data, &secrets, Timestamp::now()) else { return Ok(Next::Change) };
+        let Some(data) = plan(&map.data, &secrets, runtime::clock::now()) else { return Ok(Next::Change) };
         let mut tree = map.tree.clone();
         tree["data"] = json!(data);
         match self.client.update(&resources::CONFIG_MAPS, (PUBLIC, NAME, ""), &tree).await {

@@ -62,7 +62,7 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let Some(csr) = self.requests.get(key) else { return Ok(Next::Change) };
-        let now = Timestamp::now();
+        let now = runtime::clock::now();
         let facts = if csr.is_open() { self.authority.read(&csr.tree).ok() } else { None };
         match plan(&csr, facts.as_ref(), now) {
             Action::Wait(None) => Ok(Next::Change),

@@ -75,7 +75,7 @@ impl Reconcile for Taints {
         let Some(at) = results.filter_map(|result| self.evict_at(result)).min() else {
             return Ok(Next::Change);
         };
-        if let Ok(pause) = Duration::try_from(at.duration_since(Timestamp::now())) {
+        if let Ok(pause) = Duration::try_from(at.duration_since(runtime::clock::now())) {
             return Ok(Next::After(pause));
         }
         for user in plan::users(&claim.tree).collect::<Vec<_>>() {
@@ -104,7 +104,7 @@ impl Taints {
             "status": "True",
             "reason": "DeletionByDeviceTaintManager",
             "message": "Device Taint manager: deleting due to NoExecute taint",
-            "lastTransitionTime": values::time::format(Timestamp::now()),
+            "lastTransitionTime": values::time::format(runtime::clock::now()),
         });
         let patch = json!({ "metadata": { "uid": pod.uid }, "status": { "conditions": [condition] } });
         self.client.patch(&PODS, (&pod.namespace, &pod.name, "status"), PatchKind::Strategic, &patch).await?;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use jiff::Timestamp;
 use runtime::{
     Cache, Client, Expectations, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity,
     Source, failure,
@@ -69,7 +68,7 @@ impl Reconcile for Templates {
             self.created.forget(key);
             return Ok(Next::Change);
         };
-        if !self.created.satisfied(key, &self.claims, Timestamp::now()) {
+        if !self.created.satisfied(key, &self.claims, runtime::clock::now()) {
             return Ok(Next::Retry);
         }
         let mut statuses = Vec::new();
@@ -126,7 +125,7 @@ impl Templates {
         let created = self.client.create(&RESOURCE_CLAIMS, (&pod.namespace, "", ""), &claim).await;
         let created =
             created.map_err(|error| format!("create ResourceClaim: {}", failure::message(&error)))?.metadata;
-        self.created.wrote(&pod.key(), created.position(), Timestamp::now());
+        self.created.wrote(&pod.key(), created.position(), runtime::clock::now());
         Ok(created.name)
     }
 

@@ -64,7 +64,7 @@ impl Reconcile for CronJobs {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = Timestamp::now();
+        let now = runtime::clock::now();
         let Some(cronjob) = self.cronjobs.get(key) else {
             self.jobs_written.forget(key);
             self.cronjob_written.forget(key);
@@ -106,7 +106,7 @@ impl CronJobs {
             let written =
                 write_status(&self.client, &resources::CRON_JOBS, cronjob.tree(), json!(status)).await?;
             if let Some(position) = written {
-                self.cronjob_written.wrote(&key, position, Timestamp::now());
+                self.cronjob_written.wrote(&key, position, runtime::clock::now());
             }
         }
         Ok(())
@@ -124,7 +124,7 @@ impl CronJobs {
             _ => {
                 self.event(cronjob, Severity::Normal, "SuccessfulDelete", format!("Deleted job {name}"));
                 let job = Key::new(key.namespace.clone(), name);
-                self.jobs_written.deleted(&key, job, uid, Timestamp::now());
+                self.jobs_written.deleted(&key, job, uid, runtime::clock::now());
                 Ok(())
             }
         }
@@ -148,7 +148,7 @@ impl CronJobs {
             }
         };
         let metadata = written.metadata;
-        self.jobs_written.wrote(&key, metadata.position(), Timestamp::now());
+        self.jobs_written.wrote(&key, metadata.position(), runtime::clock::now());
         self.event(cronjob, Severity::Normal, "SuccessfulCreate", format!("Created job {}", metadata.name));
         Ok(Some(JobReference {
             kind: "Job".to_owned(),

@@ -125,7 +125,7 @@ impl Reconcile for DaemonSets {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = Timestamp::now();
+        let now = runtime::clock::now();
         let Some(set) = self.sets.get(key) else {
             self.control.forget(key);
             self.history.written.forget(key);
@@ -159,7 +159,7 @@ impl Reconcile for DaemonSets {
         if set.status != plan.status {
             let written = write_status(client, kind, tree, json!(plan.status)).await?;
             if let Some(position) = written {
-                self.set_written.wrote(key, position, Timestamp::now());
+                self.set_written.wrote(key, position, runtime::clock::now());
             }
         }
         self.truncate_history(&set, &owned, &revisions).await?;
@@ -196,7 +196,7 @@ impl DaemonSets {
         for Ended { node, pod, has_failed } in &plan.ended {
             let pod = format!("{}/{pod}", metadata.namespace);
             let (severity, reason, text) = if *has_failed {
-                self.pauses.begin(&metadata.uid, node, Timestamp::now());
+                self.pauses.begin(&metadata.uid, node, runtime::clock::now());
                 let text = format!("Found failed daemon pod {pod} on node {node}, will try to kill it");
                 (Severity::Warning, "FailedDaemonPod", text)
             } else {

@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use runtime::{
     Cache, Change, Client, DeleteOptions, Expectations, Key, LabelSelector, Next, Queue, Reconcile, Recorder,
     Regarding, Severity, View as _, failure,
@@ -124,7 +123,7 @@ impl Reconcile for Deployments {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = Timestamp::now();
+        let now = runtime::clock::now();
         let Some(deployment) = self.deployments.get(key) else {
             self.sets_written.forget(key);
             self.deployment_written.forget(key);
@@ -240,13 +239,13 @@ impl Deployments {
                     Err(error) if !failure::is_not_found(&error) => Err(error),
                     _ => {
                         let set = Key::new(key.namespace.clone(), name.clone());
-                        self.sets_written.deleted(key, set, uid.clone(), Timestamp::now());
+                        self.sets_written.deleted(key, set, uid.clone(), runtime::clock::now());
                         Ok(true)
                     }
                 };
             }
         };
-        self.sets_written.wrote(key, answer?.metadata.position(), Timestamp::now());
+        self.sets_written.wrote(key, answer?.metadata.position(), runtime::clock::now());
         if let Some(event) = event {
             self.event(deployment, Severity::Normal, "ScalingReplicaSet", event.clone());
         }
@@ -269,7 +268,7 @@ impl Deployments {
                 self.client.get(&resources::REPLICA_SETS, &key.namespace, name).await?;
             return match plan::name_taken(deployment, &taken) {
                 NameTaken::NewSet => {
-                    self.sets_written.wrote(key, taken.metadata.position(), Timestamp::now());
+                    self.sets_written.wrote(key, taken.metadata.position(), runtime::clock::now());
                     Ok(false)
                 }
                 NameTaken::Collision(status) => {
@@ -279,7 +278,7 @@ impl Deployments {
             };
         }
         let text = format!("Failed to create new replica set \"{name}\": {}", failure::message(&error));
-        if let Some(status) = plan::creation_failed(deployment, &text, Timestamp::now()) {
+        if let Some(status) = plan::creation_failed(deployment, &text, runtime::clock::now()) {
             self.put_status(key, deployment, &status, None).await?;
         }
         self.event(deployment, Severity::Warning, "ReplicaSetCreateError", text);
@@ -316,7 +315,7 @@ impl Deployments {
         let path = (key.namespace.as_str(), key.name.as_str(), "status");
         match self.client.update(&resources::DEPLOYMENTS, path, &tree).await {
             Ok(written) => {
-                self.deployment_written.wrote(key, written.metadata.position(), Timestamp::now());
+                self.deployment_written.wrote(key, written.metadata.position(), runtime::clock::now());
                 Ok(())
             }
             Err(error) if failure::is_not_found(&error) => Ok(()),

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use runtime::{
     Cache, Client, Key, LabelSelector, Next, OwnerReference, Queue, Reconcile, Recorder, Regarding, Resource,
     Severity, Source, View as _, failure,
@@ -54,7 +53,7 @@ impl Reconcile for Disruption {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = Timestamp::now();
+        let now = runtime::clock::now();
         let Some(budget) = self.budgets.get(key) else { return Ok(Next::Change) };
         let pods = self.pods.in_namespace(&key.namespace);
         let pods: Vec<&Pod> = pods.iter().map(Arc::as_ref).filter(|pod| budget.selects(pod)).collect();

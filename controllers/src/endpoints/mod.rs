@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use jiff::Timestamp;
 use runtime::selector::includes;
 use runtime::{
     Cache, Change, Client, DeleteOptions, Expectations, Key, Next, Queue, Reconcile, Recorder, Regarding,
@@ -231,7 +230,7 @@ impl Reconcile for SliceController {
         if !service.selects() || service.metadata.deleting() {
             return Ok(Next::Change);
         }
-        if !self.writer.written.satisfied(key, &self.slices, Timestamp::now()) {
+        if !self.writer.written.satisfied(key, &self.slices, runtime::clock::now()) {
             return Ok(Next::After(LAG_PAUSE));
         }
         let pods = self.sources.selected_pods(&service);
@@ -280,14 +279,14 @@ impl SliceWriter {
                 let answer =
                     self.client.delete(resource, &key.namespace, name, &DeleteOptions::of(uid)).await;
                 let slice = Key::new(key.namespace.clone(), name.clone());
-                self.written.deleted(key, slice, uid.clone(), Timestamp::now());
+                self.written.deleted(key, slice, uid.clone(), runtime::clock::now());
                 return match answer {
                     Err(error) if !failure::is_not_found(&error) => Err(error),
                     _ => Ok(()),
                 };
             }
         };
-        self.written.wrote(key, answer.metadata.position(), Timestamp::now());
+        self.written.wrote(key, answer.metadata.position(), runtime::clock::now());
         Ok(())
     }
 }
@@ -313,7 +312,7 @@ impl Reconcile for MirrorController {
             self.writer.written.forget(key);
             return Ok(Next::Change);
         }
-        if !self.writer.written.satisfied(key, &self.slices, Timestamp::now()) {
+        if !self.writer.written.satisfied(key, &self.slices, runtime::clock::now()) {
             return Ok(Next::After(LAG_PAUSE));
         }
         let plan = mirror::plan(endpoints.as_deref().map(|whole| &**whole), service.as_deref(), &slices);
@@ -380,7 +379,7 @@ impl Reconcile for EndpointsController {
         if !service.selects() {
             return Ok(Next::Change);
         }
-        if !self.written.satisfied(key, &self.endpoints, Timestamp::now()) {
+        if !self.written.satisfied(key, &self.endpoints, runtime::clock::now()) {
             return Ok(Next::After(LAG_PAUSE));
         }
         let pods = self.sources.selected_pods(&service);
@@ -399,7 +398,7 @@ impl Reconcile for EndpointsController {
         };
         match answer {
             Ok(written) => {
-                self.written.wrote(key, written.metadata.position(), Timestamp::now());
+                self.written.wrote(key, written.metadata.position(), runtime::clock::now());
                 Ok(Next::Change)
             }
             Err(error) if failure::is_namespace_terminating(&error) => Ok(Next::Change),

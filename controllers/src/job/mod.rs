@@ -93,7 +93,7 @@ impl Reconcile for Jobs {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = Timestamp::now();
+        let now = runtime::clock::now();
         let Some(job) = self.jobs.get(key) else {
             self.control.forget(key);
             self.job_written.forget(key);
@@ -138,7 +138,7 @@ impl Jobs {
             let written =
                 write_status(&self.control.client, &resources::JOBS, job.tree(), json!(step.status)).await?;
             if let Some(position) = written {
-                self.job_written.wrote(&key, position, Timestamp::now());
+                self.job_written.wrote(&key, position, runtime::clock::now());
             }
         }
         for event in step.events {

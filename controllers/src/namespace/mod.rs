@@ -102,7 +102,7 @@ impl Namespaces {
         }
         let round = self.empty(name, deleted_at).await?;
         let old = namespace["status"]["conditions"].as_array().cloned().unwrap_or_default();
-        if let Some(conditions) = plan::conditions(&old, &round, Timestamp::now()) {
+        if let Some(conditions) = plan::conditions(&old, &round, runtime::clock::now()) {
             namespace["status"]["conditions"] = conditions.into();
             namespace =
                 self.client.update_whole(&resources::NAMESPACES, ("", name, "status"), &namespace).await?;
@@ -223,7 +223,7 @@ impl Namespaces {
         let running =
             pods.items.iter().filter(|pod| pod.status.phase != "Succeeded" && pod.status.phase != "Failed");
         let grace = running.filter_map(|pod| pod.spec.termination_grace_period_seconds).max().unwrap_or(0);
-        let over = Timestamp::now().duration_since(deleted_at) >= SignedDuration::from_secs(grace);
+        let over = runtime::clock::now().duration_since(deleted_at) >= SignedDuration::from_secs(grace);
         Ok(if over { 0 } else { grace })
     }
 }

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use runtime::client::PartialObject;
 use runtime::{Cache, Client, DeleteOptions, Key, Next, PatchKind, Queue, Reconcile, View as _, failure};
 use serde_json::json;
@@ -131,7 +130,7 @@ impl PodGc {
                 "status": "True",
                 "reason": "DeletionByPodGC",
                 "message": why,
-                "lastTransitionTime": time::format(Timestamp::now()),
+                "lastTransitionTime": time::format(runtime::clock::now()),
             });
             let patch = json!({ "metadata": { "uid": metadata.uid }, "status": { "phase": "Failed", "conditions": [condition] } });
             let path = (namespace, name, "status");

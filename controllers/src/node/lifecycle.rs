@@ -11,6 +11,7 @@ use runtime::{
     Source, View as _, failure,
 };
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use values::time;
 
 use super::enrollment;
@@ -40,6 +41,9 @@ enum Hold {
 struct Report {
     /// Renewal of its lease, and heartbeat of its condition `Ready`.
     times: (Option<Timestamp>, Option<Timestamp>),
+    /// When it arrived, on a clock that cannot be set.
+    arrived: Instant,
+    /// The same moment on the wall clock as it is now.
     at: Timestamp,
     was_ready: bool,
 }
@@ -117,7 +121,7 @@ impl Reconcile for Lifecycle {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = Timestamp::now();
+        let now = runtime::clock::now();
         let Some(node) = self.nodes.get(key) else {
             self.lock().remove(&key.name);
             self.waits.lock().expect("no holder panics").remove(&key.name);
@@ -187,13 +191,15 @@ impl Lifecycle {
         let mut all = self.lock();
         let report = all.entry(node.metadata.name.clone()).or_insert_with(|| Report {
             times,
+            arrived: Instant::now(),
             at: now,
             was_ready: health::readiness(node) == Readiness::Ready,
         });
         if report.times != times {
             report.times = times;
-            report.at = now;
+            report.arrived = Instant::now();
         }
+        report.at = now - report.arrived.elapsed();
         report.clone()
     }
 
@@ -240,7 +246,7 @@ impl Lifecycle {
             let condition = json!({
                 "type": "Ready",
                 "status": "False",
-                "lastTransitionTime": time::format(Timestamp::now()),
+                "lastTransitionTime": time::format(runtime::clock::now()),
             });
             self.patch_pod(pod, json!({ "conditions": [condition] })).await?;
             let regarding = Regarding::new(&resources::PODS, &pod.metadata);
@@ -290,7 +296,7 @@ impl Lifecycle {
             "status": "True",
             "reason": "DeletionByTaintManager",
             "message": "Taint manager: deleting due to NoExecute taint",
-            "lastTransitionTime": time::format(Timestamp::now()),
+            "lastTransitionTime": time::format(runtime::clock::now()),
         });
         self.patch_pod(pod, json!({ "conditions": [condition] })).await?;
         let options = DeleteOptions::of(&pod.metadata.uid);

@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use kinds::quota::{self, Counted};
 use runtime::client::{List, PartialObject};
 use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Resource, Source, View as _, failure};
@@ -84,7 +83,7 @@ impl Reconcile for Quotas {
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let Some(mut quota) = self.read(key).await? else { return Ok(Next::Change) };
         let found = self.count_all(key, &quota).await?;
-        let status = quota::recount(&quota, &found, Timestamp::now());
+        let status = quota::recount(&quota, &found, runtime::clock::now());
         if status != quota["status"] {
             quota["status"] = status;
             let place = (key.namespace.as_str(), key.name.as_str(), "status");

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use runtime::{
     Cache, Expectations, Key, LabelSelector, Next, Queue, Reconcile, Resource, View as _, failure,
 };
@@ -92,7 +91,7 @@ impl Reconcile for ReplicaSets {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = Timestamp::now();
+        let now = runtime::clock::now();
         let Some(set) = self.sets.get(key) else {
             self.control.forget(key);
             self.set_written.forget(key);
@@ -173,7 +172,7 @@ impl ReplicaSets {
         let written =
             write_status(&self.control.client, self.kind.resource, set.tree(), json!(status)).await?;
         if let Some(position) = written {
-            self.set_written.wrote(key, position, Timestamp::now());
+            self.set_written.wrote(key, position, runtime::clock::now());
         }
         Ok(())
     }

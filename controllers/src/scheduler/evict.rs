@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use jiff::Timestamp;
 use runtime::{DeleteOptions, PatchKind, failure};
 use serde_json::{Value, json};
 use values::time;
@@ -43,7 +42,7 @@ impl Scheduler {
             "reason": REASON,
             "message": format!("{}: preempting to accommodate a higher priority pod", preemptor.spec.scheduler_name),
             "observedGeneration": metadata.generation,
-            "lastTransitionTime": time::format(Timestamp::now()),
+            "lastTransitionTime": time::format(runtime::clock::now()),
         });
         self.patch_status(pod, json!({ "status": { "conditions": [condition] } })).await;
         let options = DeleteOptions::of(&metadata.uid);

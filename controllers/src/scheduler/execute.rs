@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use kinds::tree::list_at;
 use runtime::{Key, Regarding, Severity, failure};
 use serde_json::{Value, json};
@@ -91,7 +90,7 @@ impl Scheduler {
             }
             return self.unbind(pod, why).await;
         }
-        let waited = Timestamp::now().duration_since(attempt.queued);
+        let waited = runtime::clock::now().duration_since(attempt.queued);
         scheduling.bound(attempt.attempts, Duration::try_from(waited).unwrap_or_default());
         let text = format!("Successfully assigned {} to {}", pod.metadata.key(), assignment.node);
         self.single_event(pod, pod, ("Scheduled", "Binding"), text).await;
@@ -120,7 +119,7 @@ impl Scheduler {
         if assignment.volumes.is_empty() && assignment.devices.is_empty() {
             return;
         }
-        let (mut state, now) = (self.lock(), Timestamp::now());
+        let (mut state, now) = (self.lock(), runtime::clock::now());
         state.snapshot.storage.release(&assignment.volumes);
         for reservation in &assignment.devices {
             reservation.release(&mut state.snapshot.devices);
@@ -158,7 +157,7 @@ impl Scheduler {
     /// Returns a pod to the queue, and reports the reason if there is one.
     async fn unbind(&self, pod: &Pod, why: Option<String>) {
         let uid = &pod.metadata.uid;
-        let now = Timestamp::now();
+        let now = runtime::clock::now();
         let key = Key::new(pod.metadata.namespace.clone(), pod.metadata.name.clone());
         let live = self.pods.get(&key).filter(|live| live.metadata.uid == *uid);
         let is_done = {
@@ -201,7 +200,7 @@ impl Scheduler {
             "lastProbeTime": Value::Null,
         });
         if old.is_none_or(|old| old.status != "False") {
-            condition["lastTransitionTime"] = time::format(Timestamp::now()).into();
+            condition["lastTransitionTime"] = time::format(runtime::clock::now()).into();
         }
         let mut status = json!({ "conditions": [condition] });
         if let Some(node) = nominated {

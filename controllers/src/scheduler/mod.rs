@@ -36,13 +36,14 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use runtime::events::Style;
 use runtime::{Cache, Change, Client, Recorder};
 use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use self::config::Config;
@@ -131,7 +132,7 @@ fn start(
     let profiles = profiles.collect();
     let mut state = State { decisions: seed, ..State::default() };
     state.pending.backoff = config.backoff;
-    let lease = tokio::spawn(lease::keep(client.clone(), "kube-scheduler", holder, cancel.clone()));
+    let lease = tokio::spawn(lease::keep(client.clone(), "kube-scheduler", None, cancel.clone()));
     let scheduler = Arc::new(Scheduler {
         profiles,
         extenders: config.extenders,
@@ -178,7 +179,7 @@ impl Scheduler {
     }
 
     fn pod_changed(&self, change: &Change<'_, Pod>) {
-        let now = Timestamp::now();
+        let now = runtime::clock::now();
         let mut guard = self.lock();
         let state = &mut *guard;
         if let Some(old) = change.old {
@@ -217,7 +218,7 @@ impl Scheduler {
     }
 
     fn node_changed(&self, change: &Change<'_, Node>) {
-        let now = Timestamp::now();
+        let now = runtime::clock::now();
         let mut state = self.lock();
         match (change.old, change.new) {
             (_, None) => state.snapshot.remove_node(&change.latest().metadata.name),
@@ -248,7 +249,7 @@ impl Scheduler {
 
     fn next(&self) -> Option<(Arc<Pod>, Try)> {
         let mut state = self.lock();
-        let next = state.pending.next(Timestamp::now());
+        let next = state.pending.next(runtime::clock::now());
         self.metrics.scheduling().set_waiting(state.pending.waiting());
         let pod = next?;
         let (queued, attempts) = state.pending.history(&pod.metadata.uid)?;
@@ -286,7 +287,7 @@ impl Scheduler {
             schedule(pod, class, &state.snapshot, advice.as_ref(), attempt.tie)
         });
         self.metrics.scheduling().decided(attempt.began.elapsed());
-        state.assume(pod, &decision, Timestamp::now());
+        state.assume(pod, &decision, runtime::clock::now());
         Some(decision)
     }
 
@@ -294,7 +295,7 @@ impl Scheduler {
         let wake_at = self.lock().pending.wake_at();
         match wake_at {
             Some(at) => {
-                let pause = Duration::try_from(at.duration_since(Timestamp::now())).unwrap_or_default();
+                let pause = Duration::try_from(at.duration_since(runtime::clock::now())).unwrap_or_default();
                 tokio::select! {
                     () = self.changed.notified() => {}
                     () = tokio::time::sleep(pause) => {}

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
 use kinds::tree::{list_at, str_at, strings_at};
 use runtime::{DeleteOptions, Key, PatchKind, failure};
 use serde_json::{Value, json};
@@ -86,7 +85,7 @@ impl Scheduler {
         if !allocation.is_null() {
             claim["status"]["allocation"] = allocation.clone();
             claim["status"]["allocation"]["allocationTimestamp"] =
-                values::time::format(Timestamp::now()).into();
+                values::time::format(runtime::clock::now()).into();
         }
         let mut users = other_users(claim, pod);
         users.push(json!({ "resource": "pods", "name": pod.metadata.name, "uid": pod.metadata.uid }));

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use jiff::Timestamp;
 use runtime::{Cache, Client, Key, Object, Resource, Source, View as _};
 use serde::de::DeserializeOwned;
 use tokio::task::JoinHandle;
@@ -46,7 +45,7 @@ pub(super) fn start(scheduler: &Arc<Scheduler>, client: &Client, cancel: &Cancel
     all.put::<Named>(&resources::NAMESPACES, |state, key, namespace| {
         let labels = namespace.map(|namespace| namespace.metadata.labels.clone());
         state.snapshot.set_namespace(&key.name, labels);
-        state.pending.on_event(ClusterEvent::Namespace, Timestamp::now());
+        state.pending.on_event(ClusterEvent::Namespace, runtime::clock::now());
     });
     all.put::<Budget>(&resources::BUDGETS, |state, key, budget| state.snapshot.set_budget(key, budget));
     all.storage(&resources::CLAIMS, ClusterEvent::Claim, |storage| &mut storage.claims);
@@ -56,7 +55,7 @@ pub(super) fn start(scheduler: &Arc<Scheduler>, client: &Client, cancel: &Cancel
     all.storage(&resources::CSI_CAPACITIES, ClusterEvent::Volume, |storage| &mut storage.capacities);
     all.put::<storage::Object>(&resources::CSI_NODES, |state, key, object| {
         state.snapshot.storage.set_limits(key.name, object.as_deref());
-        state.pending.on_event(ClusterEvent::Drivers, Timestamp::now());
+        state.pending.on_event(ClusterEvent::Drivers, runtime::clock::now());
     });
     all.put::<Service>(&resources::SERVICES, |state, key, service| {
         state
@@ -98,20 +97,20 @@ impl Watches<'_> {
     fn devices(&mut self) {
         self.put::<Slice>(&resources::RESOURCE_SLICES, |state, key, slice| {
             state.snapshot.devices.set_slice(&key.name, slice);
-            state.pending.on_event(ClusterEvent::Devices, Timestamp::now());
+            state.pending.on_event(ClusterEvent::Devices, runtime::clock::now());
         });
         self.put::<storage::Object>(&resources::DEVICE_CLASSES, |state, key, class| {
             state.snapshot.devices.classes.remove(&key);
             state.snapshot.devices.classes.extend(class.map(|class| (key, class)));
             state.snapshot.invalidate();
-            state.pending.on_event(ClusterEvent::DeviceClass, Timestamp::now());
+            state.pending.on_event(ClusterEvent::DeviceClass, runtime::clock::now());
         });
         self.put::<storage::Object>(&resources::RESOURCE_CLAIMS, |state, key, claim| {
             let position = claim.as_ref().map_or(0, |claim| claim.metadata.position());
             state.claims_position = state.claims_position.max(position);
-            state.pending.on_claim(&key, Timestamp::now());
+            state.pending.on_claim(&key, runtime::clock::now());
             if state.snapshot.devices.set_claim(key, claim) {
-                state.pending.on_event(ClusterEvent::Devices, Timestamp::now());
+                state.pending.on_event(ClusterEvent::Devices, runtime::clock::now());
             }
         });
     }
@@ -129,9 +128,9 @@ impl Watches<'_> {
                 None => known.remove(&key),
             };
             if event == ClusterEvent::Claim {
-                state.pending.on_claim(&key, Timestamp::now());
+                state.pending.on_claim(&key, runtime::clock::now());
             } else {
-                state.pending.on_event(event, Timestamp::now());
+                state.pending.on_event(event, runtime::clock::now());
             }
         });
     }

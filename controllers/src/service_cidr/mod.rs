@@ -6,7 +6,6 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use runtime::{Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Source, View, failure};
 use serde_json::json;
 
@@ -68,7 +67,7 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let Some(range) = self.ranges.get(key) else { return Ok(Next::Change) };
-        let now = Timestamp::now();
+        let now = runtime::clock::now();
         let all = self.ranges.all();
         let others: Vec<&ServiceCidr> =
             all.iter().map(Arc::as_ref).filter(|other| other.metadata.name != key.name).collect();

@@ -86,7 +86,7 @@ impl Reconcile for StatefulSets {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let now = Timestamp::now();
+        let now = runtime::clock::now();
         let Some(set) = self.sets.get(key) else {
             self.control.forget(key);
             self.history.written.forget(key);
@@ -115,7 +115,7 @@ impl Reconcile for StatefulSets {
         if set.status != plan.status {
             let written = write_status(client, kind, tree, json!(plan.status)).await?;
             if let Some(position) = written {
-                self.set_written.wrote(key, position, Timestamp::now());
+                self.set_written.wrote(key, position, runtime::clock::now());
             }
         }
         self.truncate_history(&set, &owned, &revisions, &plan).await?;

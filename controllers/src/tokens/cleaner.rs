@@ -42,7 +42,7 @@ impl Cleaner {
         let mut ticks = tokio::time::interval(PERIOD);
         loop {
             ticks.tick().await;
-            if let Err(error) = self.clean(Timestamp::now()).await {
+            if let Err(error) = self.clean(runtime::clock::now()).await {
                 tracing::warn!(%error, "failed to clean up unused tokens of service accounts");
             }
         }

@@ -13,6 +13,7 @@ use super::door::Door;
 use crate::failure::{Code, Failure, Step, with_causes};
 
 pub(super) const PATH: &str = "/kontiki/v1/members";
+pub(super) const TRANSFER_PATH: &str = "/kontiki/v1/transfer-leader";
 /// How long a server may take to answer. An election and a membership change fit into this.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
 const POLL_PAUSE: Duration = Duration::from_millis(500);
@@ -110,6 +111,15 @@ pub(super) async fn page(store: &Store, contacts: &Contacts) -> (u16, String) {
     (200, serde_json::to_string(&membership).expect("texts and numbers"))
 }
 
+/// Transfers leadership to another server. The answer says whether this server was the leader.
+pub(super) async fn transfer(store: &Store) -> (u16, String) {
+    let leads = store.term().is_some();
+    if leads && !store.hand_over().await {
+        return (409, "no other voting server took over; see `kontiki member list`\n".to_owned());
+    }
+    (200, leads.to_string())
+}
+
 /// The administrator's client for the servers of a cluster. It connects to one of them with the join token.
 pub struct Members(Door);
 
@@ -156,6 +166,15 @@ impl Members {
     pub async fn remove(&self, member: &Listed) -> Result<(), Failure> {
         let path = format!("{PATH}/{}", member.id);
         self.0.ask(&Method::DELETE, &path, ANSWER_MAX).await.map(drop)
+    }
+
+    /// Makes the server transfer its leadership. Returns whether it was the leader.
+    ///
+    /// # Errors
+    /// No other server takes over, or the server does not answer.
+    pub async fn transfer_leader(&self) -> Result<bool, Failure> {
+        let body = self.0.ask(&Method::POST, TRANSFER_PATH, ANSWER_MAX).await?;
+        serde_json::from_slice(&body).step("cannot read the answer of the server")
     }
 
     /// Waits until a server has joined and is a voter.

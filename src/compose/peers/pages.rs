@@ -27,6 +27,7 @@ pub(super) fn pages(token: Accepted, dir: PathBuf, store: Store, contacts: Arc<C
                 Page::Join => join::page(&dir, &store),
                 Page::Members => members::page(&store, &contacts).await,
                 Page::Remove(member) => removed(&store, member).await,
+                Page::TransferLeader => members::transfer(&store).await,
                 Page::FeatureLevel => upgrade::page(&store).await,
                 Page::CommitUpgrade => upgrade::commit(&store).await,
             }
@@ -40,6 +41,7 @@ enum Page {
     Join,
     Members,
     Remove(MemberId),
+    TransferLeader,
     FeatureLevel,
     CommitUpgrade,
 }
@@ -50,6 +52,7 @@ impl Page {
         match (method, path, member) {
             (&Method::POST, join::PATH, _) => Some(Self::Join),
             (&Method::GET, members::PATH, _) => Some(Self::Members),
+            (&Method::POST, members::TRANSFER_PATH, _) => Some(Self::TransferLeader),
             (&Method::GET, upgrade::PATH, _) => Some(Self::FeatureLevel),
             (&Method::POST, upgrade::PATH, _) => Some(Self::CommitUpgrade),
             (&Method::DELETE, _, Some(Some(id))) => Some(Self::Remove(MemberId(id.parse().ok()?))),

@@ -43,12 +43,14 @@ pub(crate) async fn run(server: Arc<State>) {
     }
 }
 
+/// Every Service is decoded. With more of them, this would block a thread that answers requests.
+const SERVICES_INLINE_MAX: usize = 16;
+
 /// Checks all addresses once.
 async fn once(server: &Arc<State>, client: &Local) {
     let now = clock::now(&server.seams);
     let looking = server.clone();
-    // Every Service is decoded, which would block a thread that answers requests.
-    let planned = tokio::task::spawn_blocking(move || {
+    let plan = move || {
         let catalog = looking.catalog();
         let all = |group: &str, plural: &str| -> Vec<Tree> {
             let Some(kind) = catalog.find(group, "v1", plural) else { return Vec::new() };
@@ -58,9 +60,14 @@ async fn once(server: &Arc<State>, client: &Local) {
                 .collect()
         };
         plan::plan(&all("", "services"), &all("networking.k8s.io", "ipaddresses"), now)
-    });
-    // A panic in the task has been logged by the panic hook; the next check follows.
-    for repair in planned.await.unwrap_or_default() {
+    };
+    let repairs = if server.store.view().count("services", None) <= SERVICES_INLINE_MAX {
+        plan()
+    } else {
+        // A panic in the task has been logged by the panic hook; the next check follows.
+        tokio::task::spawn_blocking(plan).await.unwrap_or_default()
+    };
+    for repair in repairs {
         perform(server, client, &repair, now).await;
     }
 }
