@@ -25,7 +25,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log.
-const EDGES: [(&str, &[&str]); 22] = [
+const EDGES: [(&str, &[&str]); 23] = [
     ("proto", &[]),
     ("proto/cron", &["values"]),
     ("proto/k8s", &[]),
@@ -42,7 +42,11 @@ const EDGES: [(&str, &[&str]); 22] = [
     ("controllers", &["cron", "k8s", "runtime", "kinds", "values"]),
     ("nodeagent", &["kinds", "proto", "runtime", "schema", "values"]),
     ("netproxy", &["runtime", "values"]),
-    ("chaos", &["proto", "mvcc", "raft-store"]),
+    (
+        "chaos",
+        &["access", "apiserver", "controllers", "proto", "mvcc", "raft-store", "runtime", "suite", "tests"],
+    ),
+    ("chaos/suite", &["tests"]),
     ("tests", &[]),
     ("tests/fields", &["access", "apiserver", "k8s", "kinds", "raft-store", "schema", "tests"]),
     (
@@ -79,7 +83,9 @@ const EDGES: [(&str, &[&str]); 22] = [
 ];
 
 /// Files and folders with pure code, which has no effects, and words that pure code does not contain.
-const PURE: [&str; 17] = [
+const PURE: [&str; 19] = [
+    "chaos/suite/src/check",
+    "chaos/suite/src/report",
     "proto/cron/src",
     "proto/values/src",
     "raft-store/mvcc/src",

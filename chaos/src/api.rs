@@ -79,6 +79,10 @@ impl Api {
         self.power.run_until_cancelled(self.store.hand_over()).await.unwrap_or(false)
     }
 
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
     /// Cancelled when the power is cut.
     pub fn power(&self) -> &CancellationToken {
         &self.power

@@ -27,7 +27,7 @@ use crate::trace::{Event, Recorder};
 const BOOT_PAUSE: Duration = Duration::from_secs(2);
 
 /// The wall time at the beginning of a run. It is above zero, so that a clock can be set back.
-const MORNING: Duration = Duration::from_secs(1_000_000);
+pub const MORNING: Duration = Duration::from_secs(1_000_000);
 
 /// A computer. Clones share its state.
 #[derive(Debug, Clone)]
@@ -133,6 +133,17 @@ impl Computer {
         self.running.borrow().clone().filter(|api| !api.power().is_cancelled())
     }
 
+    /// Waits for a running store.
+    pub async fn booted(&self) -> Api {
+        let mut changes = self.running.subscribe();
+        loop {
+            if let Some(api) = self.running() {
+                return api;
+            }
+            changes.changed().await.expect("the computer owns the sender");
+        }
+    }
+
     /// Boots the computer whenever it is off.
     pub async fn run(self) {
         let mut draw = self.seed.named("downtime", 0);
@@ -158,7 +169,7 @@ impl Computer {
     }
 
     async fn open(&self, start: u64, parts: &Parts, power: &CancellationToken) -> Result<Store, OpenError> {
-        let seams = self.seams(&self.seed.named("seams", start));
+        let seams = self.seams("seams", start);
         let peering = (self.plan.members > 1).then(|| Peering {
             cluster: CLUSTER.into(),
             address: address(parts.member).into(),
@@ -224,7 +235,9 @@ impl Computer {
         self.parts.lock().expect("no panic while the lock is held")
     }
 
-    fn seams(&self, seed: &Stream) -> Seams {
+    /// The clock of this computer, and random numbers for one start of one program.
+    pub fn seams(&self, program: &str, start: u64) -> Seams {
+        let seed = self.seed.named(program, start);
         let hash_seed = HashSeed(seed.clone().draw());
         let random = Mutex::new(seed.named("random", 0));
         Seams { clock: self.clock.clone(), random: Arc::new(Seeded(random)), hash_seed }

@@ -5,7 +5,10 @@
 //! stores through [`api`] while the [`nemesis`] injects faults. All events go into the [`trace`], which is the only
 //! input of [`check`]. The [`tally`] counts the events.
 //!
-//! Invariants: the checks share no code with the store. Nothing here uses a clock, the randomness of the operating
+//! `plane` runs the whole control plane on these computers. `commands` also leads to the crate `suite`, which tests real
+//! clusters.
+//!
+//! Invariants: the checks share no code with the store. No simulation uses a clock, the randomness of the operating
 //! system or a second thread.
 
 #![allow(missing_docs, reason = "used by the program and the tests of this crate only")]
@@ -15,12 +18,16 @@ pub mod bugs;
 pub mod check;
 pub mod client;
 pub mod cluster;
+#[cfg(feature = "cluster")]
+pub mod commands;
 pub mod computer;
 pub mod disk;
 pub mod forgery;
 pub mod nemesis;
 pub mod network;
 pub mod plan;
+#[cfg(feature = "cluster")]
+pub mod plane;
 pub mod seed;
 pub mod sim;
 pub mod tally;

@@ -1,13 +1,10 @@
-//! `chaos sim`: runs seeds and reports those that failed.
+//! The program `chaos`. It exits with 1 if a promise is broken, and with 2 if it could not test.
 
-use std::num::NonZeroUsize;
-use std::ops::RangeInclusive;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::Context as _;
 use chaos::bugs::Bug;
-use chaos::sim::{self, Run};
+use chaos::sim::{self, Run, Seeds};
 use chaos::tally::Tally;
 use chaos::trace;
 use clap::{Parser, Subcommand};
@@ -19,7 +16,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Number of events that are printed for a failed run.
 const TAIL: usize = 60;
 
-/// Runs the store with faults and checks its guarantees.
+/// Runs Kontiki with faults and checks its guarantees.
 #[derive(Debug, Parser)]
 #[command(name = "chaos")]
 struct Arguments {
@@ -31,40 +28,33 @@ struct Arguments {
 enum Verb {
     /// Runs the store with injected faults in virtual time, once for each seed.
     Sim {
-        /// First and last seed, `A..B`, both included.
-        #[arg(long, default_value = "1..300", value_parser = seeds)]
-        seeds: RangeInclusive<u64>,
-        /// Print all events of a run, one per line.
-        #[arg(long)]
-        trace: bool,
+        #[command(flatten)]
+        seeds: Seeds,
         /// Add a deliberate bug, to see a check fail.
         #[arg(long, value_enum)]
         bug: Option<Bug>,
-        /// Number of seeds that run at the same time [default: number of processors]. Does not change the results.
-        #[arg(long)]
-        jobs: Option<NonZeroUsize>,
     },
-}
-
-fn seeds(text: &str) -> anyhow::Result<RangeInclusive<u64>> {
-    let (first, last) = text.split_once("..").context("seeds are given as FIRST..LAST")?;
-    let (first, last) = (first.parse()?, last.trim_start_matches('=').parse()?);
-    anyhow::ensure!(first <= last, "the first seed is above the last");
-    Ok(first..=last)
+    #[cfg(feature = "cluster")]
+    #[command(flatten)]
+    Cluster(chaos::commands::Command),
 }
 
 fn main() -> ExitCode {
-    let Verb::Sim { seeds, trace, bug, jobs } = Arguments::parse().verb;
-    simulate(seeds, trace, bug, jobs)
+    match Arguments::parse().verb {
+        Verb::Sim { seeds, bug } => simulate(seeds, bug),
+        #[cfg(feature = "cluster")]
+        Verb::Cluster(command) => match command.run() {
+            Ok(holds) => ExitCode::from(u8::from(!holds)),
+            Err(error) => {
+                eprintln!("error: {error:#}");
+                ExitCode::from(2)
+            }
+        },
+    }
 }
 
 #[expect(clippy::print_stdout, reason = "the report is the output of this program")]
-fn simulate(
-    seeds: RangeInclusive<u64>,
-    trace: bool,
-    bug: Option<Bug>,
-    jobs: Option<NonZeroUsize>,
-) -> ExitCode {
+fn simulate(Seeds { seeds, trace, jobs }: Seeds, bug: Option<Bug>) -> ExitCode {
     let began = Instant::now();
     let (mut passed, mut failed) = (0_u64, 0_u64);
     let mut tally = Tally::default();

@@ -10,6 +10,7 @@ use std::sync::{Arc, Once, mpsc};
 use std::thread;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use tokio::runtime::{Builder, RngSeed};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -60,31 +61,67 @@ impl Run {
 
 /// Runs a seed, optionally with a deliberate bug.
 pub fn run(seed: u64, bug: Option<Bug>) -> Run {
-    watch_panics();
     let stream = Stream::new(seed);
+    let plan = Arc::new(Plan::of(&stream));
+    let ((trace, mut tally), panics) = simulate(seed, play(stream, plan.clone(), bug));
+    tally.read(&trace);
+    let mut violations = check::all(&trace, &plan, &mut tally);
+    violations.extend(panics.into_iter().map(|text| Violation { promise: "no panic", at: None, text }));
+    Run { seed, trace, violations, tally }
+}
+
+/// Runs a future and its tasks on this thread in virtual time. Returns its result and the panics of the tasks.
+pub fn simulate<T>(seed: u64, future: impl Future<Output = T>) -> (T, Vec<String>) {
+    watch_panics();
     let runtime = Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .rng_seed(RngSeed::from_bytes(&seed.to_be_bytes()))
         .build()
         .expect("a runtime without threads and I/O");
-    let plan = Arc::new(Plan::of(&stream));
-    let (trace, mut tally) = runtime.block_on(play(stream, plan.clone(), bug));
+    let result = runtime.block_on(future);
     drop(runtime);
-    tally.read(&trace);
-    let mut violations = check::all(&trace, &plan, &mut tally);
-    let panics = PANICS.take();
-    violations.extend(panics.into_iter().map(|text| Violation { promise: "no panic", at: None, text }));
-    Run { seed, trace, violations, tally }
+    (result, PANICS.take())
 }
 
-/// Runs seeds on `jobs` threads, or on as many as there are processors, and passes the runs to `take` in order. A run
-/// uses one thread and shares nothing with the others, so the number of threads does not change it.
+/// The flags that select and show runs.
+#[derive(Debug, clap::Args)]
+pub struct Seeds {
+    /// First and last seed, `A..B`, both included.
+    #[arg(long, default_value = "1..300", value_parser = range)]
+    pub seeds: RangeInclusive<u64>,
+    /// Print all events of a run, one per line.
+    #[arg(long)]
+    pub trace: bool,
+    /// Number of seeds that run at the same time [default: number of processors]. Does not change the results.
+    #[arg(long)]
+    pub jobs: Option<NonZeroUsize>,
+}
+
+fn range(text: &str) -> anyhow::Result<RangeInclusive<u64>> {
+    let (first, last) = text.split_once("..").context("seeds are given as FIRST..LAST")?;
+    let (first, last) = (first.parse()?, last.trim_start_matches('=').parse()?);
+    anyhow::ensure!(first <= last, "the first seed is above the last");
+    Ok(first..=last)
+}
+
+/// [`each_seed`] for the store.
 pub fn run_all(
     seeds: RangeInclusive<u64>,
     bug: Option<Bug>,
     jobs: Option<NonZeroUsize>,
-    mut take: impl FnMut(Run),
+    take: impl FnMut(Run),
+) {
+    each_seed(seeds, jobs, |seed| run(seed, bug), take);
+}
+
+/// Runs seeds on `jobs` threads, or on as many as there are processors, and passes the runs to `take` in order. A run
+/// uses one thread and shares nothing with the others, so the number of threads does not change it.
+pub fn each_seed<R: Send>(
+    seeds: RangeInclusive<u64>,
+    jobs: Option<NonZeroUsize>,
+    run: impl Fn(u64) -> R + Copy + Send,
+    mut take: impl FnMut(R),
 ) {
     let jobs = jobs.or_else(|| thread::available_parallelism().ok()).unwrap_or(NonZeroUsize::MIN);
     let next = AtomicU64::new(*seeds.start());
@@ -95,15 +132,15 @@ pub fn run_all(
             scope.spawn(move || {
                 let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
                 for seed in seeds.take_while(|seed| *seed <= last) {
-                    sender.send(run(seed, bug)).expect("the receiver outlives the senders");
+                    sender.send((seed, run(seed))).expect("the receiver outlives the senders");
                 }
             });
         }
         drop(sender);
         let mut waiting = BTreeMap::new();
         let mut due = *seeds.start();
-        for run in receiver {
-            waiting.insert(run.seed, run);
+        for (seed, run) in receiver {
+            waiting.insert(seed, run);
             while let Some(run) = waiting.remove(&due) {
                 take(run);
                 due += 1;

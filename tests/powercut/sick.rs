@@ -43,14 +43,7 @@ struct Sick {
 impl Sick {
     fn new() -> Result<Self> {
         let folder = tempfile::tempdir()?;
-        let (source, shim) = (folder.path().join("sick.c"), folder.path().join("sick.so"));
-        std::fs::write(&source, include_str!("sick.c"))?;
-        let mut cc = Command::new("cc");
-        cc.args(["-shared", "-fPIC", "-o"]).arg(&shim).arg(&source).arg("-ldl");
-        let built = cc.status().context("running cc")?;
-        if !built.success() {
-            bail!("cc: {built}");
-        }
+        let shim = tests::disk::build_sick_library(folder.path())?;
         Ok(Self { folder, shim })
     }
 

@@ -78,6 +78,14 @@ impl Drop for Disk {
     }
 }
 
+/// Builds sick.c, the library that makes syncs slow or fail, and returns its path.
+pub fn build_sick_library(folder: &Path) -> Result<PathBuf> {
+    let (source, library) = (folder.join("sick.c"), folder.join("sick.so"));
+    std::fs::write(&source, include_str!("sick.c"))?;
+    run("cc", &["-shared", "-fPIC", "-o", &library.to_string_lossy(), &source.to_string_lossy(), "-ldl"])?;
+    Ok(library)
+}
+
 fn run(program: &str, arguments: &[&str]) -> Result<()> {
     let path = format!("/usr/sbin:/sbin:{}", std::env::var("PATH").unwrap_or_default());
     let output = Command::new(program).args(arguments).env("PATH", path).output();

@@ -118,12 +118,17 @@ impl Local {
         Ok(())
     }
 
-    /// Runs a command of `kontiki local` for one host, such as `kill`.
-    pub fn on_host(&self, verb: &[&str], host: &str) -> Result<()> {
+    /// A command of `kontiki local` for one host, such as `kill`.
+    pub fn for_host(&self, verb: &[&str], host: &str) -> Result<Command> {
         let mut command = Command::new(kontiki()?);
         command.arg("local").args(verb).arg(host).args(["--name", &self.name]);
         command.env("XDG_DATA_HOME", self.data.path()).envs(self.environment.iter().cloned());
-        let output = command.output()?;
+        Ok(command)
+    }
+
+    /// Runs [`Local::for_host`].
+    pub fn on_host(&self, verb: &[&str], host: &str) -> Result<()> {
+        let output = self.for_host(verb, host)?.output()?;
         if !output.status.success() {
             bail!("kontiki local {} {host}: {}", verb.join(" "), String::from_utf8_lossy(&output.stderr));
         }

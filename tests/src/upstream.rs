@@ -15,7 +15,7 @@ use base64::Engine as _;
 /// The longest time until a component must answer.
 const START_MAX: Duration = Duration::from_secs(60);
 /// The token of the administrator. The servers listen on a loopback address and end with the test.
-const TOKEN: &str = "upstream-peer-admin";
+pub const TOKEN: &str = "upstream-peer-admin";
 
 /// A running control plane, stopped when dropped.
 pub struct Upstream {
@@ -226,7 +226,7 @@ fn free_ports<const N: usize>() -> Result<[u16; N]> {
 }
 
 /// YAML with one field per line, so that simple parsers can read it.
-fn kubeconfig_text(port: u16, authority: &[u8]) -> String {
+pub fn kubeconfig_text(port: u16, authority: &[u8]) -> String {
     let authority = base64::engine::general_purpose::STANDARD.encode(authority);
     format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: upstream\nclusters:\n- name: upstream\n  cluster:\n    \

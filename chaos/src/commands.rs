@@ -1,0 +1,190 @@
+//! The commands that need more than the store: `run`, `replay`, `shrink` and `plane`.
+
+#![expect(clippy::print_stdout, reason = "the report is the output of this program")]
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::{Args, Subcommand};
+use suite::bugs::Bug;
+use suite::plan::{Fault, Plan, Scenario, schedule};
+use suite::workload::Workload;
+use suite::{check, report};
+
+use crate::sim::Seeds;
+
+const TIME_MAX: jiff::SignedDuration = jiff::SignedDuration::from_hours(12);
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Runs workloads and faults on a new cluster of `kontiki local`, and checks the history. Needs root.
+    Run(Run),
+    /// Runs the plan.json of an earlier run again.
+    Replay {
+        plan: PathBuf,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Removes faults and workloads from the plan.json of a failing run as long as the same promise breaks.
+    Shrink {
+        plan: PathBuf,
+        /// How often a plan must pass to count as passing. Real runs are not deterministic.
+        #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
+        tries: u8,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Runs the whole control plane with injected faults in virtual time, once for each seed.
+    Plane {
+        #[command(flatten)]
+        seeds: Seeds,
+        /// Add a deliberate bug, to see a check fail.
+        #[arg(long, value_enum)]
+        bug: Option<Bug>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Run {
+    #[arg(value_enum)]
+    scenario: Scenario,
+    /// How long faults are installed, for example 90s or 30m.
+    #[arg(long, default_value = "2m", value_parser = millis)]
+    time: u64,
+    /// Determines the schedule of the faults and the choices of the clients [default: a new one].
+    #[arg(long)]
+    seed: Option<u64>,
+    /// 3 or 5.
+    #[arg(long, default_value_t = 3)]
+    servers: u8,
+    /// The number of further nodes.
+    #[arg(long, default_value_t = 2)]
+    agents: u8,
+    /// Only these workloads.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    workloads: Vec<Workload>,
+    /// These faults instead of those of the scenario.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    faults: Vec<Fault>,
+    /// Add a deliberate bug, to see a check fail.
+    #[arg(long, value_enum)]
+    bug: Option<Bug>,
+    #[command(flatten)]
+    place: Place,
+}
+
+#[derive(Debug, Args)]
+pub struct Place {
+    /// The folder for the report, the history, the plan and the logs.
+    #[arg(long, default_value = "target/chaos")]
+    out: PathBuf,
+    /// Test upstream's etcd, kube-apiserver, kube-controller-manager and kube-scheduler from this folder.
+    #[arg(long, value_name = "FOLDER")]
+    upstream: Option<PathBuf>,
+}
+
+fn millis(text: &str) -> Result<u64> {
+    let time: jiff::SignedDuration =
+        text.parse().ok().context("give a number with a unit, such as 90s or 30m")?;
+    ensure!(time.is_positive() && time <= TIME_MAX, "a run lasts more than 0s and at most {TIME_MAX:#}");
+    Ok(time.as_millis() as u64)
+}
+
+impl Command {
+    /// Returns whether all promises held. A plan that was shrunk counts as a success.
+    pub fn run(self) -> Result<bool> {
+        match self {
+            Self::Run(run) => run.place.play(&run.plan()?),
+            Self::Replay { plan, place } => place.play(&read(&plan)?),
+            Self::Shrink { plan, tries, place } => place.shrink(read(&plan)?, tries).map(|()| true),
+            Self::Plane { seeds, bug } => Ok(simulate(&seeds, bug)),
+        }
+    }
+}
+
+impl Run {
+    fn plan(&self) -> Result<Plan> {
+        let Self { servers, agents, time, bug, .. } = *self;
+        ensure!(
+            bug != Some(Bug::FenceIgnored),
+            "this bug exists only in the simulator: chaos plane --bug fence-ignored"
+        );
+        let seed = self.seed.unwrap_or_else(|| tests::random::seed() % 1_000_000_000);
+        let faults = if self.faults.is_empty() { self.scenario.faults() } else { self.faults.clone() };
+        let mut workloads = Workload::all();
+        workloads.retain(|workload| self.workloads.is_empty() || self.workloads.contains(workload));
+        Ok(Plan {
+            seed,
+            servers,
+            agents,
+            time_ms: time,
+            workloads,
+            bug,
+            steps: schedule(&faults, time, seed),
+        })
+    }
+}
+
+fn read(plan: &Path) -> Result<Plan> {
+    let text = access::text_file::read(plan)?;
+    serde_json::from_str(&text).with_context(|| format!("{} is not the plan.json of a run", plan.display()))
+}
+
+impl Place {
+    fn play(&self, plan: &Plan) -> Result<bool> {
+        println!("seed {}", plan.seed);
+        let (verdicts, summary) = suite::run::run(plan, self.upstream.as_deref(), &self.out)?;
+        println!("{summary}\nseed {}; report: {}", plan.seed, self.out.join("report.html").display());
+        Ok(check::broken(&verdicts).is_empty())
+    }
+
+    fn shrink(&self, plan: Plan, tries: u8) -> Result<()> {
+        let (attempt, smallest) = (self.out.join("attempt"), self.out.join("smallest"));
+        let mut promise = None;
+        let mut fails = |plan: &Plan| {
+            for _ in 0..tries {
+                let broken = check::broken(&suite::run::run(plan, self.upstream.as_deref(), &attempt)?.0);
+                let (faults, workloads) = (plan.steps.len(), plan.workloads.len());
+                println!(
+                    "{faults} faults, {workloads} workloads, {} s: broken {broken:?}",
+                    plan.time_ms / 1_000
+                );
+                promise = promise.or(broken.first().copied());
+                if promise.is_some_and(|promise| broken.contains(&promise)) {
+                    std::fs::create_dir_all(&smallest)?;
+                    for file in std::fs::read_dir(&attempt)?.flatten() {
+                        std::fs::rename(file.path(), smallest.join(file.file_name()))?;
+                    }
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        ensure!(fails(&plan)?, "the plan did not fail in {tries} runs; raise --tries");
+        suite::shrink::shrink(plan, &mut fails)?;
+        println!("the smallest failing run: chaos replay {}", smallest.join("plan.json").display());
+        Ok(())
+    }
+}
+
+fn simulate(seeds: &Seeds, bug: Option<Bug>) -> bool {
+    let (mut passed, mut failed, mut checked) = (0, 0, BTreeMap::<&str, u64>::new());
+    let take = |run: crate::plane::Run| {
+        run.verdicts
+            .iter()
+            .for_each(|verdict| *checked.entry(verdict.promise).or_default() += verdict.checked);
+        run.history.iter().filter(|_| seeds.trace).for_each(|entry| println!("{entry:?}"));
+        if run.passed() {
+            passed += 1;
+        } else {
+            failed += 1;
+            println!("seed {0} failed; again with: chaos plane --seeds {0}..{0} --trace", run.seed);
+            println!("{}{}", report::violations(&run.verdicts), run.failures.join("\n"));
+        }
+    };
+    crate::sim::each_seed(seeds.seeds.clone(), seeds.jobs, |seed| crate::plane::run(seed, bug), take);
+    checked.iter().for_each(|(promise, count)| println!("{promise:<32}{count:>10} checked"));
+    println!("{passed} passed, {failed} failed");
+    failed == 0
+}

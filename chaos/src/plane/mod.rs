@@ -1,0 +1,101 @@
+//! The simulated control plane: API servers, controllers, the scheduler and fake nodes over the simulated store, with the
+//! workloads and checks of the crate `suite`. Like a run of the store, it is a pure function of its seed.
+
+mod servers;
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use suite::bugs::Bug;
+use suite::check::{self, Verdict};
+use suite::fake_nodes::FakeNodes;
+use suite::history::{Effect, Entry, Fact, Outcome, Recorder};
+use suite::play::{first_client, play};
+use suite::workload::Workload;
+
+use self::servers::Planes;
+use crate::cluster::Cluster;
+use crate::computer::MORNING;
+use crate::plan::Plan;
+use crate::seed::Stream;
+use crate::{nemesis, sim, trace};
+
+/// Controllers need more time than the store, so the faults of its plans are spread.
+const STRETCH: u64 = 3;
+/// The number of workloads of a run. With all of them, it would reach fewer situations in the same time.
+const WORKLOADS: usize = 3;
+const PAUSE_MIN_MS: u64 = 500;
+
+#[derive(Debug)]
+pub struct Run {
+    pub seed: u64,
+    pub history: Vec<Entry>,
+    pub verdicts: Vec<Verdict>,
+    /// Panics, and the reason why the run could not begin.
+    pub failures: Vec<String>,
+}
+
+impl Run {
+    pub fn passed(&self) -> bool {
+        self.failures.is_empty() && check::broken(&self.verdicts).is_empty()
+    }
+}
+
+/// Runs a seed, optionally with a deliberate bug.
+pub fn run(seed: u64, bug: Option<Bug>) -> Run {
+    let (history, mut failures) = sim::simulate(seed, simulate(seed, bug));
+    let history = history.map_err(|error| failures.push(error.to_string())).unwrap_or_default();
+    Run { seed, verdicts: check::all(&history), history, failures }
+}
+
+async fn simulate(seed: u64, bug: Option<Bug>) -> Result<Vec<Entry>> {
+    let stream = Stream::new(seed);
+    let plan = Arc::new(plan(&stream));
+    runtime::clock::simulate(jiff::Timestamp::UNIX_EPOCH + MORNING);
+    let recorder = trace::Recorder::begin();
+    let cluster = Cluster::new(&recorder, &plan, &stream, None);
+    cluster.start();
+    let mut client = first_client(Planes::start(&cluster, bug != Some(Bug::FenceIgnored)), seed, bug);
+    client.pause_min_ms = PAUSE_MIN_MS;
+    let nodes = FakeNodes::start(client.fork(), runtime::clock::now);
+    let (mut workloads, mut draw) = (Workload::all(), stream.named("workloads", 0));
+    workloads.sort_by_cached_key(|workload| (bug.is_none_or(|bug| bug.breaks().0 != *workload), draw.draw()));
+    let history = client.history.clone();
+    let storm = async {
+        nemesis::storm(&cluster, &plan, &recorder).await;
+        Ok(())
+    };
+    play(client, nodes, &workloads[..WORKLOADS], Box::pin(storm)).await?;
+    nemesis::record_states(&cluster, &recorder);
+    Ok(merged(&history, &recorder))
+}
+
+fn plan(stream: &Stream) -> Plan {
+    let mut plan = Plan::of(stream);
+    plan.storm_ms *= STRETCH;
+    plan.faults.iter_mut().for_each(|(at_ms, _)| *at_ms *= STRETCH);
+    // The objects of an empty cluster alone would exceed the limit many times.
+    plan.limits.log_bytes_max = plan.limits.log_bytes_max.max(200_000);
+    plan
+}
+
+/// Adds the events of the store. They include the hashes of its states, so equal histories mean equal objects.
+fn merged(history: &Recorder, store: &trace::Recorder) -> Vec<Entry> {
+    let mut entries = history.after(0);
+    entries.extend(store.take().0.into_iter().map(|timed| {
+        let fact = Fact::Fault {
+            name: "store".into(),
+            detail: format!("{:?}", timed.event),
+            effect: Effect::Installed,
+        };
+        Entry {
+            began: timed.at_ms * 1_000,
+            ended: timed.at_ms * 1_000,
+            server: None,
+            outcome: Outcome::Ok,
+            fact,
+        }
+    }));
+    entries.sort_by_key(|entry| entry.ended);
+    entries
+}

@@ -1,0 +1,145 @@
+//! Runs an API server on each simulated computer, and the controllers and the scheduler on the leader.
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use access::UserInfo;
+use access::tokens::{Key, Signer};
+use apiserver::{ApiServer, Config, Fence};
+use axum::body::Body;
+use futures::future::{BoxFuture, ready};
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+use serde_json::Value;
+use suite::cluster::{Lost, Reply, Request, Servers};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::codec::{FramedRead, LinesCodec};
+use tokio_util::io::StreamReader;
+use tokio_util::sync::CancellationToken;
+use tower::ServiceExt as _;
+
+use crate::api::Api;
+use crate::cluster::Cluster;
+use crate::computer::Computer;
+
+/// How long the controllers of a former leader continue. A real server stops them at once, unless it hangs; only the
+/// fence keeps their writes out.
+const LINGER: Duration = Duration::from_secs(14);
+/// The time from a client to a server.
+const LATENCY: Duration = Duration::from_millis(1);
+
+/// No run creates a token, so all can share a key.
+static SIGNER: LazyLock<Signer> = LazyLock::new(|| Signer::with_key(Key::generate().expect("a new RSA key")));
+
+/// An API server, and what is cancelled when its computer goes off.
+type Serving = Option<(ApiServer, CancellationToken)>;
+
+pub struct Planes(Vec<watch::Receiver<Serving>>);
+
+impl Planes {
+    pub fn start(cluster: &Cluster, is_fenced: bool) -> Arc<Self> {
+        let start = |computer: &Computer| {
+            let (sender, serving) = watch::channel(None);
+            tokio::spawn(serve(computer.clone(), sender, is_fenced));
+            serving
+        };
+        Arc::new(Self(cluster.computers().iter().map(start).collect()))
+    }
+
+    async fn call(
+        &self,
+        server: usize,
+        request: Request,
+    ) -> Result<(http::Response<Body>, CancellationToken), Lost> {
+        sleep(LATENCY).await;
+        let serving = self.0[server].borrow().clone();
+        let (api, power) = serving.filter(|(_, power)| !power.is_cancelled()).ok_or(Lost::NotSent)?;
+        let administrator = UserInfo::authenticated("chaos", &[access::groups::MASTERS]);
+        let answer =
+            power.run_until_cancelled(api.local(administrator, "chaos").oneshot(request.to_http())).await;
+        match answer {
+            Some(Ok(response)) if !power.is_cancelled() => Ok((response, power)),
+            _ => Err(Lost::Unanswered),
+        }
+    }
+}
+
+impl Servers for Planes {
+    fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    fn send(&self, server: usize, request: Request) -> BoxFuture<'_, Reply> {
+        Box::pin(async move {
+            let (parts, body) = self.call(server, request).await?.0.into_parts();
+            let bytes = axum::body::to_bytes(body, usize::MAX).await.map_err(|_| Lost::Unanswered)?;
+            Ok((parts.status.as_u16(), serde_json::from_slice(&bytes).unwrap_or_default()))
+        })
+    }
+
+    fn watch(&self, server: usize, path: String) -> BoxFuture<'_, Option<BoxStream<'static, Value>>> {
+        Box::pin(async move {
+            let answer = self.call(server, Request::get(&path)).await.ok();
+            let (response, power) = answer.filter(|(response, _)| response.status().is_success())?;
+            let bytes =
+                StreamReader::new(response.into_body().into_data_stream().map_err(std::io::Error::other));
+            let lines = FramedRead::new(bytes, LinesCodec::new()).filter_map(|line| ready(line.ok()));
+            let events = lines.map(|line| serde_json::from_str(&line).expect("an event is JSON"));
+            Some(events.take_until(power.cancelled_owned()).boxed())
+        })
+    }
+}
+
+/// Starts an API server whenever the computer has booted.
+async fn serve(computer: Computer, serving: watch::Sender<Serving>, is_fenced: bool) {
+    for start in 0.. {
+        let store = computer.booted().await;
+        let config =
+            Config { identity: format!("member-{}", computer.member()), ..Config::new(SIGNER.clone()) };
+        let api = ApiServer::with_seams(config, store.store().clone(), computer.seams("api", start));
+        let running = async {
+            api.bootstrap().await;
+            serving.send_replace(Some((api.clone(), store.power().clone())));
+            follow_leadership(&api, &store, is_fenced).await;
+        };
+        store.power().run_until_cancelled(running).await;
+        store.power().cancelled().await;
+        api.stop();
+    }
+}
+
+async fn follow_leadership(api: &ApiServer, store: &Api, is_fenced: bool) {
+    let mut leadership = store.store().leadership();
+    loop {
+        let (term, until) = (*leadership.borrow_and_update(), store.power().child_token());
+        if let Some(term) = term {
+            lead(api, term.0, is_fenced, &until);
+        }
+        if leadership.changed().await.is_err() {
+            return;
+        }
+        tokio::spawn(async move {
+            sleep(LINGER).await;
+            until.cancel();
+        });
+    }
+}
+
+fn lead(api: &ApiServer, term: u64, is_fenced: bool, until: &CancellationToken) {
+    let client = |name: &str| {
+        let fence = move |mut request: http::Request<kube::client::Body>| {
+            if is_fenced {
+                request.extensions_mut().insert(Fence(term));
+            }
+            request
+        };
+        let local = api.local(UserInfo::authenticated(name, &[]), "kube-controller-manager");
+        kube::Client::new(tower::util::MapRequest::new(local, fence), "default")
+    };
+    let options =
+        controllers::Options { term: Some(term), ..controllers::Options::new("authority".to_owned()) };
+    let (config, metrics) = (controllers::scheduler::Config::default(), options.metrics.clone());
+    tokio::spawn(controllers::run(client, options, until.clone()));
+    tokio::spawn(controllers::scheduler::run(client, config, term, metrics, until.clone()));
+}

@@ -1,0 +1,19 @@
+//! On any server, a watch begins with the first change after the revision that the client names.
+
+use super::changes::{Changes, delivered};
+use super::verdict::Verdict;
+use crate::history::{Entry, Fact};
+
+pub fn check(history: &[Entry], verdict: &mut Verdict) {
+    let changes = Changes::of(history);
+    for entry in history {
+        let Fact::Watched { after, events } = &entry.fact else { continue };
+        let Some(first) = delivered(events).next() else { continue };
+        match changes.next(*after).filter(|_| first.0 > *after) {
+            Some((next, witness)) => {
+                verdict.demand(next == first, "the watch resumed too late", &[witness, entry])
+            }
+            None => verdict.fail("the watch resumed too early", &[entry]),
+        }
+    }
+}

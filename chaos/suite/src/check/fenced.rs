@@ -1,0 +1,21 @@
+//! After the controllers of a new leader have written, those of a former leader write nothing.
+
+use std::collections::BTreeMap;
+
+use super::verdict::Verdict;
+use crate::history::{Entry, Fact};
+
+pub fn check(history: &[Entry], verdict: &mut Verdict) {
+    let mut replaced: BTreeMap<&str, &Entry> = BTreeMap::new();
+    let mut current = "";
+    for entry in history {
+        let Fact::Controllers(instance) = &entry.fact else { continue };
+        let successor = replaced.get(instance.as_str()).copied();
+        verdict.demand(
+            successor.is_none(),
+            "replaced controllers have written",
+            &[successor.unwrap_or(entry), entry],
+        );
+        replaced.insert(std::mem::replace(&mut current, instance), entry);
+    }
+}

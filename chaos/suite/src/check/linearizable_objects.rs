@@ -1,0 +1,108 @@
+//! The operations on one object take effect one at a time, each within its interval.
+//!
+//! Values are unique and carry a resourceVersion, so only one order of the writes is possible and no search is needed: the
+//! history is linearizable if that order agrees with real time and with every precondition.
+
+use std::collections::BTreeMap;
+
+use super::verdict::Verdict;
+use crate::history::{Entry, Fact, Outcome, Revision};
+
+pub fn check(history: &[Entry], verdict: &mut Verdict) {
+    let mut keys: BTreeMap<u64, Vec<&Entry>> = BTreeMap::new();
+    for entry in history {
+        if let Fact::Read { key, .. } | Fact::Write { key, .. } = entry.fact {
+            keys.entry(key).or_default().push(entry);
+        }
+    }
+    for operations in keys.values() {
+        let revisions = revisions(operations, verdict);
+        // A write with an unknown outcome has taken effect if its value was read.
+        let effective = operations.iter().filter(|entry| entry.is_ok() || may_have_written(entry));
+        let mut order: Vec<Placed<'_>> =
+            effective.filter_map(|entry| Some((*revisions.get(&result(entry).0)?, *entry))).collect();
+        order.sort_by_key(|(revision, entry)| (*revision, !is_write(entry), entry.began));
+        agrees_with_real_time(&order, verdict);
+        agrees_with_a_register(&order, verdict);
+        conflicts_have_a_cause(operations, &revisions, verdict);
+    }
+}
+
+/// An operation with the revision that it wrote or read.
+type Placed<'a> = (Revision, &'a Entry);
+
+fn is_write(entry: &Entry) -> bool {
+    matches!(entry.fact, Fact::Write { .. })
+}
+
+fn may_have_written(entry: &Entry) -> bool {
+    is_write(entry) && entry.outcome != Outcome::Failed
+}
+
+fn result(entry: &Entry) -> (u64, Revision) {
+    match entry.fact {
+        Fact::Read { value, revision, .. } | Fact::Write { value, revision, .. } => (value, revision),
+        _ => unreachable!("only operations on registers are selected"),
+    }
+}
+
+/// The revision of each value that was acknowledged or read.
+fn revisions(operations: &[&Entry], verdict: &mut Verdict) -> BTreeMap<u64, Revision> {
+    let mut first: BTreeMap<u64, &Entry> = BTreeMap::new();
+    for entry in operations.iter().filter(|entry| entry.is_ok()) {
+        let other = *first.entry(result(entry).0).or_insert(entry);
+        if result(other) != result(entry) {
+            verdict.fail("one write has two resourceVersions", &[other, entry]);
+        }
+    }
+    first.into_values().map(result).collect()
+}
+
+/// No operation has ended before an earlier one in the order began.
+fn agrees_with_real_time(order: &[Placed<'_>], verdict: &mut Verdict) {
+    let Some(mut latest) = order.first().map(|(_, entry)| *entry) else { return };
+    for (_, entry) in order {
+        let holds = !entry.is_ok() || entry.ended > latest.began;
+        verdict.demand(
+            holds,
+            "an operation saw an older state than one that had ended before",
+            &[entry, latest],
+        );
+        if entry.began > latest.began {
+            latest = entry;
+        }
+    }
+}
+
+/// Plays the order on a register.
+fn agrees_with_a_register(order: &[Placed<'_>], verdict: &mut Verdict) {
+    let mut last: Option<Placed<'_>> = None;
+    for &(revision, entry) in order {
+        let evidence = [last.map_or(entry, |(_, write)| write), entry];
+        if let Fact::Write { expected, .. } = entry.fact {
+            if last.is_some_and(|(before, _)| before == revision) {
+                verdict.fail("two writes have one resourceVersion", &evidence);
+            }
+            if last.zip(expected).is_some_and(|((before, _), expected)| before != expected) {
+                verdict.fail("a compare-and-set replaced another version than the expected one", &evidence);
+            }
+            last = Some((revision, entry));
+        } else if result(entry).0 != last.map_or(0, |(_, write)| result(write).0) {
+            verdict.fail("a read returned a value that the last write did not write", &evidence);
+        }
+    }
+}
+
+/// A compare-and-set fails only if a write that had begun may have replaced the expected version.
+fn conflicts_have_a_cause(operations: &[&Entry], revisions: &BTreeMap<u64, Revision>, verdict: &mut Verdict) {
+    let mut writes: Vec<&Entry> =
+        operations.iter().copied().filter(|entry| may_have_written(entry)).collect();
+    writes.sort_by_key(|write| write.began);
+    for entry in operations {
+        let Fact::Write { expected: Some(expected), is_conflict: true, .. } = entry.fact else { continue };
+        let begun = &writes[..writes.partition_point(|write| write.began < entry.ended)];
+        let replaces =
+            |write: &&Entry| revisions.get(&result(write).0).is_none_or(|revision| *revision > expected);
+        verdict.demand(begun.iter().rev().any(replaces), "a conflict without a newer version", &[entry]);
+    }
+}

@@ -1,0 +1,64 @@
+//! The checks, one file for each promise of docs/guarantees.md. They read only the history. Pure.
+
+mod a_service_keeps_answering;
+mod a_watch_continues_anywhere;
+mod acknowledged_stays;
+mod bookmarks;
+mod changes;
+mod cycles;
+mod fenced;
+mod finalizers_hold;
+mod linearizable_objects;
+mod one_holder_per_lease;
+mod one_pod_per_identity;
+mod only_garbage_is_collected;
+mod quota_holds;
+mod recovers_by_itself;
+mod replicas_settle;
+mod serializable_updates;
+#[cfg(test)]
+mod tests;
+mod unknown_is_said;
+mod verdict;
+mod watch_loses_nothing;
+
+pub use verdict::{Verdict, Violation};
+
+use crate::history::Entry;
+
+type Check = fn(&[Entry], &mut Verdict);
+
+pub const PROMISES: [(&str, Check); 16] = [
+    ("linearizable objects", linearizable_objects::check),
+    ("acknowledged stays", acknowledged_stays::check),
+    ("unknown is said", unknown_is_said::check),
+    ("serializable updates", serializable_updates::check),
+    ("watch loses nothing", watch_loses_nothing::check),
+    ("a watch continues anywhere", a_watch_continues_anywhere::check),
+    ("bookmarks", bookmarks::check),
+    ("one holder per lease", one_holder_per_lease::check),
+    ("fenced", fenced::check),
+    ("one pod per identity", one_pod_per_identity::check),
+    ("replicas settle", replicas_settle::check),
+    ("quota holds", quota_holds::check),
+    ("only garbage is collected", only_garbage_is_collected::check),
+    ("a service keeps answering", a_service_keeps_answering::check),
+    ("finalizers hold", finalizers_hold::check),
+    ("recovers by itself", recovers_by_itself::check),
+];
+
+/// Checks every promise. The violation with the smallest window comes first.
+pub fn all(history: &[Entry]) -> Vec<Verdict> {
+    let judge = |(promise, check): (&'static str, Check)| {
+        let mut verdict = Verdict { promise, checked: 0, violations: Vec::new() };
+        check(history, &mut verdict);
+        verdict.violations.sort_by_key(|violation| violation.to - violation.from);
+        verdict
+    };
+    PROMISES.map(judge).into()
+}
+
+/// The promises that do not hold.
+pub fn broken(verdicts: &[Verdict]) -> Vec<&'static str> {
+    verdicts.iter().filter(|verdict| !verdict.violations.is_empty()).map(|verdict| verdict.promise).collect()
+}

@@ -1,0 +1,79 @@
+//! What the workloads need of a cluster, whether it is real or simulated.
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use http::{Method, header};
+use http_body_util::Full;
+use serde_json::Value;
+
+use crate::history::Outcome;
+
+#[derive(Debug, Clone)]
+pub struct Request {
+    pub method: Method,
+    pub path: String,
+    pub body: Value,
+}
+
+impl Request {
+    pub fn get(path: &str) -> Self {
+        Self { method: Method::GET, path: path.to_owned(), body: Value::Null }
+    }
+
+    pub fn post(path: &str, body: Value) -> Self {
+        Self { method: Method::POST, body, ..Self::get(path) }
+    }
+
+    pub fn put(path: &str, body: Value) -> Self {
+        Self { method: Method::PUT, body, ..Self::get(path) }
+    }
+
+    /// A merge patch.
+    pub fn patch(path: &str, body: Value) -> Self {
+        Self { method: Method::PATCH, body, ..Self::get(path) }
+    }
+
+    pub fn delete(path: &str) -> Self {
+        Self { method: Method::DELETE, ..Self::get(path) }
+    }
+
+    pub fn to_http(&self) -> http::Request<Full<Bytes>> {
+        let format =
+            if self.method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        let body = if self.body.is_null() { String::new() } else { self.body.to_string() };
+        let request = http::Request::builder().method(&self.method).uri(&self.path);
+        request.header(header::CONTENT_TYPE, format).body(body.into()).expect("the workloads use valid paths")
+    }
+}
+
+/// Why a request has no answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lost {
+    NotSent,
+    Unanswered,
+}
+
+/// The status code and the body.
+pub type Reply = Result<(u16, Value), Lost>;
+
+/// The API of a cluster. No method repeats a request or limits its time.
+pub trait Servers: Send + Sync {
+    fn count(&self) -> usize;
+    fn send(&self, server: usize, request: Request) -> BoxFuture<'_, Reply>;
+    /// The events of a watch; `None` if it cannot be opened.
+    fn watch(&self, server: usize, path: String) -> BoxFuture<'_, Option<BoxStream<'static, Value>>>;
+}
+
+/// The port of every node that leads to the Service of the workload `service`.
+pub const NODE_PORT: u16 = 30080;
+/// The word in the command of a StatefulSet's container that the name of its pod follows.
+pub const IDENTITY: &str = "chaos-identity";
+
+/// What really happens on the nodes, whatever the API says.
+pub trait Nodes: Send + Sync {
+    /// The sorted names of the pods of the workload `statefulset` whose containers run now.
+    fn identities(&self) -> Vec<String>;
+    /// Sends one request to the Service. Different attempts use different nodes.
+    fn visit(&self, attempt: u64) -> BoxFuture<'_, Outcome>;
+}

@@ -1,0 +1,184 @@
+//! The history of a run: every operation with its interval and outcome, what observers saw, and the faults.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+/// Microseconds since the beginning of the run. No two readings are equal.
+pub type Time = u64;
+/// A resourceVersion.
+pub type Revision = u64;
+pub const SECOND: Time = 1_000_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    Ok,
+    /// It certainly had no effect.
+    Failed,
+    /// It may take effect at any time after its beginning, or never.
+    Unknown,
+}
+
+/// How the installation of a fault ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Effect {
+    Installed,
+    /// The cluster has nothing that the fault could affect.
+    Skipped,
+    /// The cluster did not confirm a command of the fault.
+    Indeterminate,
+}
+
+/// A step of a transaction over lists.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Step {
+    Read { list: u64, values: Vec<u64> },
+    Append { list: u64, value: u64 },
+}
+
+/// An event of a watch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Seen {
+    Change { revision: Revision, value: u64 },
+    Bookmark(Revision),
+}
+
+/// What was done or seen. Results are valid only if the outcome is `Ok`. Written values are unique in a run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fact {
+    /// A read of a register. Its first value is 0.
+    Read {
+        key: u64,
+        value: u64,
+        revision: Revision,
+    },
+    /// A write of a register; with `expected`, a compare-and-set.
+    Write {
+        key: u64,
+        value: u64,
+        expected: Option<Revision>,
+        revision: Revision,
+        is_conflict: bool,
+    },
+    Add(u64),
+    Remove(u64),
+    /// The set on one server after the faults.
+    Elements(Vec<u64>),
+    Transaction {
+        object: u64,
+        steps: Vec<Step>,
+    },
+    /// A write of an object that is watched.
+    Published {
+        value: u64,
+        revision: Revision,
+    },
+    /// One connection of a watcher.
+    Watched {
+        after: Revision,
+        events: Vec<Seen>,
+    },
+    /// A candidate acquires or renews the lease. It acts as the leader from the answer until the given time.
+    Leads {
+        candidate: u64,
+        until: Time,
+    },
+    /// The instance of the controllers that wrote their Lease.
+    Controllers(String),
+    /// The names of the pods of a StatefulSet whose containers run at the same time.
+    Running(Vec<String>),
+    /// A ReplicaSet after the faults.
+    Replicas {
+        wanted: u64,
+        pods: u64,
+    },
+    Usage {
+        used: u64,
+        hard: u64,
+    },
+    /// The dependent of the owner with this number is created.
+    Dependent(u64),
+    /// Owners and dependents after the faults.
+    Families {
+        owners: Vec<u64>,
+        dependents: Vec<u64>,
+    },
+    /// A request to a Service.
+    Visit {
+        attempts: u64,
+    },
+    /// The finalizer of an object is removed.
+    Release(u64),
+    /// An object that was created with a finalizer has disappeared.
+    Gone(u64),
+    /// A request that only drives a story.
+    Request(String),
+    /// A workload ends after the faults. `Failed` if it did not in time.
+    Finished(String),
+    /// A fault from its installation until it is healed.
+    Fault {
+        name: String,
+        detail: String,
+        effect: Effect,
+    },
+    /// The time in which the clients work.
+    Load,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    pub began: Time,
+    pub ended: Time,
+    /// The server to which a request was sent. Observations and faults have none.
+    pub server: Option<usize>,
+    pub outcome: Outcome,
+    pub fact: Fact,
+}
+
+impl Entry {
+    pub fn is_ok(&self) -> bool {
+        self.outcome == Outcome::Ok
+    }
+}
+
+/// Collects the entries in the order in which they end. Clones share them.
+#[derive(Debug, Clone)]
+pub struct Recorder {
+    began: Instant,
+    state: Arc<Mutex<(Time, Vec<Entry>)>>,
+}
+
+impl Recorder {
+    pub fn begin() -> Self {
+        Self { began: Instant::now(), state: Arc::default() }
+    }
+
+    pub fn now(&self) -> Time {
+        let mut state = self.state();
+        state.0 = (state.0 + 1).max(self.began.elapsed().as_micros() as Time);
+        state.0
+    }
+
+    pub fn record(&self, entry: Entry) {
+        self.state().1.push(entry);
+    }
+
+    /// Records something that is no request and lasted until now.
+    pub fn since(&self, began: Time, outcome: Outcome, fact: Fact) {
+        self.record(Entry { began, ended: self.now(), server: None, outcome, fact });
+    }
+
+    pub fn observe(&self, fact: Fact) {
+        self.since(self.now(), Outcome::Ok, fact);
+    }
+
+    /// The entries after the first `known` ones.
+    pub fn after(&self, known: usize) -> Vec<Entry> {
+        self.state().1[known..].to_vec()
+    }
+
+    fn state(&self) -> MutexGuard<'_, (Time, Vec<Entry>)> {
+        self.state.lock().expect("no panic while the lock is held")
+    }
+}

@@ -1,0 +1,16 @@
+//! Another program takes all free space on the disks of servers.
+
+use anyhow::Result;
+
+use super::strike::Strike;
+use crate::history::Effect;
+
+pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
+    let Some(kontiki) = strike.bed.kontiki() else { return Ok(Effect::Skipped) };
+    let victims = strike.victims();
+    // ext4 keeps what it has allocated when the space ends.
+    let fill = "! fallocate -l 1T server/filler && [ -s server/filler ]";
+    victims.iter().try_for_each(|host| kontiki.script(host, fill))?;
+    let effect = strike.hold();
+    victims.iter().try_for_each(|host| kontiki.script(host, "rm server/filler")).map(|()| effect)
+}

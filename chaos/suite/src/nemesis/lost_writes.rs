@@ -1,0 +1,22 @@
+//! Servers lose power: their file systems drop everything that was not synced.
+
+use anyhow::Result;
+
+use super::strike::Strike;
+use crate::history::Effect;
+use crate::testbed::shell::wait;
+
+pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
+    let Some(kontiki) = strike.bed.kontiki() else { return Ok(Effect::Skipped) };
+    let victims = strike.victims();
+    victims.iter().try_for_each(|host| kontiki.script(host, "xfs_io -x -c shutdown server"))?;
+    victims.iter().try_for_each(|host| strike.bed.kill(host))?;
+    let effect = strike.hold();
+    for host in &victims {
+        // The last threads of the process may still have files open.
+        wait("the disk is unmounted", || kontiki.script(host, "umount server").is_ok())?;
+        wait("the disk is released", || kontiki.script(host, "[ -z \"$(losetup -j disk)\" ]").is_ok())?;
+        kontiki.script(host, "mount -o loop disk server")?;
+    }
+    strike.bed.start(&victims).map(|()| effect)
+}

@@ -1,0 +1,35 @@
+//! A further server joins and is removed again, while one of the others is cut off.
+
+use anyhow::Result;
+
+use super::strike::{Strike, sent_by};
+use crate::history::Effect;
+use crate::testbed::shell::{Running, wait};
+
+pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
+    let Some(kontiki) = strike.bed.kontiki() else { return Ok(Effect::Skipped) };
+    let (bed, servers) = (strike.bed, strike.shuffled());
+    let (alone, others) = (strike.note(servers[0]), &servers[1..]);
+    let (spare, asked) = (&bed.spare, others[0]);
+    let data = kontiki.file(spare, "data");
+    std::fs::create_dir_all(&data)?;
+    let address = spare.address.to_string();
+    let mut command = spare.command(tests::cluster::kontiki()?);
+    command.args(["server", "--no-agent", "--advertise-address", &address, "--join", &asked.url()]);
+    command.arg("--token-file").arg(kontiki.token_file()).arg("--data-dir").arg(&data);
+    command.arg("--kubeconfig").arg(data.join("kubeconfig"));
+    let remove = || kontiki.member(asked, &["remove", &address]).is_ok();
+
+    let rules = [(alone, sent_by(others.iter().copied().chain([spare])))];
+    let effect = strike.dropping(&rules, |_| {
+        let mut server = Running::start(&mut command, &kontiki.file(spare, "kontiki.log"))?;
+        let votes =
+            || kontiki.role(asked, spare).is_ok_and(|role| role.is_some_and(|role| role != "learner"));
+        // It exits if the clock of the other server is wrong.
+        wait("the new server votes", || votes() || !matches!(server.0.try_wait(), Ok(None)))?;
+        Ok(if remove() { Effect::Installed } else { Effect::Indeterminate })
+    })?;
+    wait("the new server is removed", || matches!(kontiki.role(asked, spare), Ok(None)) || remove())?;
+    std::fs::remove_dir_all(data)?;
+    Ok(effect)
+}

@@ -1,0 +1,131 @@
+//! Installs the faults of a plan on a testbed. Each nemesis has a file, and heals its fault before it returns.
+//!
+//! An error means that the harness has failed or that a host does not start again. It ends the run.
+
+mod agent_killed;
+mod clock;
+mod containerd_killed;
+mod full_disk;
+mod kill;
+mod lost_writes;
+mod membership;
+mod packet_delay;
+mod packet_loss;
+mod partition;
+mod pause;
+mod restart_storm;
+mod rolling_restart;
+mod slow_disk;
+mod strike;
+mod transfer;
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use tests::random::Random;
+use tokio_util::sync::CancellationToken;
+
+use self::strike::Strike;
+use crate::history::{Effect, Fact, Outcome, Recorder};
+use crate::plan::{Fault, Plan, Step};
+use crate::testbed::Testbed;
+
+/// Shortest time between the end of a fault and the next one of its lane.
+const RESPITE: Duration = Duration::from_secs(1);
+
+pub struct Nemesis<'a> {
+    pub bed: &'a Testbed,
+    pub plan: &'a Plan,
+    pub history: &'a Recorder,
+    /// The faults that are installed now.
+    pub active: &'a Mutex<Vec<Fault>>,
+    /// Ends the schedule early.
+    pub stop: &'a CancellationToken,
+}
+
+impl Nemesis<'_> {
+    /// Returns when the time of the plan is over and all faults are healed.
+    pub fn run(&self) -> Result<()> {
+        let began = Instant::now();
+        let lane = |is_mild| self.lane(began, is_mild).inspect_err(|_| self.stop.cancel());
+        std::thread::scope(|scope| {
+            let mild = scope.spawn(|| lane(true));
+            lane(false).and(mild.join().ok().context("a nemesis panicked")?)
+        })
+    }
+
+    fn lane(&self, began: Instant, is_mild: bool) -> Result<()> {
+        let end = began + Duration::from_millis(self.plan.time_ms);
+        for step in self.plan.steps.iter().filter(|step| step.fault.is_mild() == is_mild) {
+            let due = (began + Duration::from_millis(step.at_ms)).max(Instant::now() + RESPITE);
+            if due > end || !self.sleep_until(due) {
+                break;
+            }
+            self.find_crashes(is_mild)?;
+            self.perform(step).with_context(|| format!("fault {}", step.fault.name()))?;
+        }
+        self.sleep_until(end);
+        self.find_crashes(is_mild)
+    }
+
+    /// Returns false if the run was stopped.
+    fn sleep_until(&self, due: Instant) -> bool {
+        while Instant::now() < due && !self.stop.is_cancelled() {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        !self.stop.is_cancelled()
+    }
+
+    /// Only mild faults kill agents, and only the others kill servers.
+    fn find_crashes(&self, is_mild: bool) -> Result<()> {
+        let began = self.history.now();
+        for host in self.bed.revive(if is_mild { &self.bed.agents } else { &self.bed.servers })? {
+            self.history.since(
+                began,
+                Outcome::Failed,
+                Fact::Finished(format!("{} exited by itself", host.name)),
+            );
+        }
+        Ok(())
+    }
+
+    fn perform(&self, step: &Step) -> Result<()> {
+        let active = || self.active.lock().expect("no panic while the lock is held");
+        let (began, lasts) = (self.history.now(), Duration::from_millis(step.for_ms));
+        let mut strike = Strike { bed: self.bed, random: Random(step.seed), lasts, notes: Vec::new() };
+        active().push(step.fault);
+        let effect = nemesis(step.fault)(&mut strike)?;
+        active().retain(|fault| *fault != step.fault);
+        let fact = Fact::Fault { name: step.fault.name(), detail: strike.notes.join(", "), effect };
+        self.history.since(began, Outcome::Ok, fact);
+        Ok(())
+    }
+}
+
+fn nemesis(fault: Fault) -> fn(&mut Strike<'_>) -> Result<Effect> {
+    match fault {
+        Fault::PartitionMajority => partition::majority,
+        Fault::PartitionMinority => partition::minority,
+        Fault::PartitionBridge => partition::bridge,
+        Fault::PartitionOneWay => partition::one_way,
+        Fault::PartitionRing => partition::ring,
+        Fault::PartitionLeader => partition::leader,
+        Fault::PartitionClients => partition::clients,
+        Fault::Kill => kill::strike,
+        Fault::Pause => pause::strike,
+        Fault::RestartStorm => restart_storm::strike,
+        Fault::RollingRestart => rolling_restart::strike,
+        Fault::ClockJump => clock::jump,
+        Fault::ClockDrift => clock::drift,
+        Fault::SlowDisk => slow_disk::strike,
+        Fault::FullDisk => full_disk::strike,
+        Fault::LostWrites => lost_writes::strike,
+        Fault::Membership => membership::strike,
+        Fault::Transfer => transfer::strike,
+        Fault::ContainerdKilled => containerd_killed::strike,
+        Fault::AgentKilled => agent_killed::strike,
+        Fault::PacketLoss => packet_loss::strike,
+        Fault::PacketDelay => packet_delay::strike,
+    }
+}

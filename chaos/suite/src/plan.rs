@@ -1,0 +1,154 @@
+//! What a run does: its cluster, its workloads and its schedule of faults. A scenario and a seed determine it. Pure.
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+use tests::random::Random;
+
+use crate::bugs::Bug;
+use crate::workload::Workload;
+
+/// Longest time at the beginning without faults, in which the calm rate of operations is measured.
+const CALM_MAX_MS: u64 = 60_000;
+/// A fault is installed this often in each lane, unless the previous one is not healed yet.
+const INTERVAL_MS: u64 = 9_000;
+
+/// The files of [`crate::nemesis`] describe the faults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Fault {
+    PartitionMajority,
+    PartitionMinority,
+    PartitionBridge,
+    PartitionOneWay,
+    PartitionRing,
+    PartitionLeader,
+    PartitionClients,
+    Kill,
+    Pause,
+    RestartStorm,
+    RollingRestart,
+    ClockJump,
+    ClockDrift,
+    SlowDisk,
+    FullDisk,
+    LostWrites,
+    Membership,
+    Transfer,
+    ContainerdKilled,
+    AgentKilled,
+    PacketLoss,
+    PacketDelay,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Scenario {
+    /// All faults.
+    Mixed,
+    /// Partitions, packet loss and delay.
+    Network,
+    /// Killed, paused and restarted servers.
+    Processes,
+    /// Slow and full disks, and power cuts.
+    Disks,
+    /// Clocks that jump and drift.
+    Clocks,
+    /// Membership changes and leadership transfers.
+    Members,
+    /// Killed agents and container runtimes.
+    Nodes,
+    /// The faults of `network` and `processes`, which can also be installed on upstream.
+    Control,
+    /// No faults.
+    Calm,
+}
+
+impl Fault {
+    pub fn name(self) -> String {
+        self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
+    }
+
+    /// Faults run in two lanes at the same time. Mild ones leave all servers running and connected.
+    pub fn is_mild(self) -> bool {
+        matches!(self, Self::PartitionClients | Self::SlowDisk | Self::PacketLoss | Self::PacketDelay)
+            || matches!(self.scenario(), Scenario::Clocks | Scenario::Nodes)
+    }
+
+    fn scenario(self) -> Scenario {
+        match self {
+            Self::Kill | Self::Pause | Self::RestartStorm | Self::RollingRestart => Scenario::Processes,
+            Self::ClockJump | Self::ClockDrift => Scenario::Clocks,
+            Self::SlowDisk | Self::FullDisk | Self::LostWrites => Scenario::Disks,
+            Self::Membership | Self::Transfer => Scenario::Members,
+            Self::ContainerdKilled | Self::AgentKilled => Scenario::Nodes,
+            _ => Scenario::Network,
+        }
+    }
+}
+
+impl Scenario {
+    pub fn faults(self) -> Vec<Fault> {
+        let belongs = |fault: &Fault| match (self, fault.scenario()) {
+            (Self::Mixed, _) | (Self::Control, Self::Network | Self::Processes) => true,
+            (_, other) => self == other,
+        };
+        Fault::value_variants().iter().copied().filter(belongs).collect()
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Step {
+    /// The earliest time, counted from the beginning of the load.
+    pub at_ms: u64,
+    pub for_ms: u64,
+    pub fault: Fault,
+    /// Selects the victims.
+    pub seed: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Plan {
+    pub seed: u64,
+    pub servers: u8,
+    pub agents: u8,
+    /// No fault is installed later.
+    pub time_ms: u64,
+    pub workloads: Vec<Workload>,
+    pub bug: Option<Bug>,
+    pub steps: Vec<Step>,
+}
+
+/// Schedules the faults in rounds of random order, so that each is installed equally often.
+pub fn schedule(faults: &[Fault], time_ms: u64, seed: u64) -> Vec<Step> {
+    let (mut random, mut steps) = (Random(seed), Vec::new());
+    let (mild, severe): (Vec<Fault>, Vec<Fault>) = faults.iter().partition(|fault| fault.is_mild());
+    for lane in [severe, mild].iter().filter(|lane| !lane.is_empty()) {
+        let mut round = Vec::new();
+        for slot_ms in (CALM_MAX_MS.min(time_ms / 10)..time_ms).step_by(INTERVAL_MS as usize) {
+            if round.is_empty() {
+                round.clone_from(lane);
+            }
+            let fault = round.swap_remove(random.below(round.len() as u64) as usize);
+            // Some outlast the time limits of the servers, which are 5 and 8 seconds.
+            let for_ms =
+                2_000 + if random.below(6) == 0 { random.below(12_000) } else { random.below(3_000) };
+            steps.push(Step { at_ms: slot_ms + random.below(2_000), for_ms, fault, seed: random.draw() });
+        }
+    }
+    steps.sort_by_key(|step| step.at_ms);
+    steps
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn half_an_hour_has_every_fault_ten_times() {
+        let faults = Scenario::Mixed.faults();
+        let steps = schedule(&faults, 1_800_000, 7);
+        assert!(faults.iter().all(|fault| steps.iter().filter(|step| step.fault == *fault).count() >= 10));
+        assert_eq!(steps, schedule(&faults, 1_800_000, 7));
+        assert_ne!(steps, schedule(&faults, 1_800_000, 8));
+    }
+}

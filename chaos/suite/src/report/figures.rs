@@ -1,0 +1,99 @@
+//! Counts, rates and latencies of a history.
+
+use std::collections::BTreeMap;
+
+use crate::history::{Effect, Entry, Fact, Outcome, SECOND, Time};
+
+type Interval = (Time, Time);
+
+pub struct Figures<'a> {
+    /// The requests during the load.
+    requests: Vec<&'a Entry>,
+    /// When the successful ones ended, in order.
+    successes: Vec<Time>,
+    faults: BTreeMap<&'a str, Vec<(Effect, Interval)>>,
+    load: Interval,
+}
+
+impl<'a> Figures<'a> {
+    pub fn of(history: &'a [Entry]) -> Self {
+        let load = history
+            .iter()
+            .find(|entry| entry.fact == Fact::Load)
+            .map_or((0, 0), |load| (load.began, load.ended));
+        let is_request = |entry: &&Entry| entry.server.is_some() && (load.0..load.1).contains(&entry.began);
+        let requests: Vec<&Entry> = history.iter().filter(is_request).collect();
+        let mut successes: Vec<Time> =
+            requests.iter().filter(|entry| entry.is_ok()).map(|entry| entry.ended).collect();
+        successes.sort_unstable();
+        let mut faults: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for entry in history {
+            if let Fact::Fault { name, effect, .. } = &entry.fact {
+                faults.entry(name).or_default().push((*effect, (entry.began, entry.ended)));
+            }
+        }
+        Self { requests, successes, faults, load }
+    }
+
+    /// Successful operations per second in the union of intervals.
+    fn rate(&self, mut intervals: Vec<Interval>) -> f64 {
+        intervals.sort_unstable();
+        let before = |time| self.successes.partition_point(|ended| *ended < time);
+        let (mut count, mut time, mut reached) = (0, 0, 0);
+        for (from, to) in intervals {
+            let from = from.max(reached);
+            reached = to.max(from);
+            count += before(reached) - before(from);
+            time += reached - from;
+        }
+        count as f64 * SECOND as f64 / time.max(1) as f64
+    }
+
+    /// The rate before the first fault.
+    fn calm_rate(&self) -> f64 {
+        let first = self.faults.values().flatten().map(|(_, (began, _))| *began).min();
+        self.rate(vec![(self.load.0, first.unwrap_or(self.load.1))])
+    }
+
+    fn share<'b>(&self, faults: impl Iterator<Item = &'b (Effect, Interval)>) -> String {
+        let intervals: Vec<Interval> =
+            faults.filter(|fault| fault.0 != Effect::Skipped).map(|fault| fault.1).collect();
+        if intervals.is_empty() || self.calm_rate() == 0.0 {
+            return "-".to_owned();
+        }
+        format!("{:.0} %", 100.0 * self.rate(intervals) / self.calm_rate())
+    }
+
+    pub fn operations(&self) -> Vec<Vec<String>> {
+        let count =
+            |outcome| self.requests.iter().filter(|entry| entry.outcome == outcome).count().to_string();
+        let successful = self.requests.iter().filter(|entry| entry.is_ok());
+        let mut latencies: Vec<Time> = successful.map(|entry| entry.ended - entry.began).collect();
+        latencies.sort_unstable();
+        let millis = |time: Option<Time>| format!("{:.1} ms", time.unwrap_or_default() as f64 / 1e3);
+        let latency = |percent| millis(latencies.get(latencies.len() * percent / 100_usize).copied());
+        let rows = [
+            ("ok", count(Outcome::Ok)),
+            ("failed, with conflicts", count(Outcome::Failed)),
+            ("unknown", count(Outcome::Unknown)),
+            ("calm rate", format!("{:.0} per s", self.calm_rate())),
+            ("rate during faults", self.share(self.faults.values().flatten())),
+            ("median latency", latency(50_usize)),
+            ("99th percentile", latency(99)),
+            (
+                "longest time without success",
+                millis(self.successes.windows(2).map(|pair| pair[1] - pair[0]).max()),
+            ),
+        ];
+        rows.map(|(name, value)| vec![name.to_owned(), value]).into()
+    }
+
+    pub fn faults(&self) -> Vec<Vec<String>> {
+        let rows = self.faults.iter().map(|(name, all)| {
+            let count = |effect| all.iter().filter(|fault| fault.0 == effect).count().to_string();
+            let counts = [Effect::Installed, Effect::Skipped, Effect::Indeterminate].map(count);
+            [(*name).to_owned()].into_iter().chain(counts).chain([self.share(all.iter())]).collect()
+        });
+        rows.collect()
+    }
+}

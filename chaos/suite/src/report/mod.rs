@@ -1,0 +1,99 @@
+//! The result of a run, as text and as a page. Pure.
+
+mod chart;
+mod figures;
+
+use self::figures::Figures;
+use crate::check::Verdict;
+use crate::history::{Entry, Fact, SECOND};
+
+/// The number of entries that are shown of a failing window.
+const WINDOW_ENTRIES_MAX: usize = 200;
+
+/// Rows of cells; the first row is the header.
+type Table = Vec<Vec<String>>;
+
+fn tables(history: &[Entry], verdicts: &[Verdict]) -> [Table; 3] {
+    let table = |header: &[&str], rows: Table| {
+        [vec![header.iter().map(ToString::to_string).collect()], rows].concat()
+    };
+    let figures = Figures::of(history);
+    let promises =
+        verdicts.iter().map(|one| vec![one.promise.into(), one.word().into(), one.checked.to_string()]);
+    [
+        table(&["promise", "verdict", "checked"], promises.collect()),
+        table(&["operations", ""], figures.operations()),
+        table(&["fault", "installed", "skipped", "indeterminate", "of calm rate"], figures.faults()),
+    ]
+}
+
+pub fn text(history: &[Entry], verdicts: &[Verdict]) -> String {
+    let mut text = String::new();
+    for table in tables(history, verdicts) {
+        for row in table {
+            text += &format!("\n{:<32}", row[0]);
+            text.extend(row[1..].iter().map(|cell| format!("{cell:>15}")));
+        }
+        text += "\n";
+    }
+    text + &violations(verdicts)
+}
+
+/// The smallest violation of each promise.
+pub fn violations(verdicts: &[Verdict]) -> String {
+    let smallest =
+        |verdict: &Verdict| Some(format!("{}: {}\n", verdict.promise, verdict.violations.first()?));
+    verdicts.iter().filter_map(smallest).collect()
+}
+
+/// A page that needs no other file.
+pub fn html(title: &str, history: &[Entry], verdicts: &[Verdict]) -> String {
+    let mut page =
+        format!("{}<title>{1}</title><h1>{1}</h1>", include_str!("head.html"), chart::escaped(title));
+    page += &chart::svg(history, verdicts);
+    for table in tables(history, verdicts) {
+        page += "<table>";
+        for row in table {
+            page += if row[1] == "BROKEN" { "<tr class=broken>" } else { "<tr>" };
+            page.extend(row.iter().map(|cell| format!("<td>{}", chart::escaped(cell))));
+        }
+        page += "</table>";
+    }
+    for verdict in verdicts {
+        let Some(smallest) = verdict.violations.first() else { continue };
+        let overlaps =
+            |entry: &&Entry| entry.ended + SECOND / 2 >= smallest.from && entry.began <= smallest.to;
+        let window = history.iter().filter(overlaps);
+        let (faults, others): (Vec<_>, Vec<_>) =
+            window.partition(|entry| matches!(entry.fact, Fact::Fault { .. }));
+        let lines: Vec<String> =
+            faults.iter().chain(&others).take(WINDOW_ENTRIES_MAX).map(|entry| format!("{entry:?}")).collect();
+        page += &format!(
+            "<h2 class=broken>{}</h2><p>The smallest window that fails:<pre>{}</pre>\
+             <details><summary>Faults and operations in this window</summary><pre>{}</pre></details>",
+            verdict.promise,
+            chart::escaped(&smallest.to_string()),
+            chart::escaped(&lines.join("\n")),
+        );
+    }
+    page
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::{Effect, Outcome};
+
+    #[test]
+    fn a_report_shows_rates_and_the_failing_window_as_text() {
+        let entry = |began, ended, server, fact| Entry { began, ended, server, outcome: Outcome::Ok, fact };
+        let fault = Fact::Fault { name: "kill".into(), detail: "<b>".into(), effect: Effect::Installed };
+        let mut history =
+            vec![entry(0, 4 * SECOND, None, Fact::Load), entry(2 * SECOND, 4 * SECOND, None, fault)];
+        history.extend([1, 2, 3, 4, 3 * SECOND].map(|at| entry(at, at + 1, Some(0), Fact::Add(at))));
+        history.push(entry(3 * SECOND, 3 * SECOND, None, Fact::Running(vec!["<b>".into(); 2])));
+        let page = html("run", &history, &crate::check::all(&history));
+        assert!(page.contains("<td>kill<td>1<td>0<td>0<td>25 %"), "{page}");
+        assert!(page.contains("3.000 s to 3.000 s: a pod runs twice") && !page.contains("<b>"), "{page}");
+    }
+}

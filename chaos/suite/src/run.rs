@@ -1,0 +1,98 @@
+//! One run on real processes, with a line that shows its progress and a folder for its results.
+
+use std::io::{IsTerminal as _, Write as _};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use tests::api::Access;
+use tokio_util::sync::CancellationToken;
+
+use crate::check::{self, Verdict};
+use crate::cluster::Nodes;
+use crate::fake_nodes::FakeNodes;
+use crate::history::{Entry, Outcome, Recorder, SECOND};
+use crate::nemesis::Nemesis;
+use crate::plan::{Fault, Plan};
+use crate::play::{first_client, play};
+use crate::report;
+use crate::testbed::Testbed;
+use crate::testbed::containers::Containers;
+use crate::testbed::remote::Remote;
+
+/// Runs a plan, on upstream's programs if their folder is given. Writes plan.json, history.jsonl, report.html and the logs
+/// into `out`, and returns the verdicts and a summary.
+pub fn run(plan: &Plan, upstream: Option<&Path>, out: &Path) -> Result<(Vec<Verdict>, String)> {
+    ensure!([3, 5].contains(&plan.servers), "a cluster has 3 or 5 servers, not {}", plan.servers);
+    std::fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
+    std::fs::write(out.join("plan.json"), serde_json::to_string_pretty(plan)?)?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let stop = CancellationToken::new();
+    let interrupted = stop.clone();
+    runtime.spawn(async move { tokio::signal::ctrl_c().await.map(|()| interrupted.cancel()) });
+    let bed = Arc::new(Testbed::create(plan.servers, plan.agents, upstream)?);
+    let history = runtime.block_on(load(&bed, plan, &stop));
+    drop(runtime);
+    bed.save_logs(out)?;
+    let history =
+        history.with_context(|| format!("the run has no result; the logs are in {}", out.display()))?;
+    let mut file = std::io::BufWriter::new(std::fs::File::create(out.join("history.jsonl"))?);
+    for entry in &history {
+        writeln!(file, "{}", serde_json::to_string(entry)?)?;
+    }
+    file.flush()?;
+    let verdicts = check::all(&history);
+    std::fs::write(
+        out.join("report.html"),
+        report::html(&format!("Seed {}", plan.seed), &history, &verdicts),
+    )?;
+    ensure!(!stop.is_cancelled(), "interrupted; the results so far are in {}", out.display());
+    let summary = report::text(&history, &verdicts);
+    Ok((verdicts, summary))
+}
+
+async fn load(bed: &Arc<Testbed>, plan: &Plan, stop: &CancellationToken) -> Result<Vec<Entry>> {
+    let servers = Remote::new(Access::read(&bed.kubeconfig())?, &bed.clients, &bed.servers);
+    let mut client = first_client(Arc::new(servers), plan.seed, plan.bug);
+    let nodes: Arc<dyn Nodes> = match bed.kontiki() {
+        Some(kontiki) => Arc::new(Containers {
+            cluster: kontiki.name().to_owned(),
+            client: bed.clients[0].clone(),
+            nodes: bed.nodes().cloned().collect(),
+        }),
+        None => FakeNodes::start(client.fork(), jiff::Timestamp::now),
+    };
+    let active = Arc::<Mutex<Vec<Fault>>>::default();
+    tokio::spawn(show(client.history.clone(), active.clone()));
+    let (bed, own, history, stop) = (bed.clone(), plan.clone(), client.history.clone(), stop.clone());
+    let nemesis =
+        move || Nemesis { bed: &bed, plan: &own, history: &history, active: &active, stop: &stop }.run();
+    play(client, nodes, &plan.workloads, Box::pin(async { tokio::task::spawn_blocking(nemesis).await? }))
+        .await
+}
+
+/// Shows the recent operations and the present faults: in place on a terminal, otherwise as a line every ten seconds.
+async fn show(history: Recorder, active: Arc<Mutex<Vec<Fault>>>) {
+    let (seconds, end) = if std::io::stderr().is_terminal() { (1, "\x1b[K\r") } else { (10, "\n") };
+    let mut known = 0;
+    loop {
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        let new = history.after(known);
+        known += new.len();
+        let count =
+            |outcome| new.iter().filter(|entry| entry.server.is_some() && entry.outcome == outcome).count();
+        let [ok, failed, unknown] = [Outcome::Ok, Outcome::Failed, Outcome::Unknown].map(count);
+        let faults: Vec<String> = active
+            .lock()
+            .expect("no panic while the lock is held")
+            .iter()
+            .map(|fault| fault.name())
+            .collect();
+        let time = history.now() / SECOND;
+        eprint!(
+            "{time:>5} s {ok:>5} ok {failed:>4} failed {unknown:>4} unknown  {}{end}",
+            faults.join(" + ")
+        );
+    }
+}

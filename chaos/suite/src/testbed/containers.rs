@@ -1,0 +1,60 @@
+//! The containers of a local cluster, seen in the machine's list of processes and through node ports.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::host::Host;
+use crate::cluster::{IDENTITY, NODE_PORT, Nodes};
+use crate::history::Outcome;
+
+const VISIT_MAX: Duration = Duration::from_millis(500);
+
+pub struct Containers {
+    /// The name of the cluster, which is part of the cgroups of its containers.
+    pub cluster: String,
+    pub client: Host,
+    pub nodes: Vec<Host>,
+}
+
+impl Containers {
+    /// The pod of a process, and its cgroup, which tells the containers apart.
+    fn identity(&self, process: &Path) -> Option<(String, String)> {
+        let command = std::fs::read_to_string(process.join("cmdline")).ok()?;
+        let pod = command.split('\0').skip_while(|word| *word != IDENTITY).nth(1)?;
+        let cgroup = std::fs::read_to_string(process.join("cgroup")).ok()?;
+        let own = cgroup.lines().find(|line| line.contains(&format!("/{}/", self.cluster)))?;
+        Some((pod.to_owned(), own.rsplit('/').next()?.to_owned()))
+    }
+}
+
+impl Nodes for Containers {
+    fn identities(&self) -> Vec<String> {
+        let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten().map(|entry| entry.path());
+        let found: Vec<PathBuf> = processes.filter(|process| self.identity(process).is_some()).collect();
+        // Those that a second look finds again were running at the same time: between the two looks.
+        let running: BTreeSet<_> = found.iter().filter_map(|process| self.identity(process)).collect();
+        running.into_iter().map(|(pod, _)| pod).collect()
+    }
+
+    fn visit(&self, attempt: u64) -> BoxFuture<'_, Outcome> {
+        let asking = async move {
+            let mut stream =
+                self.client.connect(&self.nodes[attempt as usize % self.nodes.len()], NODE_PORT).await?;
+            stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
+            let mut answer = String::new();
+            stream.read_to_string(&mut answer).await?;
+            anyhow::Ok(answer.ends_with("works\n"))
+        };
+        Box::pin(async move {
+            if matches!(tokio::time::timeout(VISIT_MAX, asking).await, Ok(Ok(true))) {
+                Outcome::Ok
+            } else {
+                Outcome::Failed
+            }
+        })
+    }
+}

@@ -1,0 +1,137 @@
+//! A cluster of `kontiki local` in which each server has a disk and a clock of its own.
+//!
+//! The disk is ext4 on a loop device, mounted on the data directory in the server's mount namespace. Two preloaded libraries
+//! read from files how slow a sync is and how wrong the clock.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, bail};
+use nix::unistd::Pid;
+use serde_json::Value;
+use tests::cluster::{faketime, kontiki};
+use tests::disk::{Disk, build_sick_library};
+use tests::local::Local;
+
+use super::host::{Host, Processes};
+use super::shell::run;
+
+const DISK_BYTES: u64 = 1 << 30;
+/// The files of a host that the libraries read.
+pub const CLOCK: &str = "clock";
+pub const SYNC: &str = "sync";
+
+pub struct Kontiki {
+    local: Local,
+    preloaded: String,
+}
+
+impl Kontiki {
+    /// The reason why this machine cannot run the cluster, if there is one.
+    pub fn unfit() -> Option<String> {
+        Local::unfit()
+            .or_else(Disk::unfit)
+            .or_else(|| faketime().is_none().then(|| "libfaketime is missing".to_owned()))
+    }
+
+    pub fn create(servers: u8, agents: u8) -> Result<Self> {
+        if let Some(reason) = Self::unfit() {
+            bail!(
+                "cannot run a cluster: {reason}; as root, `sh .ci/deps node disks network` installs what is needed"
+            );
+        }
+        let local = Local::create_hosts("chaos", servers, agents)?;
+        let clock = faketime().context("checked above")?.with_file_name("libfaketimeMT.so.1");
+        let preloaded = format!("{} {}", build_sick_library(&local.folder())?.display(), clock.display());
+        Ok(Self { local, preloaded })
+    }
+
+    pub fn name(&self) -> &str {
+        &self.local.name
+    }
+
+    pub fn switch(&self) -> String {
+        self.local.outside()
+    }
+
+    /// A file in the folder of a host.
+    pub fn file(&self, host: &Host, name: &str) -> PathBuf {
+        self.folder().join(&host.name).join(name)
+    }
+
+    /// Replaces [`CLOCK`] or [`SYNC`] atomically.
+    pub fn set(&self, host: &Host, name: &str, text: &str) -> Result<()> {
+        let new = self.file(host, &format!("{name}.new"));
+        std::fs::write(&new, text)?;
+        Ok(std::fs::rename(new, self.file(host, name))?)
+    }
+
+    /// Moves the data of a stopped server to its own disk.
+    pub fn equip(&self, host: &Host) -> Result<()> {
+        self.set(host, CLOCK, "+0")?;
+        std::fs::File::create(self.file(host, "disk"))?.set_len(DISK_BYTES)?;
+        self.script(host, "mkfs.ext4 -q -m 0 -E lazy_itable_init=0 -d server disk && mount -o loop disk server && chmod 700 server")
+    }
+
+    /// Runs a shell script in the folder and the mount namespace of a host. `server` is the data directory on the image `disk`.
+    pub fn script(&self, host: &Host, script: &str) -> Result<()> {
+        let mounts = format!("--mount={}", self.folder().join("ns").join(&host.name).display());
+        let script = format!("cd \"$0\" && {script}");
+        run(Command::new("nsenter").args([&mounts, "sh", "-c", &script]).arg(self.file(host, ""))).map(drop)
+    }
+
+    pub fn token_file(&self) -> PathBuf {
+        self.folder().join("server-0/server/join-token")
+    }
+
+    /// Runs `kontiki member` on a server.
+    pub fn member(&self, host: &Host, words: &[&str]) -> Result<String> {
+        run(host.command(kontiki()?).arg("member").args(words).arg("--token-file").arg(self.token_file()))
+    }
+
+    /// The role of a host among the members, as a server knows it.
+    pub fn role(&self, asked: &Host, of: &Host) -> Result<Option<String>> {
+        let list: Value = serde_json::from_str(&self.member(asked, &["list", "-o", "json"])?)?;
+        let mut members = list["members"].as_array().context("a list of members")?.iter();
+        let member = members.find(|member| member["address"] == format!("{}:6444", of.address));
+        Ok(member.and_then(|member| member["role"].as_str()).map(str::to_owned))
+    }
+}
+
+impl Processes for Kontiki {
+    fn folder(&self) -> PathBuf {
+        self.local.folder()
+    }
+
+    fn ids(&self, host: &Host) -> Vec<Pid> {
+        let id = std::fs::read_to_string(self.file(host, "kontiki.pid"))
+            .ok()
+            .and_then(|id| id.trim().parse().ok());
+        // The id of a killed process may have been given to another one.
+        let is_ours = |id: &i32| {
+            let command = std::fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
+            command.contains(&format!("{}\0--host\0{}\0", self.name(), host.name))
+        };
+        id.filter(is_ours).map(Pid::from_raw).into_iter().collect()
+    }
+
+    fn restart(&self, host: &Host) -> Result<()> {
+        let mut command = self.local.for_host(&["restart"], &host.name)?;
+        if self.file(host, CLOCK).exists() {
+            command.env("LD_PRELOAD", &self.preloaded).env("SICK_DISK", self.file(host, SYNC));
+            command.env("FAKETIME_TIMESTAMP_FILE", self.file(host, CLOCK));
+            let switches = [
+                "FAKETIME_CACHE_DURATION",
+                "FAKETIME_DONT_FAKE_MONOTONIC",
+                "FAKETIME_DISABLE_SHM",
+                "NO_FAKE_STAT",
+            ];
+            command.envs(switches.map(|name| (name, "1")));
+        }
+        run(&mut command).map(drop)
+    }
+
+    fn leads(&self, host: &Host) -> bool {
+        self.role(host, host).is_ok_and(|role| role.as_deref() == Some("leader"))
+    }
+}

@@ -1,0 +1,157 @@
+//! A cluster of real processes in network namespaces: one of `kontiki local`, or upstream's control plane for comparison.
+
+pub mod containers;
+pub mod host;
+pub mod local;
+pub mod remote;
+pub mod shell;
+pub mod upstream;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use nix::sys::signal::{Signal, kill};
+
+use self::host::{Host, Processes};
+use self::local::Kontiki;
+use self::upstream::Upstream;
+
+/// The last part of the address of the first client, and that of the spare host.
+const FIRST_CLIENT: usize = 211;
+const SPARE: usize = 230;
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+
+enum Product {
+    Kontiki(Kontiki),
+    Upstream(Upstream),
+}
+
+/// A running cluster with its clients. It is deleted when dropped.
+pub struct Testbed {
+    product: Product,
+    /// The network namespace with the bridge.
+    pub switch: String,
+    pub servers: Vec<Host>,
+    pub agents: Vec<Host>,
+    /// The hosts of the clients, one for each server.
+    pub clients: Vec<Host>,
+    /// A host for a further server.
+    pub spare: Host,
+}
+
+impl Testbed {
+    /// With `upstream`, the folder of its programs, there are no agents.
+    pub fn create(servers: u8, agents: u8, upstream: Option<&Path>) -> Result<Self> {
+        let product = match upstream {
+            Some(programs) => Product::Upstream(Upstream::new(programs, servers)?),
+            None => Product::Kontiki(Kontiki::create(servers, agents)?),
+        };
+        let (switch, agents) = match &product {
+            Product::Kontiki(kontiki) => (kontiki.switch(), agents),
+            Product::Upstream(upstream) => (upstream.switch.clone(), 0),
+        };
+        let bed = Self {
+            product,
+            servers: Host::several(&switch, "server", 1, servers),
+            agents: Host::several(&switch, "agent", 101, agents),
+            clients: Host::several(&switch, "client", FIRST_CLIENT, servers),
+            spare: Host::several(&switch, "spare", SPARE, 1).remove(0),
+            switch,
+        };
+        for host in bed.clients.iter().chain([&bed.spare]) {
+            host.plug_into(&bed.switch)?;
+        }
+        if let Some(kontiki) = bed.kontiki() {
+            bed.servers.iter().try_for_each(|host| bed.kill(host).and_then(|()| kontiki.equip(host)))?;
+        }
+        bed.start(&bed.servers.iter().collect::<Vec<_>>())?;
+        Ok(bed)
+    }
+
+    /// `None` for upstream, on which the faults of disks, clocks and nodes are skipped.
+    pub fn kontiki(&self) -> Option<&Kontiki> {
+        if let Product::Kontiki(kontiki) = &self.product { Some(kontiki) } else { None }
+    }
+
+    fn processes(&self) -> &dyn Processes {
+        match &self.product {
+            Product::Kontiki(kontiki) => kontiki,
+            Product::Upstream(upstream) => upstream,
+        }
+    }
+
+    pub fn kubeconfig(&self) -> PathBuf {
+        self.processes().folder().join("kubeconfig")
+    }
+
+    /// The hosts that belong to the cluster.
+    pub fn nodes(&self) -> impl Iterator<Item = &Host> {
+        self.servers.iter().chain(&self.agents)
+    }
+
+    fn runs(&self, host: &Host) -> bool {
+        !self.processes().ids(host).is_empty()
+    }
+
+    pub fn signal(&self, host: &Host, signal: Signal) {
+        for process in self.processes().ids(host) {
+            // It may have just exited.
+            let _ = kill(process, signal);
+        }
+    }
+
+    pub fn kill(&self, host: &Host) -> Result<()> {
+        self.signal(host, Signal::SIGKILL);
+        shell::wait(&format!("{} has exited", host.name), || !self.runs(host))
+    }
+
+    /// Starts hosts side by side, because each needs a quorum to become ready. Running ones are stopped regularly first.
+    pub fn start(&self, hosts: &[&Host]) -> Result<()> {
+        std::thread::scope(|scope| {
+            let threads: Vec<_> =
+                hosts.iter().map(|host| scope.spawn(|| self.processes().restart(host))).collect();
+            threads.into_iter().try_for_each(|thread| thread.join().ok().context("a thread panicked")?)
+        })
+    }
+
+    /// Starts hosts whose process has exited by itself, and returns them. For upstream's programs, that is normal.
+    pub fn revive<'a>(&self, hosts: &'a [Host]) -> Result<Vec<&'a Host>> {
+        if let Product::Upstream(upstream) = &self.product {
+            return hosts.iter().try_for_each(|host| upstream.complete(host)).map(|()| Vec::new());
+        }
+        let exited: Vec<&Host> = hosts.iter().filter(|host| !self.runs(host)).collect();
+        self.start(&exited).map(|()| exited)
+    }
+
+    /// The leader, if there is one within some seconds.
+    pub fn leader(&self) -> Option<&Host> {
+        (0..25).find_map(|attempt| {
+            std::thread::sleep(LOOK_INTERVAL * attempt.min(1));
+            self.servers.iter().find(|host| self.processes().leads(host))
+        })
+    }
+
+    /// Copies the logs of all hosts.
+    pub fn save_logs(&self, into: &Path) -> Result<()> {
+        for host in self.nodes().chain([&self.spare]) {
+            let files =
+                std::fs::read_dir(self.processes().folder().join(&host.name)).into_iter().flatten().flatten();
+            for file in
+                files.filter(|file| file.path().extension().is_some_and(|extension| extension == "log"))
+            {
+                std::fs::copy(
+                    file.path(),
+                    into.join(format!("{}-{}", host.name, file.file_name().display())),
+                )?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Testbed {
+    fn drop(&mut self) {
+        self.clients.iter().chain([&self.spare]).for_each(Host::remove);
+    }
+}

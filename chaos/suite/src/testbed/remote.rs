@@ -1,0 +1,70 @@
+//! The servers of a testbed over TLS. Each is reached from a client's host of its own.
+
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use anyhow::Result;
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::{BoxStream, unfold};
+use serde_json::Value;
+use tests::api::{Access, Api};
+
+use super::host::{API_PORT, Host};
+use crate::cluster::{Lost, Reply, Request, Servers};
+
+const CONNECT_MAX: Duration = Duration::from_secs(1);
+
+pub struct Remote {
+    access: Access,
+    /// Client and server.
+    pairs: Vec<(Host, Host)>,
+    /// The idle connections to each server.
+    idle: Vec<Mutex<Vec<Api>>>,
+}
+
+impl Remote {
+    pub fn new(access: Access, clients: &[Host], servers: &[Host]) -> Self {
+        let pairs = clients.iter().cloned().zip(servers.iter().cloned()).collect();
+        Self { access, pairs, idle: servers.iter().map(|_| Mutex::default()).collect() }
+    }
+
+    fn idle(&self, server: usize) -> MutexGuard<'_, Vec<Api>> {
+        self.idle[server].lock().expect("no panic while the lock is held")
+    }
+
+    async fn connect(&self, server: usize) -> Result<Api> {
+        let (from, to) = &self.pairs[server];
+        let connecting = async { self.access.over(from.connect(to, API_PORT).await?).await };
+        tokio::time::timeout(CONNECT_MAX, connecting).await?
+    }
+}
+
+impl Servers for Remote {
+    fn count(&self) -> usize {
+        self.pairs.len()
+    }
+
+    fn send(&self, server: usize, request: Request) -> BoxFuture<'_, Reply> {
+        Box::pin(async move {
+            let kept = self.idle(server).pop();
+            let mut api = match kept {
+                Some(api) => api,
+                None => self.connect(server).await.map_err(|_| Lost::NotSent)?,
+            };
+            let Ok(answer) = api.exchange(request.to_http()).await else {
+                self.idle(server).clear();
+                return Err(Lost::Unanswered);
+            };
+            self.idle(server).push(api);
+            Ok((answer.status().as_u16(), serde_json::from_slice(answer.body()).unwrap_or_default()))
+        })
+    }
+
+    fn watch(&self, server: usize, path: String) -> BoxFuture<'_, Option<BoxStream<'static, Value>>> {
+        Box::pin(async move {
+            let watch = self.connect(server).await.ok()?.watch(&path).await.ok()?;
+            Some(unfold(watch, |mut watch| async { Some((watch.next().await.ok()??, watch)) }).boxed())
+        })
+    }
+}

@@ -1,0 +1,40 @@
+//! Leader election as in client-go: a candidate takes a Lease that it has seen unchanged for the duration of the lease.
+
+use serde_json::json;
+
+use crate::client::{Client, revision};
+use crate::cluster::Request;
+use crate::history::{Fact, SECOND, Time};
+
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/lease/leases";
+const DURATION: Time = 2 * SECOND;
+
+pub async fn prepare(mut client: Client) {
+    client.create(LEASES, json!({"metadata": {"name": "leader"}})).await;
+}
+
+pub async fn run(mut client: Client, candidate: u64) {
+    let (path, identity) = (format!("{LEASES}/leader"), candidate.to_string());
+    let (mut known, mut known_since) = (0, 0);
+    while client.goes_on(300).await {
+        let read = client.drive(Request::get(&path)).await;
+        if !read.is_ok() {
+            continue;
+        }
+        let mut lease = read.body;
+        if revision(&lease) != known {
+            (known, known_since) = (revision(&lease), read.ended);
+        }
+        if lease["spec"]["holderIdentity"] != *identity && read.ended < known_since + DURATION {
+            continue;
+        }
+        // A candidate may hang between its decision and its write.
+        if client.random.below(4) == 0 {
+            client.goes_on(2_000).await;
+        }
+        lease["spec"]["holderIdentity"] = identity.as_str().into();
+        lease["metadata"]["annotations"]["renewal"] = client.unique().to_string().into();
+        let answer = client.send(Request::put(&path, lease)).await;
+        client.record(&answer, Fact::Leads { candidate, until: answer.began + DURATION });
+    }
+}

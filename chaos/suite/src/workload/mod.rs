@@ -1,0 +1,84 @@
+//! The workloads, one per file. Each works in the namespace of its name until the faults are over, and then reads the
+//! final state.
+
+mod append;
+mod fencing;
+mod finalizer;
+mod lease;
+mod orphans;
+mod pods;
+mod quota;
+mod register;
+mod replicaset;
+mod service;
+mod set;
+mod statefulset;
+mod watch;
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::client::Client;
+use crate::cluster::Nodes;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Workload {
+    Register,
+    Set,
+    Append,
+    Watch,
+    Lease,
+    Fencing,
+    Statefulset,
+    Replicaset,
+    Quota,
+    Orphans,
+    Service,
+    Finalizer,
+}
+
+impl Workload {
+    pub fn all() -> Vec<Self> {
+        <Self as clap::ValueEnum>::value_variants().to_vec()
+    }
+
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    /// Creates the objects of the workload, before the first fault.
+    pub async fn prepare(self, mut client: Client, nodes: Arc<dyn Nodes>) {
+        client.create("/api/v1/namespaces", json!({"metadata": {"name": self.name()}})).await;
+        match self {
+            Self::Register => register::prepare(client).await,
+            Self::Watch => watch::prepare(client).await,
+            Self::Lease => lease::prepare(client).await,
+            Self::Statefulset => statefulset::prepare(client).await,
+            Self::Replicaset => replicaset::prepare(client).await,
+            Self::Quota => quota::prepare(client).await,
+            Self::Service => service::prepare(client, nodes).await,
+            Self::Set | Self::Append | Self::Fencing | Self::Orphans | Self::Finalizer => {}
+        }
+    }
+
+    pub async fn run(self, mut client: Client, nodes: Arc<dyn Nodes>) {
+        match self {
+            Self::Register => drop(join_all((0..5).map(|_| register::run(client.fork()))).await),
+            Self::Append => drop(join_all((0..3).map(|_| append::run(client.fork()))).await),
+            Self::Lease => drop(join_all((0..3).map(|number| lease::run(client.fork(), number))).await),
+            Self::Set => set::run(client).await,
+            Self::Watch => watch::run(client).await,
+            Self::Fencing => fencing::run(client).await,
+            Self::Statefulset => statefulset::run(client, nodes).await,
+            Self::Replicaset => replicaset::run(client).await,
+            Self::Quota => quota::run(client).await,
+            Self::Orphans => orphans::run(client).await,
+            Self::Service => service::run(client, nodes).await,
+            Self::Finalizer => finalizer::run(client).await,
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Updates a Deployment again and again while a client sends requests to its Service.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::pods::controller;
+use crate::client::Client;
+use crate::cluster::{NODE_PORT, Nodes, Request};
+use crate::history::{Fact, Outcome};
+
+const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/service/deployments";
+const REPLICAS: u64 = 2;
+/// A node that is cut off from the API still forwards to pods that have ended. As a load balancer would, the client then
+/// tries the other nodes, without a pause.
+const ATTEMPTS: u64 = 20;
+
+pub async fn prepare(mut client: Client, nodes: Arc<dyn Nodes>) {
+    let container = json!({
+        "command": ["sh", "-c", "echo works >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"],
+        "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1, "timeoutSeconds": 5},
+    });
+    let mut deployment = controller("web", REPLICAS, container, 3);
+    deployment["spec"]["strategy"] = json!({"rollingUpdate": {"maxUnavailable": 0, "maxSurge": 1}});
+    client.create(DEPLOYMENTS, deployment).await;
+    let service = json!({"metadata": {"name": "web"}, "spec": {
+        "type": "NodePort", "selector": {"app": "web"}, "ports": [{"port": 8080, "nodePort": NODE_PORT}],
+    }});
+    client.create("/api/v1/namespaces/service/services", service).await;
+    client.until(&format!("{DEPLOYMENTS}/web"), is_rolled_out).await;
+    while nodes.visit(0).await != Outcome::Ok {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+fn is_rolled_out(deployment: &Value) -> bool {
+    let status = &deployment["status"];
+    status["observedGeneration"] == deployment["metadata"]["generation"]
+        && ["replicas", "updatedReplicas", "availableReplicas"].iter().all(|count| status[count] == REPLICAS)
+}
+
+pub async fn run(mut client: Client, nodes: Arc<dyn Nodes>) {
+    tokio::join!(update(client.fork()), visit(client, nodes));
+}
+
+async fn update(mut client: Client) {
+    let path = format!("{DEPLOYMENTS}/web");
+    loop {
+        if is_rolled_out(&client.drive(Request::get(&path)).await.body) {
+            let metadata = json!({"annotations": {"version": client.unique().to_string()}});
+            client.drive(Request::patch(&path, json!({"spec": {"template": {"metadata": metadata}}}))).await;
+        }
+        if !client.goes_on(10_000).await {
+            break;
+        }
+    }
+    client.until(&path, is_rolled_out).await;
+}
+
+async fn visit(mut client: Client, nodes: Arc<dyn Nodes>) {
+    while client.goes_on(200).await {
+        let (began, first) = (client.history.now(), client.random.below(1_000));
+        let (mut outcome, mut attempts) = (Outcome::Failed, 0);
+        while outcome == Outcome::Failed && attempts < ATTEMPTS {
+            outcome = nodes.visit(first + attempts).await;
+            attempts += 1;
+        }
+        client.history.since(began, outcome, Fact::Visit { attempts });
+    }
+}

@@ -1,0 +1,36 @@
+//! The simulated control plane is deterministic, and each check of the suite finds the bug that breaks its promise.
+
+use chaos::plane;
+use clap::ValueEnum as _;
+use suite::bugs::Bug;
+use suite::check::{PROMISES, broken};
+
+#[test]
+fn the_same_seed_gives_the_same_bytes() {
+    for seed in 1..=3 {
+        let [first, second] = [(); 2].map(|()| plane::run(seed, None));
+        assert!(first.passed(), "seed {seed}: {:?} {:?}", first.failures, first.verdicts);
+        first
+            .history
+            .iter()
+            .zip(&second.history)
+            .for_each(|(one, other)| assert_eq!(one, other, "seed {seed}"));
+        assert_eq!(first.history.len(), second.history.len());
+    }
+}
+
+#[test]
+fn every_bug_fails_exactly_its_check() {
+    for bug in Bug::value_variants() {
+        let failing = (1..=40).map(|seed| plane::run(seed, Some(*bug))).find(|run| !run.passed());
+        let run = failing.unwrap_or_else(|| panic!("no seed finds {bug:?}"));
+        assert_eq!(broken(&run.verdicts), [bug.breaks().1], "{bug:?}, seed {}: {:?}", run.seed, run.failures);
+        eprintln!("{bug:?} is found by seed {}", run.seed);
+    }
+}
+
+#[test]
+fn every_promise_has_a_bug() {
+    let with_bugs: Vec<&str> = Bug::value_variants().iter().map(|bug| bug.breaks().1).collect();
+    assert_eq!(with_bugs, PROMISES.map(|(promise, _)| promise));
+}
