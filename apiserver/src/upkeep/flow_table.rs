@@ -44,7 +44,10 @@ pub(crate) async fn run(server: Arc<State>) {
         }
         // After a change or the end of a watch, everything is read again.
         tokio::select! {
-            _ = futures::future::select_all(changes) => {}
+            (changed, ..) = futures::future::select_all(changes) => if changed.is_err() {
+                // A store that has stopped ends every watch at once.
+                tokio::time::sleep(RETRY).await;
+            },
             () = server.stopping.cancelled() => return,
         }
     }

@@ -16,6 +16,7 @@ pub(super) const PATH: &str = "/kontiki/v1/members";
 pub(super) const TRANSFER_PATH: &str = "/kontiki/v1/transfer-leader";
 /// How long a server may take to answer. An election and a membership change fit into this.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
+const TRANSFER_MAX: Duration = Duration::from_secs(3);
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 
 /// The role of a server in its cluster.
@@ -114,7 +115,10 @@ pub(super) async fn page(store: &Store, contacts: &Contacts) -> (u16, String) {
 /// Transfers leadership to another server. The answer says whether this server was the leader.
 pub(super) async fn transfer(store: &Store) -> (u16, String) {
     let leads = store.term().is_some();
-    if leads && !store.hand_over().await {
+    let mut leadership = store.leadership();
+    // `hand_over` waits only as long as a server that shuts down can.
+    let late = async { tokio::time::timeout(TRANSFER_MAX, leadership.wait_for(Option::is_none)).await.is_ok() };
+    if leads && !store.hand_over().await && !late.await {
         return (409, "no other voting server took over; see `kontiki member list`\n".to_owned());
     }
     (200, leads.to_string())

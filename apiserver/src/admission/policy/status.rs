@@ -31,10 +31,10 @@ pub(crate) fn follow(server: &Arc<State>) {
 async fn run(server: Arc<State>) {
     while !server.stopping.is_cancelled() {
         let revision = server.store.revision();
-        match server.store.watch(Interest::Resource(POLICIES.into()), revision) {
-            Ok(watcher) => follow_changes(&server, watcher).await,
-            Err(_) => tokio::time::sleep(RETRY).await,
+        if let Ok(watcher) = server.store.watch(Interest::Resource(POLICIES.into()), revision) {
+            follow_changes(&server, watcher).await;
         }
+        tokio::time::sleep(RETRY).await;
     }
 }
 

@@ -118,7 +118,10 @@ async fn run(server: Arc<State>, mut after: Revision) {
             tend(&server, &mut tended);
             is_finished = server.store.term().is_none() || register::all(&server).await;
         }
+        // A store that has stopped ends every watch at once.
+        tokio::time::sleep(RETRY).await;
         after = load(&server);
+        leadership.mark_changed();
     }
 }
 
