@@ -61,6 +61,9 @@ pub struct Config {
     pub remotes: Remotes,
     /// The proxies in front of this server that name the user of a request.
     pub request_header: Option<Arc<RequestHeader>>,
+    /// Whether the server names users to aggregated API servers. The key for that is not derived from the seams, so a
+    /// simulation has none.
+    pub is_front_proxy: bool,
     /// Authorizers in the order in which they are asked. Members of `system:masters` have every permission without them.
     pub authorizers: Vec<access::Mode>,
     /// Whether a pod is refused if its service account does not exist.
@@ -106,6 +109,7 @@ impl Config {
             anonymous: Anonymous::default(),
             remotes: Remotes::default(),
             request_header: None,
+            is_front_proxy: true,
             authorizers: access::Mode::DEFAULT.to_vec(),
             pods_need_accounts: true,
             bootstrap_objects: Vec::new(),

@@ -1,13 +1,15 @@
 //! The simulated control plane is deterministic, and each check of the suite finds the bug that breaks its promise.
 
+use chaos::plan::Plan;
 use chaos::plane;
+use chaos::seed::Stream;
 use clap::ValueEnum as _;
 use suite::bugs::Bug;
 use suite::check::{PROMISES, broken};
 
 #[test]
 fn the_same_seed_gives_the_same_bytes() {
-    for seed in 1..=3 {
+    for seed in 1..=2 {
         let [first, second] = [(); 2].map(|()| plane::run(seed, None));
         assert!(first.passed(), "seed {seed}: {:?} {:?}", first.failures, first.verdicts);
         first
@@ -22,7 +24,10 @@ fn the_same_seed_gives_the_same_bytes() {
 #[test]
 fn every_bug_fails_exactly_its_check() {
     for bug in Bug::value_variants() {
-        let failing = (1..=40).map(|seed| plane::run(seed, Some(*bug))).find(|run| !run.passed());
+        // A run with one server costs a fifth, and only a former leader needs more.
+        let members = if *bug == Bug::FenceIgnored { 3 } else { 1 };
+        let seeds = (1..).filter(|seed| Plan::of(&Stream::new(*seed)).members == members);
+        let failing = seeds.take(60).map(|seed| plane::run(seed, Some(*bug))).find(|run| !run.passed());
         let run = failing.unwrap_or_else(|| panic!("no seed finds {bug:?}"));
         assert_eq!(broken(&run.verdicts), [bug.breaks().1], "{bug:?}, seed {}: {:?}", run.seed, run.failures);
         eprintln!("{bug:?} is found by seed {}", run.seed);

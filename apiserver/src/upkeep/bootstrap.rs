@@ -47,7 +47,9 @@ pub(crate) async fn run(server: &Arc<State>) {
     let mut first = access::bootstrap::namespaces();
     first.extend(service_range(server));
     each(server, first).await;
-    front_proxy::prepare(server).await;
+    if server.config.is_front_proxy {
+        front_proxy::prepare(server).await;
+    }
     let mut objects = access::bootstrap::objects();
     objects.push(authentication_config(server));
     objects.push(token_tracking(server));

@@ -95,8 +95,11 @@ impl Servers for Planes {
 async fn serve(computer: Computer, serving: watch::Sender<Serving>, is_fenced: bool) {
     for start in 0.. {
         let store = computer.booted().await;
-        let config =
-            Config { identity: format!("member-{}", computer.member()), ..Config::new(SIGNER.clone()) };
+        let config = Config {
+            identity: format!("member-{}", computer.member()),
+            is_front_proxy: false,
+            ..Config::new(SIGNER.clone())
+        };
         let api = ApiServer::with_seams(config, store.store().clone(), computer.seams("api", start));
         let running = async {
             api.bootstrap().await;

@@ -117,7 +117,8 @@ pub(super) async fn transfer(store: &Store) -> (u16, String) {
     let leads = store.term().is_some();
     let mut leadership = store.leadership();
     // `hand_over` waits only as long as a server that shuts down can.
-    let late = async { tokio::time::timeout(TRANSFER_MAX, leadership.wait_for(Option::is_none)).await.is_ok() };
+    let late =
+        async { tokio::time::timeout(TRANSFER_MAX, leadership.wait_for(Option::is_none)).await.is_ok() };
     if leads && !store.hand_over().await && !late.await {
         return (409, "no other voting server took over; see `kontiki member list`\n".to_owned());
     }
