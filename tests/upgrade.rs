@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use http::{Method, StatusCode};
@@ -19,9 +19,8 @@ use tests::api::{Access, Api};
 use tests::book::CONFIGMAPS;
 use tests::cluster::kontiki;
 use tests::hosts::Hosts;
+use tests::wait::until;
 
-/// No step takes this long unless the cluster hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(50);
 const SERVERS: usize = 3;
 
@@ -144,7 +143,7 @@ impl Cluster {
     }
 
     async fn ready(&self, host: usize) -> Result<()> {
-        let ready = until(async || {
+        let ready = until("the server is ready", async || {
             let (status, _) = self.api(host).await?.fetch(Method::GET, "/readyz", None).await?;
             Ok(status == StatusCode::OK)
         });
@@ -186,7 +185,7 @@ impl Cluster {
         ensure!(stopped.success(), "server 2 ended with {stopped}");
         for (host, reason) in [(2, "cannot open the store"), (SERVERS, "uses feature level 1")] {
             let mut server = self.command(host, old)?.spawn()?;
-            let ended = until(async || Ok(server.try_wait()?.is_some())).await;
+            let ended = until("the server has ended", async || Ok(server.try_wait()?.is_some())).await;
             let _ = server.kill();
             let status = server.wait()?;
             let log = self.log(host);
@@ -214,21 +213,6 @@ async fn connect(kubeconfig: &Path, entrance: &Path) -> Result<Api> {
     access.over(Hosts::connect_through(entrance, access.address()).await?).await
 }
 
-/// Waits until a condition holds. An error counts as "not yet".
-async fn until(mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    let began = Instant::now();
-    loop {
-        let now = holds().await;
-        if matches!(now, Ok(true)) {
-            return Ok(());
-        }
-        if began.elapsed() > PATIENCE {
-            bail!("the condition does not hold after {PATIENCE:?} ({now:?})");
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
-}
-
 /// One writer for each server, and the names of the objects whose creation was acknowledged.
 struct Writes {
     acknowledged: Arc<Mutex<BTreeSet<String>>>,
@@ -254,7 +238,7 @@ impl Writes {
     /// Waits until more writes have been acknowledged.
     async fn advance(&self) -> Result<()> {
         let before = self.names().len();
-        until(async || Ok(self.names().len() >= before + 20)).await.context("no writes are acknowledged")
+        until("writes are acknowledged", async || Ok(self.names().len() >= before + 20)).await
     }
 
     /// Checks that a server has every object whose creation was acknowledged before.

@@ -13,6 +13,9 @@ type Row = (&'static str, usize, &'static str, &'static str, &'static str, Optio
 const ROWS: &[Row] = &[
     ("dev_ready", 0, "2.1-2.4", "", "", Some(0.25)),
     ("node_ready", 0, "", "", "", Some(3.0)),
+    ("cluster_ready", 0, "", "", "", Some(5.0)),
+    ("cluster_server_rss", 0, "", "", "", Some(80.0)),
+    ("cluster_agent_rss", 0, "", "", "", Some(40.0)),
     ("idle_rss", 0, "310", "", "", Some(60.0)),
     ("idle_cpu", 0, "2.4", "", "", None),
     ("create_configmap_1k", 1, "1.958", "546", "1.68/5.39", WRITE),

@@ -8,11 +8,11 @@ use crate::table::Table;
 use ::tests::meter::{Meter, rss_mb};
 
 /// Time until everything that begins at the start has finished.
-const SETTLE: Duration = Duration::from_secs(30);
+pub(super) const SETTLE: Duration = Duration::from_secs(30);
 /// Long enough to measure hundredths of a percent.
 const WATCHED: Duration = Duration::from_secs(20);
 /// Replaces both times with `--quick`.
-const QUICK: Duration = Duration::from_secs(2);
+pub(super) const QUICK: Duration = Duration::from_secs(2);
 
 /// Measures memory 30 s after /readyz answers, then CPU usage for 20 s.
 pub(super) async fn idle(subject: &Subject, table: &mut Table) -> anyhow::Result<()> {

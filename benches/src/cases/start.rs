@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use anyhow::ensure;
 
+use super::idle;
 use crate::client::{Call, Target};
 use crate::process::Kontiki;
 use crate::table::Table;
@@ -13,7 +14,7 @@ use crate::{Options, kubeconfig};
 
 /// Number of starts. The median is reported.
 const RUNS: usize = 5;
-/// The cluster that `node_ready` creates and deletes.
+/// The cluster that the cases create and delete.
 const CLUSTER: &str = "kontiki-bench";
 
 /// `kontiki dev`: from the start until /readyz answers.
@@ -37,24 +38,61 @@ pub(super) fn node_ready(options: &Options, table: &mut Table) -> anyhow::Result
         table.skipped("node_ready", why);
         return Ok(());
     }
-    let run = |verb: &str| {
-        let mut command = Command::new(&options.kontiki);
-        command
-            .args(["local", verb, CLUSTER])
-            .env("KONTIKI_OFFLINE", "true")
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped());
-        command.output()
-    };
-    let began = Instant::now();
-    let created = run("create")?;
-    let seconds = began.elapsed().as_secs_f64();
-    let deleted = run("delete")?;
-    ensure!(created.status.success(), "local create: {}", String::from_utf8_lossy(&created.stderr).trim());
-    ensure!(deleted.status.success(), "local delete: {}", String::from_utf8_lossy(&deleted.stderr).trim());
+    let (_cluster, seconds) = Cluster::create(&options.kontiki, &[])?;
     table.value("node_ready", seconds, "s");
     Ok(())
+}
+
+/// The same for three servers and two agents, and the memory of the largest process of each role when they are idle.
+pub(super) async fn cluster(options: &Options, table: &mut Table) -> anyhow::Result<()> {
+    if let Some(why) = unfit() {
+        table.skipped("cluster_ready", why);
+        return Ok(());
+    }
+    let (cluster, seconds) = Cluster::create(&options.kontiki, &["--servers=3", "--agents=2"])?;
+    table.value("cluster_ready", seconds, "s");
+    tokio::time::sleep(if options.quick { idle::QUICK } else { idle::SETTLE }).await;
+    for (role, count) in [("server", 3), ("agent", 2)] {
+        let mut most: f64 = 0.0;
+        for index in 0..count {
+            let file = cluster.data.path().join(format!("kontiki/{CLUSTER}/{role}-{index}/kontiki.pid"));
+            most = most.max(tests::meter::rss_mb(&[std::fs::read_to_string(file)?.trim().parse()?])?);
+        }
+        table.value(&format!("cluster_{role}_rss"), most, "MB");
+    }
+    Ok(())
+}
+
+/// A local cluster, deleted when dropped.
+struct Cluster<'a> {
+    kontiki: &'a Path,
+    data: tempfile::TempDir,
+}
+
+impl<'a> Cluster<'a> {
+    /// Also returns the seconds until all nodes were Ready.
+    fn create(kontiki: &'a Path, flags: &[&str]) -> anyhow::Result<(Self, f64)> {
+        let (cluster, began) = (Self { kontiki, data: tempfile::tempdir()? }, Instant::now());
+        cluster.run("create", flags)?;
+        Ok((cluster, began.elapsed().as_secs_f64()))
+    }
+
+    fn run(&self, verb: &str, flags: &[&str]) -> anyhow::Result<()> {
+        let mut command = Command::new(self.kontiki);
+        command.args(["local", verb, CLUSTER]).args(flags);
+        command.env("KONTIKI_OFFLINE", "true").env("XDG_DATA_HOME", self.data.path());
+        let ended = command.stdin(Stdio::null()).stdout(Stdio::null()).output()?;
+        ensure!(ended.status.success(), "local {verb}: {}", String::from_utf8_lossy(&ended.stderr).trim());
+        Ok(())
+    }
+}
+
+impl Drop for Cluster<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = self.run("delete", &[]) {
+            eprintln!("{error:#}");
+        }
+    }
 }
 
 fn unfit() -> Option<&'static str> {

@@ -1,3 +1,5 @@
+//! Small histories with known anomalies.
+
 use crate::history::{Entry, Fact, Outcome, Seen, Step};
 
 fn ok(began: u64, ended: u64, fact: Fact) -> Entry {
