@@ -149,6 +149,17 @@ struct State {
     position: u64,
 }
 
+/// Removes the listeners when no more changes can come. They often own this cache or one whose listeners do, so a former
+/// leader would keep all its objects.
+struct Following(Arc<Store>);
+
+impl Drop for Following {
+    fn drop(&mut self) {
+        let listeners = self.0.listeners.write().map(|mut listeners| std::mem::take(&mut *listeners));
+        drop(listeners);
+    }
+}
+
 impl Store {
     fn synced(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
@@ -164,8 +175,9 @@ impl Store {
         decode: Decode,
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        let updates = follow(client, source, decode);
+        let (updates, following) = (follow(client, source, decode), Following(Arc::clone(&self)));
         Box::pin(async move {
+            let _following = following;
             let apply = updates.for_each(|update| {
                 self.apply(update);
                 std::future::ready(())

@@ -156,6 +156,20 @@ async fn a_broken_watch_is_resumed_and_an_expired_position_causes_a_new_list() {
     assert_eq!(cache.group("none").len(), 2);
 }
 
+/// Each term of a leader left a copy of the cluster's pods and nodes behind.
+#[tokio::test(start_paused = true)]
+async fn a_listener_that_owns_its_cache_does_not_keep_the_objects() {
+    let cancel = CancellationToken::new();
+    let (client, _) = scripted(&["list 10 x@5"], cancel.clone());
+    let cache = Cache::<Thing>::new();
+    let owned = cache.clone();
+    cache.on_change(move |_| assert_eq!(owned.count(), 1));
+    cache.follow(client, Source::all(&THINGS), cancel).await;
+    let object = Arc::downgrade(&cache.all()[0]);
+    drop(cache);
+    assert!(object.upgrade().is_none());
+}
+
 /// One object that cannot be decoded must not stop the changes of all others.
 #[tokio::test(start_paused = true)]
 async fn an_unreadable_object_is_ignored() {
