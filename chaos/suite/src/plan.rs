@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
-use tests::random::Random;
+use ::tests::random::Random;
 
 use crate::bugs::Bug;
 use crate::workload::Workload;
