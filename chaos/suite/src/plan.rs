@@ -1,8 +1,8 @@
 //! What a run does: its cluster, its workloads and its schedule of faults. A scenario and a seed determine it. Pure.
 
+use ::tests::random::Random;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
-use ::tests::random::Random;
 
 use crate::bugs::Bug;
 use crate::workload::Workload;
