@@ -14,6 +14,7 @@ mod host_shutdown;
 mod joining;
 mod leading;
 mod metrics;
+mod network;
 mod node;
 mod node_name;
 mod peers;
@@ -41,6 +42,7 @@ use rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::cluster::{ClusterSettings, Wishes};
+use crate::config::features::Features;
 use crate::failure::{Code, Failure, Step};
 use prepared::Prepared;
 
@@ -75,6 +77,8 @@ pub struct ServerConfig {
     pub audit: Audit,
     /// The worker node in this process, if any.
     pub node: Option<Node>,
+    /// The parts of the network that run; `None` for a server that never has nodes.
+    pub features: Option<Features>,
     /// The wanted settings of a new cluster.
     pub cluster: Wishes,
     /// Names in the serving certificate in addition to those that every cluster has.
@@ -187,6 +191,7 @@ impl Server {
             cluster: cluster.clone(),
             tokens: prepared.tokens,
             metrics: metrics.controllers.clone(),
+            features: config.features.clone(),
             is_for_tests: config.test.is_some(),
             scheduler: config.scheduler.clone().unwrap_or_default(),
             node_grace: config.node_grace.unwrap_or(controllers::NODE_GRACE),
@@ -302,7 +307,7 @@ fn spawn_routes(
         return;
     }
     let client = client::local(api, UserInfo::authenticated(users::PROXY, &[]), "kontiki-routes", None);
-    let pod_cidrs = vec![cluster.cluster_cidr.to_string()];
+    let pod_cidrs = cluster.cluster_cidr.texts();
     let options = netproxy::routes::Options {
         node: None,
         address: config.advertise.ip(),

@@ -2,5 +2,7 @@
 
 pub mod address;
 pub mod cluster;
+pub mod features;
 pub mod files;
+pub mod ranges;
 pub mod scheduler;

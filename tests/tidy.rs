@@ -25,7 +25,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log.
-const EDGES: [(&str, &[&str]); 23] = [
+const EDGES: [(&str, &[&str]); 24] = [
     ("proto", &[]),
     ("proto/cron", &["values"]),
     ("proto/k8s", &[]),
@@ -42,6 +42,7 @@ const EDGES: [(&str, &[&str]); 23] = [
     ("controllers", &["cron", "k8s", "runtime", "kinds", "values"]),
     ("nodeagent", &["kinds", "proto", "runtime", "schema", "values"]),
     ("netproxy", &["runtime", "values"]),
+    ("netproxy/ingress", &["netproxy", "runtime", "values"]),
     (
         "chaos",
         &["access", "apiserver", "controllers", "proto", "mvcc", "raft-store", "runtime", "suite", "tests"],
@@ -72,6 +73,7 @@ const EDGES: [(&str, &[&str]); 23] = [
             "access",
             "apiserver",
             "controllers",
+            "ingress",
             "k8s",
             "netproxy",
             "nodeagent",
@@ -83,7 +85,7 @@ const EDGES: [(&str, &[&str]); 23] = [
 ];
 
 /// Files and folders with pure code, which has no effects, and words that pure code does not contain.
-const PURE: [&str; 19] = [
+const PURE: [&str; 22] = [
     "chaos/suite/src/check",
     "chaos/suite/src/report",
     "proto/cron/src",
@@ -95,6 +97,9 @@ const PURE: [&str; 19] = [
     "controllers/src/scheduler/cycle.rs",
     "netproxy/src/model",
     "netproxy/src/compile",
+    "netproxy/src/balancer/plan.rs",
+    "netproxy/src/policy/rules.rs",
+    "netproxy/src/policy/state.rs",
     "netproxy/src/diff.rs",
     "netproxy/src/dns/zone.rs",
     "nodeagent/src/container",

@@ -70,35 +70,33 @@ pub struct StaleFlow {
 /// Returns the UDP flows to delete. UDP connections have no end, so the kernel would keep sending a client's packets to
 /// a removed backend, or keep rejecting them after the Service got its first backend.
 pub fn stale_flows(change: &Change) -> Vec<StaleFlow> {
-    let mut flows = Vec::new();
-    for old in change.old.iter().filter(|frontend| frontend.port.protocol == Protocol::Udp) {
-        let new = change.new.iter().find(|new| new.port == old.port && new.family == old.family);
-        let kept = new.map(|new| backends(&new.internal)).unwrap_or_default();
-        let mut gone: Vec<Option<SocketAddr>> = backends(&old.internal)
-            .iter()
-            .filter(|backend| !kept.contains(backend))
-            .copied()
-            .map(Some)
-            .collect();
-        if backends(&old.internal).is_empty() && !kept.is_empty() {
-            gone.push(None);
-        }
-        for backend in gone {
-            for address in old.cluster.iter().chain(&old.external) {
-                let frontend = Some(SocketAddr::new(*address, old.port.port));
-                flows.push(StaleFlow { frontend, node_port: None, backend });
-            }
-            if old.port.node_port.is_some() {
-                flows.push(StaleFlow { frontend: None, node_port: old.port.node_port, backend });
-            }
-        }
+    let (old, new, mut flows) = (targets(&change.old), targets(&change.new), Vec::new());
+    for (flow, backends) in &old {
+        let gone = backends.iter().filter(|backend| new.get(flow).is_none_or(|kept| !kept.contains(backend)));
+        flows.extend(gone.map(|backend| StaleFlow { backend: Some(*backend), ..flow.clone() }));
     }
+    // After a restart, all Services look new, and their flows are valid.
+    flows.extend(new.into_keys().filter(|flow| !old.contains_key(flow) && !change.old.is_empty()));
     flows
 }
 
-fn backends(backends: &Backends) -> Vec<SocketAddr> {
-    match backends {
-        Backends::To(to) => to.clone(),
-        Backends::Reject | Backends::Drop => Vec::new(),
+/// The addresses and node ports of UDP that have backends.
+fn targets(frontends: &[Frontend]) -> BTreeMap<StaleFlow, BTreeSet<SocketAddr>> {
+    let mut targets = BTreeMap::<_, BTreeSet<_>>::new();
+    for frontend in frontends.iter().filter(|frontend| frontend.port.protocol == Protocol::Udp) {
+        let Frontend { port, cluster, external, internal, outside, anywhere, .. } = frontend;
+        for (addresses, node_port, backends) in [
+            (cluster, None, internal),
+            (external, port.node_port, outside),
+            (external, port.node_port, anywhere),
+        ] {
+            let Backends::To(backends) = backends else { continue };
+            let addresses =
+                addresses.iter().map(|address| (Some(SocketAddr::new(*address, port.port)), None));
+            for (frontend, node_port) in addresses.chain(node_port.map(|port| (None, Some(port)))) {
+                targets.entry(StaleFlow { frontend, node_port, backend: None }).or_default().extend(backends);
+            }
+        }
     }
+    targets
 }

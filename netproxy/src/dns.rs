@@ -1,15 +1,21 @@
 //! The cluster DNS resolver of the node. `zone` computes the answers and is pure, `message` encodes and decodes DNS
 //! messages, `server` listens for queries, and `forward` sends those for names outside the cluster to other resolvers.
+//! `cache` keeps their replies, `settings` says which resolvers they are, and `counts` has the metrics.
 
+mod cache;
 mod clients;
+mod counts;
 mod forward;
 mod input;
 mod message;
 mod server;
+mod settings;
 mod zone;
 
 pub use clients::Clients;
+pub(crate) use counts::Counts;
 pub use input::{records_of_service, records_of_slice};
 pub use message::{Alias, Outcome, answer};
 pub use server::{Resolver, Sockets, serve, system_resolvers};
+pub(crate) use settings::follow_settings;
 pub use zone::{Answer, Data, EndpointRecord, Question, ServiceRecords, Zone};

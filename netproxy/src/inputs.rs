@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use runtime::Key;
 
 use crate::dns::{self, Resolver, Zone};
-use crate::model::{self, Frontend, ServiceId, State};
+use crate::model::{self, Exposure, Frontend, ServiceId, State};
 
 /// The state that follows from the watched objects.
 pub struct Inputs {
@@ -23,6 +23,8 @@ pub struct Inputs {
     /// Changes from before this time are not measured: they waited for this proxy to start.
     started: SystemTime,
     is_complete: bool,
+    /// The node is about to be removed, so load balancers should stop using it.
+    pub is_leaving: bool,
 }
 
 /// The annotation in which the endpoints controller stores the time of the change that caused a slice.
@@ -31,15 +33,16 @@ const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 const CAUSES_MAX: usize = 1024;
 
 impl Inputs {
-    pub fn new(resolver: Arc<Resolver>) -> Self {
+    pub fn new(state: State, resolver: Arc<Resolver>) -> Self {
         Self {
-            state: State::default(),
+            state,
             resolver,
             slice_owners: BTreeMap::new(),
             changed: BTreeSet::new(),
             causes: Vec::new(),
             started: SystemTime::now(),
             is_complete: false,
+            is_leaving: false,
         }
     }
 
@@ -56,8 +59,25 @@ impl Inputs {
         let id = ServiceId { namespace: key.namespace.clone(), name: key.name.clone() };
         let records = service.map(dns::records_of_service);
         self.resolver.update(|zone| zone.set_service(&id, records));
-        self.state.set_service(id.clone(), service.and_then(model::service));
-        self.changed.insert(id);
+        self.changed.extend(self.state.set_service(id, service.and_then(model::service)));
+    }
+
+    /// Follows the Node object of this node.
+    pub fn set_node(&mut self, _: &Key, node: Option<&Node>) {
+        let Some(node) = node else { return };
+        let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+        self.is_leaving = node.metadata.deletion_timestamp.is_some()
+            || taints.any(|taint| taint.key == "ToBeDeletedByClusterAutoscaler");
+        let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get("topology.kubernetes.io/zone"));
+        let zone = zone.cloned().unwrap_or_default();
+        if zone != self.state.zone {
+            self.state.zone = zone;
+            self.mark_all_changed();
+        }
+    }
+
+    pub fn exposure(&self, id: &ServiceId) -> Exposure {
+        self.state.exposure(id)
     }
 
     /// Adds or replaces an EndpointSlice; `None` removes it. A slice without a Service counts as removed.
@@ -164,7 +184,8 @@ mod tests {
 
     #[test]
     fn a_slice_contributes_to_the_service_that_its_label_names() {
-        let mut inputs = Inputs::new(Arc::new(Resolver::new(Zone::new("cluster.local"), Vec::new())));
+        let mut inputs =
+            Inputs::new(State::default(), Arc::new(Resolver::new(Zone::new("cluster.local"), Vec::new())));
         inputs.set_slice(&key("web-1"), Some(&slice("web")));
         inputs.set_service(&key("web"), Some(&service()));
         check(&mut inputs, 1, "web");

@@ -1,9 +1,12 @@
 //! The metrics of the service proxy, with upstream's names.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, UNIX_EPOCH};
 
 use values::metrics::{Histogram, MILLISECONDS, Text};
+
+use crate::dns::Counts;
 
 /// Upper bounds for the time from the change of a pod or Service to the rules for it, in seconds: one per second in the
 /// first minute, and then fewer.
@@ -34,13 +37,29 @@ pub struct Metrics(Arc<Inner>);
 struct Inner {
     syncs: Histogram,
     changes: Histogram,
+    services: AtomicU64,
+    failures: AtomicU64,
+    /// Seconds since 1970.
+    synced_at: AtomicU64,
+    is_applied: AtomicBool,
+    dns: Arc<Counts>,
+    further: OnceLock<Writer>,
 }
+
+/// Adds metrics to a page.
+type Writer = Box<dyn Fn(&mut Text) + Send + Sync>;
 
 impl Default for Metrics {
     fn default() -> Self {
         Self(Arc::new(Inner {
             syncs: Histogram::new(&MILLISECONDS),
             changes: Histogram::new(&CHANGE_SECONDS),
+            services: 0.into(),
+            failures: 0.into(),
+            synced_at: 0.into(),
+            is_applied: false.into(),
+            dns: Arc::default(),
+            further: OnceLock::new(),
         }))
     }
 }
@@ -53,8 +72,31 @@ impl std::fmt::Debug for Metrics {
 
 impl Metrics {
     /// Counts a change of the kernel's rules.
-    pub(crate) fn synced(&self, took: Duration) {
+    pub(crate) fn synced(&self, took: Duration, services: usize) {
         self.0.syncs.observe(took);
+        self.0.services.fetch_add(services as u64, Relaxed);
+        self.0.synced_at.store(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(), Relaxed);
+        self.0.is_applied.store(true, Relaxed);
+    }
+
+    /// Counts a change that the kernel rejected.
+    pub(crate) fn failed(&self) {
+        self.0.failures.fetch_add(1, Relaxed);
+        self.0.is_applied.store(false, Relaxed);
+    }
+
+    /// Whether the kernel has accepted the latest rules, and when it last did, in seconds since 1970.
+    pub(crate) fn last_sync(&self) -> (bool, u64) {
+        (self.0.is_applied.load(Relaxed), self.0.synced_at.load(Relaxed))
+    }
+
+    pub(crate) fn dns(&self) -> Arc<Counts> {
+        self.0.dns.clone()
+    }
+
+    /// Shows the metrics of the ingress proxy on the same page.
+    pub fn include(&self, writer: Writer) {
+        self.0.further.get_or_init(|| writer);
     }
 
     /// Counts a change of endpoints that took effect `took` after its cause.
@@ -70,6 +112,24 @@ impl Metrics {
         let name = "kubeproxy_network_programming_duration_seconds";
         out.family(name, "histogram", "Time from the change of a pod or Service until its rules apply.");
         self.0.changes.write(name, "", out);
+        for (name, kind, help, value) in [
+            ("last_timestamp_seconds", "gauge", "When changes were last applied.", &self.0.synced_at),
+            ("service_changes_total", "counter", "Changes of the rules of a Service.", &self.0.services),
+            (
+                "nftables_sync_failures_total",
+                "counter",
+                "Changes that the kernel rejected.",
+                &self.0.failures,
+            ),
+        ] {
+            let name = format!("kubeproxy_sync_proxy_rules_{name}");
+            out.family(&name, kind, help);
+            out.sample(&name, "", value.load(Relaxed));
+        }
+        self.0.dns.write(out);
+        if let Some(further) = self.0.further.get() {
+            further(out);
+        }
     }
 }
 

@@ -14,11 +14,13 @@ pub enum ProxyMode {
     Ipvs,
     /// nftables, even if the kernel supports IPVS.
     Nftables,
+    /// The default of kube-proxy. nftables does its work.
+    Iptables,
 }
 
 impl ProxyMode {
     /// All modes.
-    pub const ALL: [Self; 3] = [Self::Auto, Self::Ipvs, Self::Nftables];
+    pub const ALL: [Self; 4] = [Self::Auto, Self::Ipvs, Self::Nftables, Self::Iptables];
 
     /// The name of the mode on the command line.
     pub fn name(self) -> &'static str {
@@ -26,6 +28,7 @@ impl ProxyMode {
             Self::Auto => "auto",
             Self::Ipvs => "ipvs",
             Self::Nftables => "nftables",
+            Self::Iptables => "iptables",
         }
     }
 }
@@ -77,6 +80,9 @@ pub fn choose<T>(
     if requested == ProxyMode::Nftables {
         return Ok((Choice::Nftables, REQUESTED.to_owned()));
     }
+    if requested == ProxyMode::Iptables {
+        return Ok((Choice::Nftables, "nftables does the work of the mode iptables".to_owned()));
+    }
     match (open_ipvs(), requested) {
         (Ok(ipvs), ProxyMode::Auto) => Ok((Choice::Ipvs(ipvs), "the kernel supports IPVS".to_owned())),
         (Ok(ipvs), _) => Ok((Choice::Ipvs(ipvs), REQUESTED.to_owned())),
@@ -117,7 +123,12 @@ mod tests {
         );
         let requested = "nftables: requested with --proxy-mode";
         check("nftables", requested, requested);
-        assert_eq!("iptables".parse::<ProxyMode>(), Err("expected one of auto, ipvs, nftables".to_owned()));
+        let replaced = "nftables: nftables does the work of the mode iptables";
+        check("iptables", replaced, replaced);
+        assert_eq!(
+            "ebpf".parse::<ProxyMode>(),
+            Err("expected one of auto, ipvs, nftables, iptables".to_owned())
+        );
     }
 
     #[test]

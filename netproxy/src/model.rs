@@ -10,13 +10,13 @@ mod state;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-pub use input::{Endpoint, Slice, service, slice};
+pub use input::{BALANCER_CONDITION, Endpoint, Hints, INGRESS_NAMESPACE, Slice, protocol, service, slice};
 pub use range::Range;
-pub use state::State;
+pub use state::{Exposure, State};
 
 /// The namespace and name of a Service.
 #[allow(missing_docs, reason = "the field names say everything")]
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServiceId {
     pub namespace: String,
     pub name: String,
@@ -67,7 +67,7 @@ impl Family {
 }
 
 /// The fields of a Service that the proxy uses. Headless and ExternalName Services have no such value.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Service {
     /// The Service's namespace and name.
     pub id: ServiceId,
@@ -77,6 +77,14 @@ pub struct Service {
     pub external: Vec<IpAddr>,
     /// The load balancer's IPs among `external`. Only they are restricted by `source_ranges`.
     pub balancer: Vec<IpAddr>,
+    /// The addresses of nodes that the built-in load balancer has chosen. Each node serves only its own.
+    pub hosted: Vec<IpAddr>,
+    /// The built-in load balancer has taken `balancer` from its pool, so a node has to announce them.
+    pub is_announced: bool,
+    /// The only backend is the ingress proxy of this node, which listens on the node ports.
+    pub is_ingress: bool,
+    /// The port at which each node says whether it has backends.
+    pub health_port: Option<u16>,
     /// The sources that may send to the load balancer's IPs; empty allows all.
     pub source_ranges: Vec<Range>,
     /// The Service's ports.
@@ -137,6 +145,8 @@ pub struct Frontend {
     pub cluster: Vec<IpAddr>,
     /// The external IPs and the load balancer's IPs.
     pub external: Vec<IpAddr>,
+    /// The address among `external` that belongs to this node.
+    pub hosted: Option<IpAddr>,
     /// The source restriction of the load balancer's IPs.
     pub guard: Option<Guard>,
     /// How long connections of one client go to the same backend; `None` disables affinity.

@@ -29,10 +29,11 @@ use runtime::{Event, PatchKind, Resource, Source, Watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::kernel::{Kernel as _, Nft};
-use crate::model::Range;
+use crate::kernel::{Nft, Presence};
+use crate::model::{Family, Range};
 pub(crate) use masquerade::TABLE as MASQUERADE_TABLE;
 use overlay::{Entry, Overlay};
+pub(crate) use reach::NETWORKS;
 use reach::{Reach, Route, View, Way};
 use table::{Devices, Table};
 use underlay::Underlay;
@@ -151,6 +152,8 @@ impl Routes {
     async fn follow(mut self, mut nodes: Watch<Node>, mut servers: Watch<Endpoints>) {
         let (mut pause, mut retry) = (RETRY, Instant::now());
         let mut check = tokio::time::interval(CHECK);
+        let mut table =
+            Presence::of(MASQUERADE_TABLE, self.ranges.first().map_or(Family::V4, |range| range.family()));
         loop {
             let result = tokio::select! {
                 event = nodes.next() => self.on(event).await,
@@ -159,6 +162,7 @@ impl Routes {
                     Event::Applied(found) => self.set_servers(&[found]).await,
                     Event::Deleted(_) => Ok(()),
                 },
+                _ = table.lost(), if self.own.is_some() && self.is_applied => self.replace_all().await,
                 _ = check.tick(), if self.encrypts && self.is_applied => self.check_wireguard().await,
                 () = tokio::time::sleep_until(retry), if self.is_incomplete() => {
                     self.replace_all().await

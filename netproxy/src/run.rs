@@ -9,14 +9,16 @@ use futures::future::BoxFuture;
 use kube::Client;
 use tokio_util::sync::CancellationToken;
 
-use crate::compile::nftables::Networks;
+use crate::balancer::{self, Exposures};
+use crate::compile::nftables::{Networks, TABLE};
 use crate::diff::Applied;
 use crate::dns::{self, Clients, Resolver, Sockets, Zone};
+use crate::health::Health;
 use crate::inputs::Inputs;
-use crate::kernel::{self, Ipvs, Nft};
+use crate::kernel::{self, Ipvs, Presence};
 use crate::metrics::Metrics;
 use crate::mode::{self, Choice, ProxyMode};
-use crate::model::{Backends, Family, Frontend, Port, Protocol, Range, ServiceId};
+use crate::model::{Backends, Family, Frontend, Port, Protocol, Range, ServiceId, State};
 use crate::plane::{IpvsPlane, NftablesPlane, Plane};
 use crate::watches::Changes;
 
@@ -31,6 +33,8 @@ const RETRY: Duration = Duration::from_secs(1);
 pub struct Options {
     /// The name of this node, which determines the local backends.
     pub node: String,
+    /// The addresses of this node, at most one per family.
+    pub addresses: Vec<IpAddr>,
     /// The address and port that this node's DNS resolver listens on.
     pub dns_listen: SocketAddr,
     /// The cluster's DNS address, which is in the resolv.conf of pods.
@@ -61,22 +65,33 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
         };
         let zone = Zone::new(&options.domain).served_at(vec![options.dns_address]).incomplete();
         let pods = options.pod_cidrs.iter().filter_map(|range| Range::parse(range)).collect();
-        let resolver = Arc::new(Resolver::new(zone, upstreams).only_for(Clients::Local(pods)));
+        let resolver = Arc::new(
+            Resolver::new(zone, upstreams).only_for(Clients::Local(pods)).counted_in(options.metrics.dns()),
+        );
         let serving = dns::serve(resolver.clone(), Sockets::bind(options.dns_listen)?, stop.clone());
-        let inputs = Inputs::new(resolver);
-        let changes = Changes::watch(&runtime::Client::new(client));
+        let client = runtime::Client::new(client);
+        let configuring = dns::follow_settings(client.clone(), resolver.clone());
+        let changes = Changes::watch(&client, &options.node);
+        let (mode, exposures) = (plane.mode(), Exposures::default());
+        let announcing =
+            balancer::announce(client, options.node.clone(), options.addresses[0], mode, exposures.clone());
+        // A task of its own, so that a large change of the rules does not delay its heartbeats.
+        let _announcing = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(announcing));
+        let outputs = (Health::serve(mode, options.metrics.clone()), exposures);
         let proxying = async {
             match plane {
-                Choice::Ipvs(plane) => Proxy::new(&options, inputs, plane).follow(changes).await,
+                Choice::Ipvs(plane) => Proxy::new(&options, resolver, plane, outputs).follow(changes).await,
                 Choice::Nftables => {
-                    let plane = NftablesPlane::new(Nft, networks(&options));
-                    Proxy::new(&options, inputs, plane).follow(changes).await;
+                    let plane = NftablesPlane::open(networks(&options))?;
+                    Proxy::new(&options, resolver, plane, outputs).follow(changes).await;
                 }
             }
+            Ok(())
         };
         tokio::select! {
             result = serving => result,
-            () = proxying => Ok(()),
+            () = configuring => Ok(()),
+            result = proxying => result,
             () = stop.cancelled() => Ok(()),
         }
     })
@@ -89,7 +104,7 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
 pub fn usable(mode: ProxyMode) -> io::Result<()> {
     match mode {
         ProxyMode::Ipvs => mode::choose(mode, Ipvs::open).map(drop),
-        ProxyMode::Auto | ProxyMode::Nftables => Ok(()),
+        ProxyMode::Auto | ProxyMode::Nftables | ProxyMode::Iptables => Ok(()),
     }
 }
 
@@ -122,15 +137,27 @@ struct Proxy<P> {
     plane: P,
     /// Whether the kernel has what `applied` says.
     is_applied: bool,
+    health: Health,
+    exposures: Exposures,
     metrics: Metrics,
 }
 
 impl<P: Plane> Proxy<P> {
-    fn new(options: &Options, inputs: Inputs, plane: P) -> Self {
+    fn new(
+        options: &Options,
+        resolver: Arc<Resolver>,
+        plane: P,
+        (health, exposures): (Health, Exposures),
+    ) -> Self {
+        let (mut state, fixed) = (State::default(), dns_frontends(options));
+        state.addresses.clone_from(&options.addresses);
+        fixed.iter().for_each(|frontend| state.reserve(frontend));
         Self {
             node: options.node.clone(),
-            inputs,
-            fixed: dns_frontends(options),
+            inputs: Inputs::new(state, resolver),
+            fixed,
+            health,
+            exposures,
             applied: Applied::default(),
             plane,
             is_applied: false,
@@ -139,6 +166,7 @@ impl<P: Plane> Proxy<P> {
     }
 
     async fn follow(mut self, mut watched: Changes) {
+        let mut table = Presence::of(TABLE, self.fixed[0].family);
         loop {
             let result = tokio::select! {
                 is_open = watched.apply_next(&mut self.inputs) => {
@@ -153,6 +181,7 @@ impl<P: Plane> Proxy<P> {
                     self.inputs.complete();
                     self.apply_changes().await
                 }
+                error = table.lost(), if self.is_applied => Err(error),
                 () = self.plane.wait_for_work(), if self.is_applied => self.plane.maintain().await,
             };
             if let Err(error) = result {
@@ -166,6 +195,7 @@ impl<P: Plane> Proxy<P> {
         loop {
             tracing::warn!(%error, "failed to apply service rules, retrying");
             self.is_applied = false;
+            self.metrics.failed();
             self.applied = Applied::default();
             self.inputs.mark_all_changed();
             tokio::time::sleep(RETRY).await;
@@ -187,7 +217,14 @@ impl<P: Plane> Proxy<P> {
             // Before the first rules, the kernel may not have connection tracking.
             kernel::tune_connection_tracking();
         }
-        self.metrics.synced(began.elapsed());
+        self.metrics.synced(began.elapsed(), changes.len());
+        self.health.set_leaving(self.inputs.is_leaving);
+        for id in self.inputs.changed() {
+            let exposure = self.inputs.exposure(id);
+            let local = exposure.nodes.as_ref().and_then(|nodes| nodes.get(&self.node));
+            self.health.set(id, exposure.health_port, local.copied().unwrap_or(0));
+            self.exposures.set(id, exposure);
+        }
         for age in self.inputs.take_ages() {
             self.metrics.changed(age);
         }
@@ -216,6 +253,7 @@ fn dns_frontends(options: &Options) -> Vec<Frontend> {
         family: Family::of(options.dns_address),
         cluster: vec![options.dns_address],
         external: Vec::new(),
+        hosted: None,
         guard: None,
         affinity: None,
         internal: backends.clone(),

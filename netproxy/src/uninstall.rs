@@ -3,7 +3,7 @@
 use std::io;
 
 use crate::compile::nftables::{TABLE, syntax};
-use crate::kernel::{Ipvs, Kernel as _, Nft};
+use crate::kernel::{Ipvs, Nft};
 use crate::model::Family;
 use crate::routes::{self, MASQUERADE_TABLE};
 
@@ -19,7 +19,7 @@ pub async fn uninstall() -> io::Result<()> {
     let tables = [Family::V4, Family::V6].map(|family| {
         let ip = syntax(family).ip;
         // A missing table cannot be deleted, but an existing one can be added.
-        let names = [TABLE, MASQUERADE_TABLE];
+        let names = [TABLE, MASQUERADE_TABLE, crate::policy::TABLE, crate::balancer::TABLE];
         names.map(|name| format!("add table {ip} {name}\ndelete table {ip} {name}\n")).concat()
     });
     match Nft.apply(&tables.concat()).await {

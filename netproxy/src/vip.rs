@@ -5,11 +5,13 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::sync::Arc;
 
 use netlink_sys::protocols::NETLINK_ROUTE;
-use nix::sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockProtocol, SockType, sendto, socket};
+use nix::sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, sendto, socket};
 
+use crate::compile::ipvs::DEVICE;
 use crate::kernel::addresses::{self, Device, send_one};
 use crate::kernel::netlink::Netlink;
 use crate::model::Range;
@@ -32,6 +34,8 @@ pub struct Vip {
     device: Device,
     link: LinkAddr,
     hardware: [u8; 6],
+    /// It stays open, because closing it blocks for milliseconds. It has no protocol, and receives nothing.
+    socket: Arc<OwnedFd>,
 }
 
 impl Vip {
@@ -41,7 +45,8 @@ impl Vip {
     /// The address belongs to this host permanently, no device fits, or this process may not change addresses.
     pub fn prepare(address: IpAddr, own: IpAddr) -> io::Result<Self> {
         let mut route = Netlink::open(NETLINK_ROUTE)?;
-        if addresses::is_permanent(&mut route, address)? {
+        let dummy = addresses::find_device(&mut route, DEVICE)?;
+        if addresses::is_permanent(&mut route, address, dummy)? {
             return Err(io::Error::new(
                 io::ErrorKind::AddrInUse,
                 format!(
@@ -60,7 +65,9 @@ impl Vip {
         let mut links = nix::ifaddrs::getifaddrs()?.filter(|found| found.interface_name == name);
         let link = links.find_map(|found| found.address?.as_link_addr().copied()).ok_or_else(missing)?;
         let hardware = link.addr().ok_or_else(missing)?;
-        let vip = Self { address, device, link, hardware };
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let socket = Arc::new(socket(AddressFamily::Packet, SockType::Raw, flags, None)?);
+        let vip = Self { address, device, link, hardware, socket };
         // An earlier process may have held it. This also shows whether this one has the permission.
         vip.release()?;
         Ok(vip)
@@ -102,9 +109,7 @@ impl Vip {
             IpAddr::V4(address) => arp(self.hardware, address),
             IpAddr::V6(address) => advertisement(self.hardware, address),
         };
-        let socket =
-            socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::EthAll)?;
-        sendto(socket.as_raw_fd(), &frame, &self.link, MsgFlags::empty())?;
+        sendto(self.socket.as_raw_fd(), &frame, &self.link, MsgFlags::empty())?;
         Ok(())
     }
 }
@@ -119,7 +124,7 @@ fn device_name(address: IpAddr, own: IpAddr) -> io::Result<Option<String>> {
             IpAddr::V6(mask) => mask.to_bits().leading_ones(),
         };
         let network = Range::around(assigned, u8::try_from(bits).unwrap_or(u8::MAX));
-        if !assigned.is_loopback() && network.contains(address) {
+        if !assigned.is_loopback() && found.interface_name != DEVICE && network.contains(address) {
             return Ok(Some(found.interface_name));
         }
         if assigned == own {

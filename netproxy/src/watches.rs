@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use runtime::{Client, Event, Key, Resource, Source, Watch};
@@ -15,10 +15,14 @@ use crate::inputs::Inputs;
 /// Maximum number of changes that wait to be applied. Beyond it, the watches pause.
 const CHANGES_MAX: usize = 1024;
 
-/// The watched resources. Each row names the resource, the label selector (empty selects all objects) and the function
+/// The watched resources. Each row names the resource, the field selector (empty selects all objects) and the function
 /// that updates the inputs with one object, or with `None` if the object was deleted.
-fn table() -> Vec<Row> {
-    vec![row::<Service>("", Inputs::set_service), row::<EndpointSlice>("", Inputs::set_slice)]
+fn table(node: &str) -> Vec<Row> {
+    vec![
+        row::<Service>("", Inputs::set_service),
+        row::<EndpointSlice>("", Inputs::set_slice),
+        row::<Node>(&format!("metadata.name={node}"), Inputs::set_node),
+    ]
 }
 
 /// The types of `k8s-openapi` that can be watched.
@@ -45,11 +49,9 @@ impl<K> Object for K where
 type Update<K> = fn(&mut Inputs, &Key, Option<&K>);
 type Row = Box<dyn FnOnce(Client, mpsc::Sender<Change>) -> BoxFuture<'static, ()>>;
 
-fn row<K: Object>(labels: &'static str, update: Update<K>) -> Row {
-    Box::new(move |client, sender| {
-        let source = Source::all(&Resource::of::<K>()).labels(labels);
-        Box::pin(follow(Watch::new(client, source), update, sender))
-    })
+fn row<K: Object>(fields: &str, update: Update<K>) -> Row {
+    let source = Source::all(&Resource::of::<K>()).fields(fields);
+    Box::new(move |client, sender| Box::pin(follow(Watch::new(client, source), update, sender)))
 }
 
 /// A change that one of the watches has received.
@@ -69,9 +71,9 @@ pub struct Changes {
 
 impl Changes {
     /// Starts all watches. They end when the result is dropped.
-    pub fn watch(client: &Client) -> Self {
+    pub fn watch(client: &Client, node: &str) -> Self {
         let (sender, receiver) = mpsc::channel(CHANGES_MAX);
-        let table = table();
+        let table = table(node);
         let unlisted = table.len();
         for follow in table {
             tokio::spawn(follow(client.clone(), sender.clone()));

@@ -32,7 +32,7 @@ mod usage;
 mod volumes;
 
 pub use metrics::Metrics;
-pub use options::{Capacity, MAX_PODS, Options, Reserved, ServerTls};
+pub use options::{Capacity, MAX_PODS, NetworkGate, Options, Reserved, ServerTls};
 pub use settings::{Kubelet, SettingsError};
 pub use uninstall::{UninstallError, uninstall};
 

@@ -5,7 +5,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Taint;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -39,6 +41,10 @@ pub struct Options {
     pub cni_state_dir: PathBuf,
     /// The largest packet that pods send; that of Ethernet if `None`.
     pub pod_mtu: Option<u32>,
+    /// What has to agree before a container of a pod with its own network starts.
+    pub network_gate: Option<NetworkGate>,
+    /// Whether a cloud-controller-manager initializes the Node object and keeps its addresses.
+    pub has_cloud_provider: bool,
     /// The CRI socket, as a path or a `unix://` URL.
     pub runtime_endpoint: String,
     /// Parent of all pods' cgroups in every hierarchy. If empty, the agent creates no cgroups.
@@ -78,6 +84,19 @@ pub struct Options {
     pub host_stopping: CancellationToken,
     /// Where the agent counts its work.
     pub metrics: Metrics,
+}
+
+/// Gets the name, the uid and the addresses of a pod, and returns when its NetworkPolicies apply, or why they do not.
+#[derive(Clone)]
+pub struct NetworkGate(pub Arc<Pass>);
+
+type Pass =
+    dyn Fn(::runtime::Key, String, Vec<IpAddr>) -> BoxFuture<'static, Result<(), String>> + Send + Sync;
+
+impl std::fmt::Debug for NetworkGate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("NetworkGate")
+    }
 }
 
 /// Replacements for the measured capacity.
@@ -131,6 +150,8 @@ impl Options {
             cni_conf_dir: Some("/etc/cni/net.d".into()),
             cni_state_dir: "/var/lib/cni/networks".into(),
             pod_mtu: None,
+            network_gate: None,
+            has_cloud_provider: false,
             runtime_endpoint: "unix:///run/containerd/containerd.sock".into(),
             cgroup_root: "/kubepods".into(),
             restrict_oom_score_adj: false,

@@ -94,6 +94,7 @@ impl Dev {
         })?;
         let public: SocketAddr = listener.local_addr().step("cannot read the port of the API server")?;
         Ok(ServerConfig {
+            features: None,
             data_dir: None,
             listeners: vec![listener],
             kubeconfig: kubeconfig.to_owned(),

@@ -13,6 +13,7 @@ use nodeagent::{Kubelet, MAX_PODS, Reserved};
 use values::quantity::Quantity;
 
 use crate::compose::{Node, Profile};
+use crate::config::features::{Feature, Features};
 use crate::failure::{Failure, Step};
 
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
@@ -24,6 +25,9 @@ pub(super) struct NodeFlags {
     /// for a CNI plugin that is installed separately.
     #[arg(long, value_enum, default_value_t = Cni::Builtin, value_name = "NETWORK")]
     cni: Cni,
+    /// Second address of this node in a cluster with two address families; by default the one that this host sends from.
+    #[arg(long, value_name = "ADDRESS")]
+    node_ipv6: Option<std::net::Ipv6Addr>,
     /// Label of the Node object. May be given more than once.
     #[arg(long = "node-label", value_name = "KEY=VALUE")]
     labels: Vec<Label>,
@@ -42,6 +46,8 @@ pub(super) struct NodeFlags {
     /// Further settings of the node in a file of upstream's kind KubeletConfiguration, such as staticPodPath.
     #[arg(long, value_name = "FILE", value_parser = kubelet)]
     kubelet_config: Option<Kubelet>,
+    #[command(flatten)]
+    features: Features,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -69,7 +75,9 @@ impl NodeFlags {
         Node {
             name,
             address,
-            pod_cidr: None,
+            ipv6: self.node_ipv6,
+            pod_cidrs: Vec::new(),
+            features: self.features(),
             profile: self.profile(),
             runtime_endpoint: runtime.to_owned(),
             pods_dir: "/var/lib/kubelet".into(),
@@ -84,6 +92,13 @@ impl NodeFlags {
             name_servers: Vec::new(),
             image_advice: None,
         }
+    }
+
+    /// The parts of the network that run. Another CNI plugin enforces policies itself.
+    pub(super) fn features(&self) -> Features {
+        let mut features = self.features.clone();
+        features.disable.extend((self.cni == Cni::None).then_some(Feature::NetworkPolicy));
+        features
     }
 
     fn profile(&self) -> Profile {

@@ -116,6 +116,7 @@ impl Server {
         let node = if self.no_agent { None } else { Some(self.node(addresses.node)?) };
         let config = ServerConfig {
             test: None,
+            features: Some(self.worker.features()),
             data_dir: Some(self.data_dir.join("server")),
             kubeconfig: self.kubeconfig.clone(),
             public: SocketAddr::new(addresses.public, port),

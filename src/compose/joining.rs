@@ -140,7 +140,7 @@ pub fn token_secret(token: &str, description: &str, limits: Limits) -> Value {
 pub(super) async fn approve(client: kube::Client, cluster: ClusterSettings, server_names: Vec<String>) {
     let client = runtime::Client::new(client);
     let own = cluster.service_cidr.address(1);
-    let reserved = serving_names(IpAddr::V4(own), &cluster.cluster_domain, &server_names);
+    let reserved = serving_names(own, &cluster.cluster_domain, &server_names);
     let requests = Source::all(&Resource::of::<CertificateSigningRequest>());
     let mut watch = Watch::<CertificateSigningRequest>::new(client.clone(), requests);
     loop {

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::certificates::{Signer, TokenSigner};
-use super::{client, joining};
+use super::{client, joining, network};
 use crate::config::cluster::ClusterSettings;
 
 /// What the controllers need: the keys that sign certificates and tokens, their metrics, and the settings of the cluster.
@@ -23,6 +23,7 @@ pub(super) struct Parts {
     pub(super) metrics: controllers::Metrics,
     /// Whether only the controllers run that tests of an operator rely on.
     pub(super) is_for_tests: bool,
+    pub(super) features: Option<crate::config::features::Features>,
     pub(super) cluster: ClusterSettings,
     /// Time without a report after which a node is not ready.
     pub(super) node_grace: jiff::SignedDuration,
@@ -78,18 +79,22 @@ async fn lead(api: ApiServer, term: u64, parts: Parts, until: CancellationToken)
     options.metrics = parts.metrics.clone();
     options.term = Some(term);
     options.node_grace = parts.node_grace;
-    options.cluster_cidrs = vec![parts.cluster.cluster_cidr.to_string()];
+    options.cluster_cidrs = parts.cluster.cluster_cidr.texts();
     if parts.is_for_tests {
         options.controllers = vec![Controller::Namespace, Controller::GarbageCollector];
         return controllers::run(manager, options, until).await;
     }
     let approver = UserInfo::authenticated(access::users::CONTROLLER_MANAGER, &[access::groups::MASTERS]);
+    let networker =
+        runtime::Client::new(client::local(&api, approver.clone(), "kontiki-network", Some(term)));
+    let networking =
+        parts.features.map(|features| tokio::spawn(network::lead(networker, features, until.clone())));
     let approver = client::local(&api, approver, "kontiki-node-approver", Some(term));
     let approving = joining::approve(approver, parts.cluster, parts.server_names);
     let approving = until.clone().run_until_cancelled_owned(approving);
     let controllers = controllers::run(manager, options, until.clone());
     let scheduling = controllers::scheduler::run(scheduler, parts.scheduler, term, parts.metrics, until);
-    tokio::join!(controllers, scheduling, approving);
+    tokio::join!(controllers, scheduling, approving, futures::future::OptionFuture::from(networking));
 }
 
 /// The identity of a component, or of the service account that upstream gives to a controller.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use access::pki::Material;
 use access::{UserInfo, users};
 use apiserver::ApiServer;
+use futures::FutureExt as _;
 use k8s::k8s_openapi::api::core::v1 as core;
 use runtime::{Event, Resource, Source, Watch};
 use tokio::sync::{mpsc, watch};
@@ -17,8 +18,9 @@ use tokio_util::sync::CancellationToken;
 use super::host_shutdown::HostShutdown;
 use super::metrics::Metrics;
 use super::renewal::{NodeServing, server_tls};
-use super::{VERSION, client};
+use super::{VERSION, client, network};
 use crate::config::cluster::ClusterSettings;
+use crate::config::features::{Feature, Features};
 use crate::failure::{Code, Failure, Step};
 
 /// Port of this node's DNS resolver, which the cluster's DNS address leads to. Not 53, because the host may run its own
@@ -63,8 +65,12 @@ pub struct Node {
     pub name: String,
     /// The node's address.
     pub address: IpAddr,
-    /// The range that the node's pods get addresses from; the one that the cluster assigns if `None`.
-    pub pod_cidr: Option<String>,
+    /// The node's second address in a cluster with two families, if it was given.
+    pub ipv6: Option<std::net::Ipv6Addr>,
+    /// The ranges that the node's pods get addresses from; those that the cluster assigns if empty.
+    pub pod_cidrs: Vec<String>,
+    /// The parts of the network that run.
+    pub features: Features,
     /// Labels, taints and resources of the Node object.
     pub profile: Profile,
     /// Socket of the container runtime.
@@ -148,6 +154,9 @@ pub(super) fn spawn(
         Failure::new(Code::Unfit, "cannot start the service proxy").why(error).fix("use --proxy-mode auto")
     })?;
     let mut options = agent_options(&node, cluster);
+    let addresses = network::addresses(node.address, node.ipv6, cluster)?;
+    options.node_ip_secondary = addresses.get(1).copied();
+    options.network_gate = spawn_features(tasks, &clients, (&node, cluster, metrics), &addresses, stop);
     options.pod_mtu = netproxy::routes::mtu(node.address).ok();
     options.tls = Some(clients.tls);
     options.renewed_tls = clients.renewed;
@@ -163,7 +172,7 @@ pub(super) fn spawn(
             report(&failure, Failure::new(Code::Other, "the node agent failed").why(causes(&error))).await;
         }
     });
-    let pod_cidrs = vec![cluster.cluster_cidr.to_string()];
+    let pod_cidrs = cluster.cluster_cidr.texts();
     if node.cni_conf_dir.is_some() {
         let routes = netproxy::routes::Options {
             node: Some(own),
@@ -176,8 +185,9 @@ pub(super) fn spawn(
     }
     let options = netproxy::Options {
         node: node.name,
+        addresses,
         dns_listen: SocketAddr::new(node.address, DNS_PORT),
-        dns_address: cluster.cluster_dns.into(),
+        dns_address: cluster.cluster_dns,
         domain: cluster.cluster_domain.clone(),
         pod_cidrs,
         mode: node.proxy_mode,
@@ -191,6 +201,35 @@ pub(super) fn spawn(
         }
     });
     Ok(shutdown)
+}
+
+/// Starts the ingress proxy and NetworkPolicies.
+fn spawn_features(
+    tasks: &mut JoinSet<()>,
+    clients: &Clients,
+    (node, cluster, metrics): (&Node, &ClusterSettings, &Metrics),
+    addresses: &[IpAddr],
+    stop: &CancellationToken,
+) -> Option<nodeagent::NetworkGate> {
+    let client = runtime::Client::new(clients.proxy.clone());
+    let enforces = node.features.has(Feature::NetworkPolicy);
+    let families = if enforces { cluster.cluster_cidr.families() } else { Vec::new() };
+    let (enforcing, gate) = network::policies(client.clone(), &node.name, families);
+    let options = ingress::Options {
+        addresses: addresses.to_vec(),
+        logs_requests: node.features.ingress_access_log,
+        metrics: metrics.proxy.clone(),
+    };
+    for task in node
+        .features
+        .has(Feature::Ingress)
+        .then(|| ingress::serve(client, options))
+        .into_iter()
+        .chain([enforcing])
+    {
+        tasks.spawn(stop.clone().run_until_cancelled_owned(task).map(drop));
+    }
+    gate
 }
 
 async fn report(failed: &mpsc::Sender<Failure>, failure: Failure) {
@@ -212,7 +251,8 @@ fn causes(error: &dyn std::error::Error) -> String {
 fn agent_options(node: &Node, cluster: &ClusterSettings) -> nodeagent::Options {
     let mut options = nodeagent::Options::new(&node.name, node.address);
     // Without a range, the agent waits for the one that the cluster assigns.
-    options.pod_cidrs = node.pod_cidr.iter().cloned().collect();
+    options.pod_cidrs.clone_from(&node.pod_cidrs);
+    options.has_cloud_provider = node.features.cloud_provider.is_some();
     options.node_labels.clone_from(&node.profile.labels);
     options.node_taints.clone_from(&node.profile.taints);
     options.max_pods = node.profile.max_pods;
@@ -227,7 +267,7 @@ fn agent_options(node: &Node, cluster: &ClusterSettings) -> nodeagent::Options {
     options.cgroup_root.clone_from(&node.cgroup_parent);
     options.restrict_oom_score_adj = node.restrict_oom_score_adj;
     options.image_advice.clone_from(&node.image_advice);
-    options.cluster_dns = vec![cluster.cluster_dns.into()];
+    options.cluster_dns = vec![cluster.cluster_dns];
     options.cluster_domain.clone_from(&cluster.cluster_domain);
     VERSION.clone_into(&mut options.version);
     options.listen = SocketAddr::new(node.address, AGENT_PORT);

@@ -54,6 +54,11 @@ impl Prepared {
             Peers::prepare(dir, peers).await?;
         }
         let cluster = ClusterSettings::establish(config.data_dir.as_deref(), &config.cluster)?;
+        super::network::check_family(
+            config.advertise.ip(),
+            &cluster,
+            "choose another one with --advertise-address; for IPv6 also pass --bind ::",
+        )?;
         let identity = identity(&config, &cluster);
         let material = material(&config, &identity)?;
         check_node_name(&config, peers.as_ref(), &material).await?;
@@ -68,7 +73,9 @@ impl Prepared {
             None => Keyring::generate(&mut SystemRandom),
         };
         let mut api_config = api_config(&config, &material, access, keyring)?;
-        api_config.service_cidrs = vec![cluster.service_cidr.parts()];
+        api_config.service_cidrs =
+            cluster.service_cidr.all().map(|range| (range.first(), range.bits())).collect();
+        api_config.bootstrap_objects.extend(config.features.iter().flat_map(super::network::objects));
         api_config.audit = config.audit.open(config.data_dir.as_deref())?;
         api_config.bootstrap_objects.extend(for_nodes(&config, peers.is_some(), &material, &cluster)?);
         let tokens = api_config.signer.clone();
@@ -164,7 +171,7 @@ fn identity(config: &ServerConfig, cluster: &ClusterSettings) -> Identity {
     let mut own: Vec<String> = config.extra_names.clone();
     own.extend([config.advertise.ip().to_string(), config.public.ip().to_string()]);
     own.extend(config.node.as_ref().map(|node| node.name.clone()));
-    let names = serving_names(cluster.service_cidr.address(1).into(), &cluster.cluster_domain, &own);
+    let names = serving_names(cluster.service_cidr.address(1), &cluster.cluster_domain, &own);
     match config.administrator {
         Administrator::Privileged => Identity::privileged(names),
         Administrator::ByRole => Identity::installed(names),

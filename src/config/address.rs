@@ -108,7 +108,7 @@ impl Host {
     }
 
     /// The address that other hosts most probably reach this one at.
-    fn reachable(&self, accepts: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
+    pub fn reachable(&self, accepts: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
         let is_link_local = |address: &IpAddr| match address {
             IpAddr::V4(address) => address.is_link_local(),
             IpAddr::V6(address) => address.is_unicast_link_local(),

@@ -5,15 +5,15 @@
 //!
 //! Import circle with `compose`: settings are saved with the function that writes every file of the data directory.
 
-use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::Path;
-use std::str::FromStr;
 
 use apiserver::label_names::subdomain_problems;
 use clap::Args;
+use netproxy::model::Family;
 use serde::{Deserialize, Serialize};
 
+use super::ranges::Ranges;
 use crate::compose::write_private;
 use crate::failure::{Code, Failure, Step};
 
@@ -21,27 +21,20 @@ use crate::failure::{Code, Failure, Step};
 pub const FILE: &str = "cluster.json";
 /// Which address of the Services belongs to the cluster's DNS, unless another one is chosen.
 const DNS_INDEX: u32 = 10;
-/// The length of the range that a node gets from that of the pods.
-const NODE_PREFIX: u8 = 24;
-
-/// A range of IPv4 addresses, such as 10.96.0.0/16.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct Range {
-    first: Ipv4Addr,
-    prefix: u8,
-}
+/// The default ranges of each address family.
+const PODS: [&str; 2] = ["10.244.0.0/16", "fd00:10:244::/56"];
+pub const SERVICES: [&str; 2] = ["10.96.0.0/16", "fd00:10:96::/112"];
 
 /// The settings of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct ClusterSettings {
     /// The addresses of pods.
-    pub cluster_cidr: Range,
+    pub cluster_cidr: Ranges,
     /// The addresses of Services.
-    pub service_cidr: Range,
+    pub service_cidr: Ranges,
     /// The address of the cluster's DNS.
-    pub cluster_dns: Ipv4Addr,
+    pub cluster_dns: IpAddr,
     /// The domain of the names of Services and pods.
     pub cluster_domain: String,
     /// Whether packets between the pods of different nodes are encrypted. Clusters without the setting do not encrypt.
@@ -54,15 +47,15 @@ pub struct ClusterSettings {
 #[command(next_help_heading = "Cluster settings, fixed at the first start of the first server")]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 pub struct Wanted {
-    /// Range of the pods' addresses, /24 or larger; 10.244.0.0/16 if not given.
+    /// Range of the pods' addresses: IPv4, IPv6, or both with a comma; 10.244.0.0/16 if not given.
     #[arg(long, env = "KONTIKI_CLUSTER_CIDR", value_name = "CIDR")]
-    cluster_cidr: Option<Range>,
-    /// Range of the Services' addresses, between /12 and /28; 10.96.0.0/16 if not given.
+    cluster_cidr: Option<Ranges>,
+    /// Range of the Services' addresses, in the same families; 10.96.0.0/16 if not given.
     #[arg(long, env = "KONTIKI_SERVICE_CIDR", value_name = "CIDR")]
-    service_cidr: Option<Range>,
+    service_cidr: Option<Ranges>,
     /// Address of the cluster's DNS, in the range of the Services; the tenth of them if not given.
     #[arg(long, env = "KONTIKI_CLUSTER_DNS", value_name = "ADDRESS")]
-    cluster_dns: Option<Ipv4Addr>,
+    cluster_dns: Option<IpAddr>,
     /// Domain of the names of Services and pods; cluster.local if not given.
     #[arg(long, env = "KONTIKI_CLUSTER_DOMAIN", value_name = "DOMAIN", value_parser = domain)]
     cluster_domain: Option<String>,
@@ -82,6 +75,11 @@ pub struct Wishes {
 }
 
 impl Wanted {
+    /// The default ranges of these address families.
+    pub fn of_families(families: &[Family]) -> Self {
+        Self { cluster_cidr: Some(Ranges::selected(PODS, families)), ..Self::default() }
+    }
+
     /// These settings, and where they are silent those `below`.
     pub fn over(self, below: Self) -> Self {
         Self {
@@ -94,79 +92,9 @@ impl Wanted {
     }
 }
 
-impl Range {
-    /// The address with this index; the range itself begins at 0.
-    pub fn address(self, index: u32) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.first.to_bits().saturating_add(index))
-    }
-
-    /// The first address and the length of the prefix.
-    pub fn parts(self) -> (IpAddr, u8) {
-        (self.first.into(), self.prefix)
-    }
-
-    fn contains(self, address: Ipv4Addr) -> bool {
-        address.to_bits() & mask(self.prefix) == self.first.to_bits()
-    }
-}
-
-fn mask(prefix: u8) -> u32 {
-    u32::MAX.checked_shl(32 - u32::from(prefix)).unwrap_or(0)
-}
-
-impl FromStr for Range {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (first, prefix) = text.split_once('/').ok_or("it has no length; an example is 10.96.0.0/16")?;
-        if first.parse::<std::net::Ipv6Addr>().is_ok() {
-            return Err("ranges of IPv6 addresses are not supported yet".to_owned());
-        }
-        let first: Ipv4Addr =
-            first.parse().map_err(|_| "it is not an IPv4 range such as 10.96.0.0/16".to_owned())?;
-        let prefix: u8 = prefix
-            .parse()
-            .ok()
-            .filter(|prefix| *prefix <= 32)
-            .ok_or("the length after / must be a number from 0 to 32")?;
-        let begin = Ipv4Addr::from_bits(first.to_bits() & mask(prefix));
-        if begin != first {
-            return Err(format!("the range begins at {begin}; write {begin}/{prefix}"));
-        }
-        Ok(Self { first, prefix })
-    }
-}
-
-impl fmt::Display for Range {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.first, self.prefix)
-    }
-}
-
-impl TryFrom<String> for Range {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse().map_err(|why| format!("invalid range {text:?}: {why}"))
-    }
-}
-
-impl From<Range> for String {
-    fn from(range: Range) -> Self {
-        range.to_string()
-    }
-}
-
 impl Default for ClusterSettings {
     fn default() -> Self {
-        let service_cidr = Range { first: Ipv4Addr::new(10, 96, 0, 0), prefix: 16 };
-        Self {
-            cluster_cidr: Range { first: Ipv4Addr::new(10, 244, 0, 0), prefix: 16 },
-            service_cidr,
-            cluster_dns: service_cidr.address(DNS_INDEX),
-            cluster_domain: "cluster.local".to_owned(),
-            pod_encryption: false,
-        }
+        Self::new(&Wishes::default()).expect("valid defaults")
     }
 }
 
@@ -211,14 +139,14 @@ impl ClusterSettings {
     /// The wanted settings are invalid.
     pub fn new(wishes: &Wishes) -> Result<Self, Failure> {
         let wanted = wishes.flags.clone().over(wishes.file.clone());
-        let default = Self::default();
-        let service_cidr = wanted.service_cidr.unwrap_or(default.service_cidr);
+        let families = wanted.cluster_cidr.or(wanted.service_cidr).map_or(vec![Family::V4], Ranges::families);
+        let service_cidr = wanted.service_cidr.unwrap_or(Ranges::selected(SERVICES, &families));
         let settings = Self {
-            cluster_cidr: wanted.cluster_cidr.unwrap_or(default.cluster_cidr),
+            cluster_cidr: wanted.cluster_cidr.unwrap_or(Ranges::selected(PODS, &families)),
             service_cidr,
             cluster_dns: wanted.cluster_dns.unwrap_or_else(|| service_cidr.address(DNS_INDEX)),
-            cluster_domain: wanted.cluster_domain.unwrap_or(default.cluster_domain),
-            pod_encryption: wanted.pod_encryption.unwrap_or(default.pod_encryption),
+            cluster_domain: wanted.cluster_domain.unwrap_or_else(|| "cluster.local".to_owned()),
+            pod_encryption: wanted.pod_encryption.unwrap_or(false),
         };
         settings
             .check()
@@ -229,17 +157,28 @@ impl ClusterSettings {
     fn check(&self) -> Result<(), String> {
         let Self { cluster_cidr, service_cidr, cluster_dns, cluster_domain, .. } = self;
         domain(cluster_domain)?;
-        if !(8..=NODE_PREFIX).contains(&cluster_cidr.prefix) {
-            return Err(format!("cluster-cidr {cluster_cidr} must have a length from /8 to /{NODE_PREFIX}"));
+        if cluster_cidr.families() != service_cidr.families() {
+            return Err(format!(
+                "cluster-cidr {cluster_cidr} and service-cidr {service_cidr} must have the same address families"
+            ));
         }
-        if !(12..=28).contains(&service_cidr.prefix) {
-            return Err(format!("service-cidr {service_cidr} must have a length from /12 to /28"));
+        for (pods, services) in cluster_cidr.all().zip(service_cidr.all()) {
+            // Each node gets a /24 or a /64 of the pods' range.
+            let lengths =
+                if pods.family() == Family::V4 { [(8, 24), (12, 28)] } else { [(48, 64), (108, 124)] };
+            for ((name, range), (least, most)) in
+                [("cluster-cidr", pods), ("service-cidr", services)].into_iter().zip(lengths)
+            {
+                if !(least..=most).contains(&range.bits()) {
+                    return Err(format!("{name} {range} must have a length from /{least} to /{most}"));
+                }
+            }
+            if pods.contains(services.first()) || services.contains(pods.first()) {
+                return Err(format!("cluster-cidr {pods} and service-cidr {services} overlap"));
+            }
         }
-        if cluster_cidr.contains(service_cidr.first) || service_cidr.contains(cluster_cidr.first) {
-            return Err(format!("cluster-cidr {cluster_cidr} and service-cidr {service_cidr} overlap"));
-        }
-        let last = Ipv4Addr::from_bits(service_cidr.first.to_bits() | !mask(service_cidr.prefix));
-        if !service_cidr.contains(*cluster_dns)
+        let last = service_cidr.primary().last();
+        if !service_cidr.primary().contains(*cluster_dns)
             || *cluster_dns <= service_cidr.address(1)
             || *cluster_dns == last
         {
@@ -319,10 +258,11 @@ mod tests {
             ("10.96.0.1/16", Err("write 10.96.0.0/16")),
             ("10.96.0.0", Err("it has no length")),
             ("10.96.0.0/33", Err("from 0 to 32")),
-            ("fd00::/64", Err("IPv6")),
-            ("pods/16", Err("not an IPv4 range")),
+            ("10.0.0.0/8, FD00::/64", Ok("10.0.0.0/8,fd00::/64")),
+            ("fd00::/64,10.0.0.0/8", Err("and then one of IPv6")),
+            ("pods/16", Err("not a range")),
         ] {
-            match (text.parse::<Range>(), right) {
+            match (text.parse::<Ranges>(), right) {
                 (Ok(range), Ok(right)) => assert_eq!(range.to_string(), right),
                 (Err(why), Err(part)) => assert!(why.contains(part), "{text}: {why}"),
                 (parsed, _) => panic!("{text}: {parsed:?}"),
@@ -335,6 +275,11 @@ mod tests {
         for (given, part) in [
             (serde_json::json!({"cluster-cidr": "10.1.0.0/25"}), "/24"),
             (serde_json::json!({"service-cidr": "10.1.0.0/29"}), "/28"),
+            (serde_json::json!({"service-cidr": "fd00::/64"}), "/108"),
+            (
+                serde_json::json!({"service-cidr": "fd00::/112", "cluster-cidr": "10.1.0.0/16"}),
+                "same address families",
+            ),
             (serde_json::json!({"service-cidr": "10.244.128.0/20"}), "overlap"),
             (serde_json::json!({"cluster-dns": "10.1.0.10"}), "cluster-dns"),
             (serde_json::json!({"cluster-dns": "10.96.0.1"}), "cluster-dns"),
@@ -354,7 +299,7 @@ mod tests {
         let flags = wanted(serde_json::json!({"service-cidr": "10.30.0.0/16"}));
         let first = ClusterSettings::establish(Some(&dir), &Wishes { flags, file: file.clone() });
         let first = first.expect("valid settings");
-        assert_eq!(first.cluster_dns, Ipv4Addr::new(10, 30, 0, 10), "flags precede the file");
+        assert_eq!(first.cluster_dns, IpAddr::from([10, 30, 0, 10]), "flags precede the file");
         assert_eq!(first.cluster_domain, "corp.example");
         // A file that differs is logged.
         let wishes = Wishes { file: file.clone(), ..Wishes::default() };

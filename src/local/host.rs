@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -16,7 +16,9 @@ use super::layout::{Cluster, Host, Role};
 use super::settings::Settings;
 use super::{containerd, existing, hosts, names, running};
 use crate::compose::{self, Node};
-use crate::config::cluster::Wishes;
+use crate::config::cluster::{Wanted, Wishes};
+use crate::config::features::Features;
+use crate::config::ranges::Ranges;
 use crate::config::scheduler;
 use crate::failure::{Code, Failure, Step};
 
@@ -25,7 +27,7 @@ pub const API_PORT: u16 = 6443;
 /// Port for connections between the servers of a cluster.
 const PEER_PORT: u16 = 6444;
 /// The pods of the only host of a cluster. Other hosts wait for the range that the cluster assigns.
-const ONLY_PODS: &str = "10.244.0.0/24";
+const ONLY_PODS: [&str; 2] = ["10.244.0.0/24", "fd00:10:244::/64"];
 /// How long a host waits until the cluster has a leader again.
 const LEADER_MAX: Duration = Duration::from_secs(20);
 const LEADER_PAUSE: Duration = Duration::from_millis(100);
@@ -50,6 +52,8 @@ pub struct HostProcess {
     scheduler_config: Option<String>,
     #[arg(long, env = "KONTIKI_NODE_MONITOR_GRACE_PERIOD", default_value = "40s")]
     node_monitor_grace_period: jiff::SignedDuration,
+    #[arg(long, env = "KONTIKI_INGRESS_ACCESS_LOG")]
+    ingress_access_log: bool,
 }
 
 /// What the host's process reports to `create` and `start`, one JSON value per line.
@@ -92,6 +96,14 @@ impl HostProcess {
         read.map_err(|error| unusable("KONTIKI_KUBELET_CONFIG", &error.to_string()))
     }
 
+    fn features(&self, settings: &Settings) -> Features {
+        Features {
+            disable: settings.disable.clone(),
+            cloud_provider: None,
+            ingress_access_log: self.ingress_access_log,
+        }
+    }
+
     fn serve(self, cluster: &Cluster, host: &Host) -> Result<(), Failure> {
         let settings = Settings::read(cluster)?;
         let port = settings.selected_port.unwrap_or(settings.api_port);
@@ -99,8 +111,8 @@ impl HostProcess {
         enter(host)?;
         containerd::keep_running(host)?;
         done("runtime", "containerd is running");
-        let inside = TcpListener::bind((Ipv4Addr::UNSPECIFIED, API_PORT))
-            .step("cannot listen on the API port inside the host")?;
+        let address = host.address_in(settings.ip_family.families()[0]);
+        let inside = listen(address, API_PORT).step("cannot listen on the API port inside the host")?;
         let is_first = host.name == cluster.server().name;
         let kubeconfig = if is_first { cluster.kubeconfig() } else { host.dir().join("kubeconfig") };
         let config = compose::ServerConfig {
@@ -110,11 +122,12 @@ impl HostProcess {
             listeners: vec![inside],
             kubeconfig,
             public: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
-            advertise: SocketAddr::from((host.address(), API_PORT)),
+            advertise: SocketAddr::from((address, API_PORT)),
             context: format!("kontiki-{}", cluster.name),
-            node: Some(node(host, &settings, self.kubelet()?)),
-            cluster: Wishes::default(),
-            extra_names: Vec::new(),
+            node: Some(node(host, &settings, self.kubelet()?, self.features(&settings))),
+            features: Some(self.features(&settings)),
+            cluster: Wishes { file: Wanted::of_families(settings.ip_family.families()), ..Wishes::default() },
+            extra_names: Vec::from_iter(address.is_ipv6().then(|| host.address().to_string())),
             access: compose::Access::default(),
             administrator: compose::Administrator::Privileged,
             accept_unreadable_secrets: false,
@@ -125,7 +138,7 @@ impl HostProcess {
                 .transpose()
                 .map_err(|why| unusable("KONTIKI_SCHEDULER_CONFIG", &why))?,
             node_grace: Some(self.node_monitor_grace_period),
-            peers: Some(peers(cluster, host)?),
+            peers: Some(peers(cluster, host, address)?),
         };
         compose::run(async {
             let server = compose::Server::start(config).await?;
@@ -148,7 +161,7 @@ impl HostProcess {
         let config = compose::AgentConfig {
             data_dir: host.dir().join("agent"),
             join: Some(compose::Target::new(&server, &token)?),
-            node: node(host, &settings, self.kubelet()?),
+            node: node(host, &settings, self.kubelet()?, self.features(&settings)),
             cluster: Wishes::default(),
         };
         compose::run(async {
@@ -163,8 +176,16 @@ impl HostProcess {
     }
 }
 
+/// Listens at all addresses of a host that has this one. A socket of IPv6 accepts IPv4 too.
+fn listen(address: IpAddr, port: u16) -> std::io::Result<TcpListener> {
+    TcpListener::bind((
+        if address.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() },
+        port,
+    ))
+}
+
 /// The connections to the other servers. An only server has them too, so that others can join it.
-fn peers(cluster: &Cluster, host: &Host) -> Result<compose::PeersConfig, Failure> {
+fn peers(cluster: &Cluster, host: &Host, address: IpAddr) -> Result<compose::PeersConfig, Failure> {
     let join = match host.name == cluster.server().name {
         true => None,
         false => {
@@ -172,15 +193,16 @@ fn peers(cluster: &Cluster, host: &Host) -> Result<compose::PeersConfig, Failure
             Some(compose::Join::new(&server, &token)?)
         }
     };
-    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PEER_PORT))
-        .step("cannot listen on the peer port inside the host")?;
-    Ok(compose::PeersConfig { listener, address: (host.address(), PEER_PORT).into(), join })
+    let listener = listen(address, PEER_PORT).step("cannot listen on the peer port inside the host")?;
+    Ok(compose::PeersConfig { listener, address: (address, PEER_PORT).into(), join })
 }
 
 /// The URL of a server that admits a host, and the token in one of its files. The first server writes its token when it
 /// starts for the first time.
 fn admitting(newcomer: &Host, file: &str) -> Result<(String, String), Failure> {
     let cluster = newcomer.cluster();
+    let family = Settings::read(cluster)?.ip_family.families()[0];
+    let url = |host: &Host| format!("https://{}", SocketAddr::new(host.address_in(family), API_PORT));
     let began = Instant::now();
     let token = |host: &Host| std::fs::read_to_string(host.dir().join("server").join(file));
     loop {
@@ -189,13 +211,13 @@ fn admitting(newcomer: &Host, file: &str) -> Result<(String, String), Failure> {
         let mut running = others.iter().filter(|host| running(host).is_some());
         let found = running.find_map(|host| Some((host, token(host).ok()?)));
         if let Some((host, token)) = found {
-            return Ok((format!("https://{}:{API_PORT}", host.address()), token));
+            return Ok((url(host), token));
         }
         // A host that has joined needs no server to start.
         if began.elapsed() > SERVER_MAX
             && let Some((host, token)) = others.iter().find_map(|host| Some((host, token(host).ok()?)))
         {
-            return Ok((format!("https://{}:{API_PORT}", host.address()), token));
+            return Ok((url(host), token));
         }
         if began.elapsed() > TOKEN_MAX {
             return Err(Failure::new(Code::TimedOut, "no server of the cluster has started")
@@ -221,15 +243,17 @@ async fn ready(client: kube::Client, host: &Host) -> Result<(), Failure> {
             node => break node.step("cannot read the node")?,
         }
     };
-    let range = node.spec.and_then(|spec| spec.pod_cidr);
-    report(&Milestone::Pods(range.unwrap_or_else(|| ONLY_PODS.to_owned())));
+    let only = Ranges::selected(ONLY_PODS, Settings::read(host.cluster())?.ip_family.families());
+    for range in node.spec.and_then(|spec| spec.pod_cidrs).unwrap_or_else(|| only.texts()) {
+        report(&Milestone::Pods(range));
+    }
     done("node", &format!("{} Ready", host.name));
     Ok(())
 }
 
-fn node(host: &Host, settings: &Settings, kubelet: Option<Kubelet>) -> Node {
+fn node(host: &Host, settings: &Settings, kubelet: Option<Kubelet>, features: Features) -> Node {
     let load = super::about("image load FILE", &host.cluster().name);
-    let dir = host.dir();
+    let (dir, families) = (host.dir(), settings.ip_family.families());
     let (pods_dir, logs_dir) = match host.has_own_root() {
         true => ("/var/lib/kubelet".into(), "/var/log/pods".into()),
         false => (dir.join("kubelet"), dir.join("log/pods")),
@@ -238,8 +262,14 @@ fn node(host: &Host, settings: &Settings, kubelet: Option<Kubelet>) -> Node {
     kubelet.static_pod_path.get_or_insert(dir.join("static-pods"));
     Node {
         name: host.name.clone(),
-        address: host.address().into(),
-        pod_cidr: (hosts(host.cluster()).len() == 1).then(|| ONLY_PODS.to_owned()),
+        address: host.address_in(families[0]),
+        ipv6: None,
+        pod_cidrs: if hosts(host.cluster()).len() == 1 {
+            Ranges::selected(ONLY_PODS, families).texts()
+        } else {
+            Vec::new()
+        },
+        features,
         profile: compose::Profile { kubelet, ..compose::Profile::default() },
         runtime_endpoint: host.runtime_socket(),
         pods_dir,

@@ -1,8 +1,10 @@
 //! The names of a local cluster's files, namespaces, cgroups and addresses. This module only computes names and creates
 //! nothing.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
+
+use netproxy::model::Family;
 
 /// The names of one local cluster.
 #[derive(Debug, Clone)]
@@ -126,6 +128,14 @@ impl Host {
     /// The host's address.
     pub fn address(&self) -> Ipv4Addr {
         Ipv4Addr::new(172, 30, 0, self.number)
+    }
+
+    /// The host's address in a family. The machine always uses that of IPv4.
+    pub fn address_in(&self, family: Family) -> IpAddr {
+        match family {
+            Family::V4 => self.address().into(),
+            Family::V6 => [0xfd00, 0x172, 0x30, 0, 0, 0, 0, u16::from(self.number)].into(),
+        }
     }
 
     /// The cgroup of this host, relative to the root of a hierarchy.

@@ -5,18 +5,20 @@
 
 use std::path::Path;
 
+use netproxy::model::Family;
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 
 use super::layout::{Cluster, Host};
 use super::root;
-use super::settings::Mount;
+use super::settings::{Mount, Settings};
 use super::shell::{run, run_parts};
+use crate::config::cluster::SERVICES;
 use crate::failure::{Failure, Step};
 
 /// The address of the bridge, which clients outside the pod network use, and which leads out of the cluster.
 pub const SWITCH_GATEWAY: &str = "172.30.0.254";
-const SERVICE_CIDR: &str = "10.96.0.0/16";
+const SWITCH_IPV6: &str = "fd00:172:30::fe";
 
 /// Creates the namespace with the bridge if it does not exist.
 ///
@@ -55,12 +57,15 @@ pub fn ensure_pins(cluster: &Cluster) -> Result<(), Failure> {
 ///
 /// # Errors
 /// `ip`, `unshare` or `mount` failed.
-pub fn ensure_host(host: &Host, shared: &[Mount]) -> Result<(), Failure> {
+pub fn ensure_host(host: &Host, settings: &Settings) -> Result<(), Failure> {
     if !host.namespace_file().exists() {
         create_network(host)?;
     }
+    if settings.ip_family.families().contains(&Family::V6) {
+        add_ipv6(host)?;
+    }
     if !has_mounts(host)? {
-        create_mounts(host, shared)?;
+        create_mounts(host, &settings.mounts)?;
     }
     Ok(())
 }
@@ -81,7 +86,7 @@ fn create_network(host: &Host) -> Result<(), Failure> {
     run(&format!("ip -n {net} link set lo up"))?;
     run(&format!("ip -n {net} addr add {}/24 dev eth0", host.address()))?;
     run(&format!("ip -n {net} link set eth0 up"))?;
-    run(&format!("ip -n {net} route add {SERVICE_CIDR} dev eth0"))?;
+    run(&format!("ip -n {net} route add {} dev eth0", SERVICES[0]))?;
     let namespace = format!("--net={}", host.namespace_file().display());
     // An ICMP redirect to a neighbour would use up the rate limit that the rejection by a Service without endpoints
     // needs.
@@ -91,12 +96,24 @@ fn create_network(host: &Host) -> Result<(), Failure> {
     run_parts(&set.chain(settings.iter().map(|setting| &**setting)).collect::<Vec<_>>()).map(drop)
 }
 
+fn add_ipv6(host: &Host) -> Result<(), Failure> {
+    let (switch, net) = (host.cluster().switch(), host.namespace());
+    // Duplicate address detection would delay each new device by a second or two.
+    run(&format!(
+        "nsenter --net=/run/netns/{net} sysctl -q -w net.ipv6.conf.all.forwarding=1 net.ipv6.conf.default.accept_dad=0"
+    ))?;
+    run(&format!("ip -n {switch} addr replace {SWITCH_IPV6}/64 dev br0 nodad"))?;
+    run(&format!("ip -n {net} addr replace {}/64 dev eth0 nodad", host.address_in(Family::V6)))?;
+    run(&format!("ip -n {net} route replace {} dev eth0", SERVICES[1])).map(drop)
+}
+
 /// Lets clients outside the pod network reach the pods of a host.
 ///
 /// # Errors
 /// `ip` failed.
 pub fn route_pods(host: &Host, range: &str) -> Result<(), Failure> {
-    run(&format!("ip -n {} route replace {range} via {}", host.cluster().switch(), host.address())).map(drop)
+    let gateway = host.address_in(if range.contains(':') { Family::V6 } else { Family::V4 });
+    run(&format!("ip -n {} route replace {range} via {gateway}", host.cluster().switch())).map(drop)
 }
 
 /// Creates a mount namespace and binds it to a file, so that a restarted container runtime sees the mounts of

@@ -305,7 +305,9 @@ async fn read_address(to: &Target, client: Client) -> anyhow::Result<Address> {
     let ports = spec.ports.unwrap_or_default();
     let port = select_port(&ports, port.as_deref())
         .ok_or_else(|| anyhow::anyhow!("service {namespace}/{name} has no such port"))?;
-    if let Some(node_port) = port.node_port {
+    // The machine reaches nodes with IPv4, where a Service of IPv6 has no node port.
+    let is_ipv4 = spec.cluster_ip.as_ref().is_some_and(|address| !address.contains(':'));
+    if let Some(node_port) = port.node_port.filter(|_| is_ipv4) {
         return Ok(Address::Node(u16::try_from(node_port)?));
     }
     let address: IpAddr = spec.cluster_ip.unwrap_or_default().parse()?;

@@ -5,12 +5,14 @@ use std::fmt;
 use std::path::{Component, Path, PathBuf};
 use std::str::FromStr;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use netproxy::ProxyMode;
+use netproxy::model::Family;
 use serde::{Deserialize, Serialize};
 
 use super::layout::Cluster;
 use super::published::Published;
+use crate::config::features::Feature;
 use crate::failure::{Code, Failure, Step};
 
 /// The port of the API server on 127.0.0.1 if none is given.
@@ -34,6 +36,30 @@ pub struct Settings {
     pub offline: bool,
     /// Directories and files of the machine that the hosts share.
     pub mounts: Vec<Mount>,
+    /// The address families of nodes, pods and Services.
+    pub ip_family: IpFamily,
+    /// The built-in parts that are switched off.
+    pub disable: Vec<Feature>,
+}
+
+/// The address families of a cluster, with the names that kind has for them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum IpFamily {
+    Ipv4,
+    Ipv6,
+    Dual,
+}
+
+impl IpFamily {
+    /// The primary family is the first.
+    pub fn families(self) -> &'static [Family] {
+        match self {
+            Self::Ipv4 => &[Family::V4],
+            Self::Ipv6 => &[Family::V6],
+            Self::Dual => &[Family::V4, Family::V6],
+        }
+    }
 }
 
 /// A path of the machine that appears in the hosts: `SOURCE:TARGET`.
@@ -65,6 +91,12 @@ pub struct Given {
     /// Share a file or directory of this machine with the hosts: SOURCE:TARGET. May be given more than once.
     #[arg(long = "mount", value_name = "SOURCE:TARGET")]
     mounts: Vec<Mount>,
+    /// Address families of nodes, pods and Services in a new cluster; ipv4 if not given.
+    #[arg(long, env = "KONTIKI_IP_FAMILY", value_enum, value_name = "FAMILY")]
+    ip_family: Option<IpFamily>,
+    /// Switch off a built-in part. Without a value, all parts run again.
+    #[arg(long, value_enum, value_delimiter = ',', num_args = 0..=1, value_name = "PART")]
+    disable: Option<Vec<Feature>>,
 }
 
 impl Default for Settings {
@@ -76,6 +108,8 @@ impl Default for Settings {
             proxy_mode: ProxyMode::Auto,
             offline: false,
             mounts: Vec::new(),
+            ip_family: IpFamily::Ipv4,
+            disable: Vec::new(),
         }
     }
 }
@@ -128,6 +162,8 @@ impl Settings {
             self.api_port = port;
         }
         self.proxy_mode = given.proxy_mode.unwrap_or(self.proxy_mode);
+        self.ip_family = given.ip_family.unwrap_or(self.ip_family);
+        self.disable = given.disable.clone().unwrap_or(self.disable);
         self.offline = given.offline.unwrap_or(self.offline);
         self
     }
@@ -153,6 +189,14 @@ impl Settings {
         }
         if self.offline != wanted.offline {
             changes.push(format!("--offline={}", wanted.offline));
+        }
+        if self.disable != wanted.disable {
+            let names: Vec<String> = wanted
+                .disable
+                .iter()
+                .filter_map(|part| Some(part.to_possible_value()?.get_name().to_owned()))
+                .collect();
+            changes.push(format!("--disable {}", names.join(",")));
         }
         let mounts = wanted.mounts.iter().filter(|mount| !self.mounts.contains(mount));
         changes.extend(mounts.map(|mount| format!("--mount {mount}")));

@@ -217,7 +217,7 @@ fn leave(host: &Host) -> Result<(), Failure> {
     let members = Members::at(&url, &cluster.server().dir().join("server/join-token"))?;
     crate::compose::run(async {
         let membership = members.list().await?;
-        match membership.find_one(&host.address().to_string())? {
+        match membership.find_one(&host.address_in(settings.ip_family.families()[0]).to_string())? {
             Some(member) => members.remove(member).await,
             None => Ok(()),
         }

@@ -109,6 +109,14 @@ impl Start {
         containerd::check()?;
         let before = Settings::read(cluster)?;
         let wanted = before.clone().with(&self.given);
+        if wanted.ip_family != before.ip_family && cluster.server().dir().join("server").exists() {
+            return Err(Failure::new(
+                Code::Conflict,
+                format!("cluster {} has other address families", cluster.name),
+            )
+            .why("they cannot change after its first start")
+            .fix("omit --ip-family, or create a cluster with another name"));
+        }
         for host in hosts {
             if wanted.mounts != before.mounts && network::has_mounts(host)? {
                 return Err(mounted(cluster));
@@ -147,7 +155,7 @@ impl Start {
         network::ensure_pins(cluster)?;
         let one_by_one = std::sync::Mutex::new(());
         let prepare = |host| {
-            network::ensure_host(host, &settings.mounts)?;
+            network::ensure_host(host, &settings)?;
             {
                 // The first host that has a way out creates the one of the cluster.
                 let _turn = one_by_one.lock().expect("no panic while the lock is held");

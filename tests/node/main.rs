@@ -1,4 +1,4 @@
-//! Storage, devices, evictions and scheduling on local clusters. Each test is a shell script in this folder with the commands
+//! Storage, devices, evictions, scheduling and the network on local clusters. Each test is a shell script in this folder with the commands
 //! of a user; `prelude.sh` describes what it can call.
 
 use std::path::Path;
@@ -10,12 +10,24 @@ use tests::local::Local;
 
 /// Plays a script on a new cluster with this number of further nodes. Nothing may be left afterwards.
 fn play(name: &str, agents: u8) -> Result<()> {
+    play_in("ipv4", name, agents)
+}
+
+fn play_projects(name: &str, agents: u8) -> Result<()> {
+    if std::env::var_os("PROJECTS").is_none() {
+        eprintln!("SKIPPED: PROJECTS is not set");
+        return Ok(());
+    }
+    play(name, agents)
+}
+
+fn play_in(family: &str, name: &str, agents: u8) -> Result<()> {
     if let Some(reason) = Local::unfit() {
         eprintln!("SKIPPED: {reason}");
         return Ok(());
     }
     let (here, work) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("node"), tempfile::tempdir()?);
-    let local = Local::create_with_agents(name, agents)?;
+    let local = Local::create_with_agents_and(name, agents, vec![("KONTIKI_IP_FAMILY", family.to_owned())])?;
     let status = Command::new("bash")
         .args(["-c", r#". "$HERE/prelude.sh"; . "$HERE/$0.sh""#, name])
         .env("PATH", format!("{}:{}", kubectl("1.36", work.path())?.display(), std::env::var("PATH")?))
@@ -59,9 +71,25 @@ fn a_database_survives_its_pod_a_drain_and_a_crash() -> Result<()> {
 
 #[test]
 fn the_published_host_path_driver_serves_volumes_and_snapshots() -> Result<()> {
-    if std::env::var_os("PROJECTS").is_none() {
-        eprintln!("SKIPPED: PROJECTS is not set");
-        return Ok(());
-    }
-    play("hostpath", 0)
+    play_projects("hostpath", 0)
+}
+
+#[test]
+fn the_published_suites_for_gateways_and_ingresses_pass() -> Result<()> {
+    play_projects("suites", 1)
+}
+
+#[test]
+fn network_policies_hold_from_the_first_packet_in_a_cluster_of_ipv6() -> Result<()> {
+    play_in("ipv6", "policies", 1)
+}
+
+#[test]
+fn network_load_balancers_get_addresses_of_both_families_that_move() -> Result<()> {
+    play_in("dual", "balancers", 2)
+}
+
+#[test]
+fn network_ingresses_and_gateways_route_requests() -> Result<()> {
+    play("ingress", 1)
 }

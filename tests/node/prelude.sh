@@ -53,3 +53,20 @@ WAITS="image: 'busybox:1.36', command: [sh, -c, 'trap \"echo stopped; exit\" TER
 
 runs() { shows 'Running' field "pod/$1" .status.phase; }
 remove() { kubectl delete --timeout=150s "$@" >/dev/null; }
+
+# outside COMMAND…: runs a command in the network of the hosts, outside the cluster.
+outside() { nsenter "--net=/run/netns/kontiki-${FOLDER##*/}" "$@"; }
+
+# fetch ARGUMENT…: curl from outside the cluster.
+fetch() { outside curl -sSg --noproxy '*' -m 3 "$@"; }
+
+# site NAME NODE: creates a pod and a Service that answer with their name, and at /cgi-bin/env with what they know of a request.
+site() {
+    # shellcheck disable=SC2016
+    kubectl run "$1" --image busybox:1.36 --port 80 --expose \
+        --overrides '{"spec": {"nodeName": "'"$2"'", "terminationGracePeriodSeconds": 0}}' -- sh -c 'mkdir -p /w/cgi-bin /w/$0; cd /w
+            echo $0 | tee index.html >$0/index.html; printf "#!/bin/sh\necho; env" >cgi-bin/env; chmod +x cgi-bin/env; httpd -f' "$1" >/dev/null
+}
+
+# change OBJECT SPEC: changes fields of an object.
+change() { kubectl patch "$1" --type merge -p "spec: $2" >/dev/null; }

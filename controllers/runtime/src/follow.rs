@@ -31,6 +31,7 @@ const WATCH_SECONDS: &str = "290";
 #[derive(Debug, Clone)]
 pub struct Source {
     resource: Resource,
+    namespace: String,
     fields: String,
     labels: String,
     metadata_only: bool,
@@ -41,6 +42,7 @@ impl Source {
     pub fn all(resource: &Resource) -> Source {
         Source {
             resource: resource.clone(),
+            namespace: String::new(),
             fields: String::new(),
             labels: String::new(),
             metadata_only: false,
@@ -50,6 +52,11 @@ impl Source {
     /// The metadata of all objects of a resource.
     pub fn metadata(resource: &Resource) -> Source {
         Source { metadata_only: true, ..Source::all(resource) }
+    }
+
+    /// Only the objects of one namespace.
+    pub fn namespace(self, namespace: &str) -> Source {
+        Source { namespace: namespace.to_owned(), ..self }
     }
 
     /// Only the objects that match a field selector, such as `spec.nodeName=a`.
@@ -66,7 +73,7 @@ impl Source {
         let selectors = [("fieldSelector", self.fields.as_str()), ("labelSelector", self.labels.as_str())];
         let selectors = selectors.into_iter().filter(|(_, selector)| !selector.is_empty());
         let query: Vec<(&str, &str)> = query.iter().copied().chain(selectors).collect();
-        with_query(self.resource.path("", "", ""), &query)
+        with_query(self.resource.path(&self.namespace, "", ""), &query)
     }
 }
 

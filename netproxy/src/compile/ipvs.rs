@@ -20,8 +20,8 @@ mod element;
 mod ledger;
 mod objects;
 
-pub use base::{base, service_rules};
-pub use element::{EncodedElement, SetElement};
+pub use base::base;
+pub use element::SetElement;
 pub use ledger::{Command, Found, Ledger};
 pub use objects::{Objects, Server, ServerKey, objects};
 

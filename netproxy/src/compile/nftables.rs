@@ -1,8 +1,10 @@
 //! Compiles frontends to nftables objects, and changes to atomic transactions.
 //!
-//! The kernel finds the Service of a packet in a verdict map, so the cost of a connection's first packet does not
-//! depend on the number of Services. The chain of the Service selects a backend, and the chain of the backend rewrites
-//! the destination.
+//! Most Services are only elements of shared sets and maps, see `slots`. Neither their changes nor the first packet of a
+//! connection cost more in a larger cluster.
+//!
+//! Client affinity, source ranges and `externalTrafficPolicy: Local` need chains for each Service, which the kernel finds in
+//! a verdict map. The chain of the Service selects a backend, and the chain of the backend rewrites the destination:
 //!
 //! ```text
 //! service-ips        10.96.0.7 . tcp . 80 : goto service/default/web/tcp/http
@@ -13,9 +15,12 @@
 //! ```
 
 mod base;
+mod element;
 mod objects;
+mod slots;
 mod transaction;
 
 pub use base::{MASQUERADE_MARK, Networks, Syntax, TABLE, base, syntax};
-pub use objects::{TableObjects, ipvs_exceptions, table_objects};
-pub use transaction::transaction;
+pub use element::{Element, Field, bytes};
+pub use objects::{LOOPS, ipvs_exceptions, table_objects};
+pub use transaction::{ElementChange, TableObjects, Transaction};

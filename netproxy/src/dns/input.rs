@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use super::zone::{EndpointRecord, ServiceRecords};
-use crate::model::Protocol;
+use crate::model::{Protocol, protocol};
 
 /// Returns the records of a Service.
 pub fn records_of_service(service: &Service) -> ServiceRecords {
@@ -62,15 +62,6 @@ pub fn records_of_slice(slice: &EndpointSlice) -> Vec<EndpointRecord> {
 fn hostname_of(address: IpAddr) -> String {
     let dashed = address.to_string().replace(['.', ':'], "-");
     if dashed.ends_with('-') { dashed + "0" } else { dashed }
-}
-
-fn protocol(name: Option<&str>) -> Option<Protocol> {
-    match name.unwrap_or("TCP") {
-        "TCP" => Some(Protocol::Tcp),
-        "UDP" => Some(Protocol::Udp),
-        "SCTP" => Some(Protocol::Sctp),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

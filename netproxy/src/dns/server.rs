@@ -2,21 +2,25 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, RwLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use hickory_proto::op::ResponseCode;
+use futures::FutureExt as _;
+use hickory_proto::op::{Message, ResponseCode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use super::cache::Cache;
 use super::clients::Clients;
-use super::forward::{self, PACKET_MAX};
+use super::counts::Counts;
+use super::forward::{self, PACKET_MAX, Routes};
 use super::message::{self, Outcome};
 use super::zone::Zone;
 
-/// Maximum number of concurrent UDP queries; further ones wait. Each holds at most a packet and a socket.
+/// Maximum number of queries that wait for other resolvers; further ones fail. Each holds at most a packet and a socket.
 const QUERIES_MAX: usize = 512;
 /// Maximum number of concurrent TCP connections.
 const CONNECTIONS_MAX: usize = 128;
@@ -28,6 +32,10 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 pub struct Resolver {
     zone: RwLock<Zone>,
     upstreams: RwLock<Vec<SocketAddr>>,
+    routes: RwLock<Routes>,
+    cache: RwLock<Cache>,
+    forwarding: Semaphore,
+    counts: Arc<Counts>,
     clients: Clients,
 }
 
@@ -60,7 +68,25 @@ impl Sockets {
 impl Resolver {
     /// Creates a resolver that forwards queries for names outside the zone to `upstreams`, in this order.
     pub fn new(zone: Zone, upstreams: Vec<SocketAddr>) -> Self {
-        Self { zone: RwLock::new(zone), upstreams: RwLock::new(upstreams), clients: Clients::All }
+        Self {
+            zone: RwLock::new(zone),
+            upstreams: RwLock::new(upstreams),
+            routes: RwLock::default(),
+            cache: RwLock::default(),
+            forwarding: Semaphore::new(QUERIES_MAX),
+            counts: Arc::default(),
+            clients: Clients::All,
+        }
+    }
+
+    pub(crate) fn counted_in(self, counts: Arc<Counts>) -> Self {
+        Self { counts, ..self }
+    }
+
+    /// Sets the resolvers of domains, which precede the upstreams.
+    pub(super) fn route(&self, routes: Routes) {
+        *self.routes.write().expect("no holder of the routes panics") = routes;
+        *self.cache.write().expect("no holder of the cache panics") = Cache::default();
     }
 
     /// Answers these clients only. Others are refused.
@@ -81,13 +107,14 @@ impl Resolver {
     }
 
     async fn reply(&self, query: &[u8], client: IpAddr, datagram: bool) -> Option<Vec<u8>> {
+        let began = Instant::now();
         let outcome = if self.clients.include(client) {
             message::answer(&self.zone.read().expect("no holder of the zone panics"), query, datagram)
         } else {
             message::refused(query, datagram)
         };
-        match outcome {
-            Outcome::Forward(request) => match self.forward(query, datagram).await {
+        let reply = match outcome {
+            Outcome::Forward(request) => match self.forward(&request, query, datagram).await {
                 Some(reply) => Some(reply),
                 None => bytes(message::encoded(
                     message::failure(&request, ResponseCode::ServFail),
@@ -96,16 +123,36 @@ impl Resolver {
                 )),
             },
             Outcome::Alias(alias) => {
-                let found = self.forward(&alias.lookup()?, datagram).await;
+                let lookup = alias.lookup()?;
+                let found = self.forward(&Message::from_vec(&lookup).ok()?, &lookup, datagram).await;
                 bytes(alias.resolved(found.as_deref(), datagram))
             }
             outcome => bytes(outcome),
-        }
+        }?;
+        self.counts.answered(&reply, client, datagram, began.elapsed());
+        Some(reply)
     }
 
-    async fn forward(&self, query: &[u8], datagram: bool) -> Option<Vec<u8>> {
-        let upstreams = self.upstreams.read().expect("no holder of the list panics").clone();
-        forward::ask(&upstreams, query, datagram).await
+    async fn forward(&self, query: &Message, encoded: &[u8], datagram: bool) -> Option<Vec<u8>> {
+        let cached = self.cache.read().expect("no holder of the cache panics").get(query);
+        if let Some(reply) = cached {
+            self.counts.hits[usize::from(reply.answers.is_empty())].fetch_add(1, Relaxed);
+            return bytes(message::encoded(reply, query, datagram));
+        }
+        let Ok(_permit) = self.forwarding.try_acquire() else {
+            self.counts.rejects.fetch_add(1, Relaxed);
+            return None;
+        };
+        self.counts.misses.fetch_add(1, Relaxed);
+        let routed =
+            self.routes.read().expect("no holder of the routes panics").of(&query.queries.first()?.name);
+        let servers =
+            routed.unwrap_or_else(|| self.upstreams.read().expect("no holder of the list panics").clone());
+        let reply = Box::pin(forward::ask(&servers, encoded, datagram)).await?;
+        let mut cache = self.cache.write().expect("no holder of the cache panics");
+        cache.put(query, &reply);
+        self.counts.entries.store(cache.count() as u64, Relaxed);
+        Some(reply)
     }
 }
 
@@ -141,26 +188,27 @@ pub fn system_resolvers(own: IpAddr) -> Vec<SocketAddr> {
 }
 
 async fn serve_udp(resolver: Arc<Resolver>, socket: Arc<UdpSocket>) {
-    let permits = Arc::new(Semaphore::new(QUERIES_MAX));
     let mut packet = vec![0; PACKET_MAX];
     loop {
         let Ok((length, from)) = socket.recv_from(&mut packet).await else { continue };
-        let Ok(permit) = permits.clone().acquire_owned().await else { return };
-        let (resolver, socket, query) = (resolver.clone(), socket.clone(), packet[..length].to_vec());
-        tokio::spawn(async move {
-            if let Some(reply) = resolver.reply(&query, from.ip(), true).await {
-                // If the reply cannot be sent, the client repeats its query.
-                let _ = socket.send_to(&reply, from).await;
+        let (resolver, query) = (resolver.clone(), packet[..length].to_vec());
+        let mut replying = Box::pin(async move { resolver.reply(&query, from.ip(), true).await });
+        // Only a query that waits for another resolver gets a task. If a reply cannot be sent, the client repeats its query.
+        match (&mut replying).now_or_never() {
+            Some(Some(reply)) => drop(socket.send_to(&reply, from).await),
+            Some(None) => {}
+            None => {
+                let socket = socket.clone();
+                tokio::spawn(async move { socket.send_to(&replying.await?, from).await.ok() });
             }
-            drop(permit);
-        });
+        }
     }
 }
 
 async fn serve_tcp(resolver: Arc<Resolver>, listener: TcpListener) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let Ok((stream, from)) = listener.accept().await else { continue };
+        let (stream, from) = crate::listen::accept(&listener).await;
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         let resolver = resolver.clone();
         tokio::spawn(async move {
@@ -175,11 +223,11 @@ async fn serve_connection(resolver: &Resolver, mut stream: TcpStream, client: Ip
     loop {
         let Ok(length) = tokio::time::timeout(IDLE_MAX, stream.read_u16()).await else { return Ok(()) };
         let mut query = vec![0; usize::from(length?)];
-        stream.read_exact(&mut query).await?;
+        tokio::time::timeout(IDLE_MAX, stream.read_exact(&mut query)).await??;
         let Some(reply) = resolver.reply(&query, client, false).await else { return Ok(()) };
         let length = u16::try_from(reply.len()).map_err(io::Error::other)?;
-        stream.write_u16(length).await?;
-        stream.write_all(&reply).await?;
+        tokio::time::timeout(IDLE_MAX, stream.write_all(&[&length.to_be_bytes()[..], &reply].concat()))
+            .await??;
     }
 }
 

@@ -97,6 +97,7 @@ pub struct Zone {
     servers: Vec<IpAddr>,
     /// Whether all existing Services and EndpointSlices have been added.
     is_complete: bool,
+    namespaces: BTreeSet<String>,
     services: BTreeMap<ServiceId, ServiceRecords>,
     endpoints: BTreeMap<ServiceId, BTreeMap<String, Vec<EndpointRecord>>>,
     names_of_address: HashMap<IpAddr, BTreeSet<Owner>>,
@@ -123,6 +124,7 @@ impl Zone {
             domain: domain.trim_end_matches('.').to_ascii_lowercase(),
             servers: Vec::new(),
             is_complete: true,
+            namespaces: BTreeSet::new(),
             services: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             names_of_address: HashMap::new(),
@@ -151,6 +153,12 @@ impl Zone {
     /// The cluster's domain.
     pub fn domain(&self) -> &str {
         &self.domain
+    }
+
+    /// Adds or removes a namespace. One with Services exists in any case.
+    pub fn set_namespace(&mut self, name: &str, exists: bool) {
+        self.namespaces.remove(name);
+        self.namespaces.extend(exists.then(|| name.to_owned()));
     }
 
     /// Adds or replaces the records of a Service; `None` removes them.
@@ -240,7 +248,11 @@ impl Zone {
     fn namespace(&self, namespace: &str) -> Answer {
         let first = ServiceId { namespace: namespace.to_owned(), name: String::new() };
         let known = self.services.range(first..).next().is_some_and(|(id, _)| id.namespace == namespace);
-        if known { Answer::Records(Vec::new()) } else { Answer::NoSuchName }
+        if known || self.namespaces.contains(namespace) {
+            Answer::Records(Vec::new())
+        } else {
+            Answer::NoSuchName
+        }
     }
 
     fn pod(&self, namespace: &str, dashed: &str, question: Question) -> Answer {

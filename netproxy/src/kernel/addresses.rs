@@ -93,11 +93,17 @@ pub(crate) fn list(route: &mut Netlink) -> io::Result<Vec<(Device, IpAddr)>> {
     Ok(answers.iter().filter_map(|answer| decode(answer)).collect())
 }
 
-/// Whether this network namespace has an address without a time limit.
-pub(crate) fn is_permanent(route: &mut Netlink, address: IpAddr) -> io::Result<bool> {
+/// Whether this network namespace has an address without a time limit, on another device than `ignored`.
+pub(crate) fn is_permanent(
+    route: &mut Netlink,
+    address: IpAddr,
+    ignored: Option<Device>,
+) -> io::Result<bool> {
     let request = Request { kind: GET_ADDRESS, flags: 0, body: vec![0; ADDRESS_HEADER] };
     let answers = route.query(&request, true)?;
-    let mut found = answers.iter().filter(|answer| decode(answer).is_some_and(|(_, own)| own == address));
+    let mut found = answers.iter().filter(|answer| {
+        decode(answer).is_some_and(|(device, own)| own == address && Some(device) != ignored)
+    });
     Ok(found
         .any(|answer| number(&answer[ADDRESS_HEADER..], FLAGS).is_some_and(|flags| flags & PERMANENT != 0)))
 }

@@ -1,7 +1,6 @@
 //! Programs IPVS over netlink: virtual servers over generic netlink, addresses over rtnetlink and set elements over
 //! nfnetlink. Everything else of nftables is done with the `nft` program.
 
-mod elements;
 mod servers;
 
 use servers::Family as IpvsFamily;
@@ -10,12 +9,14 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use netlink_sys::protocols::{NETLINK_GENERIC, NETLINK_NETFILTER, NETLINK_ROUTE};
+use netlink_sys::protocols::{NETLINK_GENERIC, NETLINK_ROUTE};
 
 use super::addresses::{self, Device};
 use super::netlink::{Netlink, Request};
-use super::{Kernel, Nft, settings};
+use super::settings;
+use super::tables::{ELEMENTS_MAX, Tables};
 use crate::compile::ipvs::{Command, DEVICE, Found, ServerKey};
+use crate::compile::nftables::{TABLE, Transaction};
 
 /// Kernel settings of the network namespace that Services need.
 const SETTINGS: [(&str, &str); 3] = [
@@ -32,11 +33,9 @@ const SETTINGS: [(&str, &str); 3] = [
 pub struct Ipvs {
     generic: Netlink,
     route: Netlink,
-    netfilter: Netlink,
+    tables: Tables,
     family: IpvsFamily,
     device: Device,
-    nft: Nft,
-    script_bytes: u64,
 }
 
 impl Ipvs {
@@ -54,8 +53,7 @@ impl Ipvs {
                 .map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
         }
         settings::tune_connection_reuse();
-        let netfilter = Netlink::open(NETLINK_NETFILTER)?;
-        Ok(Self { generic, route, netfilter, family, device, nft: Nft, script_bytes: 0 })
+        Ok(Self { generic, route, tables: Tables::open()?, family, device })
     }
 
     /// Returns whether the network namespace of the calling thread contains the dummy device of an earlier run.
@@ -69,7 +67,7 @@ impl Ipvs {
 
     /// Returns the number of bytes sent.
     pub fn sent_bytes(&self) -> u64 {
-        self.generic.sent_bytes() + self.route.sent_bytes() + self.netfilter.sent_bytes() + self.script_bytes
+        self.generic.sent_bytes() + self.route.sent_bytes() + self.tables.sent_bytes()
     }
 
     /// The dummy device that has the Services' addresses.
@@ -123,7 +121,7 @@ impl Ipvs {
     pub fn execute(&mut self, commands: &[Command]) -> io::Result<()> {
         for commands in commands.chunk_by(|one, next| Channel::of(one) == Channel::of(next)) {
             match Channel::of(&commands[0]) {
-                Channel::Elements => elements::change(&mut self.netfilter, commands)?,
+                Channel::Elements => self.change_elements(commands)?,
                 Channel::Servers => self.family.change(&mut self.generic, commands)?,
                 Channel::Addresses => self.change_addresses(commands)?,
             }
@@ -131,16 +129,24 @@ impl Ipvs {
         Ok(())
     }
 
-    /// Executes a script of nftables commands in one transaction.
+    fn change_elements(&mut self, commands: &[Command]) -> io::Result<()> {
+        let changes = commands.iter().map(|command| match command {
+            Command::AddElement(element) => element.change(true),
+            Command::RemoveElement(element) => element.change(false),
+            other => unreachable!("{other:?} does not change an element"),
+        });
+        changes
+            .collect::<Vec<_>>()
+            .chunks(ELEMENTS_MAX)
+            .try_for_each(|changes| self.tables.change_elements(TABLE, changes))
+    }
+
+    /// Changes the nftables table.
     ///
     /// # Errors
-    /// The script was rejected; nothing was changed.
-    pub async fn script(&mut self, script: &str) -> io::Result<()> {
-        if script.is_empty() {
-            return Ok(());
-        }
-        self.script_bytes += script.len() as u64;
-        self.nft.apply(script).await
+    /// The transaction was rejected; nothing was changed.
+    pub async fn commit(&mut self, transaction: &Transaction) -> io::Result<()> {
+        self.tables.commit(transaction).await
     }
 
     /// Returns those of the given backends that have no connections or do not exist any more.

@@ -6,8 +6,9 @@ use std::process::Stdio;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use super::Kernel;
+use crate::compile::nftables::{TABLE, TableObjects, syntax};
 use crate::diff::StaleFlow;
+use crate::model::Family;
 
 /// Runs `nft` and `conntrack`.
 #[derive(Debug, Default, Clone, Copy)]
@@ -16,8 +17,35 @@ pub struct Nft;
 /// Directories with administrative tools, which may be missing in the search path of a system service.
 const TOOL_FOLDERS: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin";
 
-impl Kernel for Nft {
-    async fn apply(&mut self, script: &str) -> io::Result<()> {
+impl Nft {
+    /// Returns commands that put the clients with an affinity back into those sets of `objects` that the kernel has now.
+    pub(crate) async fn affinities(self, family: Family, objects: &TableObjects) -> io::Result<String> {
+        let (ip, mut script) = (syntax(family).ip, String::new());
+        if objects.sets.is_empty() {
+            return Ok(script);
+        }
+        let output = tool("nft").args(["-j", "list", "sets", ip]).output().await?;
+        // Services work without the old entries, and `nft` can be built without JSON.
+        let listed: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        for set in listed["nftables"].as_array().into_iter().flatten().map(|entry| &entry["set"]) {
+            let name =
+                set["name"].as_str().filter(|name| set["table"] == TABLE && objects.sets.contains_key(*name));
+            let (Some(name), Some(entries)) = (name, set["elem"].as_array()) else { continue };
+            for entry in entries {
+                if let (Some(client), Some(seconds @ 1..)) =
+                    (entry["elem"]["val"].as_str(), entry["elem"]["expires"].as_u64())
+                {
+                    script.push_str(&format!(
+                        "add element {ip} {TABLE} {name} {{ {client} expires {seconds}s }}\n"
+                    ));
+                }
+            }
+        }
+        Ok(script)
+    }
+
+    /// Executes a script of nftables commands in one transaction.
+    pub(crate) async fn apply(self, script: &str) -> io::Result<()> {
         let mut child = tool("nft").args(["-f", "-"]).stdin(Stdio::piped()).spawn()?;
         let mut input = child.stdin.take().expect("a piped stdin");
         input.write_all(script.as_bytes()).await?;
@@ -30,7 +58,8 @@ impl Kernel for Nft {
         Err(io::Error::other(format!("nft rejected the rules: {}", why.trim())))
     }
 
-    async fn delete_flow(&mut self, flow: &StaleFlow) -> io::Result<()> {
+    /// Deletes the connection tracking entries that match `flow`.
+    pub(crate) async fn delete_flow(self, flow: &StaleFlow) -> io::Result<()> {
         let mut arguments = vec!["-D".to_owned(), "-p".to_owned(), "udp".to_owned()];
         if let Some(frontend) = flow.frontend {
             arguments.extend(["--orig-dst".to_owned(), frontend.ip().to_string()]);

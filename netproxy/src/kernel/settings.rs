@@ -19,6 +19,8 @@ const TIMEOUTS: [(&str, u64); 2] = [
     ("proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established", 86_400),
     ("proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait", 3_600),
 ];
+/// Otherwise a packet outside the TCP window is not translated, and its receiver resets the connection.
+const LIBERAL: &str = "proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal";
 const CONNECTION_REUSE: &str = "proc/sys/net/ipv4/vs/conn_reuse_mode";
 
 /// Sets the size and the timeouts of the connection tracking table.
@@ -35,10 +37,31 @@ pub fn tune_connection_reuse() {
     }
 }
 
+/// Lets nftables see packets between the pods of this node, which a bridge forwards.
+pub fn filter_bridges() {
+    for name in
+        ["proc/sys/net/bridge/bridge-nf-call-iptables", "proc/sys/net/bridge/bridge-nf-call-ip6tables"]
+    {
+        if let Err(error) = set(Path::new("/"), name, 1) {
+            tracing::error!(setting = name, %error, "NetworkPolicies do not apply between the pods of this node; run: modprobe br_netfilter");
+        }
+    }
+}
+
+/// Keeps the addresses of IPVS's dummy device out of ARP. Otherwise every node would answer for a load balancer.
+pub fn hide_dummy_addresses() {
+    for (name, value) in
+        [("proc/sys/net/ipv4/conf/all/arp_ignore", 1), ("proc/sys/net/ipv4/conf/all/arp_announce", 2)]
+    {
+        report(name, raise(Path::new("/"), name, value));
+    }
+}
+
 fn tune(root: &Path, cpus: u64) {
     let entries = (cpus * ENTRIES_PER_CPU).clamp(ENTRIES_MIN, ENTRIES_MAX);
     report(TABLE, raise(root, TABLE, entries));
     report(BUCKETS, raise(root, BUCKETS, entries / ENTRIES_PER_BUCKET));
+    report(LIBERAL, set(root, LIBERAL, 1));
     for (name, seconds) in TIMEOUTS {
         report(name, set(root, name, seconds));
     }

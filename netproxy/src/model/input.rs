@@ -8,7 +8,12 @@ use k8s_openapi::api::discovery::v1 as discovery;
 
 use super::{Port, Protocol, Range, Service, ServiceId};
 
+/// The condition in which the built-in load balancer reports on a Service.
+pub const BALANCER_CONDITION: &str = "kontiki.local/LoadBalancer";
+/// The namespace of the Services that lead to the ingress proxy, and of its configuration.
+pub const INGRESS_NAMESPACE: &str = "kontiki-ingress";
 const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
+const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 const HEADLESS: &str = "None";
 /// The API's default for Services with client affinity and no timeout.
@@ -29,6 +34,16 @@ pub struct Endpoint {
     pub ready: bool,
     /// The backend is terminating and still accepts connections.
     pub serving_while_terminating: bool,
+    /// The clients that should prefer this backend.
+    pub hints: Hints,
+}
+
+/// Names of nodes and zones, which follow from `trafficDistribution`.
+#[allow(missing_docs, reason = "described above")]
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct Hints {
+    pub nodes: Vec<String>,
+    pub zones: Vec<String>,
 }
 
 /// One EndpointSlice as a list of backends.
@@ -46,7 +61,12 @@ pub struct Slice {
 /// ExternalName, or assigned to another proxy.
 pub fn service(service: &core::Service) -> Option<Service> {
     let id = id_of(service.metadata.namespace.as_ref()?, service.metadata.name.as_ref()?);
-    if service.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(PROXY_NAME_LABEL)) {
+    if service
+        .metadata
+        .labels
+        .as_ref()
+        .is_some_and(|labels| labels.contains_key(PROXY_NAME_LABEL) || labels.contains_key(HEADLESS_LABEL))
+    {
         return None;
     }
     let spec = service.spec.as_ref()?;
@@ -55,10 +75,20 @@ pub fn service(service: &core::Service) -> Option<Service> {
         return None;
     }
     let cluster = spec.cluster_ips.clone().unwrap_or_else(|| spec.cluster_ip.iter().cloned().collect());
-    let balancer = balancer_addresses(service);
+    let balancer = balancer_addresses(service, false);
+    let mut conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let is_built_in =
+        conditions.any(|condition| condition.type_ == BALANCER_CONDITION && condition.status == "True");
     let mut external = addresses(spec.external_ips.iter().flatten());
     external.extend(&balancer);
     Some(Service {
+        hosted: if is_built_in { balancer_addresses(service, true) } else { Vec::new() },
+        is_announced: is_built_in,
+        is_ingress: id.namespace == INGRESS_NAMESPACE && spec.selector.is_none(),
+        health_port: spec
+            .health_check_node_port
+            .and_then(|port| u16::try_from(port).ok())
+            .filter(|port| *port != 0),
         id,
         cluster: addresses(cluster.iter()),
         external,
@@ -76,14 +106,14 @@ pub fn service(service: &core::Service) -> Option<Service> {
     })
 }
 
-fn balancer_addresses(service: &core::Service) -> Vec<IpAddr> {
+fn balancer_addresses(service: &core::Service, is_proxy: bool) -> Vec<IpAddr> {
     let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     let ingress = balancer.and_then(|balancer| balancer.ingress.as_ref()).into_iter().flatten();
     // A load balancer in proxy mode terminates connections itself, so the node must not bypass it.
-    let virtual_addresses = ingress
-        .filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"))
+    let selected = ingress
+        .filter(|ingress| (ingress.ip_mode.as_deref() == Some("Proxy")) == is_proxy)
         .filter_map(|ingress| ingress.ip.as_ref());
-    addresses(virtual_addresses)
+    addresses(selected)
 }
 
 fn addresses<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<IpAddr> {
@@ -108,7 +138,8 @@ fn port(port: &core::ServicePort) -> Option<Port> {
     })
 }
 
-fn protocol(name: Option<&str>) -> Option<Protocol> {
+/// The protocol with this name in the API.
+pub fn protocol(name: Option<&str>) -> Option<Protocol> {
     match name.unwrap_or("TCP") {
         "TCP" => Some(Protocol::Tcp),
         "UDP" => Some(Protocol::Udp),
@@ -139,12 +170,20 @@ pub fn slice(slice: &discovery::EndpointSlice) -> Option<Slice> {
                 protocol,
                 address: SocketAddr::new(address, number),
                 node: endpoint.node_name.clone(),
+                hints: endpoint.hints.as_ref().map(hints).unwrap_or_default(),
                 ready: conditions.ready != Some(false),
                 serving_while_terminating: terminating && conditions.serving != Some(false),
             });
         }
     }
     Some(Slice { service, name: slice.metadata.name.clone()?, endpoints })
+}
+
+fn hints(hints: &discovery::EndpointHints) -> Hints {
+    Hints {
+        nodes: hints.for_nodes.iter().flatten().map(|node| node.name.clone()).collect(),
+        zones: hints.for_zones.iter().flatten().map(|zone| zone.name.clone()).collect(),
+    }
 }
 
 fn id_of(namespace: &str, name: &str) -> ServiceId {

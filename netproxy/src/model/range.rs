@@ -41,6 +41,18 @@ impl Range {
         self.address
     }
 
+    /// The last address.
+    pub fn last(self) -> IpAddr {
+        match self.address {
+            IpAddr::V4(address) => {
+                IpAddr::V4((address.to_bits() | u32::MAX.unbounded_shr(self.bits.into())).into())
+            }
+            IpAddr::V6(address) => {
+                IpAddr::V6((address.to_bits() | u128::MAX.unbounded_shr(self.bits.into())).into())
+            }
+        }
+    }
+
     /// The number of leading bits that are significant.
     pub fn bits(self) -> u8 {
         self.bits

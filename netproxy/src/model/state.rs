@@ -1,24 +1,98 @@
 //! All Services and EndpointSlices that the proxy knows, and the frontends that follow from them.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 
-use super::{Backends, Endpoint, Family, Frontend, Guard, Port, Service, ServiceId, Slice};
+use super::{Backends, Endpoint, Family, Frontend, Guard, Hints, Port, Protocol, Service, ServiceId, Slice};
+
+type Socket = (IpAddr, Protocol, u16);
+
+/// Why a Service wants an address. Addresses that were allocated precede those that a user has written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Claim {
+    Fixed,
+    Cluster,
+    Balancer,
+    External,
+}
 
 /// Services and their EndpointSlices.
 #[derive(Debug, Default)]
 pub struct State {
+    /// The addresses of this node, at most one per family. They are set before the first Service.
+    pub addresses: Vec<IpAddr>,
+    /// The zone of this node.
+    pub zone: String,
     services: BTreeMap<ServiceId, Service>,
     slices: BTreeMap<ServiceId, BTreeMap<String, Slice>>,
+    /// The API lets several Services have the same external address and port. The first one gets the packets.
+    claims: BTreeMap<Socket, Vec<(Claim, ServiceId)>>,
+}
+
+/// What load balancers need to know about a Service.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct Exposure {
+    /// The addresses that one of the nodes announces.
+    pub announced: Vec<IpAddr>,
+    /// With `externalTrafficPolicy: Local`, the nodes with ready backends and the number of these.
+    pub nodes: Option<BTreeMap<String, usize>>,
+    /// The port at which each node says whether it has backends.
+    pub health_port: Option<u16>,
 }
 
 impl State {
-    /// Adds or replaces a Service; `None` removes it.
-    pub fn set_service(&mut self, id: ServiceId, service: Option<Service>) {
-        match service {
-            Some(service) => self.services.insert(id, service),
-            None => self.services.remove(&id),
-        };
+    /// Keeps Services away from the addresses of a frontend that belongs to none of them.
+    pub fn reserve(&mut self, Frontend { cluster, port, .. }: &Frontend) {
+        for address in cluster {
+            self.claims
+                .insert((*address, port.protocol, port.port), vec![(Claim::Fixed, ServiceId::default())]);
+        }
+    }
+
+    /// Adds or replaces a Service; `None` removes it. Returns the Services whose frontends may have changed.
+    pub fn set_service(&mut self, id: ServiceId, service: Option<Service>) -> BTreeSet<ServiceId> {
+        let mut changed = BTreeSet::from([id.clone()]);
+        for (socket, _) in self.services.remove(&id).iter().flat_map(claims) {
+            let all = self.claims.entry(socket).or_default();
+            all.retain(|(_, owner)| *owner != id);
+            match all.first() {
+                Some((_, owner)) => drop(changed.insert(owner.clone())),
+                None => drop(self.claims.remove(&socket)),
+            }
+        }
+        let Some(mut service) = service else { return changed };
+        service.hosted.retain(|address| self.addresses.contains(address));
+        service.external.extend(&service.hosted);
+        service.balancer.extend(&service.hosted);
+        for (socket, claim) in claims(&service) {
+            let all = self.claims.entry(socket).or_insert_with(|| Vec::with_capacity(1));
+            changed.extend(all.first().map(|(_, owner)| owner.clone()));
+            all.push((claim, id.clone()));
+            all.sort();
+        }
+        self.services.insert(id, service);
+        changed
+    }
+
+    /// Returns what load balancers need to know about a Service.
+    pub fn exposure(&self, id: &ServiceId) -> Exposure {
+        let Some(service) = self.services.get(id) else { return Exposure::default() };
+        let nodes = service.external_local.then(|| {
+            let endpoints =
+                self.slices.get(id).into_iter().flat_map(BTreeMap::values).flat_map(|slice| &slice.endpoints);
+            let family = service.cluster.first().copied().map(Family::of);
+            let ready = endpoints
+                .filter(|endpoint| endpoint.ready && Some(Family::of(endpoint.address.ip())) == family);
+            let pods: BTreeSet<_> =
+                ready.filter_map(|endpoint| Some((endpoint.node.as_ref()?, endpoint.address.ip()))).collect();
+            let mut nodes = BTreeMap::new();
+            pods.into_iter().for_each(|(node, _)| *nodes.entry(node.clone()).or_default() += 1);
+            nodes
+        });
+        let announced = if service.is_announced { service.balancer.as_slice() } else { &[] };
+        let announced =
+            announced.iter().copied().filter(|address| !service.hosted.contains(address)).collect();
+        Exposure { announced, nodes, health_port: service.health_port }
     }
 
     /// Adds or replaces an EndpointSlice.
@@ -54,18 +128,15 @@ impl State {
     }
 
     fn frontend(&self, service: &Service, port: &Port, family: Family, node: &str) -> Option<Frontend> {
-        let of_family = |addresses: &[std::net::IpAddr]| {
-            addresses.iter().copied().filter(|address| Family::of(*address) == family).collect::<Vec<_>>()
+        let owned = |addresses: &[IpAddr], wanted: &[Claim]| -> Vec<IpAddr> {
+            let owns = |address: &IpAddr| {
+                let (claim, owner) = &self.claims[&(*address, port.protocol, port.port)][0];
+                Family::of(*address) == family && wanted.contains(claim) && *owner == service.id
+            };
+            addresses.iter().copied().filter(owns).collect()
         };
-        let cluster = of_family(&service.cluster);
-        if cluster.is_empty() {
-            return None;
-        }
-        let endpoints: Vec<&Endpoint> = self.endpoints(service, port, family).collect();
-        let all = usable(&endpoints);
-        let local: Vec<&Endpoint> =
-            endpoints.iter().copied().filter(|endpoint| endpoint.node.as_deref() == Some(node)).collect();
-        let local = usable(&local);
+        service.cluster.iter().find(|address| Family::of(**address) == family)?;
+        let (all, local) = self.backends(service, port, family, node);
         let chosen = |only_local: bool| match (only_local, all.is_empty(), local.is_empty()) {
             (_, true, _) => Backends::Reject,
             (false, false, _) => Backends::To(all.clone()),
@@ -74,17 +145,39 @@ impl State {
         };
         Some(Frontend {
             service: service.id.clone(),
-            port: port.clone(),
+            port: Port { node_port: port.node_port.filter(|_| !service.is_ingress), ..port.clone() },
             family,
-            external: of_family(&service.external),
-            guard: guard(service, family),
-            cluster,
+            cluster: owned(&service.cluster, &[Claim::Cluster]),
+            external: owned(&service.external, &[Claim::Balancer, Claim::External]),
+            hosted: owned(&service.hosted, &[Claim::Balancer]).pop(),
+            guard: guard(service, owned(&service.balancer, &[Claim::Balancer]), family),
             affinity: service.affinity,
             internal: chosen(service.internal_local),
             outside: chosen(service.external_local),
             anywhere: chosen(false),
             external_local: service.external_local,
         })
+    }
+
+    /// Returns the backends for the traffic policies `Cluster` and `Local`.
+    fn backends(
+        &self,
+        service: &Service,
+        port: &Port,
+        family: Family,
+        node: &str,
+    ) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
+        if service.is_ingress {
+            let own = self.addresses.iter().copied().find(|address| Family::of(*address) == family);
+            let own = Vec::from_iter(own.zip(port.node_port).map(SocketAddr::from));
+            return (own.clone(), own);
+        }
+        let endpoints: Vec<&Endpoint> = self.endpoints(service, port, family).collect();
+        let local: Vec<&Endpoint> =
+            endpoints.iter().copied().filter(|endpoint| endpoint.node.as_deref() == Some(node)).collect();
+        let near = hinted(&endpoints, node, |hints| &hints.nodes)
+            .or_else(|| hinted(&endpoints, &self.zone, |hints| &hints.zones));
+        (usable(&near.unwrap_or(endpoints)), usable(&local))
     }
 
     fn endpoints<'a>(
@@ -106,12 +199,40 @@ impl State {
     }
 }
 
+fn claims(service: &Service) -> Vec<(Socket, Claim)> {
+    let lists = [
+        (&service.cluster, Claim::Cluster),
+        (&service.balancer, Claim::Balancer),
+        (&service.external, Claim::External),
+    ];
+    let mut claims = Vec::new();
+    for (addresses, claim) in lists {
+        for port in &service.ports {
+            claims.extend(addresses.iter().map(|address| ((*address, port.protocol, port.port), claim)));
+        }
+    }
+    claims
+}
+
+/// Returns the ready backends whose hints name `own`. Hints count only if every ready backend has some, and one fits.
+fn hinted<'a>(
+    endpoints: &[&'a Endpoint],
+    own: &str,
+    names: fn(&Hints) -> &Vec<String>,
+) -> Option<Vec<&'a Endpoint>> {
+    let ready = || endpoints.iter().copied().filter(|endpoint| endpoint.ready);
+    if ready().any(|endpoint| names(&endpoint.hints).is_empty()) {
+        return None;
+    }
+    let near: Vec<_> =
+        ready().filter(|endpoint| names(&endpoint.hints).iter().any(|name| name == own)).collect();
+    (!near.is_empty()).then_some(near)
+}
+
 /// Source ranges of the other address family restrict nothing here, as in upstream's proxy.
-fn guard(service: &Service, family: Family) -> Option<Guard> {
+fn guard(service: &Service, addresses: Vec<IpAddr>, family: Family) -> Option<Guard> {
     let sources: Vec<_> =
         service.source_ranges.iter().copied().filter(|range| range.family() == family).collect();
-    let addresses: Vec<_> =
-        service.balancer.iter().copied().filter(|address| Family::of(*address) == family).collect();
     (!sources.is_empty() && !addresses.is_empty()).then_some(Guard { addresses, sources })
 }
 
@@ -131,7 +252,6 @@ fn usable(endpoints: &[&Endpoint]) -> Vec<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Protocol;
     use super::*;
 
     /// Checks the backends for external traffic on node `a`. Each endpoint is a node letter and the last octet of its
@@ -151,6 +271,7 @@ mod tests {
             affinity: None,
             internal_local: false,
             external_local: local,
+            ..Service::default()
         };
         state.set_service(id.clone(), Some(service));
         let endpoints = endpoints.split_whitespace().map(|text| {
@@ -160,6 +281,7 @@ mod tests {
                 protocol: Protocol::Tcp,
                 address: SocketAddr::from(([10, 244, 0, octet], 8080)),
                 node: Some(text[..1].to_owned()),
+                hints: Hints::default(),
                 ready: !text.ends_with(['!', '~']),
                 serving_while_terminating: text.ends_with('~'),
             }

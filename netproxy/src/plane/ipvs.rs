@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{InSync, Plane};
-use crate::compile::ipvs::{Command, Ledger, Objects, SetElement, base, objects, service_rules};
-use crate::compile::nftables::{Networks, TableObjects, transaction};
-use crate::diff::Change;
-use crate::kernel::{Ipvs, Watch};
+use crate::compile::ipvs::{Command, Ledger, Objects, base, objects};
+use crate::compile::nftables::{Networks, TABLE, TableObjects, Transaction, ipvs_exceptions};
+use crate::diff::{Change, stale_flows};
+use crate::kernel::{Ipvs, Nft, Watch};
 use crate::model::{Frontend, ServiceId};
 
 /// Interval at which drained backends are checked for remaining connections. Removing them is not urgent, because they
@@ -76,11 +76,17 @@ impl IpvsPlane {
         frontends.iter().filter(|frontend| families.contains(&frontend.family)).cloned().collect()
     }
 
-    fn rules(&self, script: &mut String, old: &[Frontend], new: &[Frontend]) {
+    fn rules(&self, changes: &[Change]) -> Transaction {
+        let mut transaction = Transaction::new(TABLE);
         for networks in &self.networks {
-            let (old, new) = (service_rules(old, networks), service_rules(new, networks));
-            transaction(script, networks.family, &old, &new);
+            let [mut old, mut new]: [TableObjects; 2] = Default::default();
+            for change in changes {
+                old.merge(ipvs_exceptions(&change.old, networks));
+                new.merge(ipvs_exceptions(&change.new, networks));
+            }
+            transaction.change(networks.family, &old, &new);
         }
+        transaction
     }
 
     fn record_node_ports(&mut self, service: &ServiceId, frontends: &[Frontend]) {
@@ -145,20 +151,18 @@ impl Plane for IpvsPlane {
         // The set elements are part of the script that creates the table, so that the rules never see empty sets.
         let (elements, commands): (Vec<Command>, Vec<Command>) =
             commands.into_iter().partition(|command| matches!(command, Command::AddElement(_)));
-        let elements: Vec<SetElement> = elements.iter().filter_map(Command::added_element).collect();
-        let mut script = String::new();
+        let mut transaction = Transaction::new(TABLE);
+        transaction
+            .elements
+            .extend(elements.iter().filter_map(Command::added_element).map(|element| element.change(true)));
         for networks in &self.networks {
-            script.push_str(&base(networks, elements.iter()));
-            for frontends in wanted.values() {
-                transaction(
-                    &mut script,
-                    networks.family,
-                    &TableObjects::default(),
-                    &service_rules(frontends, networks),
-                );
-            }
+            transaction.before.push_str(&base(networks));
+            let mut new = TableObjects::default();
+            wanted.values().for_each(|frontends| new.merge(ipvs_exceptions(frontends, networks)));
+            transaction.change(networks.family, &TableObjects::default(), &new);
+            transaction.after.push_str(&Nft.affinities(networks.family, &new).await?);
         }
-        self.kernel.script(&script).await?;
+        self.kernel.commit(&transaction).await?;
         self.execute(&commands)?;
         for (service, frontends) in &wanted {
             self.record_node_ports(service, frontends);
@@ -169,16 +173,31 @@ impl Plane for IpvsPlane {
 
     async fn change(&mut self, changes: &[Change]) -> io::Result<()> {
         self.in_sync.begin();
-        let mut script = String::new();
-        let mut commands = Vec::new();
+        let (mut commands, mut later) = (Vec::new(), Vec::new());
         for change in changes {
-            self.rules(&mut script, &change.old, &change.new);
             let (old, new) = (self.objects(&change.old), self.objects(&change.new));
-            commands.extend(self.ledger.change(&change.service, &old, &new));
+            // All virtual servers are released before any is taken, because one can pass to another Service.
+            let mut kept = old.clone();
+            kept.servers.retain(|key, _| new.servers.contains_key(key));
+            commands.extend(self.ledger.change(&change.service, &old, &kept));
+            later.push((&change.service, kept, new));
             self.record_node_ports(&change.service, &change.new);
         }
-        self.kernel.script(&script).await?;
+        for (service, kept, new) in later {
+            commands.extend(self.ledger.change(service, &kept, &new));
+        }
+        let rules = self.rules(changes);
+        self.kernel.commit(&rules).await?;
         self.execute(&commands)?;
+        for change in changes {
+            if change.old.iter().any(|frontend| frontend.hosted.is_some() || frontend.external_local) {
+                for flow in stale_flows(change) {
+                    if let Err(error) = Nft.delete_flow(&flow).await {
+                        tracing::warn!(%error, "cannot run conntrack: UDP flows keep a removed backend");
+                    }
+                }
+            }
+        }
         self.in_sync.confirm();
         Ok(())
     }

@@ -11,7 +11,7 @@ use super::wireguard::{self, Peer};
 use crate::model::{Family, Range};
 
 /// The annotation with the networks that a node is connected to, separated by commas.
-pub(super) const NETWORKS: &str = "kontiki.local/networks";
+pub(crate) const NETWORKS: &str = "kontiki.local/networks";
 
 /// The annotation with the key that packets for the pods of a node are encrypted with.
 pub(super) const KEY: &str = "kontiki.local/wireguard-key";

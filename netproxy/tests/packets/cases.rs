@@ -47,6 +47,22 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("ab client-only", "a", "external", "ab node"),
     ("ab a-only", "client", "balancer", "silence"),
     ("ab a-only", "client", "nodeport", "ab node"),
+    // A load balancer at the addresses of nodes, whose other ports keep working.
+    ("abc hosted", "client", "hosted", "abc node"),
+    ("abc hosted", "node", "hosted", "abc"),
+    ("abc hosted", "client", "node", "n kept"),
+    ("a hosted", "a", "hosted", "a node"),
+    ("abc hosted external-local", "client", "hosted", "ab kept"),
+    ("c hosted external-local", "client", "hosted", "silence"),
+    ("ab hosted a-only", "client", "hosted", "silence"),
+    ("- hosted", "client", "hosted", "refused"),
+    // The ingress proxy of the node sees its clients.
+    ("- ingress hosted", "client", "hosted", "n kept"),
+    ("- ingress hosted", "client", "balancer", "n kept"),
+    // `trafficDistribution`: `a` has a hint for this node, and `a` and `b` for its zone.
+    ("abc same-node same-zone", "client", "cluster", "a"),
+    ("bc same-node same-zone", "client", "nodeport", "b"),
+    ("c same-zone", "a", "cluster", "c"),
     // Without backends, the connection is refused immediately.
     ("-", "client", "cluster", "refused"),
     ("-", "node", "cluster", "refused"),
@@ -90,15 +106,22 @@ pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<Strin
     let mut wrong = Vec::new();
     for &(service, from, to, answer) in CASES {
         proxied.set(service);
-        for family in FAMILIES {
-            for flow in [Flow::Tcp, Flow::Udp] {
-                net.clear_flows();
-                let seen = request(net, flow, from, net.destination(to, family), answer);
-                if seen != answer {
-                    wrong.push(format!(
-                        "{service:?}: {from} → {to} over {flow:?} {family:?}: expected {answer}, got {seen}"
-                    ));
-                }
+        wrong.extend(differences(net, service, (from, to), [answer; 2]));
+    }
+    wrong
+}
+
+/// Tests one row, with its answers over TCP and over UDP.
+pub fn differences(net: &Net, title: &str, (from, to): (&str, &str), answers: [&str; 2]) -> Vec<String> {
+    net.clear_flows();
+    let mut wrong = Vec::new();
+    for family in FAMILIES {
+        for (flow, answer) in [Flow::Tcp, Flow::Udp].into_iter().zip(answers) {
+            let seen = request(net, flow, from, net.destination(to, family), answer);
+            if seen != answer {
+                wrong.push(format!(
+                    "{title:?}: {from} → {to} over {flow:?} {family:?}: expected {answer}, got {seen}"
+                ));
             }
         }
     }

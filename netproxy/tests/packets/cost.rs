@@ -89,7 +89,7 @@ fn cost<P: Plane>(plane: &mut P, act: impl FnOnce(&mut P)) -> Cost {
 }
 
 /// The CPU time of this process and the programs that it ran.
-fn cpu() -> Duration {
+pub fn cpu() -> Duration {
     let of = |who| {
         let usage = getrusage(who).expect("the process can read its own usage");
         let (user, system) = (usage.user_time(), usage.system_time());
@@ -99,7 +99,7 @@ fn cpu() -> Duration {
     of(UsageWho::RUSAGE_SELF) + of(UsageWho::RUSAGE_CHILDREN)
 }
 
-fn ms(time: Duration) -> f64 {
+pub fn ms(time: Duration) -> f64 {
     time.as_secs_f64() * 1000.0
 }
 
@@ -118,6 +118,7 @@ fn objects(number: u32, backends: u32) -> (Service, Slice) {
         affinity: None,
         internal_local: false,
         external_local: false,
+        ..Service::default()
     };
     let endpoints = (0..backends).map(|backend| Endpoint {
         port_name: "http".into(),
@@ -125,6 +126,7 @@ fn objects(number: u32, backends: u32) -> (Service, Slice) {
         address: (address(10, 0x00f4_0000 + number * 4 + backend), 8080).into(),
         node: Some("there".into()),
         ready: true,
+        hints: Default::default(),
         serving_while_terminating: false,
     });
     let slice = Slice { service: id, name: "slice".into(), endpoints: endpoints.collect() };

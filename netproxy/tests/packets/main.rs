@@ -8,8 +8,10 @@ mod cases;
 mod cost;
 mod net;
 mod planes;
+mod policies;
 mod request;
 mod scenarios;
+mod sctp;
 mod service;
 
 use net::Net;
@@ -55,6 +57,28 @@ fn cost_with_ipvs_depends_only_on_the_change() {
     });
 }
 
+#[test]
+fn ipvs_and_nftables_forward_sctp() {
+    let Some(net) = Net::new("sctp", &["ip", "nft", "conntrack"]) else { return };
+    if let Err(error) = net.inside("a", sctp::serve) {
+        return net::skip(&format!("the kernel does not support SCTP: {error}"));
+    }
+    net.inside("node", || {
+        sctp::check(&net, Proxied::new(&net, planes::nftables()));
+        match planes::ipvs() {
+            Ok(plane) => sctp::check(&net, Proxied::new(&net, plane)),
+            Err(error) => net::skip(&format!("the kernel does not support IPVS: {error}")),
+        }
+    });
+}
+
+#[test]
+fn cost_of_a_policy_depends_only_on_the_change() {
+    let Some(net) = Net::new("costp", &["ip", "nft"]) else { return };
+    let [few, many] = [10, 1000].map(|size| net.inside("node", || policies::measure(size)));
+    few.into_iter().zip(many).for_each(|(few, many)| assert_constant(&[few, many]));
+}
+
 /// Allows for a few more digits in names and numbers.
 fn assert_constant(bytes: &[u64]) {
     let (least, most) = (bytes.iter().min().expect("a size"), bytes.iter().max().expect("a size"));
@@ -63,6 +87,7 @@ fn assert_constant(bytes: &[u64]) {
 
 fn run_all<'a, P: planes::TestedPlane>(net: &'a Net, mut proxied: Proxied<'a, P>) -> Proxied<'a, P> {
     let mut wrong = cases::run(net, &mut proxied);
+    wrong.extend(policies::run(net, &mut proxied));
     wrong.extend(scenarios::run(net, &mut proxied));
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
     proxied

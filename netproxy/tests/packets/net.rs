@@ -31,7 +31,8 @@ const HOSTS: [(&str, &str, &str); 5] = [
 ];
 
 /// Destinations of requests: addresses of the Service or of the node.
-const DESTINATIONS: [(&str, &str, &str, u16); 7] = [
+const DESTINATIONS: [(&str, &str, &str, u16); 8] = [
+    ("hosted", "192.0.2.1", "2001:db8:2::1", SERVICE_PORT),
     ("cluster", "10.96.0.7", "fd00:10:96::7", SERVICE_PORT),
     ("cluster:81", "10.96.0.7", "fd00:10:96::7", 81),
     ("cluster:8080", "10.96.0.7", "fd00:10:96::7", PORT),
@@ -83,6 +84,9 @@ impl Net {
 
     /// The address and port of a destination in the table of cases.
     pub fn destination(&self, to: &str, family: Family) -> SocketAddr {
+        if HOSTS.iter().any(|(host, ..)| *host == to) {
+            return (self.address(to, family), PORT).into();
+        }
         let (_, v4, v6, port) = DESTINATIONS.iter().find(|(name, ..)| *name == to).expect("a destination");
         (pick(family, v4, v6), *port).into()
     }
@@ -218,7 +222,8 @@ fn serve(letter: &'static str, addresses: [IpAddr; 2]) {
     }
 }
 
-fn answer_stream(letter: &str, mut stream: TcpStream) {
+/// Replies to each message of a connection.
+pub fn answer_stream(letter: &str, mut stream: TcpStream) {
     let Ok(peer) = stream.peer_addr() else { return };
     let mut bytes = [0; 100];
     while stream.read(&mut bytes).is_ok_and(|length| length > 0) {

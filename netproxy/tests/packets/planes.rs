@@ -6,12 +6,11 @@ use std::time::{Duration, Instant};
 
 use netproxy::compile::nftables::Networks;
 use netproxy::diff::Applied;
-use netproxy::kernel::Nft;
-use netproxy::model::{Family, State};
+use netproxy::model::{Family, ServiceId, State};
 use netproxy::plane::{IpvsPlane, NftablesPlane, Plane};
 use tokio::runtime::Runtime;
 
-use crate::net::Net;
+use crate::net::{FAMILIES, Net};
 use crate::service;
 
 /// How long to wait for drained backends. IPVS keeps the entry of a closed connection for two minutes.
@@ -27,7 +26,7 @@ pub trait TestedPlane: Plane {
     const NEEDS_MAINTENANCE: bool;
 }
 
-impl TestedPlane for NftablesPlane<Nft> {
+impl TestedPlane for NftablesPlane {
     const NEEDS_MAINTENANCE: bool = false;
 
     fn affinity_after_close(&self) -> Duration {
@@ -63,8 +62,8 @@ pub struct Proxied<'a, P> {
 }
 
 /// Returns a plane with nftables and a runtime for it.
-pub fn nftables() -> (Runtime, NftablesPlane<Nft>) {
-    (runtime(), NftablesPlane::new(Nft, networks()))
+pub fn nftables() -> (Runtime, NftablesPlane) {
+    (runtime(), NftablesPlane::open(networks()).expect("netfilter"))
 }
 
 /// Returns a plane with IPVS and a runtime for it.
@@ -84,7 +83,10 @@ impl<'a, P: TestedPlane> Proxied<'a, P> {
     /// Starts with no Services.
     pub fn new(net: &'a Net, (runtime, mut plane): (Runtime, P)) -> Self {
         runtime.block_on(plane.reset(&[], &[])).expect("the kernel is made ready");
-        Self { net, plane, state: State::default(), applied: Applied::default(), runtime }
+        let mut state = State::default();
+        state.addresses = FAMILIES.map(|family| net.address("node", family)).into();
+        "near".clone_into(&mut state.zone);
+        Self { net, plane, state, applied: Applied::default(), runtime }
     }
 
     /// Changes the Service while no proxy is running.
@@ -102,8 +104,23 @@ impl<'a, P: TestedPlane> Proxied<'a, P> {
     /// Changes the Service to the one that `words` describe; an empty text deletes it.
     pub fn set(&mut self, words: &str) {
         self.change_while_stopped(words);
-        let id = service::id();
-        let changes = self.applied.changes(&BTreeSet::from([id]), |id| self.state.frontends(id, "here"));
+        self.apply(&BTreeSet::from([service::id()]));
+    }
+
+    /// Changes or deletes a second Service, which wants the same external addresses and precedes the first.
+    pub fn set_rival(&mut self, words: &str) {
+        let (mut service, mut slice) = service::objects(self.net, words);
+        "rival".clone_into(&mut service.id.name);
+        slice.service = service.id.clone();
+        service.cluster = ["10.96.0.8", "fd00:10:96::8"].map(|text| text.parse().expect("an address")).into();
+        service.ports.iter_mut().for_each(|port| port.node_port = None);
+        self.state.set_slice(slice);
+        let changed = self.state.set_service(service.id.clone(), (!words.is_empty()).then_some(service));
+        self.apply(&changed);
+    }
+
+    fn apply(&mut self, changed: &BTreeSet<ServiceId>) {
+        let changes = self.applied.changes(changed, |id| self.state.frontends(id, "here"));
         self.runtime.block_on(self.plane.change(&changes)).expect("the kernel takes the change");
         self.applied.record(changes);
     }
@@ -163,7 +180,7 @@ impl<'a, P: TestedPlane> Proxied<'a, P> {
         for family in ["ip", "ip6"] {
             let table = self.net.on_node("nft", &format!("list table {family} kontiki"));
             let of_it = |line: &&str| {
-                ["default/web", "10.96.0.7", "fd00:10:96::7", "203.0.113.9"]
+                ["default/web", "10.96.0.7", "fd00:10:96::7", "203.0.113.9", "10.244.0.5"]
                     .iter()
                     .any(|word| line.contains(word))
             };
@@ -175,7 +192,7 @@ impl<'a, P: TestedPlane> Proxied<'a, P> {
     }
 }
 
-fn runtime() -> Runtime {
+pub fn runtime() -> Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
 }
 

@@ -22,6 +22,7 @@ pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<Strin
                 a_removed_backend_keeps_connections(net, proxied, family),
             ),
             ("datagrams reach new backends", datagrams_reach_new_backends(net, proxied, family)),
+            ("two Services want one address", one_service_gets_an_address(net, proxied, family)),
             ("affinity ends", affinity_ends(net, proxied, family)),
             ("a restart interrupts nothing", a_restart_interrupts_nothing(net, proxied, family)),
         ];
@@ -33,6 +34,11 @@ pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<Strin
         node_ports_use_new_addresses(net, proxied)
             .err()
             .map(|why| format!("node ports use new addresses: {why}")),
+    );
+    wrong.extend(
+        affinity_outlasts_a_restart(net, proxied)
+            .err()
+            .map(|why| format!("affinity outlasts a restart: {why}")),
     );
     proxied.set("");
     wrong.extend(proxied.leftovers());
@@ -133,6 +139,40 @@ fn node_ports_use_new_addresses<P: TestedPlane>(
     }
     let to = (std::net::Ipv4Addr::new(192, 0, 2, 77), NODE_PORT).into();
     expect(&request(net, Flow::Tcp, "client", to, "ab node"), "ab node")
+}
+
+/// The first of two Services with the same external address gets it, and the other one gets it back.
+fn one_service_gets_an_address<P: TestedPlane>(
+    net: &Net,
+    proxied: &mut Proxied<'_, P>,
+    family: Family,
+) -> Result<(), String> {
+    proxied.set("a");
+    for (rival, answer) in [("b", "b"), ("ab", "ab"), ("", "a")] {
+        proxied.set_rival(rival);
+        expect(&request(net, Flow::Tcp, "client", net.destination("external", family), answer), answer)?;
+    }
+    // Both had `a` as a backend, and its connections to itself still work.
+    expect(&request(net, Flow::Tcp, "a", net.destination("cluster", family), "a node"), "a node")
+}
+
+fn affinity_outlasts_a_restart<P: TestedPlane>(
+    net: &Net,
+    proxied: &mut Proxied<'_, P>,
+) -> Result<(), String> {
+    proxied.set("abc long-affinity");
+    let ask = |from, family| {
+        net.inside(from, || once(Flow::Tcp, net.destination("cluster", family))).map(|reply| reply.letter)
+    };
+    let backends = || {
+        ["client", "a", "b", "c"]
+            .into_iter()
+            .flat_map(|from| FAMILIES.map(|family| ask(from, family)))
+            .collect::<Result<String, _>>()
+    };
+    let before = backends()?;
+    proxied.restart();
+    expect(&backends()?, &before)
 }
 
 fn expect(seen: &str, wanted: &str) -> Result<(), String> {

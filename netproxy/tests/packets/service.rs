@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use netproxy::model::{Endpoint, Port, Protocol, Range, Service, ServiceId, Slice};
+use netproxy::model::{Endpoint, Hints, Port, Protocol, Range, Service, ServiceId, Slice};
 
 use crate::net::{FAMILIES, Net, PORT};
 
@@ -40,36 +40,57 @@ pub fn objects(net: &Net, words: &str) -> (Service, Slice) {
         external: [to("external"), to("balancer")].concat(),
         balancer: to("balancer").to_vec(),
         source_ranges,
-        ports: ports(),
-        affinity: has("affinity").then_some(AFFINITY),
+        ports: ports(if has("ingress") { PORT } else { NODE_PORT }),
+        hosted: if has("hosted") {
+            to("hosted").into_iter().chain(FAMILIES.map(|family| net.address("client", family))).collect()
+        } else {
+            Vec::new()
+        },
+        is_announced: false,
+        is_ingress: has("ingress"),
+        health_port: None,
+        affinity: has("affinity").then_some(AFFINITY).or(has("long-affinity").then_some(AFFINITY * 3600)),
         internal_local: has("internal-local"),
         external_local: has("external-local"),
     };
-    let endpoints = letters.chars().filter(|letter| *letter != '-').flat_map(|letter| endpoints(net, letter));
+    let endpoints = letters.chars().filter(|letter| *letter != '-').flat_map(|letter| {
+        let hint = |policy, is_near: bool, near: &str| {
+            Vec::from_iter(has(policy).then(|| if is_near { near } else { "far" }.to_owned()))
+        };
+        endpoints(
+            net,
+            letter,
+            &Hints {
+                nodes: hint("same-node", letter == 'a', "here"),
+                zones: hint("same-zone", letter != 'c', "near"),
+            },
+        )
+    });
     (service, Slice { service: id(), name: "web-1".into(), endpoints: endpoints.collect() })
 }
 
-fn ports() -> Vec<Port> {
+fn ports(node_port: u16) -> Vec<Port> {
     let port = |protocol: Protocol| Port {
         name: protocol.name().into(),
         protocol,
         port: SERVICE_PORT,
-        node_port: Some(NODE_PORT),
+        node_port: Some(node_port),
     };
-    vec![port(Protocol::Tcp), port(Protocol::Udp)]
+    vec![port(Protocol::Tcp), port(Protocol::Udp), port(Protocol::Sctp)]
 }
 
-fn endpoints(net: &Net, letter: char) -> Vec<Endpoint> {
+fn endpoints(net: &Net, letter: char, hints: &Hints) -> Vec<Endpoint> {
     let host = if letter == 'n' { "node".to_owned() } else { letter.to_string() };
     let mut found = Vec::new();
     for family in FAMILIES {
-        for protocol in [Protocol::Tcp, Protocol::Udp] {
+        for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
             found.push(Endpoint {
                 port_name: protocol.name().into(),
                 protocol,
                 address: (net.address(&host, family), PORT).into(),
                 node: Some(if letter == 'c' { "there" } else { "here" }.to_owned()),
                 ready: true,
+                hints: hints.clone(),
                 serving_while_terminating: false,
             });
         }

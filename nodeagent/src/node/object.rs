@@ -56,17 +56,27 @@ pub fn own_labels(options: &Options, facts: &Facts) -> BTreeMap<String, String> 
 /// Returns the Node object to register.
 pub fn fresh(options: &Options, facts: &Facts, observation: &Observation) -> Node {
     let annotation = "volumes.kubernetes.io/controller-managed-attach-detach";
+    let (mut annotations, mut taints) =
+        (BTreeMap::from([(annotation.to_owned(), "true".to_owned())]), options.node_taints.clone());
+    if options.has_cloud_provider {
+        let addresses = std::iter::once(options.node_ip).chain(options.node_ip_secondary);
+        let addresses: Vec<String> = addresses.map(|address| address.to_string()).collect();
+        annotations.insert("alpha.kubernetes.io/provided-node-ip".to_owned(), addresses.join(","));
+        taints.push(k8s_openapi::api::core::v1::Taint {
+            key: "node.cloudprovider.kubernetes.io/uninitialized".to_owned(),
+            value: Some("true".to_owned()),
+            effect: "NoSchedule".to_owned(),
+            time_added: None,
+        });
+    }
     Node {
         metadata: ObjectMeta {
             name: Some(options.node_name.clone()),
             labels: Some(own_labels(options, facts)),
-            annotations: Some([(annotation.to_owned(), "true".to_owned())].into()),
+            annotations: Some(annotations),
             ..ObjectMeta::default()
         },
-        spec: Some(NodeSpec {
-            taints: (!options.node_taints.is_empty()).then(|| options.node_taints.clone()),
-            ..NodeSpec::default()
-        }),
+        spec: Some(NodeSpec { taints: (!taints.is_empty()).then_some(taints), ..NodeSpec::default() }),
         status: Some(status(options, facts, observation, &NodeStatus::default())),
     }
 }

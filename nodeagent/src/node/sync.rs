@@ -152,6 +152,9 @@ fn pod_cidrs(shared: &Shared, node: &Node) -> Vec<String> {
 /// Sends the status. The API server replaces lists and merges conditions by type.
 async fn send(shared: &Shared, status: &NodeStatus) -> Result<Node, kube::Error> {
     let mut status = serde_json::to_value(status).map_err(kube::Error::SerdeError)?;
+    if let (true, Some(status)) = (shared.options.has_cloud_provider, status.as_object_mut()) {
+        status.remove("addresses");
+    }
     // Addresses are merged by type, and a node with two IP families has two addresses of one type.
     if let Some(Value::Array(addresses)) = status.get_mut("addresses") {
         addresses.insert(0, json!({ "$patch": "replace" }));

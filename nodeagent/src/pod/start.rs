@@ -49,6 +49,22 @@ impl Failure {
     }
 }
 
+/// Waits for the NetworkPolicies of a new sandbox. Static pods have to start without the API.
+async fn pass_gate(round: &Round, sandbox_id: &str) -> Result<(), String> {
+    let (Some(gate), metadata) = (&round.shared.options.network_gate, &round.pod.metadata) else {
+        return Ok(());
+    };
+    if spec::host_network(&round.pod) || spec::is_static(&round.pod) {
+        return Ok(());
+    }
+    let sandbox = round.observed.sandboxes.iter().filter(|sandbox| sandbox.id == sandbox_id);
+    let addresses =
+        sandbox.flat_map(|sandbox| &sandbox.ips).filter_map(|address| address.parse().ok()).collect();
+    let [namespace, name, uid] =
+        [&metadata.namespace, &metadata.name, &metadata.uid].map(|text| text.clone().unwrap_or_default());
+    gate.0(::runtime::Key { namespace, name }, uid, addresses).await
+}
+
 /// Starts a container. After a failure, the worker learns the reason and the time of the next attempt.
 pub async fn start(round: &Round, sandbox_id: String, name: &str, role: Role, attempt: Option<u32>) {
     let Some((_, container)) = spec::container(&round.pod, name) else { return };
@@ -56,7 +72,10 @@ pub async fn start(round: &Round, sandbox_id: String, name: &str, role: Role, at
     let Some(image) = ensure_image(round, container).await else { return };
     let Some(volumes) = image_volumes::pull(round, container).await else { return };
     let attempt = attempt.unwrap_or_else(|| attempts_on_disk(round, name));
-    let result = create(round, &sandbox_id, container, (&image, &volumes), attempt).await;
+    let result = match pass_gate(round, &sandbox_id).await {
+        Ok(()) => create(round, &sandbox_id, container, (&image, &volumes), attempt).await,
+        Err(message) => Err(Failure { reason: "NetworkNotReady", message }),
+    };
     let result = match result {
         Ok(id) => {
             let size = resources::amounts(&round.pod, container.resources.as_ref());

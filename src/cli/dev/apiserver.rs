@@ -148,6 +148,7 @@ impl Flags {
         let data_dir = etcd::data_dir(&self.etcd_servers)?.join("kontiki");
         let advertise = self.advertise_address.unwrap_or_else(super::advertised);
         Ok(ServerConfig {
+            features: None,
             listeners: vec![listener],
             kubeconfig: data_dir.join("kubeconfig"),
             data_dir: Some(data_dir),

@@ -1,37 +1,16 @@
 //! The nftables table that complements IPVS. It is the same for all Services, except for the rules of those that IPVS
 //! cannot handle alone.
 
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
+use crate::compile::nftables::{MASQUERADE_MARK, Networks, Syntax, TABLE, syntax};
 
-use super::SetElement;
-use crate::compile::nftables::{
-    MASQUERADE_MARK, Networks, Syntax, TABLE, TableObjects, ipvs_exceptions, syntax,
-};
-use crate::model::Frontend;
-
-/// Returns a script that replaces the whole table by one with the given set elements, in one transaction.
-pub fn base<'a>(networks: &Networks, elements: impl Iterator<Item = &'a SetElement>) -> String {
+/// Returns a script that replaces the whole table by one without Services.
+pub fn base(networks: &Networks) -> String {
     let syntax = syntax(networks.family);
     let mut script = format!("add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n", ip = syntax.ip);
     script.push_str(&sets(&syntax));
     script.push_str(&services(&syntax));
     script.push_str(&around_ipvs(&syntax, &networks.pods));
-    let mut by_set: BTreeMap<&'static str, Vec<String>> = BTreeMap::new();
-    for element in elements.map(|element| element.encode()) {
-        if element.family == networks.family {
-            by_set.entry(element.set).or_default().push(element.text);
-        }
-    }
-    for (set, texts) in by_set {
-        let _ = writeln!(script, "add element {} {TABLE} {set} {{ {} }}", syntax.ip, texts.join(", "));
-    }
     script
-}
-
-/// Returns the rules for one Service. Most Services have none.
-pub fn service_rules(frontends: &[Frontend], networks: &Networks) -> TableObjects {
-    ipvs_exceptions(frontends, networks)
 }
 
 fn sets(Syntax { ip, address, .. }: &Syntax) -> String {

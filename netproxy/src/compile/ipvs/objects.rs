@@ -59,7 +59,13 @@ impl Compiler<'_> {
             self.objects.elements.insert(SetElement::Cluster(*address));
             self.serve(*address, port.port, internal, SetElement::Silent);
         }
-        for address in external {
+        if let (Some(address), Backends::Drop) = (self.frontend.hosted, outside) {
+            self.objects.elements.insert(SetElement::SilentOutside((address, port.protocol, port.port)));
+        }
+        // An address of the node has other uses, and its virtual servers could not be told from those of other programs.
+        for address in
+            external.iter().filter(|address| Some(**address) != self.frontend.hosted).collect::<Vec<_>>()
+        {
             self.add_address(*address);
             self.serve_outside(*address, port.port);
         }

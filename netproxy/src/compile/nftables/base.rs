@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use super::slots;
 use crate::model::Family;
 
 /// The mark of packets whose source address is rewritten when they leave the node. kube-proxy uses the same bit.
@@ -41,26 +42,39 @@ pub const TABLE: &str = "kontiki";
 pub fn base(networks: &Networks) -> String {
     let Syntax { ip, address, loopback } = syntax(networks.family);
     let mut script = format!("add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n");
+    let (to, port) = (format!("{ip} daddr . meta l4proto . th dport"), "meta l4proto . th dport");
+    let (pods, local) = (&networks.pods, format!("fib daddr type local {ip} daddr != {loopback}"));
+    let mut shared = String::new();
+    for (kind, key) in [("ips", to.as_str()), ("nodeports", port)] {
+        shared.push_str(&slots::definitions(ip, kind, key));
+        for set in ["external", "rejected", "dropped"] {
+            let _ = writeln!(shared, "  set {set}-{kind} {{ typeof {key}; }}");
+        }
+    }
     let _ = write!(
         script,
         "table {ip} {TABLE} {{
   comment \"Kubernetes services\"
   map service-ips {{ type {address} . inet_proto . inet_service : verdict; }}
   map service-nodeports {{ type inet_proto . inet_service : verdict; }}
-  map no-endpoint-services {{ type {address} . inet_proto . inet_service : verdict; }}
-  map no-endpoint-nodeports {{ type inet_proto . inet_service : verdict; }}
+{shared}  set loops {{ type {address} . {address}; }}
   map guarded-ips {{ type {address} . inet_proto . inet_service : verdict; }}
   set cluster-ips {{ type {address}; }}
   chain mark-for-masquerade {{ meta mark set meta mark or {MASQUERADE_MARK}; }}
-  chain reject-chain {{ reject; }}
   chain drop-chain {{ drop; }}
   chain services {{
-    {ip} daddr . meta l4proto . th dport vmap @service-ips
-    fib daddr type local {ip} daddr != {loopback} meta l4proto . th dport vmap @service-nodeports
+    {to} vmap @service-ips
+    {ip} daddr @cluster-ips {ip} saddr != {pods} jump mark-for-masquerade
+    {ip} daddr @cluster-ips goto select-ips
+    {to} @external-ips meta mark set meta mark or {MASQUERADE_MARK} goto select-ips
+    {local} {port} vmap @service-nodeports
+    {port} @external-nodeports {local} meta mark set meta mark or {MASQUERADE_MARK} goto select-nodeports
   }}
   chain endpoints-check {{
-    {ip} daddr . meta l4proto . th dport vmap @no-endpoint-services
-    fib daddr type local {ip} daddr != {loopback} meta l4proto . th dport vmap @no-endpoint-nodeports
+    {to} @rejected-ips reject
+    {to} @dropped-ips drop
+    {port} @rejected-nodeports {local} reject
+    {port} @dropped-nodeports {local} drop
   }}
   chain cluster-ips-check {{ {ip} daddr @cluster-ips reject; }}
   chain guard {{ ct state new {ip} daddr . meta l4proto . th dport vmap @guarded-ips; }}
@@ -69,6 +83,7 @@ pub fn base(networks: &Networks) -> String {
   chain nat-output {{ type nat hook output priority -100; jump services; }}
   chain nat-postrouting {{
     type nat hook postrouting priority srcnat;
+    ct status dnat {ip} saddr . {ip} daddr @loops jump mark-for-masquerade
     meta mark and {MASQUERADE_MARK} == 0 return
     meta mark set meta mark xor {MASQUERADE_MARK}
     masquerade fully-random

@@ -1,24 +1,15 @@
 //! The nftables objects of one Service: chains with their rules, sets, and elements of shared maps and sets.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::base::{Networks, syntax};
+use super::element::{Element, Field};
+use super::slots::{self, SLOTS_MAX};
+use super::transaction::TableObjects;
 use crate::model::{Backends, Family, Frontend};
 
-/// The objects that a Service needs in the table of one address family. If they are equal, the table needs no change.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct TableObjects {
-    /// Chains: name → rules.
-    pub chains: BTreeMap<String, Vec<String>>,
-    /// Sets: name → definition.
-    pub sets: BTreeMap<String, String>,
-    /// Elements of shared maps: (map, key) → verdict.
-    pub verdicts: BTreeMap<(&'static str, String), String>,
-    /// Elements of shared sets.
-    pub elements: BTreeSet<(&'static str, String)>,
-}
-
+/// The set of backends, whose connections to themselves need another source address. Services share its elements.
+pub const LOOPS: &str = "loops";
 /// Maximum length of a name. The kernel allows 128 bytes including the terminating zero.
 const NAME_MAX: usize = 120;
 
@@ -31,20 +22,26 @@ pub fn table_objects(frontends: &[Frontend], networks: &Networks) -> TableObject
     objects
 }
 
-/// Compiles only the rules that IPVS needs in addition to its virtual servers: source restrictions, and other backends
-/// for clients inside the cluster if `externalTrafficPolicy` is `Local`.
+/// Compiles only the rules that IPVS needs in addition to its virtual servers: source restrictions, other backends
+/// for clients inside the cluster if `externalTrafficPolicy` is `Local`, and load balancers at this node's addresses.
 pub fn ipvs_exceptions(frontends: &[Frontend], networks: &Networks) -> TableObjects {
     let mut objects = TableObjects::default();
     for frontend in frontends.iter().filter(|frontend| frontend.family == networks.family) {
         let mut compiler = Compiler { frontend, networks, objects: &mut objects };
         if frontend.external_local && matches!(frontend.anywhere, Backends::To(_)) && frontend.has_outside() {
-            let chain = compiler.external_chain(&[]);
-            compiler.map_external("service-ips", "service-nodeports", &format!("goto {chain}"));
+            compiler.map_external(&[]);
+        }
+        if let (Some(address), Backends::To(backends)) = (frontend.hosted, &frontend.outside) {
+            let chain = compiler.external_chain("hosted", backends);
+            compiler.verdict("service-ips", compiler.key(address), format!("goto {chain}"));
         }
         compiler.guard();
     }
     objects
 }
+
+/// The kind of a frontend's sets, `ips` or `nodeports`, and its key in them.
+type Entry = (&'static str, Vec<Field>);
 
 struct Compiler<'a> {
     frontend: &'a Frontend,
@@ -55,7 +52,7 @@ struct Compiler<'a> {
 impl Compiler<'_> {
     fn compile(&mut self) {
         for address in &self.frontend.cluster {
-            self.objects.elements.insert(("cluster-ips", address.to_string()));
+            self.objects.elements.insert(Element::of("cluster-ips", &[Field::Address(*address)]));
         }
         self.inside();
         self.outside();
@@ -63,7 +60,9 @@ impl Compiler<'_> {
 
     fn inside(&mut self) {
         let chain = self.name("service");
+        let entries = self.entries(&self.frontend.cluster, None);
         match &self.frontend.internal {
+            Backends::To(backends) if self.fits_slots(backends) => self.fill_slots(&entries, backends),
             Backends::To(backends) => {
                 let mut rules = Vec::new();
                 for address in &self.frontend.cluster {
@@ -75,12 +74,8 @@ impl Compiler<'_> {
                 rules.extend(self.balance(backends));
                 self.objects.chains.insert(chain, rules);
             }
-            Backends::Reject => {
-                self.map_cluster_without_backends(self.frontend.cluster.clone(), "goto reject-chain")
-            }
-            Backends::Drop => {
-                self.map_cluster_without_backends(self.frontend.cluster.clone(), "goto drop-chain")
-            }
+            Backends::Reject => self.add_to("rejected", &entries),
+            Backends::Drop => self.add_to("dropped", &entries),
         }
     }
 
@@ -88,36 +83,58 @@ impl Compiler<'_> {
         if !self.frontend.has_outside() {
             return;
         }
+        let entries = self.entries(&self.frontend.external, self.frontend.port.node_port);
         match &self.frontend.outside {
-            Backends::To(backends) => {
-                let chain = self.external_chain(backends);
-                self.map_external("service-ips", "service-nodeports", &format!("goto {chain}"));
+            Backends::To(backends) if self.fits_slots(backends) && !self.frontend.external_local => {
+                self.add_to("external", &entries);
+                self.fill_slots(&entries, backends);
             }
-            Backends::Reject => self.map_external_without_backends("goto reject-chain"),
+            Backends::To(backends) => self.map_external(backends),
+            Backends::Reject => self.add_to("rejected", &entries),
             Backends::Drop => {
                 // Packets from clients inside the cluster get another destination here. The rule that drops packets
                 // only matches those whose destination is unchanged.
-                let chain = self.external_chain(&[]);
-                self.map_external("service-ips", "service-nodeports", &format!("goto {chain}"));
-                self.map_external_without_backends("goto drop-chain");
+                self.map_external(&[]);
+                self.add_to("dropped", &entries);
             }
         }
         self.guard();
     }
 
-    fn map_external_without_backends(&mut self, verdict: &str) {
-        self.map_external("no-endpoint-services", "no-endpoint-nodeports", verdict);
+    fn entries(&self, addresses: &[IpAddr], node_port: Option<u16>) -> Vec<Entry> {
+        let (protocol, port) =
+            (Field::Protocol(self.frontend.port.protocol), Field::Port(self.frontend.port.port));
+        let addresses =
+            addresses.iter().map(|address| ("ips", vec![Field::Address(*address), protocol, port]));
+        addresses.chain(node_port.map(|port| ("nodeports", vec![protocol, Field::Port(port)]))).collect()
     }
 
-    /// Maps all external addresses and the node port to one verdict.
-    fn map_external(&mut self, addresses: &'static str, node_ports: &'static str, verdict: &str) {
-        let frontend = self.frontend;
+    fn add_to(&mut self, set: &str, entries: &[Entry]) {
+        self.objects
+            .elements
+            .extend(entries.iter().map(|(kind, key)| Element::of(format!("{set}-{kind}"), key)));
+    }
+
+    fn fits_slots(&self, backends: &[SocketAddr]) -> bool {
+        self.frontend.affinity.is_none() && backends.len() <= SLOTS_MAX
+    }
+
+    fn fill_slots(&mut self, entries: &[Entry], backends: &[SocketAddr]) {
+        let elements = &mut self.objects.elements;
+        elements.extend(entries.iter().flat_map(|(kind, key)| slots::elements(kind, key, backends)));
+        elements
+            .extend(backends.iter().map(|backend| Element::of(LOOPS, &[Field::Address(backend.ip()); 2])));
+    }
+
+    /// Maps all external addresses and the node port to a chain with these backends.
+    fn map_external(&mut self, backends: &[SocketAddr]) {
+        let (frontend, verdict) =
+            (self.frontend, format!("goto {}", self.external_chain("external", backends)));
         for address in &frontend.external {
-            self.verdict(addresses, self.key(*address), verdict.to_owned());
+            self.verdict("service-ips", self.key(*address), verdict.clone());
         }
         if let Some(port) = frontend.port.node_port {
-            let key = format!("{} . {port}", frontend.port.protocol.name());
-            self.verdict(node_ports, key, verdict.to_owned());
+            self.verdict("service-nodeports", format!("{} . {port}", frontend.port.protocol.name()), verdict);
         }
     }
 
@@ -125,10 +142,9 @@ impl Compiler<'_> {
     fn guard(&mut self) {
         let frontend = self.frontend;
         let Some(guard) = &frontend.guard else { return };
-        let sources: Vec<String> = guard.sources.iter().map(ToString::to_string).collect();
         let ip = syntax(self.frontend.family).ip;
-        let rules =
-            vec![format!("{ip} saddr {{ {} }} return", sources.join(", ")), "goto drop-chain".to_owned()];
+        let allowed = guard.sources.iter().map(|range| format!("{ip} saddr {range} return"));
+        let rules = allowed.chain(["goto drop-chain".to_owned()]).collect();
         let chain = self.name("guard");
         for address in &guard.addresses {
             self.verdict("guarded-ips", self.key(*address), format!("goto {chain}"));
@@ -139,7 +155,7 @@ impl Compiler<'_> {
     /// The chain for traffic from outside. With the policy `Cluster`, the source address becomes that of this node, so
     /// that responses return through it. With the policy `Local`, the source address is kept and only backends on this
     /// node are used; pods and this node itself still use all backends.
-    fn external_chain(&mut self, backends: &[SocketAddr]) -> String {
+    fn external_chain(&mut self, kind: &str, backends: &[SocketAddr]) -> String {
         let mut rules = Vec::new();
         if self.frontend.external_local {
             rules.extend(self.inside_clients_rules());
@@ -149,7 +165,7 @@ impl Compiler<'_> {
         if !backends.is_empty() {
             rules.extend(self.balance(backends));
         }
-        let chain = self.name("external");
+        let chain = self.name(kind);
         self.objects.chains.insert(chain.clone(), rules);
         chain
     }
@@ -200,13 +216,9 @@ impl Compiler<'_> {
     }
 
     fn affinity_set(&self, backend: SocketAddr) -> String {
-        self.name(&format!("affinity/{}/{}", backend.ip(), backend.port()))
-    }
-
-    fn map_cluster_without_backends(&mut self, addresses: Vec<IpAddr>, verdict: &str) {
-        for address in addresses {
-            self.verdict("no-endpoint-services", self.key(address), verdict.to_owned());
-        }
+        // The timeout of a set cannot change.
+        let seconds = self.frontend.affinity.unwrap_or_default().as_secs();
+        self.name(&format!("affinity/{seconds}/{}/{}", backend.ip(), backend.port()))
     }
 
     fn verdict(&mut self, map: &'static str, key: String, verdict: String) {

@@ -2,19 +2,95 @@
 //! first new sets and chains, then rules and elements, and last the removal of what is not referenced any more. The
 //! kernel executes all commands or none.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use super::base::{TABLE, syntax};
-use super::objects::TableObjects;
+use super::base::syntax;
+use super::element::Element;
 use crate::model::Family;
 
-/// Appends to `script` the commands that turn `old` into `new` in the table of `family`.
-pub fn transaction(script: &mut String, family: Family, old: &TableObjects, new: &TableObjects) {
-    let table = format!("{} {TABLE}", syntax(family).ip);
-    add_objects(script, &table, old, new);
-    change_chains(script, &table, old, new);
-    change_elements(script, &table, old, new);
-    remove_objects(script, &table, old, new);
+/// Objects in the table of one address family. If they are equal, the table needs no change.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct TableObjects {
+    /// Chains: name → rules.
+    pub chains: BTreeMap<String, Vec<String>>,
+    /// Sets: name → definition.
+    pub sets: BTreeMap<String, String>,
+    /// Elements of verdict maps: (map, key) → verdict.
+    pub verdicts: BTreeMap<(&'static str, String), String>,
+    /// Elements of sets and of other maps.
+    pub elements: BTreeSet<Element>,
+}
+
+impl TableObjects {
+    /// Adds further objects.
+    pub fn merge(&mut self, other: Self) {
+        self.chains.extend(other.chains);
+        self.sets.extend(other.sets);
+        self.verdicts.extend(other.verdicts);
+        self.elements.extend(other.elements);
+    }
+}
+
+/// An element that is added to its set or removed from it.
+#[allow(missing_docs, reason = "the field names say everything")]
+#[derive(Debug)]
+pub struct ElementChange {
+    pub family: Family,
+    pub is_added: bool,
+    pub element: Element,
+}
+
+/// Changes of the tables with one name.
+#[derive(Debug, Default)]
+pub struct Transaction {
+    /// The name of the tables.
+    pub table: &'static str,
+    /// The commands that precede the changes of elements.
+    pub before: String,
+    /// In each family, removals come first: a key can get another value.
+    pub elements: Vec<ElementChange>,
+    /// The commands that follow the changes of elements.
+    pub after: String,
+}
+
+impl Transaction {
+    /// A transaction that changes nothing.
+    pub fn new(table: &'static str) -> Self {
+        Self { table, ..Self::default() }
+    }
+
+    /// Adds the commands that turn `old` into `new` in the table of `family`.
+    pub fn change(&mut self, family: Family, old: &TableObjects, new: &TableObjects) {
+        let table = format!("{} {}", syntax(family).ip, self.table);
+        add_objects(&mut self.before, &table, old, new);
+        change_chains(&mut self.before, &table, old, new);
+        change_verdicts(&mut self.before, &table, old, new);
+        for (is_added, has, lacks) in [(false, old, new), (true, new, old)] {
+            let changed = has.elements.difference(&lacks.elements).cloned();
+            self.elements.extend(changed.map(|element| ElementChange { family, is_added, element }));
+        }
+        remove_objects(&mut self.after, &table, old, new);
+    }
+
+    /// All changes in the syntax of `nft`.
+    pub fn script(&self) -> String {
+        let mut script = self.before.clone();
+        let is_alike = |one: &ElementChange, next: &ElementChange| {
+            (one.family, one.is_added, &one.element.set) == (next.family, next.is_added, &next.element.set)
+        };
+        for changes in self.elements.chunk_by(is_alike) {
+            let ElementChange { family, is_added, element } = &changes[0];
+            let verb = if *is_added { "add" } else { "delete" };
+            let _ =
+                writeln!(script, "{verb} element {} {} {} {{", syntax(*family).ip, self.table, element.set);
+            for change in changes {
+                let _ = writeln!(script, "{},", change.element);
+            }
+            script.push_str("}\n");
+        }
+        script + &self.after
+    }
 }
 
 fn add_objects(script: &mut String, table: &str, old: &TableObjects, new: &TableObjects) {
@@ -37,7 +113,7 @@ fn change_chains(script: &mut String, table: &str, old: &TableObjects, new: &Tab
     }
 }
 
-fn change_elements(script: &mut String, table: &str, old: &TableObjects, new: &TableObjects) {
+fn change_verdicts(script: &mut String, table: &str, old: &TableObjects, new: &TableObjects) {
     for ((map, key), verdict) in
         old.verdicts.iter().filter(|(key, verdict)| new.verdicts.get(*key) != Some(verdict))
     {
@@ -47,12 +123,6 @@ fn change_elements(script: &mut String, table: &str, old: &TableObjects, new: &T
         new.verdicts.iter().filter(|(key, verdict)| old.verdicts.get(*key) != Some(verdict))
     {
         let _ = writeln!(script, "add element {table} {map} {{ {key} : {verdict} }}");
-    }
-    for (set, element) in old.elements.difference(&new.elements) {
-        let _ = writeln!(script, "delete element {table} {set} {{ {element} }}");
-    }
-    for (set, element) in new.elements.difference(&old.elements) {
-        let _ = writeln!(script, "add element {table} {set} {{ {element} }}");
     }
 }
 

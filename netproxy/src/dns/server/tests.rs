@@ -1,7 +1,7 @@
 //! Sends queries to a resolver on the loopback interface, which forwards them to a simple server.
 
 use hickory_proto::op::{Message, Query};
-use hickory_proto::rr::rdata::TXT;
+use hickory_proto::rr::rdata::{SOA, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use super::*;
@@ -83,7 +83,7 @@ async fn a_query_is_forwarded_as_it_came() {
     assert_eq!(shown(&packet[..length]), "NoError udp");
 
     let mut stream = TcpStream::connect(address).await.expect("connects");
-    send(&mut stream, &query("example.com.")).await;
+    send(&mut stream, &query("example.org.")).await;
     assert_eq!(shown(&receive(&mut stream).await), "NoError tcp");
 }
 
@@ -98,4 +98,42 @@ async fn other_clients_are_refused() {
     assert_eq!(ask("10.244.1.1", "dns-version.cluster.local.").await, "NoError 1.1.0");
     assert_eq!(ask("192.0.2.1", "dns-version.cluster.local.").await, "Refused ");
     assert_eq!(ask("192.0.2.1", "example.com.").await, "Refused ");
+}
+
+#[tokio::test]
+async fn a_stub_domain_has_its_own_resolvers() {
+    let resolver = Resolver::new(Zone::new("cluster.local"), Vec::new());
+    let routes = |text: &str| Routes::parse(&[("stubDomains".to_owned(), text.to_owned())].into());
+    resolver.route(routes(&format!(r#"{{"corp.example": ["{}"]}}"#, outside().await)).expect("valid"));
+    for (name, right) in [("a.CORP.example.", "NoError udp"), ("acorp.example.", "ServFail ")] {
+        assert_eq!(
+            shown(&resolver.reply(&query(name), [127, 0, 0, 1].into(), true).await.expect("a reply")),
+            right
+        );
+    }
+    let mut page = values::metrics::Text::default();
+    resolver.counts.write(&mut page);
+    assert!(page.into_string().contains(r#"proto="udp",type="TXT"} 2"#));
+    assert!(routes(r#"{"a": ["b"]}"#).is_err_and(|why| why.contains("ADDRESS:PORT")));
+    assert!(routes("a: b").is_err_and(|why| why.contains("must look like")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn replies_and_denials_are_kept_for_their_time() {
+    let [found, denied, failed] = ["a.example.", "b.example.", "c.example."]
+        .map(|name| Message::from_vec(&query(name)).expect("decodes"));
+    let mut cache = Cache::default();
+    cache.put(&found, &reply(&query("A.example."), "text"));
+    cache.put(&failed, &reply(&query("other.example."), "text"));
+    for (query, code) in [(&denied, ResponseCode::NXDomain), (&failed, ResponseCode::ServFail)] {
+        let mut denial = message::failure(query, code);
+        let soa = SOA::new(Name::root(), Name::root(), 1, 1, 1, 1, 5);
+        denial.authorities.push(Record::from_rdata(Name::root(), 600, RData::SOA(soa)));
+        cache.put(query, &denial.to_vec().expect("encodes"));
+    }
+    for right in [[Some(1), Some(5), None], [None, Some(2), None], [None; 3]] {
+        let left = |query| cache.get(query).map(|reply| [reply.answers, reply.authorities].concat()[0].ttl);
+        assert_eq!([&found, &denied, &failed].map(left), right);
+        tokio::time::advance(Duration::from_secs(3)).await;
+    }
 }

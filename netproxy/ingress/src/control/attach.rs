@@ -1,0 +1,108 @@
+//! Decides to which listeners of a Gateway a route belongs, and for which hosts.
+
+use netproxy::views::{Object, items, port, text};
+use runtime::{Key, LabelSelector};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::plan::{self, CONTROLLER, Problem};
+use super::world::{GATEWAY_GROUP, Kind, World};
+use crate::part::Listener;
+
+pub const ROUTES: [Kind; 2] = [Kind::HttpRoute, Kind::GrpcRoute];
+
+pub fn is_ours(world: &World<'_>, gateway: &Object) -> bool {
+    let class = world.get(Kind::GatewayClass, &Key::new("", text(&gateway.spec["gatewayClassName"])));
+    class.is_some_and(|class| class.spec["controllerName"] == CONTROLLER)
+}
+
+/// The references of a route to Gateways.
+pub fn parents(route: &Object) -> impl Iterator<Item = &Value> {
+    items(&route.spec["parentRefs"])
+        .iter()
+        .filter(|parent| parent["group"] == GATEWAY_GROUP && parent["kind"] == "Gateway")
+}
+
+pub fn is_http(listener: &Value) -> bool {
+    matches!(text(&listener["protocol"]), "HTTP" | "HTTPS")
+}
+
+pub fn compiled(gateway: &Object, listener: &Value) -> Listener {
+    let door =
+        (plan::name_of(Kind::Gateway, &gateway.metadata.key()), port(&listener["port"]).unwrap_or_default());
+    Listener { door, host: text(&listener["hostname"]).to_owned(), is_tls: listener["protocol"] == "HTTPS" }
+}
+
+/// The kinds of routes that a listener takes.
+pub fn kinds(listener: &Value) -> Vec<Kind> {
+    let wanted = items(&listener["allowedRoutes"]["kinds"]);
+    let is_wanted = |kind: &Kind| {
+        wanted
+            .iter()
+            .any(|wanted| wanted["group"] == GATEWAY_GROUP && wanted["kind"] == *kind.resource().kind)
+    };
+    ROUTES.into_iter().filter(|kind| is_http(listener) && (wanted.is_empty() || is_wanted(kind))).collect()
+}
+
+/// Returns the listeners and hosts that one reference of a route selects.
+pub fn attach<'a>(
+    world: &World<'_>,
+    gateway: &'a Object,
+    (kind, route): (Kind, &Object),
+    parent: &Value,
+) -> Result<Vec<(&'a Value, String)>, Problem> {
+    let fits = |wanted: &Value, present: &Value| wanted.is_null() || wanted == present;
+    let mut listeners: Vec<&Value> = items(&gateway.spec["listeners"]).iter().collect();
+    listeners.retain(|listener| {
+        fits(&parent["sectionName"], &listener["name"]) && fits(&parent["port"], &listener["port"])
+    });
+    if listeners.is_empty() {
+        return Err(("NoMatchingParent", "the Gateway has no listener with this name and port".to_owned()));
+    }
+    listeners.retain(|listener| {
+        kinds(listener).contains(&kind) && admits(world, gateway, listener, &route.metadata.namespace)
+    });
+    if listeners.is_empty() {
+        return Err((
+            "NotAllowedByListeners",
+            "allowedRoutes of the listeners exclude the kind or the namespace of this route".to_owned(),
+        ));
+    }
+    let hosts = match items(&route.spec["hostnames"]) {
+        [] => &[Value::Null],
+        hosts => hosts,
+    };
+    let mut places = Vec::new();
+    for listener in listeners {
+        let own = text(&listener["hostname"]);
+        // A request has to match the listener too, so the host of the route is kept for its precedence.
+        let shared = hosts.iter().map(text).filter(|host| covers(own, host) || covers(host, own));
+        places.extend(shared.map(|host| (listener, if host.is_empty() { own } else { host }.to_owned())));
+    }
+    if places.is_empty() {
+        return Err((
+            "NoMatchingListenerHostname",
+            "no listener has one of the hostnames of this route".to_owned(),
+        ));
+    }
+    Ok(places)
+}
+
+fn admits(world: &World<'_>, gateway: &Object, listener: &Value, namespace: &str) -> bool {
+    let allowed = &listener["allowedRoutes"]["namespaces"];
+    match text(&allowed["from"]) {
+        "All" => true,
+        "Selector" => {
+            let both = LabelSelector::deserialize(&allowed["selector"])
+                .ok()
+                .zip(world.get(Kind::Namespace, &Key::new("", namespace)));
+            both.is_some_and(|(selector, namespace)| selector.matches(&namespace.metadata.labels))
+        }
+        "" | "Same" => namespace == gateway.metadata.namespace,
+        _ => false,
+    }
+}
+
+fn covers(wide: &str, narrow: &str) -> bool {
+    wide.is_empty() || wide == narrow || wide.strip_prefix('*').is_some_and(|domain| narrow.ends_with(domain))
+}

@@ -1,0 +1,170 @@
+//! Plans GatewayClasses and Gateways.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use netproxy::views::{Object, items, text};
+use serde_json::{Value, json};
+
+use super::attach::{self, ROUTES};
+use super::plan::{self, CONTROLLER, Plan, Problem, condition, stated};
+use super::world::{GATEWAY_GROUP, Kind, World, target};
+use crate::part::{Certificate, Part};
+
+pub fn class(world: &World<'_>, class: &Object) -> Plan {
+    if class.spec["controllerName"] != CONTROLLER {
+        return Plan::default();
+    }
+    let accepted = condition(world, (class, &class.status), "Accepted", parameters(&class.spec).as_ref());
+    Plan { status: json!({"conditions": [accepted]}), ..Plan::default() }
+}
+
+fn parameters(holder: &Value) -> Option<Problem> {
+    holder
+        .get("parametersRef")
+        .map(|_| ("InvalidParameters", "this controller has no parameters; remove parametersRef".to_owned()))
+}
+
+/// Why a Gateway is not served at all.
+fn refusal(gateway: &Object) -> Option<Problem> {
+    let addresses = items(&gateway.spec["addresses"]);
+    if addresses.len() > 1 || addresses.iter().any(|address| address["type"] != "IPAddress") {
+        return Some((
+            "UnsupportedAddress",
+            "at most one address of the type IPAddress is supported".to_owned(),
+        ));
+    }
+    if gateway.spec["tls"].is_object() {
+        return Some(("Invalid", "client certificates are not supported; remove spec.tls".to_owned()));
+    }
+    parameters(&gateway.spec["infrastructure"])
+}
+
+pub fn gateway(world: &World<'_>, gateway: &Object) -> Plan {
+    if !attach::is_ours(world, gateway) {
+        return Plan::default();
+    }
+    let (mut part, refusal, counts) = (Part::of(gateway), refusal(gateway), attached(world, gateway));
+    let mut listeners = Vec::new();
+    for given in items(&gateway.spec["listeners"]) {
+        let mut status = listener(world, gateway, given, refusal.is_none().then_some(&mut part));
+        status["attachedRoutes"] = counts.get(text(&given["name"])).copied().unwrap_or(0).into();
+        listeners.push(status);
+    }
+    let (address, own) = (gateway.spec["addresses"][0]["value"].clone(), (gateway, &gateway.status));
+    let entries = plan::addresses(world, &plan::name_of(Kind::Gateway, &gateway.metadata.key()));
+    let accepted = match (
+        &refusal,
+        listeners.iter().filter(|status| status["conditions"][0]["status"] == "True").count(),
+    ) {
+        (None, count) if count < listeners.len() => stated(
+            world,
+            own,
+            "Accepted",
+            (count > 0, "ListenersNotValid", "see the conditions of the listeners"),
+        ),
+        _ => condition(world, own, "Accepted", refusal.as_ref()),
+    };
+    let unprogrammed = match &entries {
+        _ if part.listeners.is_empty() => Some(("Invalid", "no listener is valid".to_owned())),
+        Err(why) => Some((
+            "AddressNotAssigned",
+            why.clone().unwrap_or_else(|| "waiting for a load balancer".to_owned()),
+        )),
+        Ok(entries) if address.is_string() && entries.iter().all(|entry| entry["ip"] != address) => {
+            Some(("AddressNotUsable", format!("the load balancer has not assigned {address}")))
+        }
+        Ok(_) => None,
+    };
+    let shown = |entry: &Value| match entry.get("ip") {
+        Some(ip) => json!({"type": "IPAddress", "value": ip}),
+        None => json!({"type": "Hostname", "value": entry["hostname"]}),
+    };
+    // The API allows 16 addresses.
+    let addresses: Vec<Value> = entries.iter().flatten().take(16).map(shown).collect();
+    let conditions = [accepted, condition(world, own, "Programmed", unprogrammed.as_ref())];
+    Plan {
+        ports: part.listeners.iter().map(|listener| listener.door.1).collect(),
+        part: (!part.listeners.is_empty()).then_some(part),
+        address,
+        status: json!({"addresses": addresses, "listeners": listeners, "conditions": conditions}),
+        warnings: Vec::new(),
+    }
+}
+
+/// The number of routes of each listener.
+fn attached<'a>(world: &World<'_>, gateway: &'a Object) -> BTreeMap<&'a str, usize> {
+    let (key, mut counts) = (gateway.metadata.key(), BTreeMap::new());
+    for kind in ROUTES {
+        for route in world.group(kind, &format!("parent={key}")) {
+            let parents = attach::parents(&route).filter(|parent| target(parent, &route) == key);
+            let places = parents.flat_map(|parent| {
+                attach::attach(world, gateway, (kind, &route), parent).unwrap_or_default()
+            });
+            for name in places.map(|(listener, _)| text(&listener["name"])).collect::<BTreeSet<_>>() {
+                *counts.entry(name).or_default() += 1;
+            }
+        }
+    }
+    counts
+}
+
+/// Adds a valid listener to the part, and returns its status.
+fn listener(world: &World<'_>, gateway: &Object, given: &Value, part: Option<&mut Part>) -> Value {
+    let (compiled, kinds) = (attach::compiled(gateway, given), attach::kinds(given));
+    let mut others = items(&gateway.spec["listeners"])
+        .iter()
+        .filter(|other| attach::is_http(other) && attach::is_http(given));
+    let conflicts =
+        others.any(|other| other["port"] == given["port"] && other["protocol"] != given["protocol"]);
+    let refusal = match attach::is_http(given) {
+        true => conflicts.then(|| ("ProtocolConflict", "HTTP and HTTPS cannot share a port".to_owned())),
+        false => Some(("UnsupportedProtocol", "only HTTP and HTTPS are supported".to_owned())),
+    };
+    let pair =
+        compiled.is_tls.then(|| certificate(world, gateway, &given["tls"]["certificateRefs"][0])).transpose();
+    let has_other_kinds = items(&given["allowedRoutes"]["kinds"]).len() > kinds.len();
+    let unresolved = pair.clone().err().or_else(|| {
+        has_other_kinds
+            .then(|| ("InvalidRouteKinds", "only HTTPRoute and GRPCRoute are supported".to_owned()))
+    });
+    let mut unprogrammed = Some(("Invalid", "see the other conditions".to_owned()));
+    if let (Some(part), None, Ok(pair), false) = (part, &refusal, pair, kinds.is_empty()) {
+        part.certificates.extend(pair.map(|pair| Certificate {
+            door: compiled.door.clone(),
+            hosts: vec![compiled.host.clone()],
+            pair,
+        }));
+        part.listeners.push(compiled);
+        unprogrammed = None;
+    }
+    let own = (
+        gateway,
+        items(&gateway.status["listeners"])
+            .iter()
+            .find(|old| old["name"] == given["name"])
+            .unwrap_or(&Value::Null),
+    );
+    let conditions = [
+        condition(world, own, "Accepted", refusal.as_ref()),
+        condition(world, own, "ResolvedRefs", unresolved.as_ref()),
+        condition(world, own, "Programmed", unprogrammed.as_ref()),
+        stated(
+            world,
+            own,
+            "Conflicted",
+            (conflicts, if conflicts { "ProtocolConflict" } else { "NoConflicts" }, ""),
+        ),
+    ];
+    let kinds: Vec<Value> =
+        kinds.iter().map(|kind| json!({"group": GATEWAY_GROUP, "kind": kind.resource().kind})).collect();
+    json!({"name": given["name"], "supportedKinds": kinds, "conditions": conditions})
+}
+
+fn certificate(world: &World<'_>, gateway: &Object, reference: &Value) -> Result<[String; 2], Problem> {
+    if reference["group"] != "" || reference["kind"] != "Secret" {
+        return Err(("InvalidCertificateRef", "certificateRefs must name a Secret".to_owned()));
+    }
+    let key = target(reference, gateway);
+    plan::permitted(world, (Kind::Gateway, gateway), ("Secret", &key))?;
+    plan::certificate(world, &key)
+}

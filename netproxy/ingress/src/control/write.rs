@@ -1,0 +1,124 @@
+//! Writes what a plan asks for, where it differs from what exists.
+
+use std::collections::BTreeSet;
+
+use netproxy::model::INGRESS_NAMESPACE;
+use netproxy::views::{NAMESPACES, Object, SERVICES, items, port};
+use runtime::{Client, DeleteOptions, PatchKind, Resource, failure};
+use serde_json::{Value, json};
+
+use super::plan::Plan;
+use crate::part::{KEY, Part, SECRETS};
+
+/// The annotation with the object that a part or an entrance was made for.
+pub const SOURCE: &str = "kontiki.local/source";
+const RBAC: &str = "rbac.authorization.k8s.io";
+
+type Written = Result<(), kube::Error>;
+
+/// Writes the objects of one plan.
+pub struct Writer<'a> {
+    pub client: &'a Client,
+    /// The name of the part and of the entrance.
+    pub name: &'a str,
+    pub source: &'a str,
+}
+
+impl Writer<'_> {
+    pub async fn entrance(&self, plan: &Plan, present: Option<&Object>) -> Written {
+        let ports = present
+            .iter()
+            .flat_map(|service| items(&service.spec["ports"]))
+            .filter_map(|entry| port(&entry["port"]));
+        let has_address = present
+            .is_none_or(|service| plan.address.is_null() || service.spec["loadBalancerIP"] == plan.address);
+        if ports.collect::<BTreeSet<_>>() == plan.ports && has_address {
+            return Ok(());
+        }
+        if plan.ports.is_empty() {
+            return delete(self.client, &SERVICES, self.name).await;
+        }
+        self.namespace().await?;
+        let ports: Vec<Value> = plan
+            .ports
+            .iter()
+            .map(|port| json!({"name": format!("port-{port}"), "protocol": "TCP", "port": port}))
+            .collect();
+        let mut spec = json!({"type": "LoadBalancer", "ipFamilyPolicy": "PreferDualStack", "ports": ports});
+        if plan.address.is_string() {
+            spec["loadBalancerIP"] = plan.address.clone();
+        }
+        self.apply(
+            &SERVICES,
+            self.name,
+            json!({"metadata": {"annotations": {SOURCE: self.source}}, "spec": spec}),
+        )
+        .await
+    }
+
+    pub async fn part(&self, plan: &Plan, present: Option<&Object>) -> Written {
+        match plan.part.as_ref().map(Part::encode) {
+            wanted if wanted.as_ref() == present.and_then(|secret| secret.data.get(KEY)) => Ok(()),
+            Some(wanted) => {
+                self.apply(
+                    &SECRETS,
+                    self.name,
+                    json!({"metadata": {"annotations": {SOURCE: self.source}}, "data": {KEY: wanted}}),
+                )
+                .await
+            }
+            None => delete(self.client, &SECRETS, self.name).await,
+        }
+    }
+
+    pub async fn status(
+        &self,
+        plan: &Plan,
+        resource: &Resource,
+        Object { metadata, status, .. }: &Object,
+    ) -> Written {
+        if plan.status.is_null() || contains(status, &plan.status) {
+            return Ok(());
+        }
+        let patch =
+            json!({"metadata": {"resourceVersion": metadata.resource_version}, "status": plan.status});
+        self.client
+            .patch(resource, (&metadata.namespace, &metadata.name, "status"), PatchKind::Merge, &patch)
+            .await
+            .map(drop)
+    }
+
+    /// Creates the namespace, and lets nodes read the parts in it.
+    async fn namespace(&self) -> Written {
+        self.apply(&NAMESPACES, INGRESS_NAMESPACE, json!({})).await?;
+        let role =
+            json!({"rules": [{"apiGroups": [""], "resources": ["secrets"], "verbs": ["list", "watch"]}]});
+        self.apply(&Resource::namespaced(RBAC, "v1", "roles", "Role"), "proxy", role).await?;
+        let subjects = [("Group", "system:nodes"), ("User", "system:kube-proxy")]
+            .map(|(kind, name)| json!({"apiGroup": RBAC, "kind": kind, "name": name}));
+        let binding =
+            json!({"roleRef": {"apiGroup": RBAC, "kind": "Role", "name": "proxy"}, "subjects": subjects});
+        self.apply(&Resource::namespaced(RBAC, "v1", "rolebindings", "RoleBinding"), "proxy", binding).await
+    }
+
+    async fn apply(&self, resource: &Resource, name: &str, mut object: Value) -> Written {
+        object["apiVersion"] = resource.api_version().into();
+        object["kind"] = resource.kind.clone().into();
+        object["metadata"]["name"] = name.into();
+        self.client.apply(resource, (INGRESS_NAMESPACE, name), "kontiki-ingress", &object).await.map(drop)
+    }
+}
+
+pub async fn delete(client: &Client, resource: &Resource, name: &str) -> Written {
+    let deleted = client.delete(resource, INGRESS_NAMESPACE, name, &DeleteOptions::default()).await;
+    deleted.or_else(|error| if failure::is_not_found(&error) { Ok(()) } else { Err(error) })
+}
+
+/// Whether a merge patch would change nothing.
+fn contains(present: &Value, patch: &Value) -> bool {
+    match patch {
+        Value::Object(fields) => fields.iter().all(|(name, value)| contains(&present[name], value)),
+        Value::Array(list) => items(present) == list,
+        value => present == value,
+    }
+}

@@ -1,0 +1,15 @@
+//! Serves Ingresses and the Gateway API.
+//!
+//! `control` runs on the leader. It resolves the references of each object, writes its status, and compiles it to a `part`, which
+//! it stores as a Secret in one namespace. It also creates an *entrance* there for each Gateway, and one for all Ingresses: a
+//! Service of type LoadBalancer. `proxy` runs on every node, listens on the node ports of the entrances, and routes requests as the
+//! parts say.
+//!
+//! *Invariant:* for this purpose, a node reads no Secret outside that namespace.
+
+mod control;
+mod part;
+mod proxy;
+
+pub use control::{control, ingress_class, remove};
+pub use proxy::{Options, serve};

@@ -1,0 +1,95 @@
+//! The addresses behind the ports of Services.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, RwLock};
+
+use netproxy::views::{Slice, items, port, text};
+
+use crate::part::Backend;
+
+/// By `NAMESPACE/NAME`.
+#[derive(Default)]
+pub struct Endpoints(RwLock<HashMap<String, Service>>);
+
+#[derive(Default)]
+struct Service {
+    /// The serving endpoints of each slice: the name of the port, whether the endpoint is not ready, and its address.
+    slices: BTreeMap<String, Vec<(String, bool, SocketAddr)>>,
+    ports: BTreeMap<String, Arc<[SocketAddr]>>,
+    turn: AtomicUsize,
+}
+
+impl Service {
+    /// Terminating endpoints are used only for a port without ready ones.
+    fn compute_ports(&mut self) {
+        let mut all: Vec<_> = self.slices.values().flatten().collect();
+        all.sort();
+        all.dedup();
+        let ports = all.chunk_by(|one, next| one.0 == next.0);
+        self.ports = ports
+            .map(|port| {
+                (
+                    port[0].0.clone(),
+                    port.iter().filter(|found| found.1 == port[0].1).map(|found| found.2).collect(),
+                )
+            })
+            .collect();
+    }
+}
+
+impl Endpoints {
+    /// Replaces a slice. Only addresses of the families of `own` are used.
+    pub fn replace(&self, old: Option<&Slice>, new: Option<&Slice>, own: &[IpAddr]) {
+        let mut services = self.0.write().expect("no writer panics");
+        for (slice, is_new) in [(old, false), (new, true)] {
+            let Some(slice) = slice else { continue };
+            let service = services.entry(slice.service().to_string()).or_default();
+            service.slices.remove(&slice.metadata.name);
+            service.slices.extend(is_new.then(|| (slice.metadata.name.clone(), serving(slice, own))));
+            service.compute_ports();
+            if service.slices.is_empty() {
+                services.remove(&slice.service().to_string());
+            }
+        }
+    }
+
+    pub fn has(&self, service: &str) -> bool {
+        self.0.read().expect("no writer panics").contains_key(service)
+    }
+
+    /// The addresses of a backend without an end, beginning with the one whose turn it is.
+    pub fn of(&self, backend: &Backend) -> Option<impl Iterator<Item = SocketAddr> + use<>> {
+        let services = self.0.read().expect("no writer panics");
+        let service = services.get(&backend.service)?;
+        let addresses = service.ports.get(&backend.port)?.clone();
+        Some(
+            (service.turn.fetch_add(1, Relaxed) % addresses.len()..)
+                .map(move |turn| addresses[turn % addresses.len()]),
+        )
+    }
+}
+
+fn serving(slice: &Slice, own: &[IpAddr]) -> Vec<(String, bool, SocketAddr)> {
+    let mut found = Vec::new();
+    for endpoint in slice.endpoints.iter().flatten() {
+        let is_unready = endpoint.conditions.ready == Some(false);
+        let Some(Ok(address)) = endpoint.addresses.first().map(|text| text.parse::<IpAddr>()) else {
+            continue;
+        };
+        if (!is_unready || endpoint.conditions.serving == Some(true))
+            && own.iter().any(|own| own.is_ipv4() == address.is_ipv4())
+        {
+            let ports = items(&slice.ports).iter();
+            found.extend(ports.filter_map(|entry| {
+                Some((
+                    text(&entry["name"]).to_owned(),
+                    is_unready,
+                    SocketAddr::new(address, port(&entry["port"])?),
+                ))
+            }));
+        }
+    }
+    found
+}

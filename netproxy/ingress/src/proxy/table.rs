@@ -1,0 +1,199 @@
+//! The listeners, certificates and rules of all parts, by door and host. A changed part costs as much as the hosts that it names.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, RwLock, RwLockReadGuard};
+
+use http::request::Parts;
+use rustls::sign::CertifiedKey;
+
+use super::edit;
+use crate::part::{self, Door, INGRESS, Match, Part, PathKind, Rule};
+
+/// A rule, and the number of its requests.
+pub type Counted = (Rule, AtomicU64);
+
+#[derive(Default)]
+pub struct Table(RwLock<HashMap<Door, Site>>);
+
+/// The keys are hosts. That of a wildcard is its domain with the dot, so that a lookup builds no string.
+#[derive(Default)]
+struct Site {
+    /// Whether each listener has TLS.
+    listeners: HashMap<String, bool>,
+    certificates: HashMap<String, Vec<Entry<Arc<CertifiedKey>>>>,
+    /// By listener, then by the host of the route.
+    rules: HashMap<String, HashMap<String, Vec<Entry<Found>>>>,
+}
+
+/// A rule and the index of one of its matches.
+pub type Found = (Arc<Counted>, usize);
+
+struct Entry<T> {
+    /// The age and the name of the part.
+    owner: Arc<(String, String)>,
+    value: T,
+}
+
+fn key(host: &str) -> String {
+    host.trim_start_matches('*').to_owned()
+}
+
+/// The keys that match a name, the most specific first. The wildcard of an Ingress stands for one label.
+fn keys<'a>(door: &Door, host: &'a str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let domains = host.match_indices('.').map(|(at, _)| &host[at..]).take(if door.0 == INGRESS {
+        1
+    } else {
+        usize::MAX
+    });
+    std::iter::once(host).chain(domains).chain([""])
+}
+
+/// Changes an entry, and removes it if `change` says that it is empty.
+fn prune<K: Hash + Eq, V>(map: &mut HashMap<K, V>, key: &K, change: impl FnOnce(&mut V) -> bool) {
+    if map.get_mut(key).is_some_and(change) {
+        map.remove(key);
+    }
+}
+
+fn without<T>(entries: &mut Vec<Entry<T>>, name: &str) -> bool {
+    entries.retain(|entry| entry.owner.1 != name);
+    entries.is_empty()
+}
+
+impl Table {
+    fn read(&self) -> RwLockReadGuard<'_, HashMap<Door, Site>> {
+        self.0.read().expect("no writer panics")
+    }
+
+    /// Replaces the part with this name.
+    pub fn replace(&self, name: &str, old: &Part, new: Part) {
+        let certified: Vec<_> = new
+            .certificates
+            .iter()
+            .filter_map(|given| Some((given, part::certified(&given.pair).ok()?)))
+            .collect();
+        let (owner, mut sites) =
+            (Arc::new((new.age, name.to_owned())), self.0.write().expect("no writer panics"));
+        remove(&mut sites, name, old);
+        for listener in new.listeners {
+            sites.entry(listener.door).or_default().listeners.insert(key(&listener.host), listener.is_tls);
+        }
+        for (given, value) in certified {
+            for host in &given.hosts {
+                let entries =
+                    sites.entry(given.door.clone()).or_default().certificates.entry(key(host)).or_default();
+                entries.push(Entry { owner: owner.clone(), value: value.clone() });
+                entries.sort_by(|one, other| one.owner.cmp(&other.owner));
+            }
+        }
+        for route in new.routes {
+            let rules: Vec<Arc<Counted>> =
+                route.rules.into_iter().map(|rule| Arc::new((rule, 0.into()))).collect();
+            for (listener, host) in route.places {
+                let hosts =
+                    sites.entry(listener.door).or_default().rules.entry(key(&listener.host)).or_default();
+                let entries = hosts.entry(key(&host)).or_default();
+                for rule in &rules {
+                    entries.extend(
+                        (0..rule.0.matches.len())
+                            .map(|index| Entry { owner: owner.clone(), value: (rule.clone(), index) }),
+                    );
+                }
+                entries.sort_by_key(|Entry { owner, value: (rule, index) }| {
+                    (Reverse(precedence(&rule.0.matches[*index])), owner.clone())
+                });
+            }
+        }
+    }
+
+    /// Whether a door has TLS; `None` if it has no listener.
+    pub fn is_tls(&self, door: &Door) -> Option<bool> {
+        self.read().get(door)?.listeners.values().next().copied()
+    }
+
+    pub fn certificate(&self, door: &Door, host: &str) -> Option<Arc<CertifiedKey>> {
+        let sites = self.read();
+        keys(door, host).find_map(|key| Some(sites.get(door)?.certificates.get(key)?.first()?.value.clone()))
+    }
+
+    /// Finds the rule of a request. Only the routes of the most specific listener count.
+    pub fn rule(&self, door: &Door, host: &str, request: &Parts) -> Option<Found> {
+        let sites = self.read();
+        let site = sites.get(door)?;
+        let hosts = site.rules.get(keys(door, host).find(|key| site.listeners.contains_key(*key))?)?;
+        let mut fallback = None;
+        for Entry { value, .. } in keys(door, host).filter_map(|key| hosts.get(key)).flatten() {
+            let wanted = &value.0.0.matches[value.1];
+            if wanted.kind == PathKind::Fallback {
+                fallback.get_or_insert(value);
+            } else if matches(wanted, request) {
+                return Some(value.clone());
+            }
+        }
+        fallback.cloned()
+    }
+}
+
+fn remove(sites: &mut HashMap<Door, Site>, name: &str, old: &Part) {
+    let mut change = |door: &Door, change: &dyn Fn(&mut Site)| {
+        prune(sites, door, |site| {
+            change(site);
+            site.listeners.is_empty() && site.certificates.is_empty() && site.rules.is_empty()
+        });
+    };
+    for listener in &old.listeners {
+        change(&listener.door, &|site| site.listeners.clear());
+    }
+    for certificate in &old.certificates {
+        for host in &certificate.hosts {
+            change(&certificate.door, &|site| {
+                prune(&mut site.certificates, &key(host), |entries| without(entries, name))
+            });
+        }
+    }
+    for (listener, host) in old.routes.iter().flat_map(|route| &route.places) {
+        change(&listener.door, &|site| {
+            prune(&mut site.rules, &key(&listener.host), |hosts| {
+                prune(hosts, &key(host), |entries| without(entries, name));
+                hosts.is_empty()
+            });
+        });
+    }
+}
+
+/// The order that the Gateway API prescribes, which includes that of Ingresses. Higher values come first.
+fn precedence(wanted: &Match) -> [usize; 5] {
+    let kind = match wanted.kind {
+        PathKind::Exact => 3,
+        PathKind::Prefix if !wanted.path.is_empty() => 2,
+        PathKind::Suffix => 1,
+        PathKind::Prefix | PathKind::Fallback => 0,
+    };
+    [kind, wanted.path.len(), wanted.method.iter().len(), wanted.headers.len(), wanted.query.len()]
+}
+
+fn matches(wanted: &Match, request: &Parts) -> bool {
+    let path = request.uri.path();
+    let has_path = match wanted.kind {
+        PathKind::Exact => path == wanted.path,
+        PathKind::Prefix | PathKind::Fallback => {
+            path.strip_prefix(&wanted.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        }
+        PathKind::Suffix => path.ends_with(&wanted.path),
+    };
+    let parameter = |name: &str| {
+        let value =
+            request.uri.query()?.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
+        Some(edit::unescaped(value, |_| true))
+    };
+    has_path
+        && wanted.method.as_ref().is_none_or(|method| method == request.method.as_str())
+        && wanted
+            .headers
+            .iter()
+            .all(|pair| request.headers.get(&pair.name).is_some_and(|value| *value == pair.value))
+        && wanted.query.iter().all(|pair| parameter(&pair.name).as_ref() == Some(&pair.value))
+}

@@ -1,0 +1,218 @@
+//! Holds addresses of load balancers on this node, and takes over those of a node that has failed.
+//!
+//! All nodes compute the same short list of candidates for an address. Each candidate sends heartbeats to those after it, and
+//! holds the address while it hears none from those before it. A move therefore needs no API server.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runtime::{Client, Source};
+use tokio::net::UdpSocket;
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use crate::compile::nftables::{Syntax, syntax};
+use crate::health::HEALTH_PORT;
+use crate::kernel::{Nft, Presence, settings};
+use crate::mode::ProxyMode;
+use crate::model::{Exposure, Family, Range, ServiceId};
+use crate::routes::NETWORKS;
+use crate::views::{Caches, NODES, Node};
+use crate::vip::Vip;
+
+/// The table that keeps the programs of the node from answering at the addresses of load balancers.
+pub const TABLE: &str = "kontiki-balancer";
+const CANDIDATES_MAX: usize = 5;
+const HEARTBEAT: Duration = Duration::from_millis(200);
+/// A node has failed after this time. By then its kernel is removing the address.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// An address is announced with this number of heartbeats after a move, and later once in this number. A node does not notice
+/// that it was cut off and replaced for a while.
+const ANNOUNCEMENTS: u64 = 5;
+const RETRY: Duration = Duration::from_secs(2);
+
+/// The Services with addresses to announce.
+#[derive(Clone, Default)]
+pub struct Exposures(watch::Sender<BTreeMap<ServiceId, Exposure>>);
+
+impl Exposures {
+    pub fn set(&self, id: &ServiceId, exposure: Exposure) {
+        self.0.send_if_modified(|all| match exposure.announced.is_empty() {
+            true => all.remove(id).is_some(),
+            false => all.insert(id.clone(), exposure.clone()) != Some(exposure),
+        });
+    }
+}
+
+/// Runs for the node with this name and address.
+pub async fn announce(client: Client, name: String, own: IpAddr, mode: ProxyMode, exposures: Exposures) {
+    let mut exposed = exposures.0.subscribe();
+    drop(exposed.wait_for(|all| !all.is_empty()).await);
+    if mode == ProxyMode::Ipvs {
+        settings::hide_dummy_addresses();
+    }
+    loop {
+        let mut announcer = Announcer {
+            name: &name,
+            own,
+            duties: BTreeMap::new(),
+            heard: BTreeMap::new(),
+            successors: BTreeSet::new(),
+        };
+        let Err(error) = announcer.run(client.clone(), &mut exposed).await;
+        tracing::warn!(%error, "cannot announce the addresses of load balancers, retrying");
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+struct Announcer<'a> {
+    name: &'a str,
+    own: IpAddr,
+    /// The addresses for which this node is a candidate.
+    duties: BTreeMap<IpAddr, Duty>,
+    /// The last heartbeat of each node that precedes this one for some address.
+    heard: BTreeMap<IpAddr, Instant>,
+    successors: BTreeSet<IpAddr>,
+}
+
+struct Duty {
+    vip: Vip,
+    predecessors: Vec<IpAddr>,
+    /// For how many heartbeats this node has held the address.
+    held: u64,
+}
+
+impl Announcer<'_> {
+    async fn run(
+        &mut self,
+        client: Client,
+        exposed: &mut watch::Receiver<BTreeMap<ServiceId, Exposure>>,
+    ) -> io::Result<std::convert::Infallible> {
+        let socket = UdpSocket::bind((self.own, HEALTH_PORT)).await?;
+        let mut caches = Caches::new(client);
+        let nodes = caches.follow(Source::all(&NODES), Node::matters);
+        caches.listed().await;
+        let mut ticks = tokio::time::interval(HEARTBEAT);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut is_stale, mut packet) = (true, [0; 1]);
+        let (family, mut table) = (Family::of(self.own), Presence::of(TABLE, Family::of(self.own)));
+        loop {
+            tokio::select! {
+                () = caches.changed() => is_stale = true,
+                error = table.lost(), if self.duties.keys().any(|held| Family::of(*held) == family) => return Err(error),
+                _ = exposed.changed() => is_stale = true,
+                Ok((_, from)) = socket.recv_from(&mut packet) => {
+                    self.heard.entry(from.ip()).and_modify(|heard| *heard = Instant::now());
+                }
+                _ = ticks.tick(), if is_stale || !self.duties.is_empty() => {
+                    if std::mem::take(&mut is_stale) {
+                        let rules = self.plan(&exposed.borrow(), &nodes.all())?;
+                        if !rules.is_empty() {
+                            Nft.apply(&rules).await?;
+                        }
+                    }
+                    self.hold()?;
+                    for successor in &self.successors {
+                        // A lost heartbeat is followed by the next one.
+                        let _ = socket.try_send_to(&[1], (*successor, HEALTH_PORT).into());
+                    }
+                }
+            }
+        }
+    }
+
+    /// Computes the duties of this node. Returns the rules that have to be in place before it holds new addresses.
+    fn plan(&mut self, exposed: &BTreeMap<ServiceId, Exposure>, nodes: &[Arc<Node>]) -> io::Result<String> {
+        let (mut former, heard) = (std::mem::take(&mut self.duties), std::mem::take(&mut self.heard));
+        let before: BTreeSet<IpAddr> = former.keys().copied().collect();
+        self.successors.clear();
+        for exposure in exposed.values() {
+            for address in &exposure.announced {
+                let candidates = candidates(*address, exposure, nodes);
+                let Some(place) = candidates.iter().position(|node| node.metadata.name == self.name) else {
+                    continue;
+                };
+                let mut duty = match former.remove(address) {
+                    Some(duty) => duty,
+                    None => {
+                        Duty { vip: Vip::prepare(*address, self.own)?, predecessors: Vec::new(), held: 0 }
+                    }
+                };
+                duty.predecessors = candidates[..place].iter().map(|node| node.addresses[0]).collect();
+                self.heard.extend(
+                    duty.predecessors
+                        .iter()
+                        .map(|node| (*node, heard.get(node).copied().unwrap_or_else(Instant::now))),
+                );
+                self.successors.extend(candidates[place + 1..].iter().map(|node| node.addresses[0]));
+                self.duties.insert(*address, duty);
+            }
+        }
+        former.values().try_for_each(|duty| duty.vip.release())?;
+        let after = self.duties.keys().copied().collect();
+        let families: BTreeSet<Family> =
+            before.symmetric_difference(&after).copied().map(Family::of).collect();
+        Ok(families.into_iter().map(|family| rules(family, &after)).collect())
+    }
+
+    fn hold(&mut self) -> io::Result<()> {
+        for (address, duty) in &mut self.duties {
+            if duty.predecessors.iter().any(|node| self.heard[node].elapsed() < SILENCE_MAX) {
+                if std::mem::take(&mut duty.held) > 0 {
+                    duty.vip.release()?;
+                }
+                continue;
+            }
+            duty.vip.hold()?;
+            if duty.held == 0 {
+                tracing::info!(%address, "holding the address of a load balancer");
+            }
+            if (duty.held < ANNOUNCEMENTS || duty.held.is_multiple_of(ANNOUNCEMENTS))
+                && let Err(error) = duty.vip.announce()
+            {
+                tracing::debug!(%address, %error, "failed to announce the address of a load balancer");
+            }
+            duty.held += 1;
+        }
+        Ok(())
+    }
+}
+
+/// Nodes in the network of the address come first. The rest of the order is a hash, which spreads the addresses and moves
+/// few of them when nodes come and go. All versions have to compute the same one.
+fn candidates<'a>(address: IpAddr, exposure: &Exposure, nodes: &'a [Arc<Node>]) -> Vec<&'a Arc<Node>> {
+    let has_backends =
+        |node: &Node| exposure.nodes.as_ref().is_none_or(|nodes| nodes.contains_key(&node.metadata.name));
+    let mut found: Vec<_> =
+        nodes.iter().filter(|node| !node.addresses.is_empty() && has_backends(node)).collect();
+    found.sort_by_cached_key(|node| {
+        let networks = node.metadata.annotations.get(NETWORKS).into_iter().flat_map(|text| text.split(','));
+        let is_near = networks.filter_map(Range::parse).any(|network| network.contains(address));
+        let mix = |hash: u64, byte: u8| {
+            (hash.rotate_left(23) ^ u64::from(byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        };
+        (!is_near, format!("{} {address}", node.metadata.name).bytes().fold(0, mix))
+    });
+    found.truncate(CANDIDATES_MAX);
+    found
+}
+
+/// Rejects what neither IPVS nor the rules of a Service have taken.
+fn rules(family: Family, addresses: &BTreeSet<IpAddr>) -> String {
+    let Syntax { ip, address: kind, .. } = syntax(family);
+    let table = format!(
+        "add table {ip} {TABLE}
+delete table {ip} {TABLE}
+table {ip} {TABLE} {{
+  set held {{ type {kind}; }}
+  chain input {{ type filter hook input priority 110; {ip} daddr @held ct state new meta l4proto {{ tcp, udp, sctp }} reject; }}
+}}
+"
+    );
+    let addresses = addresses.iter().filter(|address| Family::of(**address) == family);
+    addresses
+        .fold(table, |script, address| script + &format!("add element {ip} {TABLE} held {{ {address} }}\n"))
+}

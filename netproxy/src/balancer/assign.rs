@@ -1,0 +1,155 @@
+//! Writes the addresses of load balancers into the status of their Services.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use runtime::events::Style;
+use runtime::{Cache, Client, Key, PatchKind, Recorder, Regarding, Severity, Source};
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use super::plan::{self, Inputs, Outcome};
+use super::pool::Pool;
+use crate::model::BALANCER_CONDITION;
+use crate::views::{self, Caches, NODES, Node, Object, SERVICES, SLICES, Slice, items};
+
+/// How long changes are collected. Each plan looks at all load balancers.
+const COALESCE: Duration = Duration::from_millis(50);
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Assigns addresses until `stop`. It must run only once in a cluster.
+pub fn assign(client: Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let recorder = Recorder::start(client.clone(), "service-controller", Style::Count, stop.clone());
+        stop.run_until_cancelled(run(client, recorder)).await;
+    })
+}
+
+async fn run(client: Client, recorder: Recorder) {
+    let mut caches = Caches::new(client.clone());
+    let services = caches.follow::<Object>(Source::all(&SERVICES).fields("spec.type=LoadBalancer"), |_| true);
+    // A cluster without load balancers does not pay for the other caches.
+    caches.changed().await;
+    let settings = caches.follow::<Object>(views::settings("load-balancer"), |_| true);
+    let (nodes, owners) = (caches.follow(Source::all(&NODES), Node::matters), services.clone());
+    let slices = caches.follow::<Slice>(Source::all(&SLICES), move |change| {
+        owners
+            .get(&change.latest().service())
+            .is_some_and(|service| service.spec["externalTrafficPolicy"] == "Local")
+    });
+    caches.listed().await;
+    let mut ours = BTreeSet::new();
+    loop {
+        let all = services.all();
+        let outcomes = outcomes(&all, &settings, &nodes, &slices);
+        let (mut written, mut has_failed) = (0, false);
+        let current =
+            all.iter().filter(|service| plan::is_ours(service)).map(|service| service.metadata.key());
+        let mut former = std::mem::replace(&mut ours, current.collect());
+        former.extend(
+            all.iter()
+                .filter(|service| plan::own_condition(service).is_some())
+                .map(|service| service.metadata.key()),
+        );
+        for key in former.difference(&ours) {
+            let patch = json!({"status": {"conditions": [{"type": BALANCER_CONDITION, "$patch": "delete"}]}});
+            has_failed |= write(&client, key, &patch).await.is_none();
+        }
+        for service in &all {
+            let key = service.metadata.key();
+            let Some(outcome) = outcomes.get(&key) else { continue };
+            let Some(patch) = patch(service, outcome) else { continue };
+            let position = write(&client, &key, &patch).await;
+            (written, has_failed) = (written.max(position.unwrap_or(0)), has_failed || position.is_none());
+            if let (Err((reason, message)), Some(_)) = (outcome, position) {
+                recorder.event(
+                    Regarding::new(&SERVICES, &service.metadata),
+                    Severity::Warning,
+                    reason,
+                    message.clone(),
+                );
+            }
+        }
+        if has_failed {
+            tokio::time::sleep(RETRY).await
+        } else {
+            caches.changed().await
+        }
+        tokio::time::sleep(COALESCE).await;
+        // A plan that does not see the last writes could assign an address twice.
+        while services.position() < written {
+            tokio::time::sleep(COALESCE).await;
+        }
+    }
+}
+
+fn outcomes(
+    services: &[Arc<Object>],
+    settings: &Cache<Object>,
+    nodes: &Cache<Node>,
+    slices: &Cache<Slice>,
+) -> BTreeMap<Key, Outcome> {
+    let backends = |service: &Key| {
+        let slices = slices.group(&service.to_string());
+        let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+        endpoints
+            .filter(|endpoint| endpoint.conditions.ready != Some(false))
+            .map(|endpoint| endpoint.node_name.clone())
+            .collect()
+    };
+    let pool = settings.all().first().map_or(Ok(Pool::default()), |settings| {
+        Pool::parse(settings.data.get("addresses").ok_or("the key addresses is missing")?)
+    });
+    match pool {
+        Ok(pool) => plan::plan(services, &Inputs { pool: &pool, nodes: &nodes.all(), backends: &backends }),
+        // A mistake in the pool takes no address away.
+        Err(why) => {
+            let message = format!("cannot use the ConfigMap kube-system/load-balancer: {why}");
+            tracing::warn!(%why, "cannot use the ConfigMap kube-system/load-balancer");
+            let pending = services
+                .iter()
+                .filter(|service| plan::is_ours(service) && plan::present(service).next().is_none());
+            pending.map(|service| (service.metadata.key(), Err(("InvalidPool", message.clone())))).collect()
+        }
+    }
+}
+
+/// Returns the patch for a status that does not show the outcome yet.
+fn patch(service: &Object, outcome: &Outcome) -> Option<Value> {
+    let ingress: Vec<Value> =
+        outcome.iter().flatten().map(|(ip, mode)| json!({"ip": ip, "ipMode": mode})).collect();
+    let (reason, message) = match outcome {
+        Ok(addresses) => ("Assigned", plan::message(addresses.iter().map(|(address, _)| *address))),
+        Err(why) => why.clone(),
+    };
+    let now = jiff::Timestamp::now();
+    let condition = views::condition(
+        &service.status["conditions"],
+        BALANCER_CONDITION,
+        (outcome.is_ok(), reason, &message),
+        now,
+    );
+    let is_shown = plan::own_condition(service) == Some(&condition)
+        && items(&service.status["loadBalancer"]["ingress"]) == ingress;
+    let status = json!({"loadBalancer": {"ingress": ingress}, "conditions": [condition]});
+    (!is_shown).then(
+        || json!({"metadata": {"resourceVersion": service.metadata.resource_version}, "status": status}),
+    )
+}
+
+/// Returns the position of the write, or `None` if it has to be repeated.
+async fn write(client: &Client, service: &Key, patch: &Value) -> Option<u64> {
+    match client
+        .patch(&SERVICES, (&service.namespace, &service.name, "status"), PatchKind::Strategic, patch)
+        .await
+    {
+        Ok(written) => Some(written.metadata.position()),
+        Err(error) if runtime::failure::is_not_found(&error) => Some(0),
+        Err(error) => {
+            tracing::debug!(%service, %error, "failed to write the status of a load balancer, retrying");
+            None
+        }
+    }
+}

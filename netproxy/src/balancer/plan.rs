@@ -1,0 +1,228 @@
+//! Chooses the addresses of load balancers. A Service keeps what it has, and older Services are served first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use runtime::Key;
+use serde_json::Value;
+
+use super::pool::Pool;
+use crate::model::{BALANCER_CONDITION, Family};
+use crate::views::{Node, Object, items, port, text};
+
+/// The `loadBalancerClass` of the built-in load balancer, which also serves Services without a class.
+const CLASS: &str = "kontiki.local/load-balancer";
+/// Highest number of nodes in the status of a Service.
+const NODES_MAX: usize = 16;
+/// The ports of a node that a Service must not take away: SSH and those of Kontiki.
+const RESERVED: [u16; 8] = [22, 6443, 6444, 8472, 10_053, 10_250, 10_256, 51_820];
+const NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
+const POOL_ADVICE: &str =
+    "use another port, or set aside addresses in the ConfigMap kube-system/load-balancer";
+
+/// The addresses of a Service with their `ipMode`, or the reason and the message why it has none.
+pub type Outcome = Result<Vec<(IpAddr, &'static str)>, (&'static str, String)>;
+
+/// What the addresses depend on.
+pub struct Inputs<'a> {
+    pub pool: &'a Pool,
+    pub nodes: &'a [Arc<Node>],
+    /// The names of the nodes with ready backends of a Service.
+    pub backends: &'a dyn Fn(&Key) -> BTreeSet<String>,
+}
+
+/// The message of the condition of a Service that has these addresses.
+pub fn message(addresses: impl Iterator<Item = IpAddr>) -> String {
+    format!("assigned {}", addresses.map(|address| address.to_string()).collect::<Vec<_>>().join(", "))
+}
+
+pub fn own_condition(service: &Object) -> Option<&Value> {
+    items(&service.status["conditions"]).iter().find(|condition| condition["type"] == BALANCER_CONDITION)
+}
+
+pub fn present(service: &Object) -> impl Iterator<Item = IpAddr> {
+    items(&service.status["loadBalancer"]["ingress"])
+        .iter()
+        .filter_map(|entry| text(&entry["ip"]).parse().ok())
+}
+
+/// Whether this load balancer is responsible. It leaves a Service whose addresses another one has written.
+pub fn is_ours(service: &Object) -> bool {
+    let is_unchanged =
+        || own_condition(service).is_some_and(|condition| condition["message"] == message(present(service)));
+    matches!(text(&service.spec["loadBalancerClass"]), "" | CLASS)
+        && (items(&service.status["loadBalancer"]["ingress"]).is_empty() || is_unchanged())
+}
+
+/// Returns the outcome for each of our Services.
+pub fn plan(services: &[Arc<Object>], inputs: &Inputs<'_>) -> BTreeMap<Key, Outcome> {
+    let mut services: Vec<&Arc<Object>> = services.iter().collect();
+    services.sort_by_cached_key(|service| {
+        (is_ours(service), present(service).next().is_none(), service.metadata.creation_timestamp)
+    });
+    let of_nodes = inputs
+        .nodes
+        .iter()
+        .flat_map(|node| node.addresses.iter().map(|address| (*address, node.metadata.key())));
+    let mut taken = Taken { inputs, addresses: of_nodes.collect(), ports: BTreeMap::new() };
+    for service in &services {
+        for address in present(service) {
+            taken.addresses.entry(address).or_insert_with(|| service.metadata.key());
+        }
+    }
+    services
+        .into_iter()
+        .filter(|service| is_ours(service))
+        .map(|service| (service.metadata.key(), taken.assign(service)))
+        .collect()
+}
+
+struct Taken<'a> {
+    inputs: &'a Inputs<'a>,
+    addresses: BTreeMap<IpAddr, Key>,
+    ports: BTreeMap<(Family, String, u16), Key>,
+}
+
+impl Taken<'_> {
+    fn assign(&mut self, service: &Object) -> Outcome {
+        let mut all = Vec::new();
+        for family in items(&service.spec["ipFamilies"]) {
+            let family = if family == "IPv6" { Family::V6 } else { Family::V4 };
+            let has_pool = self.inputs.pool.addresses(family).next().is_some();
+            all.extend(if has_pool {
+                self.of_pool(service, family)
+            } else {
+                self.of_nodes(service, family)
+            }?);
+        }
+        Ok(all)
+    }
+
+    fn of_pool(&mut self, service: &Object, family: Family) -> Outcome {
+        let (key, pool) = (service.metadata.key(), self.inputs.pool);
+        let is_free = |address: &IpAddr| {
+            Family::of(*address) == family
+                && pool.contains(*address)
+                && self.addresses.get(address).is_none_or(|owner| *owner == key)
+        };
+        let address = match text(&service.spec["loadBalancerIP"])
+            .parse()
+            .ok()
+            .filter(|wanted| Family::of(*wanted) == family)
+        {
+            Some(wanted) => Some(wanted).filter(is_free).ok_or_else(|| {
+                ("AddressUnavailable", format!("the loadBalancerIP {wanted} is in use or not in the pool"))
+            }),
+            None => present(service).chain(pool.addresses(family)).find(is_free).ok_or_else(|| {
+                (
+                    "PoolExhausted",
+                    "all addresses are in use; add some to the ConfigMap kube-system/load-balancer"
+                        .to_owned(),
+                )
+            }),
+        }?;
+        self.addresses.insert(address, key);
+        Ok(vec![(address, "VIP")])
+    }
+
+    /// The mode `Proxy` keeps other nodes from treating the address of a node as their own.
+    fn of_nodes(&mut self, service: &Object, family: Family) -> Outcome {
+        let key = service.metadata.key();
+        let ports = items(&service.spec["ports"]).iter();
+        let ports: Vec<_> = ports
+            .filter_map(|entry| Some((family, text(&entry["protocol"]).to_owned(), port(&entry["port"])?)))
+            .collect();
+        for wanted @ (_, _, number) in &ports {
+            if RESERVED.contains(number) || NODE_PORTS.contains(number) {
+                return Err((
+                    "PortUnavailable",
+                    format!("the nodes need port {number} themselves; {POOL_ADVICE}"),
+                ));
+            }
+            if let Some(owner) = self.ports.get(wanted) {
+                return Err((
+                    "PortUnavailable",
+                    format!("the Service {owner} has port {number} of the nodes; {POOL_ADVICE}"),
+                ));
+            }
+        }
+        self.ports.extend(ports.into_iter().map(|port| (port, key.clone())));
+        let local = if service.spec["externalTrafficPolicy"] == "Local" {
+            (self.inputs.backends)(&key)
+        } else {
+            BTreeSet::new()
+        };
+        // Without backends a Service keeps addresses, and with them its ports.
+        let nodes =
+            self.inputs.nodes.iter().filter(|node| local.is_empty() || local.contains(&node.metadata.name));
+        let addresses =
+            nodes.filter_map(|node| node.addresses.iter().find(|address| Family::of(**address) == family));
+        let addresses: Vec<_> = addresses.take(NODES_MAX).map(|address| (*address, "Proxy")).collect();
+        if addresses.is_empty() {
+            return Err(("NoNodes", "no Ready node can receive connections for this Service".to_owned()));
+        }
+        Ok(addresses)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Each Service is `PORT`, `PORT=OUR_ADDRESS`, `PORT!FOREIGN_ADDRESS` or `PORT?WANTED_ADDRESS`.
+    fn check(pool: &str, services: &str, right: &str) {
+        let services = services.split(' ').enumerate().map(|(index, words)| {
+            let (port, address) = words.split_once(['=', '!', '?']).unwrap_or((words, ""));
+            let mut service = Object::default();
+            service.metadata.name = index.to_string();
+            service.spec = json!({"ipFamilies": ["IPv4"], "ports": [{"protocol": "TCP", "port": port.parse::<u16>().ok()}]});
+            if words.contains('?') {
+                service.spec["loadBalancerIP"] = address.into();
+            } else if !address.is_empty() {
+                service.status = json!({"loadBalancer": {"ingress": [{"ip": address}]}});
+            }
+            if words.contains('=') {
+                service.status["conditions"] = json!([{"type": BALANCER_CONDITION, "message": format!("assigned {address}")}]);
+            }
+            Arc::new(service)
+        });
+        let nodes = [Arc::new(Node { addresses: vec![[192, 0, 2, 1].into()], ..Node::default() })];
+        let inputs = Inputs {
+            pool: &Pool::parse(pool).expect("a pool"),
+            nodes: &nodes,
+            backends: &|_| BTreeSet::new(),
+        };
+        let outcomes = plan(&services.collect::<Vec<_>>(), &inputs).into_values();
+        let shown = outcomes
+            .map(|outcome| outcome.map_or_else(|(reason, _)| reason.to_owned(), |all| all[0].0.to_string()));
+        assert_eq!(shown.collect::<Vec<_>>().join(" "), right);
+    }
+
+    #[test]
+    fn a_port_of_the_nodes_has_one_user() {
+        check("", "80 81 80 22", "192.0.2.1 192.0.2.1 PortUnavailable PortUnavailable");
+        check("2001:db8::/64", "80 80=192.0.2.1", "PortUnavailable 192.0.2.1");
+    }
+
+    #[test]
+    fn an_address_of_the_pool_has_one_user() {
+        check("192.0.2.0/30", "22 22=192.0.2.2 22", "192.0.2.3 192.0.2.2 PoolExhausted");
+        check("192.0.2.5 - 192.0.2.6\r\n", "80 80!192.0.2.5", "192.0.2.6");
+        check("192.0.2.5,192.0.2.6", "80=192.0.2.5 80=192.0.2.5", "192.0.2.5 192.0.2.6");
+        check(
+            "192.0.2.4/30",
+            "80?192.0.2.7 80?192.0.2.7 80=192.0.2.99",
+            "192.0.2.7 AddressUnavailable 192.0.2.4",
+        );
+    }
+
+    #[test]
+    fn invalid_pools_are_refused() {
+        for pool in ["x", "192.0.2.9-192.0.2.1", "192.0.2.1-::1", "192.0.2.0/33"] {
+            assert!(Pool::parse(pool).is_err_and(|why| why.contains(pool)));
+        }
+    }
+}

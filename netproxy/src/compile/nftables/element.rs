@@ -1,0 +1,74 @@
+//! Elements of sets, and of maps whose values are data. The kernel changes them without validating any rule, so their cost
+//! does not depend on the size of the table.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::net::IpAddr;
+
+use crate::model::Protocol;
+
+/// One part of a key or of a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Field {
+    /// An IP address.
+    Address(IpAddr),
+    /// A transport protocol.
+    Protocol(Protocol),
+    /// A port number.
+    Port(u16),
+    /// A number that `numgen` draws.
+    Slot(u32),
+}
+
+/// An element of a set or of a map.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Element {
+    /// The name of the set or map.
+    pub set: Cow<'static, str>,
+    /// An address, or several fields.
+    pub key: Vec<Field>,
+    /// Empty in a set.
+    pub value: Vec<Field>,
+}
+
+impl Element {
+    /// An element of a set.
+    pub fn of(set: impl Into<Cow<'static, str>>, key: &[Field]) -> Self {
+        Self { set: set.into(), key: key.to_vec(), value: Vec::new() }
+    }
+}
+
+/// Fields as the kernel stores them: each is padded to a multiple of four bytes.
+pub fn bytes(fields: &[Field]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for field in fields {
+        match field {
+            Field::Address(IpAddr::V4(address)) => bytes.extend(address.octets()),
+            Field::Address(IpAddr::V6(address)) => bytes.extend(address.octets()),
+            Field::Protocol(protocol) => bytes.push(protocol.number()),
+            Field::Port(port) => bytes.extend(port.to_be_bytes()),
+            Field::Slot(slot) => bytes.extend(slot.to_ne_bytes()),
+        }
+        bytes.resize(bytes.len().next_multiple_of(4), 0);
+    }
+    bytes
+}
+
+/// The syntax of `nft`.
+impl fmt::Display for Element {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, field) in self.key.iter().chain(&self.value).enumerate() {
+            if index > 0 {
+                out.write_str(if index == self.key.len() { " : " } else { " . " })?;
+            }
+            match field {
+                Field::Address(address) => address.fmt(out),
+                // For a name, `nft` would read /etc/protocols each time.
+                Field::Protocol(protocol) => protocol.number().fmt(out),
+                Field::Port(port) => port.fmt(out),
+                Field::Slot(slot) => slot.fmt(out),
+            }?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,94 @@
+//! Keeps the replies of other resolvers, also those that deny a name (RFC 2308).
+
+use std::collections::HashMap;
+
+use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
+use tokio::time::Instant;
+
+/// How long a reply is kept at most, in seconds, as in kubeadm's CoreDNS configuration.
+const TTL_MAX: u32 = 30;
+/// Entries of one generation. Two generations exist.
+const ENTRIES_MAX: usize = 4096;
+const REPLY_BYTES_MAX: usize = 1232;
+
+/// The name, which is compared without case, the type, and the flags that change a reply.
+type Key = (Name, RecordType, [bool; 3]);
+
+/// When the newer generation is full, it replaces the older one.
+#[derive(Debug, Default)]
+pub struct Cache([HashMap<Key, Entry>; 2]);
+
+#[derive(Debug)]
+struct Entry {
+    reply: Box<[u8]>,
+    stored: Instant,
+    ttl: u32,
+}
+
+fn key(query: &Message) -> Option<Key> {
+    let (asked, wants_signatures) =
+        (query.queries.first()?, query.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok));
+    Some((
+        asked.name.clone(),
+        asked.query_type,
+        [wants_signatures, query.metadata.checking_disabled, query.metadata.recursion_desired],
+    ))
+}
+
+impl Cache {
+    pub fn count(&self) -> usize {
+        self.0.iter().map(HashMap::len).sum()
+    }
+
+    /// Returns the reply to a query, with the time that remains in its records.
+    pub fn get(&self, query: &Message) -> Option<Message> {
+        let key = key(query)?;
+        let entry = self.0.iter().find_map(|generation| generation.get(&key))?;
+        let left = entry
+            .ttl
+            .checked_sub(entry.stored.elapsed().as_secs().try_into().ok()?)
+            .filter(|left| *left > 0)?;
+        let stored = Message::from_vec(&entry.reply).ok()?;
+        let mut reply = super::message::failure(query, stored.metadata.response_code);
+        reply.metadata.authentic_data =
+            stored.metadata.authentic_data && (query.metadata.authentic_data || key.2[0]);
+        (reply.answers, reply.authorities, reply.additionals) =
+            (stored.answers, stored.authorities, stored.additionals);
+        for record in reply.answers.iter_mut().chain(&mut reply.authorities).chain(&mut reply.additionals) {
+            record.ttl = left;
+        }
+        Some(reply)
+    }
+
+    /// Keeps a reply if it is complete, answers the query, and says how long it is valid.
+    pub fn put(&mut self, query: &Message, bytes: &[u8]) -> Option<()> {
+        let reply = Message::from_vec(bytes).ok()?;
+        let is_final = matches!(reply.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain);
+        if !is_final
+            || reply.metadata.truncation
+            || reply.queries != query.queries
+            || bytes.len() > REPLY_BYTES_MAX
+        {
+            return None;
+        }
+        let denial = |record: &Record| match &record.data {
+            RData::SOA(soa) => Some(soa.minimum.min(record.ttl)),
+            _ => None,
+        };
+        let ttl = reply
+            .answers
+            .iter()
+            .map(|record| record.ttl)
+            .chain(reply.authorities.iter().filter_map(denial))
+            .min()?;
+        if self.0[0].len() >= ENTRIES_MAX {
+            self.0[1] = std::mem::take(&mut self.0[0]);
+        }
+        self.0[0].insert(
+            key(query)?,
+            Entry { reply: bytes.into(), stored: Instant::now(), ttl: ttl.min(TTL_MAX) },
+        );
+        Some(())
+    }
+}

@@ -1,0 +1,136 @@
+//! The pages of kube-proxy on its ports, and the health check node ports of Services.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Request, Response, StatusCode};
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+use tokio_util::task::AbortOnDropHandle;
+use values::metrics::Text;
+
+use crate::listen;
+use crate::metrics::Metrics;
+use crate::mode::ProxyMode;
+use crate::model::ServiceId;
+
+/// The port of `/healthz` and `/livez`, at all addresses.
+pub const HEALTH_PORT: u16 = 10_256;
+/// The port of `/metrics` and `/proxyMode`, for this host only.
+const METRICS_PORT: u16 = 10_249;
+const CONNECTIONS_MAX: usize = 128;
+const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Returns the page with a path.
+type Pages = Arc<dyn Fn(&str) -> Response<String> + Send + Sync>;
+
+/// The open ports. They are closed when this is dropped.
+pub struct Health {
+    metrics: Metrics,
+    is_leaving: Arc<AtomicBool>,
+    services: BTreeMap<ServiceId, Checked>,
+    _own: [AbortOnDropHandle<()>; 2],
+}
+
+struct Checked {
+    port: u16,
+    backends: Arc<AtomicUsize>,
+    _serving: AbortOnDropHandle<()>,
+}
+
+impl Health {
+    /// Opens the ports of the proxy itself.
+    pub fn serve(mode: ProxyMode, metrics: Metrics) -> Self {
+        let is_leaving = Arc::new(AtomicBool::new(false));
+        let (leaving, synced, counted) = (is_leaving.clone(), metrics.clone(), metrics.clone());
+        let health = move |path: &str| {
+            let (is_healthy, at) = synced.last_sync();
+            let at = Timestamp::from_second(at.cast_signed()).unwrap_or_default();
+            let is_eligible = !leaving.load(Relaxed);
+            let body = json!({"lastUpdated": at, "currentTime": Timestamp::now(), "healthy": is_healthy, "nodeEligible": is_eligible});
+            match path {
+                "/healthz" => verdict(is_healthy && is_eligible, &body),
+                "/livez" => verdict(is_healthy, &body),
+                _ => text(StatusCode::NOT_FOUND, "this port has /healthz and /livez\n".to_owned()),
+            }
+        };
+        let own = move |path: &str| match path {
+            "/metrics" => {
+                let mut page = Text::default();
+                counted.write(&mut page);
+                text(StatusCode::OK, page.into_string())
+            }
+            "/proxyMode" => text(StatusCode::OK, mode.to_string()),
+            "/healthz" => text(StatusCode::OK, "ok".to_owned()),
+            _ => text(StatusCode::NOT_FOUND, "this port has /metrics, /proxyMode and /healthz\n".to_owned()),
+        };
+        let own = [serve(HEALTH_PORT, true, Arc::new(health)), serve(METRICS_PORT, false, Arc::new(own))];
+        Self { metrics, is_leaving, services: BTreeMap::new(), _own: own }
+    }
+
+    pub fn set_leaving(&self, is_leaving: bool) {
+        self.is_leaving.store(is_leaving, Relaxed);
+    }
+
+    /// Sets the health check node port of a Service, and the number of its ready backends on this node.
+    pub fn set(&mut self, id: &ServiceId, port: Option<u16>, count: usize) {
+        let Some(port) = port else { return drop(self.services.remove(id)) };
+        if let Some(checked) = self.services.get(id).filter(|checked| checked.port == port) {
+            return checked.backends.store(count, Relaxed);
+        }
+        let backends = Arc::new(AtomicUsize::new(count));
+        let (current, metrics) = (backends.clone(), self.metrics.clone());
+        let service = json!({"namespace": id.namespace, "name": id.name});
+        let page = move |_: &str| {
+            let (count, (is_healthy, _)) = (current.load(Relaxed), metrics.last_sync());
+            let body =
+                json!({"service": service, "localEndpoints": count, "serviceProxyHealthy": is_healthy});
+            let mut response = verdict(is_healthy && count > 0, &body);
+            response.headers_mut().insert("x-load-balancing-endpoint-weight", count.into());
+            response
+        };
+        self.services
+            .insert(id.clone(), Checked { port, backends, _serving: serve(port, true, Arc::new(page)) });
+    }
+}
+
+fn text(status: StatusCode, body: String) -> Response<String> {
+    let response = Response::builder().status(status).header(CONTENT_TYPE, "text/plain; version=0.0.4");
+    response.body(body).expect("a valid header")
+}
+
+fn verdict(is_healthy: bool, body: &Value) -> Response<String> {
+    let mut response =
+        text(if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, body.to_string());
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// Uses hyper directly, because `axum::serve` limits neither the number of connections nor their duration.
+fn serve(port: u16, is_public: bool, pages: Pages) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        let listener = listen::on(port, is_public, "health checks").await;
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        while let Ok(permit) = permits.clone().acquire_owned().await {
+            let ((stream, _), pages) = (listen::accept(&listener).await, pages.clone());
+            let answer = move |request: Request<_>| {
+                std::future::ready(Ok::<_, Infallible>(pages(request.uri().path())))
+            };
+            let connection = http1::Builder::new()
+                .keep_alive(false)
+                .serve_connection(TokioIo::new(stream), hyper::service::service_fn(answer));
+            tokio::spawn(async move {
+                // An error ends only this connection.
+                let _ = tokio::time::timeout(CONNECTION_TIME_MAX, connection).await;
+                drop(permit);
+            });
+        }
+    }))
+}

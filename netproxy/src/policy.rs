@@ -1,0 +1,16 @@
+//! Enforces NetworkPolicies for the pods of this node, in an nftables table of its own and beside either proxy mode.
+//!
+//! `input` reads the objects, `state` finds what a change affects, and `rules` compiles that; these three are pure. `run` follows
+//! the API and commits the result. `gate` lets the node agent wait for the rules of a pod before its first container starts.
+
+mod gate;
+mod input;
+mod rules;
+mod run;
+mod state;
+
+pub use gate::Gate;
+pub use input::{POLICIES, Pod, Policy};
+pub use rules::{TABLE, base};
+pub use run::enforce;
+pub use state::State;

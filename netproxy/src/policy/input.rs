@@ -1,0 +1,112 @@
+//! The fields of NetworkPolicies and pods that the rules depend on.
+
+use std::net::IpAddr;
+
+use runtime::{LabelSelector, Metadata, Resource, View};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::model::{Protocol, protocol};
+use crate::views::{Object, items, port, text};
+
+/// The resource of [`Policy`].
+pub const POLICIES: Resource =
+    Resource::namespaced("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy");
+
+/// A NetworkPolicy.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Policy {
+    pub(super) metadata: Metadata,
+    pub(super) spec: Spec,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Spec {
+    pub pod_selector: LabelSelector,
+    pub policy_types: Vec<String>,
+    pub ingress: Vec<Rule>,
+    pub egress: Vec<Rule>,
+}
+
+/// An empty list allows all peers, or all ports.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Rule {
+    #[serde(alias = "from", alias = "to")]
+    pub peers: Vec<Peer>,
+    pub ports: Vec<Value>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Peer {
+    pub pod_selector: Option<LabelSelector>,
+    pub namespace_selector: Option<LabelSelector>,
+    pub ip_block: Option<Value>,
+}
+
+/// A pod.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(from = "Object")]
+pub struct Pod {
+    pub(super) metadata: Metadata,
+    pub(super) node: String,
+    /// False in the host's network, and after the pod has ended: its addresses then belong to others.
+    pub(super) has_network: bool,
+    pub(super) addresses: Vec<IpAddr>,
+    /// The ports that have a name.
+    pub(super) ports: Vec<(String, Protocol, u16)>,
+}
+
+impl From<Object> for Pod {
+    fn from(Object { mut metadata, spec, status, .. }: Object) -> Self {
+        (metadata.annotations, metadata.owner_references) = Default::default();
+        let sidecars =
+            items(&spec["initContainers"]).iter().filter(|container| container["restartPolicy"] == "Always");
+        let ports = items(&spec["containers"])
+            .iter()
+            .chain(sidecars)
+            .flat_map(|container| items(&container["ports"]));
+        let named = |found: &Value| {
+            Some((
+                found["name"].as_str()?.to_owned(),
+                protocol(found["protocol"].as_str())?,
+                port(&found["containerPort"])?,
+            ))
+        };
+        Self {
+            metadata,
+            node: text(&spec["nodeName"]).to_owned(),
+            has_network: spec["hostNetwork"] != true
+                && !matches!(text(&status["phase"]), "Succeeded" | "Failed"),
+            addresses: items(&status["podIPs"])
+                .iter()
+                .filter_map(|entry| text(&entry["ip"]).parse().ok())
+                .collect(),
+            ports: ports.filter_map(named).collect(),
+        }
+    }
+}
+
+impl Pod {
+    /// Whether both states of a pod lead to the same rules.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        let [one, other] = [self, other]
+            .map(|pod| (&pod.metadata.uid, &pod.metadata.labels, &pod.node, pod.has_network, &pod.addresses));
+        one == other
+    }
+}
+
+impl View for Policy {
+    fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+}
+
+impl View for Pod {
+    fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+}

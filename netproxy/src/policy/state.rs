@@ -1,0 +1,248 @@
+//! Finds the chains and elements that a change affects.
+//!
+//! The kernel has only the policies that select a pod of this node, and the groups that they refer to. A changed pod is compared
+//! with these groups. A changed policy is compared with the pods of this node. Only a new group reads the pods of its namespaces.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use runtime::Key;
+
+use super::input::{Pod, Policy};
+use super::rules::{self, Group};
+use crate::compile::nftables::{Element, Field, TableObjects, Transaction};
+use crate::model::Family;
+
+type Labels = BTreeMap<String, String>;
+
+/// The policies of one node in one address family.
+#[derive(Debug)]
+pub struct State {
+    node: String,
+    family: Family,
+    cluster: Cluster,
+    /// Each policy with the number in the names of its chains.
+    policies: BTreeMap<Key, (Arc<Policy>, u64)>,
+    last_number: u64,
+    changed_addresses: BTreeSet<IpAddr>,
+    changed_policies: BTreeSet<Key>,
+    /// The pods of this node, with the policies that select them.
+    local: BTreeMap<IpAddr, (BTreeSet<Key>, TableObjects)>,
+    active: BTreeMap<Key, Active>,
+    sets: BTreeMap<Group, Set>,
+}
+
+#[derive(Debug, Default)]
+struct Cluster {
+    namespaces: BTreeMap<String, Labels>,
+    addresses: BTreeMap<Key, IpAddr>,
+    /// The status of a pod can still show an address that a newer one has got. The newest pod is the last.
+    holders: BTreeMap<IpAddr, Vec<Arc<Pod>>>,
+}
+
+/// A policy that the kernel has.
+#[derive(Debug, Default)]
+struct Active {
+    pods: usize,
+    groups: Vec<Group>,
+    objects: TableObjects,
+}
+
+#[derive(Debug)]
+struct Set {
+    name: String,
+    users: usize,
+    members: BTreeMap<IpAddr, Vec<Field>>,
+}
+
+impl Cluster {
+    fn pod(&self, address: IpAddr) -> Option<&Arc<Pod>> {
+        self.holders.get(&address)?.last()
+    }
+
+    /// The key of an address in the set of a group, if it is a member.
+    fn member(&self, group: &Group, address: IpAddr) -> Option<Vec<Field>> {
+        let Pod { metadata, ports, .. } = &**self.pod(address)?;
+        let is_member = match group {
+            Group::Namespace(name, pods) => *name == metadata.namespace && pods.matches(&metadata.labels),
+            Group::Namespaces(namespaces, pods) => {
+                pods.matches(&metadata.labels)
+                    && namespaces.matches(self.namespaces.get(&metadata.namespace)?)
+            }
+            Group::Port(name, protocol) => {
+                let (.., number) = ports.iter().find(|port| port.0 == *name && port.1 == *protocol)?;
+                return Some(vec![Field::Address(address), Field::Port(*number)]);
+            }
+        };
+        is_member.then(|| vec![Field::Address(address)])
+    }
+
+    fn members(&self, group: &Group) -> BTreeMap<IpAddr, Vec<Field>> {
+        let namespaces: Vec<&String> = match group {
+            Group::Namespace(name, _) => vec![name],
+            Group::Namespaces(selector, _) => self
+                .namespaces
+                .iter()
+                .filter(|(_, labels)| selector.matches(labels))
+                .map(|(name, _)| name)
+                .collect(),
+            Group::Port(..) => self.namespaces.keys().collect(),
+        };
+        let pods = namespaces.into_iter().flat_map(|namespace| within(&self.addresses, namespace));
+        pods.filter_map(|(_, address)| Some((*address, self.member(group, *address)?))).collect()
+    }
+}
+
+fn within<'a, T>(all: &'a BTreeMap<Key, T>, namespace: &'a str) -> impl Iterator<Item = (&'a Key, &'a T)> {
+    all.range(Key::new(namespace, "")..).take_while(move |(key, _)| key.namespace == namespace)
+}
+
+impl State {
+    /// The state for a table that [`rules::base`] has just created.
+    pub fn new(node: &str, family: Family) -> Self {
+        Self {
+            node: node.to_owned(),
+            family,
+            cluster: Cluster::default(),
+            policies: BTreeMap::new(),
+            last_number: 0,
+            changed_addresses: BTreeSet::new(),
+            changed_policies: BTreeSet::new(),
+            local: BTreeMap::new(),
+            active: BTreeMap::new(),
+            sets: BTreeMap::new(),
+        }
+    }
+
+    /// Sets the labels of a namespace; `None` removes it.
+    pub fn set_namespace(&mut self, name: &str, labels: Option<&Labels>) {
+        let old = match labels {
+            Some(labels) => self.cluster.namespaces.insert(name.to_owned(), labels.clone()),
+            None => self.cluster.namespaces.remove(name),
+        };
+        if old.as_ref() != labels {
+            self.changed_addresses.extend(within(&self.cluster.addresses, name).map(|(_, address)| address));
+        }
+    }
+
+    /// Adds or replaces a pod; `None` removes it.
+    pub fn set_pod(&mut self, key: &Key, pod: Option<Arc<Pod>>) {
+        if let Some(address) = self.cluster.addresses.remove(key) {
+            let holders = self.cluster.holders.entry(address).or_default();
+            holders.retain(|holder| holder.metadata.key() != *key);
+            if holders.is_empty() {
+                self.cluster.holders.remove(&address);
+            }
+            self.changed_addresses.insert(address);
+        }
+        let Some(pod) = pod.filter(|pod| pod.has_network) else { return };
+        let Some(address) = pod.addresses.iter().copied().find(|address| Family::of(*address) == self.family)
+        else {
+            return;
+        };
+        self.cluster.addresses.insert(key.clone(), address);
+        let holders = self.cluster.holders.entry(address).or_default();
+        holders.push(pod);
+        holders.sort_by_key(|holder| holder.metadata.creation_timestamp);
+        self.changed_addresses.insert(address);
+    }
+
+    /// Adds or replaces a policy; `None` removes it.
+    pub fn set_policy(&mut self, key: &Key, policy: Option<Arc<Policy>>) {
+        self.last_number += 1;
+        let number = self.policies.remove(key).map_or(self.last_number, |(_, number)| number);
+        for (address, (selecting, _)) in &self.local {
+            let pod = self.cluster.pod(*address).filter(|pod| pod.metadata.namespace == key.namespace);
+            let selects = policy
+                .as_ref()
+                .zip(pod)
+                .is_some_and(|(policy, pod)| policy.spec.pod_selector.matches(&pod.metadata.labels));
+            if selects || selecting.contains(key) {
+                self.changed_addresses.insert(*address);
+            }
+        }
+        self.policies.extend(policy.map(|policy| (key.clone(), (policy, number))));
+        self.changed_policies.insert(key.clone());
+    }
+
+    /// Adds the effects of all changes since the last call. If the transaction fails, this state has to be replaced.
+    pub fn flush(&mut self, transaction: &mut Transaction) {
+        let [mut old, mut new]: [TableObjects; 2] = Default::default();
+        for address in std::mem::take(&mut self.changed_addresses) {
+            self.update_members(address, &mut old, &mut new);
+            self.update_pod(address, &mut old, &mut new);
+        }
+        let mut released = Vec::new();
+        for key in std::mem::take(&mut self.changed_policies) {
+            let Some(before) = self.active.remove(&key) else { continue };
+            old.merge(before.objects);
+            released.extend(before.groups);
+            if before.pods > 0 {
+                self.activate(key, before.pods, &mut new);
+            }
+        }
+        for group in released {
+            let set = self.sets.get_mut(&group).expect("a set exists while a policy uses it");
+            set.users -= 1;
+            if set.users == 0 {
+                old.sets.insert(set.name.clone(), group.definition(self.family));
+                self.sets.remove(&group);
+            }
+        }
+        transaction.change(self.family, &old, &new);
+    }
+
+    fn update_members(&mut self, address: IpAddr, old: &mut TableObjects, new: &mut TableObjects) {
+        for (group, set) in &mut self.sets {
+            let member = self.cluster.member(group, address);
+            if set.members.get(&address) != member.as_ref() {
+                old.elements
+                    .extend(set.members.remove(&address).map(|key| Element::of(set.name.clone(), &key)));
+                new.elements.extend(member.as_ref().map(|key| Element::of(set.name.clone(), key)));
+                set.members.extend(member.map(|key| (address, key)));
+            }
+        }
+    }
+
+    fn update_pod(&mut self, address: IpAddr, old: &mut TableObjects, new: &mut TableObjects) {
+        let (before, objects) = self.local.remove(&address).unwrap_or_default();
+        old.merge(objects);
+        let mut after = BTreeSet::new();
+        if let Some(pod) = self.cluster.pod(address).filter(|pod| pod.node == self.node) {
+            let policies = within(&self.policies, &pod.metadata.namespace)
+                .map(|(_, (policy, number))| (&**policy, *number));
+            let selecting: Vec<_> = policies
+                .filter(|(policy, _)| policy.spec.pod_selector.matches(&pod.metadata.labels))
+                .collect();
+            after.extend(selecting.iter().map(|(policy, _)| policy.metadata.key()));
+            let objects = rules::pod(address, &selecting);
+            new.merge(objects.clone());
+            self.local.insert(address, (after.clone(), objects));
+        }
+        for key in before.symmetric_difference(&after) {
+            let active = self.active.entry(key.clone()).or_default();
+            active.pods = if after.contains(key) { active.pods + 1 } else { active.pods - 1 };
+            self.changed_policies.insert(key.clone());
+        }
+    }
+
+    fn activate(&mut self, key: Key, pods: usize, new: &mut TableObjects) {
+        let (policy, number) = self.policies.get(&key).expect("a removed policy selects no pod");
+        let mut groups = Vec::new();
+        let objects = rules::policy(policy, *number, self.family, &mut |group| {
+            let set = self.sets.entry(group.clone()).or_insert_with(|| {
+                self.last_number += 1;
+                let (name, members) = (format!("group-{}", self.last_number), self.cluster.members(&group));
+                new.sets.insert(name.clone(), group.definition(self.family));
+                new.elements.extend(members.values().map(|key| Element::of(name.clone(), key)));
+                Set { name, users: 0, members }
+            });
+            set.users += 1;
+            groups.push(group);
+            set.name.clone()
+        });
+        new.merge(objects.clone());
+        self.active.insert(key, Active { pods, groups, objects });
+    }
+}

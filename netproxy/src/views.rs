@@ -1,0 +1,193 @@
+//! The fields of objects that policies, load balancers and the ingress proxy read, and the caches that follow them.
+#![allow(missing_docs, reason = "types and fields are named as in the API")]
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use runtime::{Cache, Change, Client, Metadata, Resource, Source, View};
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+pub const NAMESPACES: Resource = Resource::cluster("", "v1", "namespaces", "Namespace");
+pub const NODES: Resource = Resource::cluster("", "v1", "nodes", "Node");
+pub const SERVICES: Resource = Resource::namespaced("", "v1", "services", "Service");
+pub const SLICES: Resource =
+    Resource::namespaced("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice");
+
+/// Selects one ConfigMap of kube-system.
+pub fn settings(name: &str) -> Source {
+    let all = Source::all(&Resource::namespaced("", "v1", "configmaps", "ConfigMap"));
+    all.namespace("kube-system").fields(&format!("metadata.name={name}"))
+}
+
+/// Caches whose changes one loop waits for. They are filled until this is dropped.
+pub struct Caches {
+    client: Client,
+    tasks: JoinSet<()>,
+    unlisted: Vec<BoxFuture<'static, ()>>,
+    changed: Arc<Notify>,
+}
+
+impl Caches {
+    pub fn new(client: Client) -> Self {
+        Self { client, tasks: JoinSet::new(), unlisted: Vec::new(), changed: Arc::default() }
+    }
+
+    /// Starts a cache. `matters` sees each change, and says whether it ends [`Self::changed`].
+    pub fn follow<T: View>(
+        &mut self,
+        source: Source,
+        matters: impl Fn(&Change<'_, T>) -> bool + Send + Sync + 'static,
+    ) -> Cache<T> {
+        let (cache, changed) = (Cache::new(), self.changed.clone());
+        cache.on_change(move |change| {
+            if matters(change) {
+                changed.notify_one();
+            }
+        });
+        self.tasks.spawn(cache.follow(self.client.clone(), source, CancellationToken::new()));
+        self.unlisted.push(cache.synced());
+        cache
+    }
+
+    /// Waits until all caches have read the existing objects.
+    pub async fn listed(&mut self) {
+        while let Some(synced) = self.unlisted.pop() {
+            synced.await;
+        }
+    }
+
+    /// Waits until something has changed since the last call.
+    pub fn changed(&self) -> tokio::sync::futures::Notified<'_> {
+        self.changed.notified()
+    }
+}
+
+/// An object of any kind.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Object {
+    pub metadata: Metadata,
+    pub spec: Value,
+    pub status: Value,
+    pub data: BTreeMap<String, String>,
+}
+
+impl View for Object {
+    fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+}
+
+/// The items of a list; none if the value is something else.
+pub fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// A string; empty if the value is something else.
+pub fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// A port number.
+pub fn port(value: &Value) -> Option<u16> {
+    value.as_u64()?.try_into().ok()
+}
+
+/// Returns a condition. It keeps the transition time that it has in `old`, a list, unless its status has changed.
+pub fn condition(
+    old: &Value,
+    kind: &str,
+    (is_true, reason, message): (bool, &str, &str),
+    now: jiff::Timestamp,
+) -> Value {
+    let status = if is_true { "True" } else { "False" };
+    let same = items(old).iter().find(|old| old["type"] == kind && old["status"] == status);
+    let since = same.map_or_else(|| format!("{now:.0}").into(), |same| same["lastTransitionTime"].clone());
+    serde_json::json!({"type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": since})
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Slice {
+    pub metadata: Metadata,
+    pub ports: Value,
+    pub endpoints: Option<Vec<Endpoint>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Endpoint {
+    pub addresses: Vec<String>,
+    pub node_name: String,
+    pub conditions: EndpointConditions,
+}
+
+#[derive(Debug, Default, Deserialize)]
+pub struct EndpointConditions {
+    pub ready: Option<bool>,
+    pub serving: Option<bool>,
+}
+
+impl Slice {
+    /// The Service that it belongs to.
+    pub fn service(&self) -> runtime::Key {
+        let name = self.metadata.labels.get("kubernetes.io/service-name");
+        runtime::Key::new(&self.metadata.namespace, name.cloned().unwrap_or_default())
+    }
+}
+
+impl View for Slice {
+    fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+
+    fn groups(&self) -> Vec<String> {
+        vec![self.service().to_string()]
+    }
+}
+
+/// A node as load balancers see it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(from = "Object")]
+pub struct Node {
+    pub metadata: Metadata,
+    /// Empty if the node is not Ready, or excluded from load balancers.
+    pub addresses: Vec<IpAddr>,
+}
+
+impl From<Object> for Node {
+    fn from(Object { metadata, status, .. }: Object) -> Self {
+        let is_ready = items(&status["conditions"])
+            .iter()
+            .any(|found| found["type"] == "Ready" && found["status"] == "True");
+        let is_used = is_ready
+            && !metadata.labels.contains_key("node.kubernetes.io/exclude-from-external-load-balancers");
+        let internal =
+            items(&status["addresses"]).iter().filter(|found| is_used && found["type"] == "InternalIP");
+        Self {
+            metadata,
+            addresses: internal.filter_map(|found| text(&found["address"]).parse().ok()).collect(),
+        }
+    }
+}
+
+impl Node {
+    /// Whether a change concerns load balancers.
+    pub fn matters(change: &Change<'_, Self>) -> bool {
+        let [old, new] = [change.old, change.new]
+            .map(|node| node.map(|node| (&node.addresses, &node.metadata.annotations)));
+        old != new
+    }
+}
+
+impl View for Node {
+    fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+}

@@ -1,0 +1,183 @@
+//! The table of cases for NetworkPolicies, and the cost of their changes.
+//!
+//! Each pod has its letter as the label `app`. `a` and `b` are in the namespace `x`, and `c` is in `y`. The TCP port of the pods
+//! is called `web`, except on `c`. The policy selects `a`, which is the backend of the Service unless it is the sender.
+
+use std::sync::Arc;
+
+use netproxy::compile::nftables::Transaction;
+use netproxy::kernel::Tables;
+use netproxy::policy::{State, TABLE, base};
+use runtime::Key;
+use serde_json::{Value, json};
+
+use crate::cases::differences;
+use crate::cost::{cpu, ms};
+use crate::net::{FAMILIES, Net, PORT};
+use crate::planes::{self, Proxied, TestedPlane};
+use crate::request::Connection;
+
+/// The direction, its rules, and checks: `FROM>TO:ANSWER`, or `FROM>TO:TCP/UDP`. `-` is silence.
+const CASES: &[(&str, &str, &str)] = &[
+    ("Ingress", "", "b>a:- b>cluster:- client>nodeport:- node>a:a a>b:b"),
+    ("Ingress", "{}", "c>a:a"),
+    ("Ingress", "{'from': [{'podSelector': {}}]}", "b>a:a b>cluster:a c>cluster:-"),
+    ("Ingress", "{'from': [{'namespaceSelector': {'matchLabels': {'name': 'y'}}}]}", "c>cluster:a b>a:-"),
+    (
+        "Ingress",
+        "{'from': [{'namespaceSelector': {}, 'podSelector': {'matchLabels': {'app': 'b'}}}]}",
+        "b>a:a c>a:-",
+    ),
+    (
+        "Ingress",
+        "{'from': [{'ipBlock': {'cidr': '0.0.0.0/0', 'except': ['10.244.1.0/24', '10.244.1.4/30']}},
+            {'ipBlock': {'cidr': '::/0', 'except': ['fd00:10:244:1::/64']}}]}",
+        "client>nodeport:a b>a:a c>a:-",
+    ),
+    ("Ingress", "{'ports': [{'port': 'web'}]}", "b>cluster:a/-"),
+    (
+        "Ingress",
+        "{'ports': [{'port': 80}, {'protocol': 'UDP', 'port': 8000, 'endPort': 8080}]}",
+        "b>cluster:-/a",
+    ),
+    ("Egress", "", "a>b:- a>cluster:- a>node:n b>a:a"),
+    (
+        "Egress",
+        "{'to': [{'podSelector': {'matchLabels': {'app': 'b'}}}], 'ports': [{'protocol': 'UDP'}]}",
+        "a>cluster:-/b a>c:-",
+    ),
+    ("Egress", "{'ports': [{'port': 'web'}]}", "a>b:b/- a>c:-"),
+];
+
+struct Enforced {
+    runtime: tokio::runtime::Runtime,
+    tables: Tables,
+    states: [State; 2],
+    transaction: Transaction,
+}
+
+impl Enforced {
+    fn new() -> Self {
+        let transaction = Transaction { before: FAMILIES.map(base).concat(), ..Transaction::new(TABLE) };
+        let states = FAMILIES.map(|family| State::new("here", family));
+        Self { runtime: planes::runtime(), tables: Tables::open().expect("netfilter"), states, transaction }
+    }
+
+    fn namespace(&mut self, name: &str, label: &str) {
+        self.states.iter_mut().for_each(|state| {
+            state.set_namespace(name, Some(&[("name".to_owned(), label.to_owned())].into()))
+        });
+    }
+
+    fn pod(&mut self, key: &Key, app: &str, is_here: bool, addresses: &Value) {
+        let pod = json!({
+            "metadata": {"namespace": key.namespace, "name": key.name, "labels": {"app": app}},
+            "spec": {"nodeName": is_here.then_some("here"), "containers": [{"ports": [{"name": is_here.then_some("web"), "containerPort": PORT}]}]},
+            "status": {"podIPs": addresses},
+        });
+        let pod = Arc::new(serde_json::from_value(pod).expect("a pod"));
+        self.states.iter_mut().for_each(|state| state.set_pod(key, Some(Arc::clone(&pod))));
+    }
+
+    /// Sets the policy of the pods with a label. Without a direction, it is deleted.
+    fn policy(&mut self, app: &str, direction: &str, rules: &str) {
+        let rules: Value = serde_json::from_str(&format!("[{}]", rules.replace('\'', "\""))).expect("rules");
+        let spec = json!({"podSelector": {"matchLabels": {"app": app}}, "policyTypes": [direction], (direction.to_lowercase()): rules});
+        let policy =
+            serde_json::from_value(json!({"metadata": {"namespace": "x", "name": app}, "spec": spec}))
+                .expect("a policy");
+        let policy = (!direction.is_empty()).then(|| Arc::new(policy));
+        self.states.iter_mut().for_each(|state| state.set_policy(&Key::new("x", app), policy.clone()));
+    }
+
+    fn commit(&mut self) {
+        self.states.iter_mut().for_each(|state| state.flush(&mut self.transaction));
+        self.runtime.block_on(self.tables.commit(&self.transaction)).expect("the kernel takes the change");
+        self.transaction = Transaction::new(TABLE);
+    }
+}
+
+/// Tests every row, then changes of labels, and returns the differences.
+pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<String> {
+    let (mut enforced, mut wrong) = (Enforced::new(), Vec::new());
+    let addresses = |host| json!(FAMILIES.map(|family| json!({"ip": net.address(host, family)})));
+    for (namespace, name) in [("x", "a"), ("x", "b"), ("y", "c")] {
+        enforced.namespace(namespace, namespace);
+        enforced.pod(&Key::new(namespace, name), name, name != "c", &addresses(name));
+    }
+    let mut check = |enforced: &mut Enforced, title: &str, checks: &str| {
+        enforced.commit();
+        for check in checks.replace('-', "silence").split(' ') {
+            let words: Vec<&str> = check.split(['>', ':', '/']).collect();
+            proxied.set(if words[0] == "a" { "b" } else { "a" });
+            wrong.extend(differences(net, title, (words[0], words[1]), [words[2], words[words.len() - 1]]));
+        }
+    };
+    let mut earlier =
+        net.inside("b", || Connection::open(net.destination("a", FAMILIES[0]))).expect("no policy yet");
+    enforced.policy("a", "Ingress", "");
+    enforced.commit();
+    earlier.exchange().expect("an established connection goes on");
+    for (direction, rules, checks) in CASES {
+        enforced.policy("a", direction, rules);
+        check(&mut enforced, rules, checks);
+    }
+    enforced.policy("a", "Ingress", "{'from': [{'namespaceSelector': {'matchLabels': {'name': 'x'}}, 'podSelector': {'matchLabels': {'app': 'b'}}}]}");
+    enforced.commit();
+    enforced.pod(&Key::new("y", "c"), "b", false, &addresses("c"));
+    check(&mut enforced, "the label of a pod", "c>a:-");
+    enforced.namespace("y", "x");
+    check(&mut enforced, "the label of a namespace", "c>a:a");
+    enforced.pod(&Key::new("y", "newer"), "c", false, &addresses("c"));
+    check(&mut enforced, "an address that is used again", "c>a:-");
+    enforced.policy("a", "", "");
+    check(&mut enforced, "no policy", "c>a:a");
+    let table = net.on_node("nft", &format!("list table ip {TABLE}"));
+    wrong.extend(
+        table.lines().filter(|line| line.contains("group-") || line.contains("gress-")).map(str::to_owned),
+    );
+    wrong
+}
+
+/// Returns the bytes for a changed policy and for a changed peer among this number of policies and pods, of which a tenth is on
+/// this node. Prints their CPU time.
+#[allow(clippy::print_stderr, reason = "the figures are for people")]
+pub fn measure(size: u32) -> [u64; 2] {
+    const CHANGES: u32 = 20;
+    let pod = |enforced: &mut Enforced, number: u32, app: u32| {
+        let addresses = json!([{"ip": std::net::Ipv4Addr::from_bits(0x0af4_0000 + number)}]);
+        enforced.pod(
+            &Key::new("x", number.to_string()),
+            &app.to_string(),
+            number.is_multiple_of(10),
+            &addresses,
+        );
+    };
+    let policy = |enforced: &mut Enforced, number: u32, peer: u32| {
+        let rule = json!({"from": [{"podSelector": {"matchLabels": {"app": peer.to_string()}}}], "ports": [{"port": 80}]});
+        enforced.policy(&number.to_string(), "Ingress", &rule.to_string());
+    };
+    let mut enforced = Enforced::new();
+    for number in 0..size {
+        pod(&mut enforced, number, number);
+        policy(&mut enforced, number, number + 1);
+    }
+    enforced.commit();
+    ["policy", "peer"].map(|what| {
+        let (bytes, began) = (enforced.tables.sent_bytes(), cpu());
+        for round in 0..CHANGES {
+            if what == "policy" {
+                policy(&mut enforced, 0, 2 - round % 2)
+            } else {
+                pod(&mut enforced, 5, 1 + round % 2)
+            }
+            enforced.commit();
+        }
+        let bytes = (enforced.tables.sent_bytes() - bytes) / u64::from(CHANGES);
+        eprintln!(
+            "one changed {what} among {size} policies and pods: {bytes} bytes, {:.2} CPU-ms",
+            ms((cpu() - began) / CHANGES)
+        );
+        bytes
+    })
+}

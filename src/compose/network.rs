@@ -1,0 +1,130 @@
+//! Starts NetworkPolicies, load balancers and the ingress proxy, on a node and on the leader, and gives them their permissions.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, join_all};
+use netproxy::model::Family;
+use netproxy::policy::{self, POLICIES};
+use netproxy::views::{Caches, Object};
+use runtime::{Client, Resource, Source};
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::address::Host;
+use crate::config::cluster::ClusterSettings;
+use crate::config::features::{Feature, Features};
+use crate::failure::{Code, Failure};
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+const ROLE: &str = "kontiki:network";
+const PODS_ROLE: &str = "kontiki:network-policy";
+const NODES: (&str, &str) = ("Group", access::groups::NODES);
+const PROXY: (&str, &str) = ("User", access::users::PROXY);
+
+fn binding(name: &str, role: &str, subjects: &[(&str, &str)]) -> Value {
+    let subjects: Vec<Value> =
+        subjects.iter().map(|(kind, name)| json!({"apiGroup": RBAC, "kind": kind, "name": name})).collect();
+    json!({
+        "apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRoleBinding", "metadata": {"name": name},
+        "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": role}, "subjects": subjects,
+    })
+}
+
+/// The objects of a cluster that can have nodes.
+pub(super) fn objects(features: &Features) -> Vec<Value> {
+    let read = |group: &str, resource: &str| json!({"apiGroups": [group], "resources": [resource], "verbs": ["list", "watch"]});
+    let role = |name: &str, rules: &[Value]| json!({"apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRole", "metadata": {"name": name}, "rules": rules});
+    let mut settings = read("", "configmaps");
+    settings["resourceNames"] = json!(["kube-dns"]);
+    let mut objects = vec![
+        role(ROLE, &[read("", "namespaces"), read("networking.k8s.io", "networkpolicies"), settings]),
+        role(PODS_ROLE, &[read("", "pods")]),
+        binding(ROLE, ROLE, &[NODES, PROXY]),
+        binding(PODS_ROLE, PODS_ROLE, &[PROXY]),
+    ];
+    objects.extend(features.has(Feature::Ingress).then(ingress::ingress_class));
+    objects
+}
+
+/// Runs the controllers until `stop`.
+pub(super) async fn lead(client: Client, features: Features, stop: CancellationToken) {
+    let mut tasks = vec![match features.has(Feature::Ingress) {
+        true => ingress::control(client.clone(), stop.clone()),
+        false => ingress::remove(client.clone()).boxed(),
+    }];
+    tasks.extend(
+        features.has(Feature::Servicelb).then(|| netproxy::balancer::assign(client.clone(), stop.clone())),
+    );
+    tasks.extend(features.has(Feature::NetworkPolicy).then(|| let_nodes_read_pods(client).boxed()));
+    stop.run_until_cancelled(join_all(tasks)).await;
+}
+
+/// Policies select the pods of all nodes. Until a cluster has one, a node may read only its own pods.
+async fn let_nodes_read_pods(client: Client) {
+    let mut caches = Caches::new(client.clone());
+    caches.follow::<Object>(Source::metadata(&POLICIES), |_| true);
+    caches.changed().await;
+    let (resource, name) = (
+        Resource::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding"),
+        format!("{PODS_ROLE}-nodes"),
+    );
+    while let Err(error) =
+        client.apply(&resource, ("", &name), "kontiki", &binding(&name, PODS_ROLE, &[NODES])).await
+    {
+        tracing::warn!(%error, "cannot let nodes read pods for NetworkPolicies, retrying");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// Returns the loop that enforces policies in these families, and the gate at which pods wait for it.
+pub(super) fn policies(
+    client: Client,
+    node: &str,
+    families: Vec<Family>,
+) -> (BoxFuture<'static, ()>, Option<nodeagent::NetworkGate>) {
+    let enforces = !families.is_empty();
+    let (gate, enforcing) = policy::enforce(client, node.to_owned(), families);
+    let pass = move |pod, uid, addresses| {
+        let gate = gate.clone();
+        async move { gate.pass(pod, uid, addresses).await }.boxed()
+    };
+    (enforcing, enforces.then(|| nodeagent::NetworkGate(Arc::new(pass))))
+}
+
+/// Checks that a host of a cluster with IPv6 has an address of the primary family. `fix` names the flags that set it.
+pub(super) fn check_family(address: IpAddr, cluster: &ClusterSettings, fix: &str) -> Result<(), Failure> {
+    let families = cluster.cluster_cidr.families();
+    if families == [Family::V4] || families[0] == Family::of(address) {
+        return Ok(());
+    }
+    Err(Failure::new(Code::Usage, format!("{address} cannot be the address of this host"))
+        .why(format!("it must have the address family of {}", cluster.cluster_cidr.primary()))
+        .fix(fix))
+}
+
+/// The addresses of a node. In a cluster with two families, the second is the given one, or the one that the host sends from.
+pub(super) fn addresses(
+    first: IpAddr,
+    second: Option<std::net::Ipv6Addr>,
+    cluster: &ClusterSettings,
+) -> Result<Vec<IpAddr>, Failure> {
+    check_family(first, cluster, "choose another one with --node-ip")?;
+    if cluster.cluster_cidr.families().len() == 1 {
+        return Ok(vec![first]);
+    }
+    let is_of_cluster = |address| {
+        cluster.cluster_cidr.all().chain(cluster.service_cidr.all()).any(|range| range.contains(address))
+    };
+    let found = Host::read().reachable(|address| {
+        second.map_or(address.is_ipv6() && !is_of_cluster(address), |second| address == second)
+    });
+    let found = found.ok_or_else(|| {
+        Failure::new(Code::Unfit, "cannot determine the IPv6 address of this node")
+            .why(format!("the cluster has two address families, and no interface has {}", second.map_or("one".to_owned(), |given| given.to_string())))
+            .fix("give this host an IPv6 address that the others reach; select one of several with --node-ipv6")
+    })?;
+    Ok(vec![first, found])
+}

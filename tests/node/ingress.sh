@@ -1,0 +1,67 @@
+#!/bin/bash
+# Ingresses and Gateways. The kinds of the Gateway API are defined without schemas here, so objects spell out their defaults.
+
+# certify UNIT: replaces the certificate of shop.example.
+certify() {
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key -out crt -subj "/OU=$1/CN=shop.example" 2>/dev/null
+    kubectl create secret tls shop --cert crt --key key --dry-run=client -o yaml | kubectl apply -f - >/dev/null
+}
+shop() { fetch --cacert crt --connect-to ::172.30.0.101: "$@"; }
+
+KONTIKI_INGRESS_ACCESS_LOG=true cluster restart agent-0
+shows '*default*' kubectl get serviceaccounts
+site web server-0
+site api agent-0
+kubectl create ingress other --class other --rule 'other.example/*=web:80' >/dev/null
+kubectl create ingress shop --rule 'shop.example/*=web:80,tls=shop' --rule 'shop.example/api*=api:80' >/dev/null
+shows '172.30.0.101 172.30.0.1' field ingress/shop '.status.loadBalancer.ingress[*].ip'
+shows 'web' shop shop.example
+shows 'api' shop shop.example/api/
+shows '*X_FORWARDED_FOR=172.30.0.254*' shop shop.example/cgi-bin/env
+shows 'no rule matches*' shop other.example
+shows '*cannot use the Secret default/shop*' kubectl describe ingress shop
+for unit in first renewed; do
+    certify $unit
+    shows 'web?2' shop https://shop.example -w '%{http_version}'
+done
+shows 'no*' kubectl auth can-i get secret/shop --as system:node:agent-0 --as-group system:nodes
+change ingress/shop '{defaultBackend: {service: {name: api, port: {number: 80}}}}'
+shows 'api' shop other.example
+shows '*kontiki_ingress_requests_total{service="default/api",code="200"}*' on agent-0 curl -s --noproxy '*' 127.0.0.1:10249/metrics
+shows '*172.30.0.254*/api/*default/api*' grep 'ingress request' agent-0/kontiki.log
+remove ingress shop
+shows 'No resources*' kubectl -n kontiki-ingress get services,secrets
+
+group=gateway.networking.k8s.io
+while read -r kind plural scope version; do
+    apply apiextensions.k8s.io/v1 CustomResourceDefinition "$plural.$group, annotations: {api-approved.kubernetes.io: unapproved}" \
+        "spec: {group: $group, names: {kind: $kind, plural: $plural}, scope: $scope, versions: [{name: $version, served: true,
+        storage: true, subresources: {status: {}}, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}"
+done <<KINDS
+GatewayClass gatewayclasses Cluster v1
+HTTPRoute httproutes Namespaced v1
+GRPCRoute grpcroutes Namespaced v1
+ReferenceGrant referencegrants Namespaced v1beta1
+Gateway gateways Namespaced v1
+KINDS
+shows 'True' field gatewayclass/kontiki '.status.conditions[0].status'
+kubectl create namespace team >/dev/null
+reasons() { kubectl -n team get httproute/shop -o 'jsonpath={..reason}'; }
+gateway() {
+    apply $group/v1 Gateway main "spec: {gatewayClassName: kontiki, listeners: [{name: tls, port: 8443, protocol: HTTPS,
+        allowedRoutes: {namespaces: {from: $1}}, tls: {certificateRefs: [{group: '', kind: Secret, name: shop}]}}]}"
+}
+gateway Same
+apply $group/v1 HTTPRoute 'shop, namespace: team' "spec: {parentRefs: [{group: $group, kind: Gateway, name: main, namespace: default}],
+    rules: [{backendRefs: [{group: '', kind: Service, name: web, namespace: default, port: 80}]}]}"
+shows 'NotAllowedByListeners RefNotPermitted' reasons
+gateway All
+shows '*no valid backend' shop https://shop.example:8443
+apply $group/v1beta1 ReferenceGrant team "spec: {from: [{group: $group, kind: HTTPRoute, namespace: team}], to: [{group: '', kind: Service}]}"
+shows 'web' shop https://shop.example:8443
+shows 'Accepted ResolvedRefs' reasons
+shows 'True True 1' field gateway/main '.status.conditions[*].status} {..attachedRoutes'
+
+"$KONTIKI" local stop "${FOLDER##*/}" >/dev/null
+"$KONTIKI" local start "${FOLDER##*/}" --disable ingress >/dev/null
+shows 'No resources*' kubectl -n kontiki-ingress get services,ingressclasses
