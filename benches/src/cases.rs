@@ -5,6 +5,7 @@ mod deployments;
 mod idle;
 mod kinds;
 mod lists;
+mod network;
 mod scheduler;
 mod start;
 mod watch;
@@ -37,6 +38,7 @@ pub async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
             idle::idle(&Subject::start(options)?, table).await
         })
         .await;
+        case(table, options, &network::CASES, async |table| network::run(options, table).await).await;
         scheduler::run(options, None, table).await;
     }
     if !LOADS.iter().any(|name| options.wants(name)) {

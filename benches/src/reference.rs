@@ -39,6 +39,8 @@ const ROWS: &[Row] = &[
     ("watch_event_500", 1, "0.042", "24749", "23.3/44.2", WATCH),
     ("loaded_rss", 0, "1360-2250", "", "", Some(200.0)),
     ("schedule_100_basic", 16, "", "", "", Some(0.7)),
+    ("dns_cluster_name", 0, "", "", "", Some(50.0)),
+    ("dns_cached_name", 0, "", "", "", Some(50.0)),
     ("definition_served", 0, "", "", "", Some(100.0)),
     ("definition_rss", 0, "", "", "", Some(60.0)),
 ];

@@ -1,4 +1,5 @@
 //! Reads and writes tests.tsv: every conformance test of Kubernetes 1.36, what it needs, and whether it passes.
+//! network.tsv has the same columns for the other tests of sig-network.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -8,7 +9,7 @@ use anyhow::{Context as _, Result};
 use crate::report::{Outcome, Outcomes};
 
 pub struct Row {
-    /// The requirements for the cluster: `api` only, existing `nodes`, or running `pods`.
+    /// The requirements for the cluster: `api` only, existing `nodes`, running `pods`, or pods with `dual` stack.
     pub needs: String,
     pub verdict: Verdict,
     /// The full name that the suite prints.
@@ -28,13 +29,13 @@ const PASSES: &str = "passes";
 /// The reason that `--update` writes for a test that no longer passes.
 const NO_REASON: &str = "?";
 
-fn path() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("conformance/tests.tsv")
+fn path(table: &str) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("conformance/{table}.tsv"))
 }
 
 /// Returns all rows in the order of the file.
-pub fn read() -> Result<Vec<Row>> {
-    let text = std::fs::read_to_string(path()).context("tests.tsv")?;
+pub fn read(table: &str) -> Result<Vec<Row>> {
+    let text = std::fs::read_to_string(path(table)).context("reading the table")?;
     text.lines().filter(|line| !line.starts_with('#')).map(parse).collect()
 }
 
@@ -47,7 +48,7 @@ fn parse(line: &str) -> Result<Row> {
 }
 
 /// Writes the results of a run into the table. The reasons of tests that still fail remain.
-pub fn update(rows: &mut [Row], outcomes: &Outcomes) -> Result<()> {
+pub fn update(table: &str, rows: &mut [Row], outcomes: &Outcomes) -> Result<()> {
     for row in rows.iter_mut() {
         match outcomes.get(&row.name).map(|(outcome, _)| outcome) {
             Some(Outcome::Passed) => row.verdict = Verdict::Passes,
@@ -65,5 +66,5 @@ pub fn update(rows: &mut [Row], outcomes: &Outcomes) -> Result<()> {
         };
         writeln!(text, "{}\t{verdict}\t{}", row.needs, row.name)?;
     }
-    std::fs::write(path(), text).context("writing tests.tsv")
+    std::fs::write(path(table), text).context("writing the table")
 }

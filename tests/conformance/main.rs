@@ -35,6 +35,9 @@ const SLOWEST: usize = 15;
 /// Run upstream's conformance tests and compare the results with tests.tsv.
 #[derive(Parser)]
 struct Options {
+    /// Run the tests of network.tsv instead, on three nodes with these address families: ipv4, ipv6 or dual.
+    #[arg(long, value_name = "FAMILY")]
+    network: Option<String>,
     /// Run only the tests with these requirements: api, nodes or pods. Tests that need only the API run without a node.
     #[arg(long)]
     needs: Option<String>,
@@ -81,7 +84,8 @@ fn main() -> Result<ExitCode> {
         println!("only tests that need no node: {reason}");
         options.needs = Some("api".to_owned());
     }
-    let rows = list::read()?;
+    let table = if options.network.is_some() { "network" } else { "tests" };
+    let rows = list::read(table)?;
     let chosen: Vec<&Row> = rows.iter().filter(|row| is_chosen(&options, row)).collect();
     let temporary = tempfile::tempdir()?;
     let output = options.output.clone().unwrap_or_else(|| temporary.path().to_owned());
@@ -89,7 +93,7 @@ fn main() -> Result<ExitCode> {
     let outcomes = run(&options, &binaries, &output, &chosen, &mut wrong)?;
     if options.update {
         // Another run may have changed the table meanwhile.
-        list::update(&mut list::read()?, &outcomes)?;
+        list::update(table, &mut list::read(table)?, &outcomes)?;
         return Ok(ExitCode::SUCCESS);
     }
     println!("{} passed, {wrong} differ from what is expected", passed(&outcomes));
@@ -98,6 +102,7 @@ fn main() -> Result<ExitCode> {
 
 fn is_chosen(options: &Options, row: &Row) -> bool {
     options.needs.as_ref().is_none_or(|needs| *needs == row.needs)
+        && (row.needs != "dual" || options.network.as_deref() == Some("dual"))
         && (options.all || row.verdict == Verdict::Passes)
         && options.only.as_ref().is_none_or(|name| name.is_match(&row.name))
         && !options.skip.as_ref().is_some_and(|name| name.is_match(&row.name))
@@ -116,7 +121,7 @@ fn run(
         return repeated(options, &suite, kubeconfig, chosen, None, wrong);
     }
     if options.needs.as_deref() != Some("api") {
-        let node = Node::create(binaries)?;
+        let node = Node::create(binaries, options.network.as_deref())?;
         suite.network = Some(node.network());
         let kubeconfig = node.kubeconfig.clone();
         let run = || repeated(options, &suite, &kubeconfig, chosen, Some(&node), wrong);

@@ -1,5 +1,6 @@
 //! A cluster with two nodes and the images of the suite. The suite runs inside the network namespace of the first host:
-//! tests connect to the addresses of nodes, pods and Services.
+//! tests connect to the addresses of nodes, pods and Services. For network.tsv the cluster has three nodes and addresses for load
+//! balancers, and the suite is a client outside of it.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -7,8 +8,7 @@ use std::process::{Child, Command};
 use ::tests::local::Local;
 use anyhow::{Context as _, Result, bail};
 
-/// Some tests need a second node.
-const AGENTS: u8 = 1;
+const POOL: &str = "--from-literal=addresses=172.30.0.210-172.30.0.250,fd00:172:30::200/120";
 /// The address of the first host.
 const HOST: &str = "172.30.0.1";
 /// The port of the registry on the first host.
@@ -31,21 +31,37 @@ impl Drop for Registry {
 pub struct Node {
     registry: Registry,
     local: Local,
+    agents: u8,
+    is_outside: bool,
     /// The administrator's kubeconfig with the address of the node.
     pub kubeconfig: PathBuf,
 }
 
 impl Node {
     /// Creates the images if the folder does not have them, and the cluster.
-    pub fn create(binaries: &Path) -> Result<Self> {
+    pub fn create(binaries: &Path, family: Option<&str>) -> Result<Self> {
         let images = images(binaries)?;
-        let local = Local::create_with_agents("conformance", AGENTS)?;
+        let agents = if family.is_some() { 2 } else { 1 };
+        let environment = Vec::from_iter(family.map(|family| ("KONTIKI_IP_FAMILY", family.to_owned())));
+        let local = Local::create_with_agents_and("conformance", agents, environment)?;
+        if family.is_some() {
+            let mut create = Command::new(binaries.join("kubectl"));
+            create.env("KUBECONFIG", &local.kubeconfig).args([
+                "-n",
+                "kube-system",
+                "create",
+                "configmap",
+                "load-balancer",
+                POOL,
+            ]);
+            anyhow::ensure!(create.status()?.success(), "cannot create the pool of the load balancers");
+        }
         local.load(&images)?;
         let kubeconfig = local.folder().join("kubeconfig-inside");
         let text = std::fs::read_to_string(&local.kubeconfig).context("the kubeconfig of the cluster")?;
         std::fs::write(&kubeconfig, inside(&text))?;
         let registry = registry(&network(&local, "server-0"), &images)?;
-        let node = Self { registry, local, kubeconfig };
+        let node = Self { registry, local, agents, is_outside: family.is_some(), kubeconfig };
         for host in node.hosts() {
             node.pull_from_registry(&host)?;
         }
@@ -89,13 +105,17 @@ impl Node {
 
     /// The names of all hosts.
     pub fn hosts(&self) -> Vec<String> {
-        let agents = (0..AGENTS).map(|number| format!("agent-{number}"));
+        let agents = (0..self.agents).map(|number| format!("agent-{number}"));
         std::iter::once("server-0".to_owned()).chain(agents).collect()
     }
 
     /// The network namespace in which the suite runs.
     pub fn network(&self) -> PathBuf {
-        self.network_of("server-0")
+        if self.is_outside {
+            Path::new("/run/netns").join(self.local.outside())
+        } else {
+            self.network_of("server-0")
+        }
     }
 
     /// The network namespace of a host.

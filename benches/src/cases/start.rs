@@ -15,7 +15,7 @@ use crate::{Options, kubeconfig};
 /// Number of starts. The median is reported.
 const RUNS: usize = 5;
 /// The cluster that the cases create and delete.
-const CLUSTER: &str = "kontiki-bench";
+pub(super) const CLUSTER: &str = "kontiki-bench";
 
 /// `kontiki dev`: from the start until /readyz answers.
 pub(super) async fn dev_ready(options: &Options, table: &mut Table) -> anyhow::Result<()> {
@@ -64,14 +64,14 @@ pub(super) async fn cluster(options: &Options, table: &mut Table) -> anyhow::Res
 }
 
 /// A local cluster, deleted when dropped.
-struct Cluster<'a> {
+pub(super) struct Cluster<'a> {
     kontiki: &'a Path,
-    data: tempfile::TempDir,
+    pub(super) data: tempfile::TempDir,
 }
 
 impl<'a> Cluster<'a> {
     /// Also returns the seconds until all nodes were Ready.
-    fn create(kontiki: &'a Path, flags: &[&str]) -> anyhow::Result<(Self, f64)> {
+    pub(super) fn create(kontiki: &'a Path, flags: &[&str]) -> anyhow::Result<(Self, f64)> {
         let (cluster, began) = (Self { kontiki, data: tempfile::tempdir()? }, Instant::now());
         cluster.run("create", flags)?;
         Ok((cluster, began.elapsed().as_secs_f64()))
@@ -95,7 +95,7 @@ impl Drop for Cluster<'_> {
     }
 }
 
-fn unfit() -> Option<&'static str> {
+pub(super) fn unfit() -> Option<&'static str> {
     if !nix::unistd::geteuid().is_root() {
         return Some("a node needs root");
     }
