@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use k8s::k8s_openapi::api::core::v1::Node as NodeObject;
-use nix::sched::{CloneFlags, setns};
+use nix::sched::{CloneFlags, setns, unshare};
 use nodeagent::Kubelet;
 use serde::{Deserialize, Serialize};
 
@@ -292,6 +292,10 @@ fn node(host: &Host, settings: &Settings, kubelet: Option<Kubelet>, features: Fe
 fn enter(host: &Host) -> Result<(), Failure> {
     let net = File::open(host.namespace_file()).step("cannot open the host's network namespace")?;
     let mounts = File::open(host.mounts_file()).step("cannot open the host's mount namespace")?;
+    // Pods in the host's network see this name.
+    unshare(CloneFlags::CLONE_NEWUTS)
+        .and_then(|()| nix::unistd::sethostname(&host.name))
+        .step("cannot set the name of the host")?;
     setns(&net, CloneFlags::CLONE_NEWNET).step("cannot enter the host's network namespace")?;
     setns(&mounts, CloneFlags::CLONE_NEWNS).step("cannot enter the host's mount namespace")
 }

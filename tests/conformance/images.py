@@ -24,7 +24,7 @@ from pathlib import Path
 
 E2E = "registry.k8s.io/e2e-test-images/"
 PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-TOOLS = "dnsutils,curl,netcat-openbsd,iproute2,iperf,procps"
+TOOLS = "dnsutils,curl,wget,conntrack,netcat-openbsd,iproute2,iperf,procps"
 # Folders of the small Debian that no test reads.
 SKIPPED = (
     "usr/share/doc", "usr/share/man", "usr/share/locale", "usr/lib/locale", "var/lib/apt", "var/cache", "var/log",
@@ -185,6 +185,15 @@ def aggregated_server(programs: Path, base: tuple[str, bytes]) -> list[Image]:
     return packed
 
 
+def invalid_packets(folder: Path) -> list[Image]:
+    """The server of one test in network.tsv, if the folder has its program."""
+    name = "regression-issue-74839"
+    if not (folder / name).exists():
+        return []
+    layer = Layer().file(name, (folder / name).read_bytes(), 0o755).packed()
+    return [(f"{E2E}{name}:1.5", [layer], {"Entrypoint": [f"/{name}"]})]
+
+
 def images(agnhost_program: str, rootfs: str) -> list[Image]:
     """The name, the layers and the configuration of every image."""
     base = Layer().tree(rootfs).folders("dev", "proc", "sys").packed()
@@ -209,6 +218,8 @@ def images(agnhost_program: str, rootfs: str) -> list[Image]:
         ("docker.io/library/busybox:1.36", [busybox], {"Cmd": ["sh"]}),
         ("registry.k8s.io/pause:3.10.2", [pause], pauses),
         ("registry.k8s.io/pause:3.10", [pause], pauses),
+        ("registry.k8s.io/build-image/distroless-iptables:v0.9.3", [base], {"Cmd": ["/bin/bash"]}),
+        *invalid_packets(Path(agnhost_program).parent),
         *aggregated_server(Path(agnhost_program).parent, base),
     ]
 

@@ -116,13 +116,13 @@ fn run(
     chosen: &[&Row],
     wrong: &mut usize,
 ) -> Result<Outcomes> {
-    let mut suite = Suite { binaries, procs: options.procs, output, network: None };
+    let mut suite = Suite { binaries, procs: options.procs, nodes: 2, output, network: None };
     if let Some(kubeconfig) = &options.kubeconfig {
         return repeated(options, &suite, kubeconfig, chosen, None, wrong);
     }
     if options.needs.as_deref() != Some("api") {
         let node = Node::create(binaries, options.network.as_deref())?;
-        suite.network = Some(node.network());
+        (suite.network, suite.nodes) = (Some(node.network()), node.hosts().len());
         let kubeconfig = node.kubeconfig.clone();
         let run = || repeated(options, &suite, &kubeconfig, chosen, Some(&node), wrong);
         let outcomes = measured("kontiki", &[node.pid()?], run)?;

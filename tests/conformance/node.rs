@@ -44,18 +44,6 @@ impl Node {
         let agents = if family.is_some() { 2 } else { 1 };
         let environment = Vec::from_iter(family.map(|family| ("KONTIKI_IP_FAMILY", family.to_owned())));
         let local = Local::create_with_agents_and("conformance", agents, environment)?;
-        if family.is_some() {
-            let mut create = Command::new(binaries.join("kubectl"));
-            create.env("KUBECONFIG", &local.kubeconfig).args([
-                "-n",
-                "kube-system",
-                "create",
-                "configmap",
-                "load-balancer",
-                POOL,
-            ]);
-            anyhow::ensure!(create.status()?.success(), "cannot create the pool of the load balancers");
-        }
         local.load(&images)?;
         let kubeconfig = local.folder().join("kubeconfig-inside");
         let text = std::fs::read_to_string(&local.kubeconfig).context("the kubeconfig of the cluster")?;
@@ -65,7 +53,42 @@ impl Node {
         for host in node.hosts() {
             node.pull_from_registry(&host)?;
         }
+        if let Some(family) = family {
+            node.move_client(family)?;
+            let zones = node
+                .hosts()
+                .into_iter()
+                .map(|host| format!("label node {host} topology.kubernetes.io/zone={host}"));
+            for words in zones.chain([format!("-n kube-system create configmap load-balancer {POOL}")]) {
+                let mut kubectl = Command::new(binaries.join("kubectl"));
+                kubectl.env("KUBECONFIG", &node.local.kubeconfig).args(words.split(' '));
+                anyhow::ensure!(kubectl.status()?.success(), "kubectl {words} failed");
+            }
+        }
         Ok(node)
+    }
+
+    /// Lets the suite reach load balancers from another network. It takes any address near the nodes for a replaced one.
+    fn move_client(&self, family: &str) -> Result<()> {
+        let (client, flags, pool, gateway) = match family {
+            "ipv6" => ("2001:db8::1", "nodad", "fd00:172:30::200/120", "fd00:172:30::fe"),
+            _ => ("198.51.100.1", "", "172.30.0.192/26", "172.30.0.254"),
+        };
+        let outside = self.local.outside();
+        let mut commands = vec![
+            format!("{outside} addr add {client} dev lo {flags}"),
+            format!("{outside} route add {pool} dev br0 src {client}"),
+        ];
+        commands.extend(
+            self.hosts().iter().map(|host| format!("{outside}-{host} route add {client} via {gateway}")),
+        );
+        for words in commands {
+            anyhow::ensure!(
+                Command::new("ip").arg("-n").args(words.split_whitespace()).status()?.success(),
+                "ip -n {words} failed"
+            );
+        }
+        Ok(())
     }
 
     /// Lets a host pull the images of registry.k8s.io from the registry of this program. The folder belongs to the root

@@ -16,7 +16,7 @@ const SERIAL: &str = "[Serial]";
 /// Options for every cluster: the suite collects no logs from nodes and does not wait for system pods.
 const OPTIONS: &[&str] = &["--provider=skeleton", "--minStartupPods=-1", "--disable-log-dump"];
 /// Options with which the suite does not wait for nodes.
-const WITHOUT_NODES: &[&str] = &["--num-nodes=2", "--allowed-not-ready-nodes=-1"];
+const WITHOUT_NODES: &[&str] = &["--allowed-not-ready-nodes=-1"];
 
 /// The programs and settings of the suite.
 pub struct Suite<'a> {
@@ -24,6 +24,8 @@ pub struct Suite<'a> {
     pub binaries: &'a Path,
     /// Number of parallel tests.
     pub procs: usize,
+    /// Number of nodes. Without it, all but one of the parallel processes skip the tests that need several.
+    pub nodes: usize,
     /// The folder for the output.
     pub output: &'a Path,
     /// The network namespace of the node, if the cluster has one.
@@ -57,6 +59,7 @@ impl Suite<'_> {
             .arg(self.binaries.join("e2e.test"))
             .arg("--")
             .args(OPTIONS)
+            .arg(format!("--num-nodes={}", self.nodes))
             .args(if self.network.is_none() { WITHOUT_NODES } else { &[] })
             .arg(format!("--kubeconfig={}", kubeconfig.display()))
             .arg(format!("--kubectl-path={}", self.binaries.join("kubectl").display()));
