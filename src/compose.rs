@@ -175,6 +175,8 @@ impl Server {
     /// # Errors
     /// The data directory, the keys or the sockets cannot be used, or no cluster admits this server.
     pub async fn start(config: ServerConfig) -> Result<Self, Failure> {
+        let ports =
+            config.peers.iter().map(|peers| peers.address.port()).chain([config.advertise.port()]).collect();
         let mut prepared = Prepared::new(config).await?;
         let (api, store) = (prepared.api.clone(), prepared.store.clone());
         let stop = CancellationToken::new();
@@ -192,6 +194,7 @@ impl Server {
             tokens: prepared.tokens,
             metrics: metrics.controllers.clone(),
             features: config.features.clone(),
+            ports,
             is_for_tests: config.test.is_some(),
             scheduler: config.scheduler.clone().unwrap_or_default(),
             node_grace: config.node_grace.unwrap_or(controllers::NODE_GRACE),

@@ -82,7 +82,7 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
             match plane {
                 Choice::Ipvs(plane) => Proxy::new(&options, resolver, plane, outputs).follow(changes).await,
                 Choice::Nftables => {
-                    let plane = NftablesPlane::open(networks(&options))?;
+                    let plane = NftablesPlane::open(networks(&options, kernel::Nft.has_slots().await))?;
                     Proxy::new(&options, resolver, plane, outputs).follow(changes).await;
                 }
             }
@@ -111,7 +111,7 @@ pub fn usable(mode: ProxyMode) -> io::Result<()> {
 /// Selects how Services are implemented, and removes what an earlier run in the other mode has left in the kernel. The
 /// nftables table is replaced in both modes; IPVS objects are recognized by their dummy device.
 fn open_plane(options: &Options) -> io::Result<Choice<IpvsPlane>> {
-    let (choice, reason) = mode::choose(options.mode, || IpvsPlane::open(networks(options)))?;
+    let (choice, reason) = mode::choose(options.mode, || IpvsPlane::open(networks(options, false)))?;
     tracing::info!(requested = %options.mode, mode = %choice.mode(), reason, "selected proxy mode");
     if matches!(choice, Choice::Nftables) {
         match Ipvs::has_leftovers() {
@@ -236,10 +236,11 @@ impl<P: Plane> Proxy<P> {
 }
 
 /// The address ranges of pods, one per address family.
-fn networks(options: &Options) -> Vec<Networks> {
+fn networks(options: &Options, has_slots: bool) -> Vec<Networks> {
     let networks = options.pod_cidrs.iter().map(|pods| Networks {
         family: if pods.contains(':') { Family::V6 } else { Family::V4 },
         pods: pods.clone(),
+        has_slots,
     });
     networks.collect()
 }

@@ -24,6 +24,8 @@ pub(super) struct Parts {
     /// Whether only the controllers run that tests of an operator rely on.
     pub(super) is_for_tests: bool,
     pub(super) features: Option<crate::config::features::Features>,
+    /// The ports of this server.
+    pub(super) ports: Vec<u16>,
     pub(super) cluster: ClusterSettings,
     /// Time without a report after which a node is not ready.
     pub(super) node_grace: jiff::SignedDuration,
@@ -87,8 +89,9 @@ async fn lead(api: ApiServer, term: u64, parts: Parts, until: CancellationToken)
     let approver = UserInfo::authenticated(access::users::CONTROLLER_MANAGER, &[access::groups::MASTERS]);
     let networker =
         runtime::Client::new(client::local(&api, approver.clone(), "kontiki-network", Some(term)));
-    let networking =
-        parts.features.map(|features| tokio::spawn(network::lead(networker, features, until.clone())));
+    let networking = parts
+        .features
+        .map(|features| tokio::spawn(network::lead(networker, features, parts.ports, until.clone())));
     let approver = client::local(&api, approver, "kontiki-node-approver", Some(term));
     let approving = joining::approve(approver, parts.cluster, parts.server_names);
     let approving = until.clone().run_until_cancelled_owned(approving);

@@ -50,13 +50,20 @@ pub(super) fn objects(features: &Features) -> Vec<Value> {
 }
 
 /// Runs the controllers until `stop`.
-pub(super) async fn lead(client: Client, features: Features, stop: CancellationToken) {
+pub(super) async fn lead(
+    client: Client,
+    features: Features,
+    server_ports: Vec<u16>,
+    stop: CancellationToken,
+) {
     let mut tasks = vec![match features.has(Feature::Ingress) {
         true => ingress::control(client.clone(), stop.clone()),
         false => ingress::remove(client.clone()).boxed(),
     }];
     tasks.extend(
-        features.has(Feature::Servicelb).then(|| netproxy::balancer::assign(client.clone(), stop.clone())),
+        features
+            .has(Feature::Servicelb)
+            .then(|| netproxy::balancer::assign(client.clone(), server_ports, stop.clone())),
     );
     tasks.extend(features.has(Feature::NetworkPolicy).then(|| let_nodes_read_pods(client).boxed()));
     stop.run_until_cancelled(join_all(tasks)).await;

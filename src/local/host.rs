@@ -263,7 +263,7 @@ fn node(host: &Host, settings: &Settings, kubelet: Option<Kubelet>, features: Fe
     Node {
         name: host.name.clone(),
         address: host.address_in(families[0]),
-        ipv6: None,
+        ipv6: Some(host.ipv6()),
         pod_cidrs: if hosts(host.cluster()).len() == 1 {
             Ranges::selected(ONLY_PODS, families).texts()
         } else {

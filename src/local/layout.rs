@@ -1,7 +1,7 @@
 //! The names of a local cluster's files, namespaces, cgroups and addresses. This module only computes names and creates
 //! nothing.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
 use netproxy::model::Family;
@@ -130,11 +130,16 @@ impl Host {
         Ipv4Addr::new(172, 30, 0, self.number)
     }
 
+    /// The host's address in a cluster with IPv6.
+    pub fn ipv6(&self) -> Ipv6Addr {
+        Ipv6Addr::new(0xfd00, 0x172, 0x30, 0, 0, 0, 0, self.number.into())
+    }
+
     /// The host's address in a family. The machine always uses that of IPv4.
     pub fn address_in(&self, family: Family) -> IpAddr {
         match family {
             Family::V4 => self.address().into(),
-            Family::V6 => [0xfd00, 0x172, 0x30, 0, 0, 0, 0, u16::from(self.number)].into(),
+            Family::V6 => self.ipv6().into(),
         }
     }
 

@@ -19,15 +19,15 @@ use crate::views::{self, Caches, NODES, Node, Object, SERVICES, SLICES, Slice, i
 const COALESCE: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Assigns addresses until `stop`. It must run only once in a cluster.
-pub fn assign(client: Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
+/// Assigns addresses until `stop`. It must run only once in a cluster. No Service gets the `server_ports` of a node.
+pub fn assign(client: Client, server_ports: Vec<u16>, stop: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let recorder = Recorder::start(client.clone(), "service-controller", Style::Count, stop.clone());
-        stop.run_until_cancelled(run(client, recorder)).await;
+        stop.run_until_cancelled(run(client, &server_ports, recorder)).await;
     })
 }
 
-async fn run(client: Client, recorder: Recorder) {
+async fn run(client: Client, server_ports: &[u16], recorder: Recorder) {
     let mut caches = Caches::new(client.clone());
     let services = caches.follow::<Object>(Source::all(&SERVICES).fields("spec.type=LoadBalancer"), |_| true);
     // A cluster without load balancers does not pay for the other caches.
@@ -43,7 +43,7 @@ async fn run(client: Client, recorder: Recorder) {
     let mut ours = BTreeSet::new();
     loop {
         let all = services.all();
-        let outcomes = outcomes(&all, &settings, &nodes, &slices);
+        let outcomes = outcomes(&all, server_ports, &settings, &nodes, &slices);
         let (mut written, mut has_failed) = (0, false);
         let current =
             all.iter().filter(|service| plan::is_ours(service)).map(|service| service.metadata.key());
@@ -87,6 +87,7 @@ async fn run(client: Client, recorder: Recorder) {
 
 fn outcomes(
     services: &[Arc<Object>],
+    server_ports: &[u16],
     settings: &Cache<Object>,
     nodes: &Cache<Node>,
     slices: &Cache<Slice>,
@@ -103,7 +104,10 @@ fn outcomes(
         Pool::parse(settings.data.get("addresses").ok_or("the key addresses is missing")?)
     });
     match pool {
-        Ok(pool) => plan::plan(services, &Inputs { pool: &pool, nodes: &nodes.all(), backends: &backends }),
+        Ok(pool) => plan::plan(
+            services,
+            &Inputs { pool: &pool, server_ports, nodes: &nodes.all(), backends: &backends },
+        ),
         // A mistake in the pool takes no address away.
         Err(why) => {
             let message = format!("cannot use the ConfigMap kube-system/load-balancer: {why}");

@@ -27,6 +27,8 @@ pub type Outcome = Result<Vec<(IpAddr, &'static str)>, (&'static str, String)>;
 /// What the addresses depend on.
 pub struct Inputs<'a> {
     pub pool: &'a Pool,
+    /// The ports of the servers, which may not be the default ones.
+    pub server_ports: &'a [u16],
     pub nodes: &'a [Arc<Node>],
     /// The names of the nodes with ready backends of a Service.
     pub backends: &'a dyn Fn(&Key) -> BTreeSet<String>,
@@ -134,7 +136,10 @@ impl Taken<'_> {
             .filter_map(|entry| Some((family, text(&entry["protocol"]).to_owned(), port(&entry["port"])?)))
             .collect();
         for wanted @ (_, _, number) in &ports {
-            if RESERVED.contains(number) || NODE_PORTS.contains(number) {
+            if RESERVED.contains(number)
+                || self.inputs.server_ports.contains(number)
+                || NODE_PORTS.contains(number)
+            {
                 return Err((
                     "PortUnavailable",
                     format!("the nodes need port {number} themselves; {POOL_ADVICE}"),
@@ -193,6 +198,7 @@ mod tests {
         let inputs = Inputs {
             pool: &Pool::parse(pool).expect("a pool"),
             nodes: &nodes,
+            server_ports: &[443],
             backends: &|_| BTreeSet::new(),
         };
         let outcomes = plan(&services.collect::<Vec<_>>(), &inputs).into_values();
@@ -204,6 +210,7 @@ mod tests {
     #[test]
     fn a_port_of_the_nodes_has_one_user() {
         check("", "80 81 80 22", "192.0.2.1 192.0.2.1 PortUnavailable PortUnavailable");
+        check("", "443", "PortUnavailable");
         check("2001:db8::/64", "80 80=192.0.2.1", "PortUnavailable 192.0.2.1");
     }
 

@@ -18,6 +18,17 @@ pub struct Nft;
 const TOOL_FOLDERS: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin";
 
 impl Nft {
+    /// Whether `nft` is new enough to have a random number in the key of a map. That of Ubuntu 22.04 is not.
+    pub async fn has_slots(self) -> bool {
+        let printed =
+            tool("nft").arg("--version").output().await.map(|output| output.stdout).unwrap_or_default();
+        let version: Vec<u32> = String::from_utf8_lossy(&printed)
+            .split([' ', 'v', '.'])
+            .filter_map(|part| part.parse().ok())
+            .collect();
+        version[..] >= [1, 0, 6][..]
+    }
+
     /// Returns commands that put the clients with an affinity back into those sets of `objects` that the kernel has now.
     pub(crate) async fn affinities(self, family: Family, objects: &TableObjects) -> io::Result<String> {
         let (ip, mut script) = (syntax(family).ip, String::new());

@@ -61,12 +61,7 @@ pub struct Slice {
 /// ExternalName, or assigned to another proxy.
 pub fn service(service: &core::Service) -> Option<Service> {
     let id = id_of(service.metadata.namespace.as_ref()?, service.metadata.name.as_ref()?);
-    if service
-        .metadata
-        .labels
-        .as_ref()
-        .is_some_and(|labels| labels.contains_key(PROXY_NAME_LABEL) || labels.contains_key(HEADLESS_LABEL))
-    {
+    if service.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(PROXY_NAME_LABEL)) {
         return None;
     }
     let spec = service.spec.as_ref()?;
@@ -153,7 +148,8 @@ pub fn slice(slice: &discovery::EndpointSlice) -> Option<Slice> {
     let labels = slice.metadata.labels.as_ref()?;
     let service = id_of(slice.metadata.namespace.as_ref()?, labels.get(SERVICE_LABEL)?);
     let mut endpoints = Vec::new();
-    for port in slice.ports.iter().flatten() {
+    // Such a slice has only DNS records.
+    for port in slice.ports.iter().flatten().filter(|_| !labels.contains_key(HEADLESS_LABEL)) {
         let (Some(protocol), Some(number)) = (protocol(port.protocol.as_deref()), port.port) else {
             continue;
         };

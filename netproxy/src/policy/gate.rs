@@ -48,6 +48,11 @@ impl Gate {
                 Some(position) => position,
                 None => return Ok(()),
             },
+            // Servers of an older version give no permission, and none of their nodes enforces policies.
+            Ok(Err(kube::Error::Api(status))) if status.code == 403 => {
+                tracing::warn!(%pod, error = status.message, "cannot read NetworkPolicies, starting the pod without them");
+                return Ok(());
+            }
             _ => 0,
         };
         let passing = async {

@@ -21,7 +21,14 @@ use planes::Proxied;
 #[test]
 fn nftables_handles_every_case() {
     let Some(net) = Net::new("nft", &["ip", "nft", "conntrack"]) else { return };
-    net.inside("node", || drop(run_all(&net, Proxied::new(&net, planes::nftables()))));
+    net.inside("node", || drop(run_all(&net, Proxied::new(&net, planes::nftables(true)))));
+}
+
+#[test]
+fn the_rules_for_an_old_nft_handle_every_case() {
+    let Some(net) = Net::new("old", &["ip", "nft", "conntrack"]) else { return };
+    let wrong = net.inside("node", || cases::run(&net, &mut Proxied::new(&net, planes::nftables(false))));
+    assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
 #[test]
@@ -43,7 +50,7 @@ fn ipvs_handles_every_case() {
 fn cost_with_nftables_depends_only_on_the_change() {
     let Some(net) = Net::new("cost", &["ip", "nft", "conntrack"]) else { return };
     net.inside("node", || {
-        let (runtime, mut plane) = planes::nftables();
+        let (runtime, mut plane) = planes::nftables(true);
         assert_constant(&cost::measure("nftables", &runtime, &mut plane));
     });
 }
@@ -64,7 +71,7 @@ fn ipvs_and_nftables_forward_sctp() {
         return net::skip(&format!("the kernel does not support SCTP: {error}"));
     }
     net.inside("node", || {
-        sctp::check(&net, Proxied::new(&net, planes::nftables()));
+        sctp::check(&net, Proxied::new(&net, planes::nftables(true)));
         match planes::ipvs() {
             Ok(plane) => sctp::check(&net, Proxied::new(&net, plane)),
             Err(error) => net::skip(&format!("the kernel does not support IPVS: {error}")),

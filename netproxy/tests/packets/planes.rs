@@ -62,8 +62,9 @@ pub struct Proxied<'a, P> {
 }
 
 /// Returns a plane with nftables and a runtime for it.
-pub fn nftables() -> (Runtime, NftablesPlane) {
-    (runtime(), NftablesPlane::open(networks()).expect("netfilter"))
+pub fn nftables(wants_slots: bool) -> (Runtime, NftablesPlane) {
+    let has_slots = wants_slots && runtime().block_on(netproxy::kernel::Nft.has_slots());
+    (runtime(), NftablesPlane::open(networks(has_slots)).expect("netfilter"))
 }
 
 /// Returns a plane with IPVS and a runtime for it.
@@ -74,7 +75,7 @@ pub fn ipvs() -> io::Result<(Runtime, IpvsPlane)> {
     let runtime = runtime();
     let plane = {
         let _inside = runtime.enter();
-        IpvsPlane::open(networks())?
+        IpvsPlane::open(networks(false))?
     };
     Ok((runtime, plane))
 }
@@ -196,9 +197,9 @@ pub fn runtime() -> Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
 }
 
-fn networks() -> Vec<Networks> {
+fn networks(has_slots: bool) -> Vec<Networks> {
     vec![
-        Networks { family: Family::V4, pods: "10.244.0.0/16".into() },
-        Networks { family: Family::V6, pods: "fd00:10:244::/56".into() },
+        Networks { family: Family::V4, pods: "10.244.0.0/16".into(), has_slots },
+        Networks { family: Family::V6, pods: "fd00:10:244::/56".into(), has_slots },
     ]
 }

@@ -29,6 +29,9 @@ const CLIENTS_MAX: usize = 16_384;
 /// How long a backend may take to begin its response, unless the rule says otherwise. Clients of gRPC set their own deadline.
 const RESPONSE_MAX_MS: u64 = 60_000;
 
+/// The longest name of DNS with a port. Each of its domains is looked up.
+const HOST_BYTES_MAX: usize = 260;
+
 /// An answer of the proxy itself.
 type Refusal = (StatusCode, &'static str);
 const INVALID: Refusal = (StatusCode::BAD_REQUEST, "the request has an invalid host, path or method\n");
@@ -104,7 +107,11 @@ impl Session {
         if let Some(authority) = head.uri.authority() {
             head.headers.insert(HOST, authority.as_str().parse().map_err(|_| INVALID)?);
         }
-        let given = head.headers.get(HOST).map(HeaderValue::as_bytes).filter(|host| !host.contains(&b'@'));
+        let given = head
+            .headers
+            .get(HOST)
+            .map(HeaderValue::as_bytes)
+            .filter(|host| host.len() <= HOST_BYTES_MAX && !host.contains(&b'@'));
         let host = Authority::try_from(given.ok_or(INVALID)?)
             .map_err(|_| INVALID)?
             .host()

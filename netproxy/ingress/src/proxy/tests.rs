@@ -104,6 +104,7 @@ async fn requests_follow_the_rules() {
         ("/app", "a.example|host: b.example", "400 Bad"),
         ("/app", "b@a.example", "400 Bad"),
         ("http://other/app", "a.example", "404 Not"),
+        ("/app", &("a.".repeat(20_000) + "example"), "400 Bad"),
         ("/apple", "a.example", "404 Not"),
         ("/app/%2e%2E/secret", "a.example", "404 Not"),
         ("/app/..%2fsecret", "a.example", "400 Bad"),

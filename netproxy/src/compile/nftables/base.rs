@@ -15,6 +15,8 @@ pub struct Networks {
     pub family: Family,
     /// The range of the pods' addresses in CIDR notation.
     pub pods: String,
+    /// Whether `nft` can define the maps of `slots`. Without them, every Service gets its own chains.
+    pub has_slots: bool,
 }
 
 /// The nftables keywords for one address family.
@@ -45,10 +47,16 @@ pub fn base(networks: &Networks) -> String {
     let (to, port) = (format!("{ip} daddr . meta l4proto . th dport"), "meta l4proto . th dport");
     let (pods, local) = (&networks.pods, format!("fib daddr type local {ip} daddr != {loopback}"));
     let mut shared = String::new();
-    for (kind, key) in [("ips", to.as_str()), ("nodeports", port)] {
-        shared.push_str(&slots::definitions(ip, kind, key));
+    for (kind, key, first) in
+        [("ips", to.as_str(), format!("{address} . ")), ("nodeports", port, String::new())]
+    {
+        shared.push_str(&if networks.has_slots {
+            slots::definitions(ip, kind, key)
+        } else {
+            format!("  chain select-{kind} {{ }}\n")
+        });
         for set in ["external", "rejected", "dropped"] {
-            let _ = writeln!(shared, "  set {set}-{kind} {{ typeof {key}; }}");
+            let _ = writeln!(shared, "  set {set}-{kind} {{ type {first}inet_proto . inet_service; }}");
         }
     }
     let _ = write!(

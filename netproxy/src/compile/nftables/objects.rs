@@ -116,7 +116,7 @@ impl Compiler<'_> {
     }
 
     fn fits_slots(&self, backends: &[SocketAddr]) -> bool {
-        self.frontend.affinity.is_none() && backends.len() <= SLOTS_MAX
+        self.networks.has_slots && self.frontend.affinity.is_none() && backends.len() <= SLOTS_MAX
     }
 
     fn fill_slots(&mut self, entries: &[Entry], backends: &[SocketAddr]) {
