@@ -13,17 +13,21 @@ mod about;
 mod access;
 mod agent;
 mod audit;
+mod backup;
 mod cert;
 mod check;
 mod config;
 mod dev;
 mod install;
+mod keys;
 mod local;
 mod log;
 mod member;
 mod node;
 mod recover;
+mod restore;
 mod server;
+mod status;
 mod token;
 mod upgrade;
 
@@ -71,6 +75,12 @@ enum Verb {
     },
     /// Make a new cluster from the data of one stopped server, after the majority of the servers was lost.
     Recover(recover::Recover),
+    /// Show whether the cluster is healthy, and what to do if it is not.
+    Status(status::Status),
+    /// Create, schedule and verify backups of a running cluster.
+    Backup(backup::Backup),
+    /// Take an object, a namespace or a lost cluster back to a time or a revision.
+    Restore(restore::Restore),
     /// Show the settings of the server on this host.
     Config {
         #[command(subcommand)]
@@ -103,7 +113,10 @@ impl Cli {
         let mut matches = Self::command().get_matches_from(&words);
         let further = match matches.subcommand() {
             Some((name @ ("server" | "agent"), command)) => configured(name, command)?,
-            Some(("cert" | "member" | "recover" | "token" | "upgrade", command)) => data_dir(command)?,
+            Some((
+                "backup" | "cert" | "member" | "recover" | "restore" | "status" | "token" | "upgrade",
+                command,
+            )) => data_dir(command)?,
             _ => Vec::new(),
         };
         if !further.is_empty() {
@@ -131,6 +144,9 @@ impl Cli {
             Verb::Cert { verb } => verb.run(&progress),
             Verb::Member { verb } => verb.run(),
             Verb::Recover(recover) => recover.run(),
+            Verb::Status(status) => status.run(),
+            Verb::Backup(backup) => backup.run(),
+            Verb::Restore(restore) => restore.run(),
             Verb::Config { verb } => verb.run(),
             Verb::Upgrade { verb } => verb.run(),
             Verb::Local { verb } => verb.run(&progress),

@@ -52,7 +52,7 @@ pub use agent::{Agent, AgentConfig, Target, agent_renewal, ready_node};
 pub use audit::Audit;
 pub use node::{AGENT_PORT, DNS_PORT, Node, Profile};
 use peers::Peers;
-pub use peers::{Join, Listed, Members, Membership, PeersConfig, Role, server_of};
+pub use peers::{FOUNDER, Join, Listed, Members, Membership, PeersConfig, Role, server_of};
 pub use tokens::{ListedToken, Tokens};
 
 /// The version that `/version` and the node agent report.
@@ -210,6 +210,7 @@ impl Server {
         let (sender, failed) = tokio::sync::mpsc::channel(4);
         let node = config.node.as_ref().map(|node| (node.name.clone(), node.runtime_endpoint.clone()));
         if let Some(peers) = peers {
+            tasks.spawn(prepared.backups.run(stop.clone()));
             let watching = report_exclusion(peers, store.clone(), sender.clone());
             tasks.spawn(stop.clone().run_until_cancelled_owned(watching).map(drop));
         }

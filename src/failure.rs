@@ -14,6 +14,8 @@ pub enum Code {
     Other = 1,
     /// The command line, or a file that it names, is invalid.
     Usage = 2,
+    /// The cluster works, but something needs attention.
+    Degraded = 3,
     /// This host does not meet the requirements for a cluster.
     Unfit = 4,
     /// The operation did not finish within its time limit.
@@ -24,6 +26,10 @@ pub enum Code {
     Conflict = 7,
     /// The caller lacks root, an RBAC permission or a valid token.
     Permission = 8,
+    /// The cluster has no quorum, or does not answer.
+    Unavailable = 9,
+    /// A backup is damaged.
+    Damaged = 10,
     /// The versions of two programs do not fit.
     Skew = 11,
 }
@@ -76,6 +82,11 @@ impl Failure {
             "target": "kontiki",
         })
         .to_string()
+    }
+
+    /// What failed and why, in one line.
+    pub fn summary(&self) -> String {
+        self.why.as_ref().map_or_else(|| self.what.clone(), |why| format!("{}: {why}", self.what))
     }
 
     /// The process's exit code.

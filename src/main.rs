@@ -1,6 +1,7 @@
 //! Entry point of the `kontiki` binary: parses the command line, runs the command and turns its result into an exit
 //! code.
 
+mod backup;
 mod certificates;
 mod check;
 mod cli;
@@ -10,6 +11,7 @@ mod failure;
 mod install;
 mod local;
 mod progress;
+mod status;
 
 use std::io::Write;
 use std::process::ExitCode;

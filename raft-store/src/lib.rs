@@ -32,7 +32,9 @@ pub use mvcc::{
     Change, ChangeKind, Compacted, Entry, FEATURE_LEVEL_MAX, Feature, Interest, Key, Object, Operation,
     Outcome, Precondition, REFUSED_BY_FENCE, Revision, StateHash, Term, Transaction, View,
 };
-pub use replica::{MemberInfo, MemberLevel, MembershipError, Position, RaiseError, Survivor, untrusted};
+pub use replica::{
+    MemberInfo, MemberLevel, MembershipError, Position, RaiseError, Survivor, backup, untrusted,
+};
 pub use seams::{Clock, HashSeed, Random, Seams};
 pub use space::{FREE_BYTES_MIN, RESERVE_BYTES, Shortage};
 pub use store::{MemberId, Options, Store};

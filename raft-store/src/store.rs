@@ -192,6 +192,11 @@ impl Store {
         self.inner.shared.state().view().clone()
     }
 
+    /// The state of [`Store::view`] with its history, for backups.
+    pub fn frozen(&self) -> crate::backup::Frozen {
+        crate::backup::Frozen(mvcc::State::clone(&self.inner.shared.state()))
+    }
+
     /// The revision of [`Store::view`].
     pub fn revision(&self) -> Revision {
         self.inner.shared.state().revision()

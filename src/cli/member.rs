@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::answer;
-use crate::compose::{Listed, Members, Membership, Role, run};
+use crate::compose::{Administration, Listed, Members, Membership, Role, run, server_of};
 use crate::failure::{Code, Failure, Step};
 
 #[derive(Debug, Subcommand)]
@@ -56,7 +56,7 @@ pub(super) struct Connection {
     server: String,
     /// Data directory of a server on this host; the join token is read from it.
     #[arg(long, default_value = "/var/lib/kontiki")]
-    data_dir: PathBuf,
+    pub(super) data_dir: PathBuf,
     /// File that contains the join token, if it is not in --data-dir.
     #[arg(long, env = "KONTIKI_TOKEN_FILE")]
     token_file: Option<PathBuf>,
@@ -69,6 +69,11 @@ pub(super) enum Output {
 }
 
 impl Output {
+    /// Prints one of the two forms of a result.
+    pub(super) fn print(self, json: &serde_json::Value, text: &str) -> Result<(), Failure> {
+        if self.is_json() { answer(&format!("{json:#}")) } else { answer(text) }
+    }
+
     pub(super) fn is_json(self) -> bool {
         matches!(self, Self::Json)
     }
@@ -103,7 +108,14 @@ impl Member {
 }
 
 impl Connection {
-    fn members(&self) -> Result<Members, Failure> {
+    /// An API client with the keys of the administrator from the data directory.
+    pub(super) fn client(&self) -> Result<runtime::Client, Failure> {
+        Ok(runtime::Client::new(
+            Administration::read(&self.data_dir.join("server"), vec![server_of(&self.server)?])?.client(),
+        ))
+    }
+
+    pub(super) fn members(&self) -> Result<Members, Failure> {
         let token = self.token_file.clone().unwrap_or_else(|| self.data_dir.join("server/join-token"));
         Members::at(&self.server, &token)
     }
@@ -137,7 +149,7 @@ async fn remove(members: &Members, leaving: &Listed) -> Result<(), Failure> {
     ))
 }
 
-fn table(membership: &Membership) -> String {
+pub(super) fn table(membership: &Membership) -> String {
     let row = |member: &Listed| {
         let role = match member.role {
             Role::Leader => "leader",

@@ -4,6 +4,7 @@
 //! the shared authorities and keys (over TLS, never through the log), starts with an empty store and asks the members
 //! to admit it. After a restart it continues as the same member.
 
+mod backups;
 mod contacts;
 mod door;
 mod events;
@@ -36,7 +37,7 @@ pub use members::{Listed, Members, Membership, Role};
 /// The file that contains this server's number.
 const MEMBER: &str = "member";
 /// The number of the server that founds a cluster. The others choose theirs at random.
-const FOUNDER: MemberId = MemberId(1);
+pub const FOUNDER: MemberId = MemberId(1);
 /// How long a joining server looks for a leader that admits it.
 const ADMISSION_MAX: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
@@ -251,12 +252,12 @@ impl Peers {
     pub(super) fn pages(
         &self,
         authority: &Authority,
-        store: &Store,
+        backups: crate::backup::schedule::Backups,
     ) -> Result<(OwnPages, Accepted), Failure> {
         let token = JoinToken::load_or_create(&self.dir.join(server_token::FILE), authority)
             .step("cannot prepare the join token")?;
         let token = Accepted::new(token);
-        let pages = pages::pages(token.clone(), self.dir.clone(), store.clone(), self.contacts.clone());
+        let pages = pages::pages(token.clone(), self.dir.clone(), backups, self.contacts.clone());
         Ok((pages, token))
     }
 }

@@ -18,6 +18,7 @@ use super::server_token::Accepted;
 use super::{
     Access, Administrator, ServerConfig, VERSION, agent, data_dir, joining, metrics, node_name, sealing,
 };
+use crate::backup::schedule::Backups;
 use crate::config::cluster::ClusterSettings;
 use crate::failure::{Failure, Step};
 
@@ -28,6 +29,7 @@ pub(super) struct Prepared {
     pub(super) material: Material,
     pub(super) renewal: Renewal,
     pub(super) store: Store,
+    pub(super) backups: Backups,
     pub(super) peers: Option<Peers>,
     /// Ends the connections to other servers.
     pub(super) peering: CancellationToken,
@@ -84,12 +86,13 @@ impl Prepared {
         api_config.component_metrics = Some(metrics.pages(config.node.is_some()));
         let advertising = Advertising::new(&store, config.advertise.ip());
         api_config.advertised = advertising.addresses();
+        let backups = Backups { store: store.clone(), outcome: Arc::default() };
         let (peering, mut server_token) = (CancellationToken::new(), None);
         if let Some(peers) = &peers {
             peers.keep()?;
             peers.serve(&store, &peering)?;
             peers.admitted(&store).await?;
-            let (pages, accepted) = peers.pages(&material.authority, &store)?;
+            let (pages, accepted) = peers.pages(&material.authority, backups.clone())?;
             (api_config.own_pages, server_token) = (Some(pages), Some(accepted));
             renewal.add_peers(peers.material());
         }
@@ -106,6 +109,7 @@ impl Prepared {
             tokens,
             metrics,
             advertising,
+            backups,
             api,
         })
     }

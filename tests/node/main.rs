@@ -93,3 +93,8 @@ fn network_load_balancers_get_addresses_of_both_families_that_move() -> Result<(
 fn network_ingresses_and_gateways_route_requests() -> Result<()> {
     play("ingress", 1)
 }
+
+#[test]
+fn a_namespace_that_was_deleted_under_load_is_restored_to_the_second_before() -> Result<()> {
+    play("restore", 0)
+}

@@ -243,10 +243,11 @@ impl Collector {
     }
 
     async fn owner(&self, reference: &OwnerReference, namespace: &str) -> Result<Owner, kube::Error> {
-        if self.known.lock().is_absent(reference, namespace) {
-            return Ok(Owner::State(OwnerState::Dangling, true));
-        }
         let Some(resource) = self.monitors.find(&reference.api_version, &reference.kind) else {
+            // Otherwise the server is always asked, because a restore brings deleted owners back.
+            if self.known.lock().is_absent(reference, namespace) {
+                return Ok(Owner::State(OwnerState::Dangling, true));
+            }
             self.monitors.refresh();
             return Ok(Owner::UnknownKind);
         };

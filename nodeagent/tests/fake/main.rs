@@ -5,6 +5,7 @@
 #[path = "../rig/api.rs"]
 mod api;
 mod isolation;
+mod network;
 #[path = "../rig/pki.rs"]
 mod pki;
 mod server;

@@ -4,6 +4,7 @@
 
 mod answer;
 mod applier;
+pub mod backup;
 mod convert;
 mod forward;
 mod incoming;

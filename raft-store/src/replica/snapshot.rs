@@ -334,7 +334,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     }
 }
 
-fn encode(contents: &Contents, writer: &mut dyn Write) -> io::Result<()> {
+pub(super) fn encode(contents: &Contents, writer: &mut dyn Write) -> io::Result<()> {
     let state = &contents.state;
     let header = wire::SnapshotHeader {
         revision: state.revision().0,
@@ -373,7 +373,7 @@ pub(super) fn again(file: &[u8]) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn decode(reader: impl Read) -> io::Result<Contents> {
+pub(super) fn decode(reader: impl Read) -> io::Result<Contents> {
     let mut reader = Hashing { inner: reader, hash: Sha256::new() };
     let header = read_header(&mut reader)?;
     let mut restorer = Restorer::default();

@@ -76,6 +76,15 @@ impl Survivor {
         Ok(Self { log, snapshots, vote: tail.vote, last, contents })
     }
 
+    /// A member with the state of a backup, in a directory that contains no store yet.
+    pub(super) fn of_backup(dir: &Path, contents: Contents) -> io::Result<Self> {
+        assert!(!dir.join(LOG).exists(), "a backup replaces no data");
+        let mut log = DiskLog::open(&dir.join(LOG))?;
+        log.load()?;
+        let last = convert::read_position(proto::store::LogPosition { term: 1, leader: 1, index: 0 });
+        Ok(Self { log, snapshots: Snapshots::in_dir(&dir.join(SNAPSHOTS))?, vote: None, last, contents })
+    }
+
     /// The last entry of the log.
     pub fn last(&self) -> Position {
         let position = convert::position(&self.last);

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use super::fixture::{applied, content, put};
+use super::fixture::{applied, content, delete, put};
+use crate::backup::{Frame, Frozen};
 use crate::{Interest, MemberId, Options, Revision, Seams, Store, Survivor};
 
 async fn opened(dir: &Path) -> Store {
@@ -48,4 +49,33 @@ fn a_directory_without_a_store_is_refused() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     assert!(Survivor::open(dir.path()).is_err());
     assert_eq!(std::fs::read_dir(dir.path()).expect("readable").count(), 0, "nothing was created");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_and_its_archive_lead_to_each_revision_and_show_any_damage() {
+    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("opens");
+    applied(&store, put("a", "one")).await;
+    let (mut snapshot, base) = (Vec::new(), (store.revision(), store.hash()));
+    store.frozen().write(&mut snapshot).expect("a vector grows");
+    let middle = applied(&store, put("a", "two")).await;
+    applied(&store, delete("a")).await;
+    assert!(store.frozen().frame((base.0, store.hash()), 7).is_none(), "another history");
+    let archive = store.frozen().frame(base, 7).expect("the history has it").encode();
+    for at in 0..archive.len() {
+        assert!(Frame::read(&mut &archive[..at]).is_ok_and(|frame| frame.is_none()), "cut at {at}");
+        let mut damaged = archive.clone();
+        damaged[at] ^= 1;
+        assert!(Frame::read(&mut &damaged[..]).is_err(), "damaged at {at}");
+    }
+    let frame = Frame::read(&mut &archive[..]).expect("valid").expect("whole");
+    let last = Frozen::read(&mut &snapshot[..]).and_then(|base| base.after(&frame)).expect("valid");
+    assert!(last.view().is_empty() && last.after(&frame).is_err());
+
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let revision =
+        last.rewound(middle).expect("in the frame").found(dir.path(), MemberId(1)).expect("writable");
+    let restored = opened(dir.path()).await;
+    assert_eq!(content(&restored, "a").as_deref(), Some("two"));
+    assert_eq!(applied(&restored, put("b", "three")).await, revision.next());
+    tokio::join!(store.shutdown(), restored.shutdown());
 }

@@ -19,7 +19,7 @@ use crate::failure::{Code, Failure};
 
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const ANSWER_BYTES_MAX: usize = 32 << 20;
 /// The status of a page that cannot answer at the moment. The request is repeated, and the text is shown if it never
 /// succeeds.
 const NOT_NOW: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
@@ -101,6 +101,16 @@ impl Door {
                 told = why;
             }
             tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Posts a request that may take long, and does not repeat it.
+    pub(super) async fn ask_once(&self, path: &str) -> Result<Bytes, Failure> {
+        match self.attempt(&Method::POST, path).await {
+            Ok((StatusCode::OK, body)) => Ok(body),
+            Ok((status, _)) => Err(Failure::new(Code::Permission, format!("{} refuses the request: {status}", self.server))
+                .fix("check that the join token is that of this cluster, and that the server is not older than this program")),
+            Err(error) => Err(Failure::new(Code::Unavailable, format!("{} does not answer", self.server)).why(error).fix("start the server, or name it with --server")),
         }
     }
 

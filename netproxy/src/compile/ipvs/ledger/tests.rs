@@ -30,6 +30,7 @@ fn frontends(text: &str) -> Vec<Frontend> {
         family: Family::V4,
         cluster: vec![address("10.96.0.7")],
         external: flags.contains(&"x").then(|| address("203.0.113.9")).into_iter().collect(),
+        hosted: None,
         guard: None,
         affinity: flags.contains(&"s").then_some(Duration::from_secs(60)),
         internal: to.clone(),
@@ -78,12 +79,12 @@ fn shown(commands: &[Command]) -> String {
         |backend: &SocketAddr| backend.ip().to_string().rsplit('.').next().unwrap_or_default().to_owned();
     let text = commands.iter().map(|command| match command {
         Command::AddElement(element) => {
-            let element = element.encode();
-            format!("+{}({})", element.set, element.text)
+            let element = element.change(true).element;
+            format!("+{}({element})", element.set)
         }
         Command::RemoveElement(element) => {
-            let element = element.encode();
-            format!("-{}({})", element.set, element.text)
+            let element = element.change(true).element;
+            format!("-{}({element})", element.set)
         }
         Command::AddServer(server, with) => {
             format!("+{}{}", key(server), if with.affinity.is_some() { " sticky" } else { "" })
@@ -147,7 +148,7 @@ fn packets_without_a_backend_are_rejected_or_dropped() {
     kernel.check(
         "web reject x",
         "web drop x",
-        "+silent(10.96.0.7 . tcp . 80) +silent-outside(203.0.113.9 . tcp . 80)",
+        "+silent(10.96.0.7 . 6 . 80) +silent-outside(203.0.113.9 . 6 . 80)",
     );
 }
 
@@ -156,7 +157,7 @@ fn a_node_port_has_a_server_at_every_address_of_the_node() {
     let mut kernel = Kernel::default();
     kernel.0.change(&id("web"), &compiled(""), &compiled("web 5"));
     kernel.check("web 5", "web 5 n", "+t192.0.2.1:30080 +5");
-    kernel.check("web 5 n", "web 5 n l", "+keep-source(192.0.2.1 . tcp . 30080)");
+    kernel.check("web 5 n", "web 5 n l", "+keep-source(192.0.2.1 . 6 . 30080)");
 }
 
 #[test]

@@ -1,0 +1,169 @@
+//! The contents of backups: a snapshot without history and members, and an archive of the transactions after it.
+//!
+//! An archive is a sequence of frames. Numbers are big-endian.
+//!
+//! ```text
+//! length of the body (4), time in ms (8), revision (8) and state hash (32) after the frame
+//! CRC-32 of the body (4), CRC-32 of all of the above (4)
+//! body: one command of the log for each transaction, each preceded by its length
+//! ```
+//! A frame that ends early was being written, and ends the archive.
+
+use std::io::{self, Read, Write};
+use std::path::Path;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use mvcc::{
+    ChangeKind, Command, CommandBody, Operation, ProposalId, Revision, State, StateHash, Term, Transaction,
+    View,
+};
+use prost::Message as _;
+
+use super::convert::damaged;
+use super::snapshot::{self, Contents};
+use super::survivor::Survivor;
+use crate::store::MemberId;
+
+/// The length of a frame's head.
+const HEAD: usize = 60;
+
+/// A state that is independent of any store.
+#[derive(Debug, Clone)]
+pub struct Frozen(pub(crate) State);
+
+/// The transactions between two states.
+#[derive(Debug)]
+pub struct Frame {
+    /// When the second state was seen, in milliseconds since 1970.
+    pub time_ms: i64,
+    /// Its revision.
+    pub revision: Revision,
+    /// Its hash.
+    pub hash: StateHash,
+    body: Bytes,
+}
+
+impl Frozen {
+    /// The objects.
+    pub fn view(&self) -> &View {
+        self.0.view()
+    }
+
+    fn without_history(&self) -> State {
+        let mut state = self.0.clone();
+        state.apply(&Command::new(ProposalId(0), CommandBody::Compact(state.revision())), Term(0));
+        state
+    }
+
+    fn contents(&self) -> Contents {
+        Contents { state: self.without_history(), last_applied: None, membership: Default::default() }
+    }
+
+    /// Writes the snapshot.
+    pub fn write(&self, writer: &mut dyn Write) -> io::Result<()> {
+        snapshot::encode(&self.contents(), writer)
+    }
+
+    /// Reads a snapshot, and verifies its checksum and the hash of its state.
+    pub fn read(reader: &mut dyn Read) -> io::Result<Self> {
+        snapshot::decode(reader).map(|contents| Self(contents.state))
+    }
+
+    /// Returns the frame that leads to this state from an earlier one, or `None` if the history does not contain that one.
+    pub fn frame(&self, (after, hash): (Revision, StateHash), time_ms: i64) -> Option<Frame> {
+        self.0
+            .view_at(after.min(self.0.revision()))
+            .ok()
+            .filter(|view| view.revision() == after && view.hash() == hash)?;
+        let (mut body, mut transaction) = (Vec::new(), Transaction::default());
+        for change in self.0.history().after(after).ok()? {
+            transaction.operations.push(match change.kind {
+                ChangeKind::Deleted => Operation::Delete(change.key().clone()),
+                ChangeKind::Created | ChangeKind::Updated => Operation::Put(change.entry.object.clone()),
+            });
+            if change.revision == change.visible {
+                let command =
+                    Command::new(ProposalId(0), CommandBody::Transact(std::mem::take(&mut transaction)));
+                mvcc::wire::command(&command).encode_length_delimited(&mut body).expect("a vector grows");
+            }
+        }
+        Some(Frame { time_ms, revision: self.0.revision(), hash: self.0.hash(), body: body.into() })
+    }
+
+    /// Returns the state after a frame. Its history contains only that frame.
+    ///
+    /// # Errors
+    /// The frame is damaged, or does not follow this state.
+    pub fn after(&self, frame: &Frame) -> io::Result<Self> {
+        let (mut state, mut body) = (self.without_history(), &frame.body[..]);
+        while !body.is_empty() {
+            let command = proto::store::Command::decode_length_delimited(&mut body)
+                .ok()
+                .and_then(|read| mvcc::wire::read_command(read).ok());
+            state.apply(
+                &command.ok_or_else(|| damaged("a transaction of the archive cannot be decoded"))?,
+                Term(0),
+            );
+        }
+        if (state.revision(), state.hash()) != (frame.revision, frame.hash) {
+            return Err(damaged("the archive does not lead to the state that it names"));
+        }
+        Ok(Self(state))
+    }
+
+    /// The state at a revision of the history.
+    pub fn rewound(&self, revision: Revision) -> Option<Self> {
+        let view = self.0.view_at(revision.min(self.0.revision())).ok()?;
+        Some(Self(
+            State::restored(view.revision(), view.revision(), view.entries().cloned(), [])
+                .at_feature_level(self.0.feature_level()),
+        ))
+    }
+
+    /// Creates the store of a new cluster with one member, in a directory that has none. Returns its revision.
+    pub fn found(&self, dir: &Path, id: MemberId) -> io::Result<Revision> {
+        Survivor::of_backup(dir, self.contents())?.found(id)
+    }
+}
+
+impl Frame {
+    /// The bytes to append to an archive.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(HEAD + self.body.len());
+        bytes.put_u32(self.body.len().try_into().expect("the history is far smaller than 4 GiB"));
+        bytes.put_i64(self.time_ms);
+        bytes.put_u64(self.revision.0);
+        bytes.put_slice(&self.hash.to_bytes());
+        bytes.put_u32(crc32fast::hash(&self.body));
+        bytes.put_u32(crc32fast::hash(&bytes));
+        bytes.put_slice(&self.body);
+        bytes
+    }
+
+    /// The length of [`Self::encode`].
+    pub fn bytes(&self) -> u64 {
+        (HEAD + self.body.len()) as u64
+    }
+
+    /// Reads the next frame, if there is a whole one.
+    pub fn read(reader: &mut dyn Read) -> io::Result<Option<Self>> {
+        let mut take = |length: u64| {
+            let mut bytes = Vec::new();
+            (&mut *reader)
+                .take(length)
+                .read_to_end(&mut bytes)
+                .map(|read| (read as u64 == length).then(|| Bytes::from(bytes)))
+        };
+        let Some(mut head) = take(HEAD as u64)? else { return Ok(None) };
+        if head.split_off(HEAD - 4).get_u32() != crc32fast::hash(&head) {
+            return Err(damaged("a frame of the archive has a wrong checksum"));
+        }
+        let (length, time_ms, revision) = (head.get_u32(), head.get_i64(), Revision(head.get_u64()));
+        let hash = StateHash::from_bytes(&head.split_to(32)).expect("32 bytes");
+        let Some(body) = take(length.into())? else { return Ok(None) };
+        if head.get_u32() != crc32fast::hash(&body) {
+            return Err(damaged("transactions in the archive have a wrong checksum"));
+        }
+        Ok(Some(Self { time_ms, revision, hash, body }))
+    }
+}

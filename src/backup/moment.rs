@@ -1,0 +1,34 @@
+//! The value of `--at`.
+
+use std::str::FromStr;
+
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// A state of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Moment {
+    /// The newest state that the backups have.
+    Latest,
+    /// The newest state that was recorded at or before this time.
+    Time(Timestamp),
+    Revision(u64),
+}
+
+impl FromStr for Moment {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let local =
+            || TimeZone::system().to_ambiguous_timestamp(text.parse::<DateTime>().ok()?).unambiguous().ok();
+        let ago =
+            || Timestamp::now().checked_sub(text.strip_suffix(" ago")?.parse::<SignedDuration>().ok()?).ok();
+        let time = text.parse().ok().or_else(local).or_else(ago).map(Self::Time);
+        let revision = || text.strip_prefix("rev:")?.parse().ok().map(Self::Revision);
+        let found = time.or_else(revision).or((text == "latest").then_some(Self::Latest));
+        found.ok_or("expected latest, rev:NUMBER, \"10m ago\", 2026-11-22T11:57:00Z, or an unambiguous local time such as \"2026-11-22 11:57\"")
+    }
+}

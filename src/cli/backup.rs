@@ -1,0 +1,275 @@
+//! `kontiki backup`. A running server writes backups; the verbs that read them need none.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
+use raft_store::backup::Frozen;
+use raft_store::{Options, Seams, Store, Transaction};
+use runtime::{DeleteOptions, Resource};
+use serde_json::{Value, json};
+
+use super::keys::Keys;
+use super::member::{Connection, Output};
+use crate::backup::folder;
+use crate::backup::moment::Moment;
+use crate::backup::request::{Report, Request};
+use crate::backup::schedule::{CONFIG_MAP, EVERY_MIN, Schedule};
+use crate::compose::{FOUNDER, run};
+use crate::failure::{Code, Failure, Step};
+
+const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
+
+#[derive(Debug, Args)]
+pub(super) struct Backup {
+    #[command(subcommand)]
+    verb: Verb,
+    /// Output format.
+    #[arg(short, long, global = true, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Write one consistent revision of the cluster.
+    Create {
+        /// Directory on the host of the server.
+        #[arg(value_parser = directory)]
+        dir: PathBuf,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Let every server write backups, and archive all changes between them.
+    Schedule {
+        /// Directory on the host of each server.
+        #[arg(value_parser = directory, required_unless_present = "off")]
+        dir: Option<PathBuf>,
+        /// Time between two backups.
+        #[arg(long, default_value = "6h", value_parser = duration)]
+        every: SignedDuration,
+        /// How far back a restore stays possible.
+        #[arg(long, default_value = "7d", value_parser = duration)]
+        keep: SignedDuration,
+        /// End the schedule. Its backups stay.
+        #[arg(long, conflicts_with = "dir")]
+        off: bool,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// List the backups in a directory, and how far their archives reach.
+    List {
+        /// Directory with backups.
+        #[arg(value_parser = directory)]
+        dir: PathBuf,
+    },
+    /// Count the objects of each resource at the end of a backup.
+    Inspect(One),
+    /// Check the hashes of a backup and of its archive.
+    Verify {
+        #[command(flatten)]
+        backup: One,
+        /// Also start a store from it, in a temporary directory, and write to it.
+        #[arg(long)]
+        boot: bool,
+        /// Also decrypt all Secrets with the keys in this file.
+        #[arg(long, value_name = "FILE")]
+        keys: Option<PathBuf>,
+    },
+    /// Write the keys that the restore of a lost cluster needs. Keep them apart from the backups.
+    ExportKeys {
+        /// File to write.
+        file: PathBuf,
+        /// Data directory of a server on this host.
+        #[arg(long, default_value = "/var/lib/kontiki")]
+        data_dir: PathBuf,
+    },
+}
+
+#[derive(Debug, Args)]
+struct One {
+    /// Directory with backups.
+    #[arg(value_parser = directory)]
+    dir: PathBuf,
+    /// Name of the backup; the newest one if not given.
+    name: Option<String>,
+}
+
+/// The result of a verb as JSON and as text.
+pub(super) type Shown = Result<(Value, String), Failure>;
+
+pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
+    if text.contains("://") {
+        return Err(
+            "object stores are not supported yet; use a directory, and copy its files there".to_owned()
+        );
+    }
+    std::path::absolute(text).map_err(|error| error.to_string())
+}
+
+fn duration(text: &str) -> Result<SignedDuration, String> {
+    let parsed = text.parse::<Span>().and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+    parsed
+        .ok()
+        .filter(|parsed| *parsed >= EVERY_MIN)
+        .ok_or_else(|| format!("expected a time such as 30m, 6h or 7d, and at least {EVERY_MIN:#}"))
+}
+
+impl Backup {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let (json, text) = match self.verb {
+            Verb::Create { dir, connection } => {
+                let backup: folder::Backup = run(connection.members()?.backups(&Request::Create(dir)))?;
+                (
+                    json!(backup),
+                    format!(
+                        "backup {}: {} objects at revision {}, {} bytes",
+                        backup.name, backup.objects, backup.revision, backup.bytes
+                    ),
+                )
+            }
+            Verb::Schedule { dir: Some(directory), every, keep, connection, .. } => {
+                run(schedule(&connection, Schedule { directory, every, keep }))?
+            }
+            Verb::Schedule { connection, .. } => run(unschedule(&connection))?,
+            Verb::List { dir } => list(&dir)?,
+            Verb::Inspect(one) => one.inspect()?,
+            Verb::Verify { backup, boot, keys } => backup.verify(boot, keys.as_deref())?,
+            Verb::ExportKeys { file, data_dir } => {
+                Keys::export(&data_dir.join("server"), &file)?;
+                (
+                    json!({"file": file.display().to_string()}),
+                    format!(
+                        "wrote {}; it gives full control of the cluster, so keep it apart from the backups",
+                        file.display()
+                    ),
+                )
+            }
+        };
+        self.output.print(&json, &text)
+    }
+}
+
+/// Stores the schedule, and waits for the first backup of the asked server.
+async fn schedule(connection: &Connection, schedule: Schedule) -> Shown {
+    /// A failure of the previous schedule can be reported for five seconds.
+    const POLLS_BEFORE_FAILURE: u32 = 24;
+    const POLLS_MAX: u32 = 1200;
+    let (members, client) = (connection.members()?, connection.client()?);
+    members.backups::<Report>(&Request::Report).await?;
+    let object =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP}, "data": schedule});
+    client
+        .apply(&CONFIG_MAPS, ("kube-system", CONFIG_MAP), "kontiki", &object)
+        .await
+        .step("cannot store the schedule")?;
+    for polls in 0..POLLS_MAX {
+        let report: Report = members.backups(&Request::Report).await?;
+        match report.failure {
+            Some(failure) if polls >= POLLS_BEFORE_FAILURE => return Err(failure),
+            None if report.archives_to.as_ref() == Some(&schedule.directory) => {
+                let Schedule { directory, every, keep } = &schedule;
+                return Ok((
+                    json!(schedule),
+                    format!(
+                        "each server writes a backup to {} every {every:#}, archives all changes, and keeps {keep:#}",
+                        directory.display()
+                    ),
+                ));
+            }
+            _ => tokio::time::sleep(Duration::from_millis(250)).await,
+        }
+    }
+    Err(Failure::new(Code::TimedOut, "the first backup is not complete yet").fix("see `kontiki status`"))
+}
+
+async fn unschedule(connection: &Connection) -> Shown {
+    let deleted =
+        connection.client()?.delete(&CONFIG_MAPS, "kube-system", CONFIG_MAP, &DeleteOptions::default()).await;
+    deleted
+        .or_else(|error| if runtime::failure::is_not_found(&error) { Ok(()) } else { Err(error) })
+        .step("cannot end the schedule")?;
+    Ok((Value::Null, "no backups are scheduled; existing ones stay".to_owned()))
+}
+
+fn list(dir: &Path) -> Shown {
+    let (backups, mut listed) = (folder::list(dir)?, Vec::new());
+    let width = backups.iter().map(|backup| backup.name.len()).max().unwrap_or(0);
+    let mut text = format!("{:width$}  {:20}  {:20}  VERIFIED  VERSION  REVISIONS", "NAME", "FROM", "UNTIL");
+    for backup in backups {
+        let (mut entry, reach) = (json!(backup), backup.reach(Moment::Latest).ok());
+        entry["until"] = json!(reach.map(|(time, revision)| json!({"time": time, "revision": revision})));
+        let (until, last) = reach
+            .map_or(("damaged".to_owned(), backup.revision), |(time, last)| (format!("{time:.0}"), last));
+        let folder::Backup { name, time, version, revision, verified, .. } = backup;
+        text += &format!(
+            "\n{name:width$}  {time:.0}  {until:20}  {:8}  {version:7}  {revision}-{last}",
+            if verified.is_some() { "yes" } else { "no" }
+        );
+        listed.push(entry);
+    }
+    Ok((listed.into(), text))
+}
+
+impl One {
+    fn find(&self) -> Result<folder::Backup, Failure> {
+        let found = folder::list(&self.dir)?
+            .into_iter()
+            .rfind(|backup| self.name.as_ref().is_none_or(|name| *name == backup.name));
+        let dir = self.dir.display();
+        found.ok_or_else(|| {
+            Failure::new(Code::NotFound, format!("no such backup in {dir}"))
+                .fix(format!("see: kontiki backup list {dir}"))
+        })
+    }
+
+    fn inspect(&self) -> Shown {
+        let backup = self.find()?;
+        let loaded = backup.load(Moment::Latest)?;
+        let view = loaded.state.view();
+        let counts: BTreeMap<&str, usize> =
+            view.resources().map(|resource| (&**resource, view.count(resource, None))).collect();
+        let head = format!("backup {} at revision {}, hash {}", backup.name, view.revision(), view.hash());
+        let text =
+            counts.iter().fold(head, |text, (resource, count)| format!("{text}\n{count:7}  {resource}"));
+        Ok((
+            json!({"backup": backup, "revision": view.revision().0, "hash": view.hash().to_string(), "resources": counts}),
+            text,
+        ))
+    }
+
+    fn verify(&self, boots: bool, keys: Option<&Path>) -> Shown {
+        let (mut backup, keys) = (self.find()?, keys.map(Keys::read).transpose()?);
+        let checked = backup.load(Moment::Latest).and_then(|loaded| {
+            keys.map(|keys| keys.check(loaded.state.view())).transpose()?;
+            boots.then(|| boot(&loaded.state)).transpose()?;
+            Ok(loaded.state.view().revision())
+        });
+        backup.verified = checked.is_ok().then(Timestamp::now);
+        if let Err(failure) = backup.save() {
+            tracing::warn!(%failure, "cannot record the result of the verification");
+        }
+        Ok((json!(backup), format!("backup {} is whole up to revision {}", backup.name, checked?)))
+    }
+}
+
+/// No API server or controller is started: they would call the webhooks and the nodes of the real cluster.
+fn boot(state: &Frozen) -> Result<(), Failure> {
+    let dir = std::env::temp_dir().join(format!("kontiki-verify-{}", Seams::system().random.next()));
+    std::fs::DirBuilder::new().mode(0o700).create(&dir).step("cannot create a temporary directory")?;
+    let booted = run(async {
+        state.found(&dir, FOUNDER).step("cannot create a store from the backup")?;
+        let store = Store::open(Options::in_dir(&dir), Seams::system())
+            .await
+            .step("cannot start a store from the backup")?;
+        let (written, hash) = (store.propose(Transaction::default()).await, store.hash());
+        store.shutdown().await;
+        written.step("a store from the backup accepts no write")?;
+        (hash == state.view().hash())
+            .then_some(())
+            .ok_or_else(|| Failure::new(Code::Damaged, "a store from the backup has another state"))
+    });
+    booted.and(std::fs::remove_dir_all(&dir).step("cannot remove the temporary directory"))
+}

@@ -1,0 +1,77 @@
+//! The file with the keys and settings of a cluster, which backups do not contain.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use access::seal::Keyring;
+use raft_store::View;
+
+use crate::backup::request::open;
+use crate::compose::write_private;
+use crate::config::cluster::{self, ClusterSettings};
+use crate::failure::{Code, Failure, Step, with_causes};
+
+/// The authority of the peers is not among them, so that servers of the old cluster cannot talk to a restored one.
+const FILES: [&str; 6] =
+    ["encryption.key", "pki/ca.crt", "pki/ca.key", "pki/service-account.key", "join-token", cluster::FILE];
+
+/// The contents of [`FILES`] by name.
+pub(super) struct Keys(BTreeMap<String, String>);
+
+impl Keys {
+    /// Copies the keys from the directory of a server into a file.
+    pub(super) fn export(dir: &Path, to: &Path) -> Result<(), Failure> {
+        let mut files = BTreeMap::new();
+        for name in FILES.into_iter().filter(|name| *name != cluster::FILE) {
+            let read = std::fs::read_to_string(dir.join(name))
+                .step(&format!("cannot read {}", dir.join(name).display()));
+            files.insert(
+                name,
+                read.map_err(|failure| {
+                    failure.fix("run the command with sudo on a server, or set --data-dir")
+                })?,
+            );
+        }
+        files.insert(
+            cluster::FILE,
+            serde_json::json!(ClusterSettings::read(dir)?.unwrap_or_default()).to_string(),
+        );
+        let text = format!("{:#}\n", serde_json::json!(files));
+        if to.exists() && std::fs::read(to).ok().as_deref() != Some(text.as_bytes()) {
+            return Err(Failure::new(Code::Conflict, format!("{} exists", to.display()))
+                .why("other backups may need its keys")
+                .fix("choose another file"));
+        }
+        write_private(to, &text)
+    }
+
+    pub(super) fn read(path: &Path) -> Result<Self, Failure> {
+        let invalid = |why: String| {
+            Failure::new(Code::Usage, format!("cannot use the keys in {}", path.display()))
+                .why(why)
+                .fix("pass the file that `kontiki backup export-keys` wrote")
+        };
+        let text = access::text_file::read(path).map_err(|error| invalid(with_causes(&error)))?;
+        let files: BTreeMap<String, String> =
+            serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+        FILES
+            .iter()
+            .find(|name| !files.contains_key(**name))
+            .map_or(Ok(()), |name| Err(invalid(format!("{name} is missing"))))?;
+        Ok(Self(files))
+    }
+
+    /// Checks that all objects of a state can be decoded.
+    pub(super) fn check(&self, view: &View) -> Result<(), Failure> {
+        let keyring = Keyring::parse(self.0[FILES[0]].as_bytes());
+        let Some(entry) = view.entries().find(|entry| open(&entry.object, keyring.as_ref()).is_none()) else {
+            return Ok(());
+        };
+        Err(Failure::new(Code::Conflict, format!("these keys do not decrypt {}", entry.object.key))
+            .fix("pass the keys of the cluster that the backup was made of"))
+    }
+
+    pub(super) fn install(&self, dir: &Path) -> Result<(), Failure> {
+        FILES.into_iter().try_for_each(|name| write_private(&dir.join(name), &self.0[name]))
+    }
+}

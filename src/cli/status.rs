@@ -1,0 +1,131 @@
+//! `kontiki status`: collects the facts about a cluster from one of its servers, and prints them.
+
+use std::time::Duration;
+
+use clap::Args;
+use jiff::Timestamp;
+use netproxy::views::{NODES, Object, items, text};
+use runtime::{Client, Resource};
+use serde_json::json;
+
+use super::member::{self, Connection, Output};
+use crate::backup::request::Request;
+use crate::certificates;
+use crate::compose::run;
+use crate::failure::{Code, Failure};
+use crate::status::{Facts, Finding, Health, Troubled, Workers};
+
+const PODS: Resource = Resource::namespaced("", "v1", "pods", "Pod");
+const ANSWER_MAX: Duration = Duration::from_secs(15);
+const FINDINGS_SHOWN_MAX: usize = 20;
+
+#[derive(Debug, Args)]
+pub(super) struct Status {
+    #[command(flatten)]
+    connection: Connection,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+impl Status {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let facts = run(self.facts())?;
+        let findings = facts.findings(Timestamp::now());
+        let (health, mut json) =
+            (findings.first().map_or(Health::Healthy, |worst| worst.health), json!(facts));
+        json["health"] = json!(health);
+        json["mayFail"] = json!(facts.may_fail());
+        json["findings"] = json!(findings);
+        self.output.print(&json, &page(text(&json["health"]), &facts, &findings))?;
+        match health {
+            Health::Healthy => Ok(()),
+            Health::Degraded => Err(Failure::new(Code::Degraded, "the cluster is degraded")),
+            Health::Unavailable => Err(Failure::new(Code::Unavailable, "the cluster is unavailable")),
+        }
+    }
+
+    async fn facts(&self) -> Result<Facts, Failure> {
+        let members = self.connection.members()?;
+        let silent = |_| {
+            Failure::new(Code::Unavailable, "the server does not answer")
+                .fix("see its log, or ask another one with --server")
+        };
+        let backups =
+            tokio::time::timeout(ANSWER_MAX, members.backups(&Request::Report)).await.map_err(silent)??;
+        let certificates = certificates::list(&self.connection.data_dir, Timestamp::now())?;
+        let mut facts = Facts { servers: members.list().await?, backups, certificates, workers: None };
+        if facts.may_fail().is_some() {
+            let asked = tokio::time::timeout(ANSWER_MAX, workers(self.connection.client()?)).await;
+            facts.workers = asked.ok().and_then(|answer| {
+                answer.inspect_err(|error| tracing::warn!(%error, "cannot list nodes and pods")).ok()
+            });
+        }
+        Ok(facts)
+    }
+}
+
+async fn workers(client: Client) -> Result<Workers, kube::Error> {
+    let nodes = client.list::<Object>(&NODES, "", &[]).await?.items;
+    let pods = client.list::<Object>(&PODS, "", &[("fieldSelector", "status.phase=Pending")]).await?.items;
+    let is_ready = |node: &&Object| {
+        items(&node.status["conditions"])
+            .iter()
+            .any(|found| found["type"] == "Ready" && found["status"] == "True")
+    };
+    let unready_nodes =
+        nodes.iter().filter(|node| !is_ready(node)).map(|node| troubled(node, "Ready")).collect();
+    Ok(Workers {
+        nodes: nodes.len(),
+        unready_nodes,
+        pending_pods: pods.iter().map(|pod| troubled(pod, "PodScheduled")).collect(),
+    })
+}
+
+/// The reason is that of a condition that is not true, or else that of a waiting container.
+fn troubled(Object { metadata, status, .. }: &Object, kind: &str) -> Troubled {
+    let conditions = items(&status["conditions"])
+        .iter()
+        .filter(|found| found["type"] == kind && found["status"] != "True");
+    let containers =
+        items(&status["initContainerStatuses"]).iter().chain(items(&status["containerStatuses"]));
+    let mut said = conditions.chain(containers.map(|container| &container["state"]["waiting"]));
+    let reason = said
+        .find_map(|found| found["message"].as_str().or(found["reason"].as_str()))
+        .unwrap_or("no reason is reported yet");
+    Troubled { namespace: metadata.namespace.clone(), name: metadata.name.clone(), reason: reason.to_owned() }
+}
+
+fn page(health: &str, facts: &Facts, findings: &[Finding]) -> String {
+    let tolerance = facts.may_fail().map_or("no quorum".to_owned(), |count| format!("{count} may fail"));
+    let mut lines = vec![
+        format!("Cluster       {health}"),
+        format!("Servers       {} voting, {tolerance}", facts.servers.voters()),
+    ];
+    if let Some(Workers { nodes, unready_nodes, pending_pods }) = &facts.workers {
+        lines.push(format!("Nodes         {} of {nodes} Ready", nodes - unready_nodes.len()));
+        lines.push(format!("Pods          {} pending", pending_pods.len()));
+    }
+    let last = facts.backups.last.as_ref().map(|last| {
+        format!("{:.0}, {}", last.time, if last.verified.is_some() { "verified" } else { "not verified" })
+    });
+    let archive =
+        facts.backups.archives_to.as_ref().map(|dir| format!("; changes are archived to {}", dir.display()));
+    lines.push(format!("Backup        {}{}", last.as_deref().unwrap_or("none"), archive.unwrap_or_default()));
+    lines.extend(
+        facts
+            .certificates
+            .first()
+            .map(|next| format!("Certificates  valid until {:.0} on this host", next.expires)),
+    );
+    lines.push(format!("\n{}", member::table(&facts.servers)));
+    for Finding { what, fix, .. } in findings.iter().take(FINDINGS_SHOWN_MAX) {
+        // Messages contain what users wrote, which must not control the terminal.
+        lines.push(format!("\n{}\n  next  {fix}", what.replace(char::is_control, " ")));
+    }
+    lines.extend(
+        (findings.len() > FINDINGS_SHOWN_MAX)
+            .then(|| format!("\n-o json shows all {} findings", findings.len())),
+    );
+    lines.join("\n")
+}
