@@ -192,9 +192,9 @@ impl Store {
         self.inner.shared.state().view().clone()
     }
 
-    /// The state of [`Store::view`] with its history, for backups.
-    pub fn frozen(&self) -> crate::backup::Frozen {
-        crate::backup::Frozen(mvcc::State::clone(&self.inner.shared.state()))
+    /// The state of [`Store::view`] with its history.
+    pub(crate) fn copy_of_state(&self) -> mvcc::State {
+        mvcc::State::clone(&self.inner.shared.state())
     }
 
     /// The revision of [`Store::view`].

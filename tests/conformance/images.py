@@ -5,8 +5,8 @@
 
 FILE is the suite's test program, which is part of the folder UPSTREAM. If this folder also contains the programs
 sample-apiserver and etcd, their images are packed, too. DIR is a small Debian with the tools that tests call; it is
-created with debootstrap if it does not exist, which needs root. The package bash-static must be installed. Load the archive with
-`kontiki local image load OUT.tar`.
+created with debootstrap if it does not exist, which needs root. The package bash-static must be installed.
+Load the archive with `kontiki local image load OUT.tar`.
 """
 
 from __future__ import annotations

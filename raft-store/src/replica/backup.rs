@@ -22,14 +22,14 @@ use prost::Message as _;
 use super::convert::damaged;
 use super::snapshot::{self, Contents};
 use super::survivor::Survivor;
-use crate::store::MemberId;
+use crate::store::{MemberId, Store};
 
 /// The length of a frame's head.
 const HEAD: usize = 60;
 
 /// A state that is independent of any store.
 #[derive(Debug, Clone)]
-pub struct Frozen(pub(crate) State);
+pub struct Frozen(State);
 
 /// The transactions between two states.
 #[derive(Debug)]
@@ -41,6 +41,13 @@ pub struct Frame {
     /// Its hash.
     pub hash: StateHash,
     body: Bytes,
+}
+
+impl Store {
+    /// The state of [`Store::view`] with its history, for backups.
+    pub fn frozen(&self) -> Frozen {
+        Frozen(self.copy_of_state())
+    }
 }
 
 impl Frozen {

@@ -40,16 +40,11 @@ pub fn syntax(family: Family) -> Syntax {
 /// The name of the proxy's table.
 pub const TABLE: &str = "kontiki";
 
-/// Returns a script that replaces the whole table by one without Services, in one transaction.
-pub fn base(networks: &Networks) -> String {
-    let Syntax { ip, address, loopback } = syntax(networks.family);
-    let mut script = format!("add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n");
-    let (to, port) = (format!("{ip} daddr . meta l4proto . th dport"), "meta l4proto . th dport");
-    let (pods, local) = (&networks.pods, format!("fib daddr type local {ip} daddr != {loopback}"));
+/// The sets and chains that exist once for addresses, with the key `to`, and once for node ports, with the key `port`.
+fn shared(networks: &Networks, to: &str, port: &str) -> String {
+    let Syntax { ip, address, .. } = syntax(networks.family);
     let mut shared = String::new();
-    for (kind, key, first) in
-        [("ips", to.as_str(), format!("{address} . ")), ("nodeports", port, String::new())]
-    {
+    for (kind, key, first) in [("ips", to, format!("{address} . ")), ("nodeports", port, String::new())] {
         shared.push_str(&if networks.has_slots {
             slots::definitions(ip, kind, key)
         } else {
@@ -59,6 +54,16 @@ pub fn base(networks: &Networks) -> String {
             let _ = writeln!(shared, "  set {set}-{kind} {{ type {first}inet_proto . inet_service; }}");
         }
     }
+    shared
+}
+
+/// Returns a script that replaces the whole table by one without Services, in one transaction.
+pub fn base(networks: &Networks) -> String {
+    let Syntax { ip, address, loopback } = syntax(networks.family);
+    let mut script = format!("add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n");
+    let (to, port) = (format!("{ip} daddr . meta l4proto . th dport"), "meta l4proto . th dport");
+    let (pods, local) = (&networks.pods, format!("fib daddr type local {ip} daddr != {loopback}"));
+    let shared = shared(networks, &to, port);
     let _ = write!(
         script,
         "table {ip} {TABLE} {{
