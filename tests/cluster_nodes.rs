@@ -265,7 +265,7 @@ fn hosts_are_added_and_removed(cluster: &Cluster) -> Result<()> {
     };
     add()?;
     cluster.run_web_servers(&[("four", "server-1")])?;
-    assert_eq!(cluster.fetch("four", "http://web.default.svc.cluster.local")?.is_empty(), false);
+    assert!(!cluster.fetch("four", "http://web.default.svc.cluster.local")?.is_empty());
     cluster.local.on_host(&["node", "remove"], "server-1")?;
     let nodes = cluster.kubectl(&["get", "nodes", "-o", "name"])?;
     assert_eq!(nodes, "node/agent-0\nnode/agent-1\nnode/server-0");
