@@ -171,6 +171,8 @@ impl Server {
     fn start(folder: &Path) -> Result<Self> {
         let process = Command::new(kontiki()?)
             .args(["server", "--no-agent", "--name", "first", "--port", "0", "--peer-port", "0"])
+            // The load balancer would write the status of stored Services before they are compared.
+            .args(["--disable", "servicelb"])
             .args(["--bind", "127.0.0.1", "--advertise-address", "127.0.0.1", "--data-dir"])
             .arg(folder)
             .arg("--kubeconfig")
