@@ -2,6 +2,7 @@
 //!
 //! The functions in the submodules read the host. [`Wanted`] says what it is to be used for.
 
+pub mod cis;
 mod disk;
 mod kernel;
 mod ports;
@@ -95,15 +96,15 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn ok(check: &'static str, message: impl Into<String>) -> Self {
+    pub fn ok(check: &'static str, message: impl Into<String>) -> Self {
         Self { check, result: Outcome::Ok, message: message.into(), fix: None, repair: None }
     }
 
-    fn warn(check: &'static str, message: impl Into<String>, fix: impl Into<String>) -> Self {
+    pub fn warn(check: &'static str, message: impl Into<String>, fix: impl Into<String>) -> Self {
         Self { result: Outcome::Warn, fix: Some(fix.into()), ..Self::ok(check, message) }
     }
 
-    fn fail(check: &'static str, message: impl Into<String>, fix: impl Into<String>) -> Self {
+    pub fn fail(check: &'static str, message: impl Into<String>, fix: impl Into<String>) -> Self {
         Self { result: Outcome::Fail, fix: Some(fix.into()), ..Self::ok(check, message) }
     }
 

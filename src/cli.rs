@@ -12,23 +12,34 @@ use crate::failure::{Code, Failure};
 mod about;
 mod access;
 mod agent;
+mod api;
+mod apply;
 mod audit;
 mod backup;
 mod cert;
 mod check;
 mod config;
 mod dev;
+mod extras;
+mod get;
+mod history;
 mod install;
 mod keys;
 mod local;
 mod log;
 mod member;
+mod monitoring;
 mod node;
 mod recover;
 mod restore;
+mod secrets;
 mod server;
+mod settings;
 mod status;
+mod table;
 mod token;
+mod top;
+mod ui;
 mod upgrade;
 
 /// A complete Kubernetes cluster in a single binary.
@@ -81,12 +92,35 @@ enum Verb {
     Backup(backup::Backup),
     /// Take an object, a namespace or a lost cluster back to a time or a revision.
     Restore(restore::Restore),
-    /// Show the settings of the server on this host.
+    /// Replace the key that encrypts Secrets, and encrypt further resources.
+    Secrets(secrets::Secrets),
+    /// List the changes of an object: when, by whom, and in which fields.
+    History(history::History),
+    /// Compare an object at two times, or list everything that has changed between them.
+    Diff(history::Diff),
+    /// Show the last writer of each field of an object.
+    Blame(history::Blame),
+    /// Show objects as they were at a time or a revision.
+    Get(get::Get),
+    /// Create a deleted object again, or a deleted namespace with its contents.
+    Undelete(apply::Undelete),
+    /// Apply the objects in files as one transaction: all of them, or none.
+    Apply(apply::Apply),
+    /// Show what uses the store and the server.
+    Top(top::Top),
+    /// Print a link that opens the web page as the user of the kubeconfig.
+    Ui(ui::Ui),
+    /// Export alerts and a dashboard.
+    Monitoring {
+        #[command(subcommand)]
+        verb: monitoring::Monitoring,
+    },
+    /// Show the settings of the server on this host, and change those of the running cluster.
     Config {
         #[command(subcommand)]
         verb: config::Config,
     },
-    /// End the upgrade of a cluster to a new version.
+    /// Plan and end the upgrade of a cluster to a new version.
     Upgrade {
         #[command(subcommand)]
         verb: upgrade::Upgrade,
@@ -114,7 +148,8 @@ impl Cli {
         let further = match matches.subcommand() {
             Some((name @ ("server" | "agent"), command)) => configured(name, command)?,
             Some((
-                "backup" | "cert" | "member" | "recover" | "restore" | "status" | "token" | "upgrade",
+                "backup" | "cert" | "member" | "recover" | "restore" | "secrets" | "status" | "token"
+                | "upgrade",
                 command,
             )) => data_dir(command)?,
             _ => Vec::new(),
@@ -147,6 +182,16 @@ impl Cli {
             Verb::Status(status) => status.run(),
             Verb::Backup(backup) => backup.run(),
             Verb::Restore(restore) => restore.run(),
+            Verb::Secrets(secrets) => secrets.run(),
+            Verb::History(history) => history.run(),
+            Verb::Diff(diff) => diff.run(),
+            Verb::Blame(blame) => blame.run(),
+            Verb::Get(get) => get.run(),
+            Verb::Undelete(undelete) => undelete.run(),
+            Verb::Apply(apply) => apply.run(),
+            Verb::Top(top) => top.run(),
+            Verb::Ui(ui) => ui.run(&progress),
+            Verb::Monitoring { verb } => verb.run(),
             Verb::Config { verb } => verb.run(),
             Verb::Upgrade { verb } => verb.run(),
             Verb::Local { verb } => verb.run(&progress),

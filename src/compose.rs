@@ -46,13 +46,15 @@ use crate::config::features::Features;
 use crate::failure::{Code, Failure, Step};
 use prepared::Prepared;
 
-pub use administration::{Administration, Probe};
+pub use administration::{Administration, Probe, read_key};
 pub use agent::servers::Health;
 pub use agent::{Agent, AgentConfig, Target, agent_renewal, ready_node};
 pub use audit::Audit;
 pub use node::{AGENT_PORT, DNS_PORT, Node, Profile};
 use peers::Peers;
 pub use peers::{FOUNDER, Join, Listed, Members, Membership, PeersConfig, Role, server_of};
+pub use sealing::Holder;
+pub use skew::can_follow;
 pub use tokens::{ListedToken, Tokens};
 
 /// The version that `/version` and the node agent report.
@@ -89,6 +91,7 @@ pub struct ServerConfig {
     pub administrator: Administrator,
     /// Whether the server starts without a key that stored Secrets need. They can then only be listed and deleted.
     pub accept_unreadable_secrets: bool,
+    pub extras: Extras,
     /// Time without a report after which a node is not ready; the default if `None`.
     pub node_grace: Option<SignedDuration>,
     /// The profiles and extenders of the scheduler; the defaults if `None`.
@@ -97,6 +100,16 @@ pub struct ServerConfig {
     pub peers: Option<PeersConfig>,
     /// What another program has prepared for a server that only it uses.
     pub test: Option<TestServer>,
+}
+
+/// Optional parts of a server.
+#[derive(Default)]
+pub struct Extras {
+    /// The provider that is to hold the encryption keys; `None` keeps them as they are.
+    pub holder: Option<Holder>,
+    /// The receiver of traces.
+    pub collector: Option<apiserver::Collector>,
+    pub is_without_page: bool,
 }
 
 /// An API server for the tests of an operator, which make its certificates and write the status of workloads themselves.
@@ -206,6 +219,12 @@ impl Server {
             let client = client::local(&api, administrator(), "kontiki", None);
             let following = async move { token.follow(client, &dir).await };
             tasks.spawn(stop.clone().run_until_cancelled_owned(following).map(drop));
+        }
+        if let Some((keys, requests)) = prepared.keys {
+            let client = runtime::Client::new(client::local(&api, administrator(), "kontiki", None));
+            tasks.spawn(
+                stop.clone().run_until_cancelled_owned(keys.run(api.clone(), client, requests)).map(drop),
+            );
         }
         let (sender, failed) = tokio::sync::mpsc::channel(4);
         let node = config.node.as_ref().map(|node| (node.name.clone(), node.runtime_endpoint.clone()));

@@ -22,9 +22,9 @@ pub use configuration::Configuration;
 pub use removal::uninstall;
 pub use role::Role;
 
-const CONFIG: &str = "/etc/kontiki/config.yaml";
+pub const CONFIG: &str = "/etc/kontiki/config.yaml";
 const TOKEN: &str = "/etc/kontiki/token";
-const UNIT: &str = "/etc/systemd/system/kontiki.service";
+pub const UNIT: &str = "/etc/systemd/system/kontiki.service";
 const BINARY: &str = "/usr/local/bin/kontiki";
 /// How long a server may take to answer after its start, and a worker node to become Ready. A joining server receives all
 /// data first.
@@ -63,13 +63,13 @@ impl Installation {
         if !configuration.is_empty() {
             let text = configuration.yaml();
             refuse_other(&text, role, force)?;
-            files.push(File { path: CONFIG.into(), mode: 0o644, text });
+            files.push(File { path: CONFIG.into(), mode: mode_of(CONFIG), text });
         }
         if let Some(token) = &configuration.token {
             files.push(File { path: TOKEN.into(), mode: 0o600, text: format!("{token}\n") });
         }
         let text = role.unit().replace(BINARY, &program.to_string_lossy());
-        files.push(File { path: UNIT.into(), mode: 0o644, text });
+        files.push(File { path: UNIT.into(), mode: mode_of(UNIT), text });
         Ok(Self { files, binary })
     }
 
@@ -192,6 +192,11 @@ impl fmt::Display for Installation {
         }
         Ok(())
     }
+}
+
+/// A new file is for root only, as the CIS benchmark asks. One that exists keeps its mode.
+fn mode_of(path: &str) -> u32 {
+    std::fs::metadata(path).map_or(0o600, |file| file.permissions().mode() & 0o777)
 }
 
 fn refuse_other(text: &str, role: Role, force: bool) -> Result<(), Failure> {

@@ -9,9 +9,11 @@ mod compose;
 mod config;
 mod failure;
 mod install;
+mod keys;
 mod local;
 mod progress;
 mod status;
+mod upgrade;
 
 use std::io::Write;
 use std::process::ExitCode;

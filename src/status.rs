@@ -1,14 +1,22 @@
 //! Judges what is known about a cluster, and says what to do.
 
+mod workers;
+
+use std::time::Duration;
+
 use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::backup::request::Report;
 use crate::certificates;
-use crate::compose::{Membership, Role};
+use crate::compose::Membership;
 
 /// A server that lacks more entries of the log is not keeping up.
 const BEHIND_MAX: u64 = 1000;
+/// Tokens and certificates tolerate more, but the times in the history and in logs become misleading.
+const SKEW_MS_MAX: u64 = 2000;
+const API_ANSWER_MAX: Duration = Duration::from_secs(15);
 const BACKUP_AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -28,6 +36,8 @@ pub struct Facts {
     pub certificates: Vec<certificates::Listed>,
     /// `None` if the API does not answer.
     pub workers: Option<Workers>,
+    /// The report of `/kontiki/v1/store`, if the server has one.
+    pub store: Option<Value>,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -58,21 +68,41 @@ fn finding(health: Health, what: impl Into<String>, fix: impl Into<String>) -> F
     Finding { health, what: what.into(), fix: fix.into() }
 }
 
+impl Health {
+    /// The health that findings amount to.
+    pub fn of(findings: &[Finding]) -> Self {
+        findings.iter().map(|finding| finding.health).max().unwrap_or(Self::Healthy)
+    }
+}
+
 impl Facts {
-    /// How many more servers may fail; `None` without a quorum.
-    pub fn may_fail(&self) -> Option<usize> {
-        let answering = self
-            .servers
-            .members
-            .iter()
-            .filter(|member| member.role != Role::Learner && member.reachable != Some(false));
-        answering.count().checked_sub(self.servers.voters() / 2 + 1)
+    /// Adds what the API knows, if the servers have a quorum.
+    pub async fn ask_api(&mut self, client: runtime::Client) {
+        let asking = async {
+            self.store = client.get_path("/kontiki/v1/store").await.ok();
+            if self.servers.may_fail().is_some() {
+                let found = workers::workers(&client).await;
+                self.workers =
+                    found.inspect_err(|error| tracing::warn!(%error, "cannot list nodes and pods")).ok();
+            }
+        };
+        // What is missing then becomes a finding.
+        let _ = tokio::time::timeout(API_ANSWER_MAX, asking).await;
+    }
+
+    /// The facts with the conclusions.
+    pub fn json(&self, now: Timestamp) -> Value {
+        let (mut json, findings) = (json!(self), self.findings(now));
+        json["health"] = json!(Health::of(&findings));
+        json["mayFail"] = json!(self.servers.may_fail());
+        json["findings"] = json!(findings);
+        json
     }
 
     /// The worst come first.
     pub fn findings(&self, now: Timestamp) -> Vec<Finding> {
         let mut found = Vec::new();
-        if self.may_fail().is_none() {
+        if self.servers.may_fail().is_none() {
             found.push(finding(
                 Health::Unavailable,
                 "this server reaches no majority of the servers",
@@ -108,6 +138,7 @@ impl Facts {
             ));
         }
         found.extend(self.backup_finding(now));
+        found.extend(self.limit_findings());
         for Troubled { name, reason, .. } in self.workers.iter().flat_map(|workers| &workers.unready_nodes) {
             found.push(finding(
                 Health::Degraded,
@@ -126,6 +157,34 @@ impl Facts {
         }
         found.sort_by_key(|finding| std::cmp::Reverse(finding.health));
         found
+    }
+
+    fn limit_findings(&self) -> Vec<Finding> {
+        let skewed = self
+            .servers
+            .members
+            .iter()
+            .filter(|member| member.skew_ms.is_some_and(|ms| ms.unsigned_abs() > SKEW_MS_MAX));
+        let clock = |member: &crate::compose::Listed| {
+            let what = format!(
+                "the clock of server {} differs by {} ms",
+                member.address,
+                member.skew_ms.unwrap_or(0)
+            );
+            finding(Health::Healthy, what, "synchronize the clocks: timedatectl set-ntp true")
+        };
+        let percent = self
+            .store
+            .as_ref()
+            .and_then(|store| (store["bytes"].as_u64()? * 100).checked_div(store["limitBytes"].as_u64()?));
+        let memory = percent.filter(|percent| *percent >= 90).map(|percent| {
+            finding(
+                Health::Degraded,
+                format!("the objects take {percent} % of the memory limit"),
+                "kontiki top objects",
+            )
+        });
+        skewed.map(clock).chain(memory).collect()
     }
 
     fn backup_finding(&self, now: Timestamp) -> Option<Finding> {
@@ -158,7 +217,7 @@ impl Facts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compose::Listed;
+    use crate::compose::{Listed, Role};
 
     #[test]
     fn health_follows_the_voters_that_answer() {
@@ -177,6 +236,8 @@ mod tests {
                 silent_seconds: None,
                 reachable: Some(letter != 'x'),
                 behind: (letter == 's').then_some(BEHIND_MAX),
+                version: None,
+                skew_ms: None,
             };
             let facts = Facts {
                 servers: Membership { members: letters.chars().map(member).collect() },
@@ -184,7 +245,7 @@ mod tests {
                 ..Facts::default()
             };
             assert_eq!(
-                (facts.may_fail(), facts.findings(Timestamp::UNIX_EPOCH)[0].health),
+                (facts.servers.may_fail(), facts.findings(Timestamp::UNIX_EPOCH)[0].health),
                 (may_fail, health),
                 "{letters}"
             );

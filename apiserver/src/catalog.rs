@@ -33,8 +33,6 @@ pub struct Stored {
     pub api_version: Arc<str>,
     /// The start of the stored JSON, up to the metadata object.
     pub prefix: String,
-    /// Whether the objects are encrypted.
-    pub sealed: bool,
 }
 
 /// A part of a kind: static data of the process for built-in kinds, owned by its users for kinds that are defined at run
@@ -252,7 +250,6 @@ impl Kind {
             stored: Stored {
                 prefix: prefix(&definition.kind, &stored_version),
                 api_version: stored_version.into(),
-                sealed: false,
             },
             api_version: resource.api_version(),
             subresources,
@@ -282,7 +279,6 @@ impl Kind {
             stored: Stored {
                 prefix: prefix(&resource.kind, &stored_version),
                 api_version: stored_version.into(),
-                sealed: resource.group.is_empty() && resource.plural == "secrets",
             },
             api_version,
             subresources,
@@ -441,6 +437,19 @@ impl Catalog {
         let found =
             self.index.binary_search_by(|&at| path(&self.kinds[at].resource).cmp(&(plural, group, version)));
         found.ok().map(|place| &self.kinds[self.index[place]])
+    }
+
+    /// The kind of an object, given its `apiVersion` and `kind`.
+    pub fn of_object(&self, api_version: &str, kind: &str) -> Option<&Arc<Kind>> {
+        self.kinds.iter().find(|known| known.resource.kind == kind && known.api_version == api_version)
+    }
+
+    /// The kind for a name in the store, in the stored version if that is served.
+    pub fn stored_as(&self, resource: &str) -> Option<&Arc<Kind>> {
+        self.kinds
+            .iter()
+            .filter(|kind| *kind.stored_as == *resource)
+            .max_by_key(|kind| kind.is_storage_version())
     }
 
     /// Every served resource.

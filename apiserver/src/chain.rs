@@ -9,6 +9,7 @@ use crate::connect;
 use crate::context::{self, Annotations, Context, Fence, Warnings};
 use crate::discovery;
 use crate::encoding::reply::{self, Reply};
+use crate::endpoints;
 use crate::flow::{self, Beginning, TooMany};
 use crate::identity::{self, Authenticated, Caller, Origin};
 use crate::record::{Record, token_use};
@@ -20,6 +21,8 @@ use crate::request::query::{self, Query};
 use crate::state::State;
 use crate::status::{ApiError, ApiResult};
 use crate::storage::empties::SentEmpty;
+use crate::traces::Trace;
+use crate::transaction::Part;
 use access::UserInfo;
 use access::authn::Credentials;
 use access::rbac::{self, Attributes, Decision};
@@ -49,6 +52,11 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Longest time to read the rest of a body that no step has read.
 const DRAIN_SECONDS_MAX: u64 = 1;
 
+/// A user needs the permission `post` for this path to ask for traces.
+const TRACES: &str = "/kontiki/v1/traces";
+/// Marks the audit events of the parts of a transaction. Their writes count only if that of the transaction has succeeded.
+const STAGED: &str = "kontiki.local/staged";
+
 static AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 /// Length limit of audit IDs from clients.
 const AUDIT_ID_MAX: usize = 64;
@@ -72,6 +80,9 @@ pub(crate) async fn answer(server: Arc<State>, origin: Origin, request: Request<
     if let Some(page) = own_page(&server, &parts) {
         let (status, text) = page.await;
         return reply::text(status, text);
+    }
+    if let Some(reply) = endpoints::web::page(&server, &parts).await {
+        return reply;
     }
     let mut body = Some(body);
     let mut record = Record::new(server.clone(), audit_id.clone());
@@ -134,7 +145,7 @@ fn audit_id(server: &State, headers: &HeaderMap) -> HeaderValue {
 
 async fn checked(
     server: Arc<State>,
-    origin: Origin,
+    mut origin: Origin,
     mut parts: Parts,
     body: &mut Option<Body>,
     record: &mut Record,
@@ -143,52 +154,71 @@ async fn checked(
     let Some(path) = query::decode(parts.uri.path(), false) else {
         return Ok(reply::text(400, "400 Bad Request"));
     };
+    let trace = server.config.collector.as_ref().and_then(|_| Trace::of(&parts.headers, &server.seams));
     let query = Query::parse(parts.uri.query().unwrap_or_default());
     let info = Arc::new(info::parse(parts.method.as_str(), &path, &query));
     let catalog = crate::custom::current(&server, &info).await;
     let kind = catalog.find(&info.group, &info.version, &info.resource).cloned();
-    let kind = kind.as_ref();
-    record.is_about(&info, kind, &query);
+    record.is_about(&info, kind.as_ref(), &query);
     let limit = deadline(&query, info.is_long_running())?;
 
     warn_of_spaces(&parts.headers, &warnings);
+    let (span, now) =
+        (trace.as_ref().map(|trace| trace.span("authenticate")), crate::clock::now(&server.seams));
+    // The token of a session that has ended stays in the request, and no authenticator accepts it.
+    let visit = server.sessions.resume(&mut origin.caller, &mut parts.headers, now);
     let user = authenticate(&server, &catalog, &origin.caller, &parts.headers, &path, &warnings).await;
+    drop(span);
     let claimed = user.as_ref().map_or_else(|_| Arc::default(), Arc::clone);
     record.set_user(&claimed, &info, &parts.uri, &parts.headers, origin.peer);
     let user = user?;
     may_answer(&server, &info, &query)?;
-    let fence = parts.extensions.get::<Fence>().map(|fence| Term(fence.0));
-    let now = crate::clock::now(&server.seams);
-    let (method, headers) = (parts.method.clone(), std::mem::take(&mut parts.headers));
+    let headers = std::mem::take(&mut parts.headers);
     let upgrade = registry::socket::is_asked(&headers).then(|| parts.extensions.get::<OnUpgrade>().cloned());
-    let upgrade = upgrade.flatten();
-    let accept = context::accept(&headers);
-    let (beginning, empties, sent) = (None, SentEmpty::default(), OnceLock::new());
-    let mut context = Context {
+    let context = Context {
         server,
         catalog,
-        method,
+        method: parts.method.clone(),
         info,
         query,
+        accept: context::accept(&headers),
         headers,
-        accept,
         user,
-        fence,
-        upgrade,
-        beginning,
+        fence: parts.extensions.get::<Fence>().map(|fence| Term(fence.0)),
+        upgrade: upgrade.flatten(),
+        beginning: None,
         warnings,
         annotations: Annotations::default(),
         translated: Translated::default(),
-        empties,
-        sent,
+        empties: SentEmpty::default(),
+        sent: OnceLock::new(),
+        audit_id: record.audit_id().clone(),
+        visit,
+        staging: parts.extensions.get::<Part>().map(|part| part.0.clone()),
+        trace,
         now,
     };
+    admitted(context, kind.as_ref(), limit, parts, body, record).await
+}
 
+/// The steps after authentication.
+async fn admitted(
+    mut context: Context,
+    kind: Option<&Arc<Kind>>,
+    limit: Option<Duration>,
+    parts: Parts,
+    body: &mut Option<Body>,
+    record: &mut Record,
+) -> ApiResult<Reply> {
+    if context.trace.is_some() && context.check(&Attributes::path("post", TRACES)).is_err() {
+        context.trace = None;
+    }
+    context.trace.iter().for_each(|trace| record.set_trace(trace, &context.info, &context.user));
     if let Some(wanted) = identity::wanted(&context.headers)? {
         impersonate(&mut context, &wanted)?;
         record.set_impersonated(&context.user);
     }
-    if takes_seats(&context.info)
+    if takes_seats(&context)
         && let Err(TooMany { flows, retry_after }) = take_seats(&mut context, kind, limit, record).await
     {
         record.set_flows(flows);
@@ -196,6 +226,9 @@ async fn checked(
         return Ok(reply::too_many(retry_after));
     }
     authorize(&context, record)?;
+    if context.staging.is_some() {
+        context.annotations.add(vec![(STAGED.to_owned(), "true".to_owned())]);
+    }
     let outcome = in_time(limit, dispatch(&context, kind, parts, body, record)).await;
     record.set_annotations(context.annotations.take());
     record.set_sent_object(context.sent.into_inner());
@@ -247,16 +280,18 @@ fn may_answer(server: &State, info: &RequestInfo, query: &Query) -> ApiResult<()
             "the state of this server has diverged and is being replaced".into(),
         ));
     }
-    if !may_be_old(info, query) && !server.in_contact() {
+    // A sign-in to the web page changes nothing, and the page is needed most during an outage.
+    let is_sign_in = || matches!(&*info.path, "/kontiki/v1/sign-in" | "/kontiki/v1/session");
+    if !may_be_old(info, query) && !server.in_contact() && !is_sign_in() {
         return Err(ApiError::Unavailable("no contact with the cluster leader".into()));
     }
     Ok(())
 }
 
 /// Whether the request waits for seats. Streams to nodes take none, because they last as long as their user works; a watch
-/// holds them only until its first state is sent.
-fn takes_seats(info: &RequestInfo) -> bool {
-    !info.is_long_running() || (info.verb == "watch" && info.subresource.is_empty())
+/// holds them only until its first state is sent. The parts of a transaction use its seat.
+fn takes_seats(Context { info, staging, .. }: &Context) -> bool {
+    staging.is_none() && (!info.is_long_running() || (info.verb == "watch" && info.subresource.is_empty()))
 }
 
 /// Waits for the seats of a request. The task that sends the first state of a watch releases the seats of the watch; the
@@ -268,6 +303,7 @@ async fn take_seats(
     record: &mut Record,
 ) -> Result<(), TooMany> {
     let server = context.server.clone();
+    let _span = context.span("wait for a seat");
     let wait_max = limit.map_or(WATCH_WAIT_MAX, |limit| (limit / 4).min(WAIT_MAX));
     let stored = || kind.map(|kind| flow::stored(&server.store.view(), kind));
     let asked = server.flow.admit(&context.user, &context.info, &context.query, wait_max, stored);
@@ -293,8 +329,10 @@ fn impersonate(context: &mut Context, wanted: &UserInfo) -> ApiResult<()> {
 
 /// Fails unless the user has the permission. The decision is recorded with its reason.
 fn authorize(context: &Context, record: &mut Record) -> ApiResult<()> {
+    let _span = context.span("authorize");
+    endpoints::web::check_read_only(context)?;
     // A privileged user has every permission, so no role is read.
-    if context.user.is_privileged() {
+    if context.user.is_privileged() || endpoints::checks_for_itself(context) {
         record.set_authorization(Decision::Allow(None));
         return Ok(());
     }
@@ -387,11 +425,14 @@ async fn dispatch(
     body: &mut Option<Body>,
     record: &mut Record,
 ) -> ApiResult<Reply> {
-    let info = &context.info;
+    let (info, _span) = (&context.info, context.span("answer"));
     if let Some(service) = other_server(context) {
         parts.headers = context.headers.clone();
         let request = Request::from_parts(parts, body.take().unwrap_or_default());
         return Ok(connect::aggregated::serve(context, &service, request).boxed().await);
+    }
+    if endpoints::name(context).is_some() {
+        return endpoints::serve(context, body.take().unwrap_or_default()).boxed().await;
     }
     // Only pages that are no resource go through an axum router. The request info already says which resource a path names;
     // a router would match the path again and box two more futures for every request.

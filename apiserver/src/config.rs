@@ -1,4 +1,6 @@
 //! The configuration of an API server. Facts only.
+//!
+//! Import circle with `local`: the host of a server is given a client of it.
 
 use crate::audit::Audit;
 use crate::identity::{Remotes, RequestHeader};
@@ -76,6 +78,21 @@ pub struct Config {
     pub component_metrics: Option<ComponentMetrics>,
     /// Serves the pages under [`OWN_PAGES`].
     pub own_pages: Option<OwnPages>,
+    /// Reports about the cluster that this server is a member of.
+    pub host: Option<Arc<dyn Host>>,
+    /// Whether the web page is served.
+    pub has_page: bool,
+    /// The receiver of the traces that clients ask for.
+    pub collector: Option<crate::traces::Collector>,
+}
+
+/// What only the program around the API server knows: its peers, backups and certificates.
+pub trait Host: Send + Sync {
+    /// The health of the cluster, as `kontiki status -o json` prints it. The client has all permissions.
+    fn status(&self, client: crate::local::Local) -> BoxFuture<'_, Tree>;
+
+    /// Adds metrics to the page of the API server.
+    fn metrics(&self, out: &mut values::metrics::Text);
 }
 
 /// Writes the metrics of a component, given by upstream's name such as `kube-scheduler`. Returns `false` if this process does
@@ -116,6 +133,9 @@ impl Config {
             resource_metrics: false,
             component_metrics: None,
             own_pages: None,
+            host: None,
+            has_page: true,
+            collector: None,
             port: 6443,
             identity: "localhost".to_owned(),
             hostname: "localhost".to_owned(),

@@ -12,7 +12,10 @@ use crate::state::State;
 use crate::status::{ApiError, ApiResult};
 use crate::storage::empties::SentEmpty;
 use crate::storage::objects::Objects;
+use crate::storage::staging::Staging;
+use crate::traces::{Span, Trace};
 use access::UserInfo;
+use access::rbac::Attributes;
 use access::tokens::Key;
 use bytes::Bytes;
 use flate2::Compression;
@@ -36,6 +39,8 @@ pub(crate) struct Warnings(Arc<Mutex<Vec<String>>>);
 
 /// Bytes of all warnings above which each is cut short, because clients limit the size of headers.
 const WARNING_BYTES_MAX: usize = 4096;
+/// Characters of the name of a user or a client that the log keeps with each write.
+const ORIGIN_CHARS_MAX: usize = 256;
 /// Characters of a warning that is cut short.
 const WARNING_SHORT: usize = 256;
 
@@ -113,6 +118,13 @@ pub(crate) struct Context {
     pub(crate) empties: SentEmpty,
     /// Identity of the object in the body, once the body is read.
     pub(crate) sent: OnceLock<Sent>,
+    pub(crate) audit_id: HeaderValue,
+    /// The session of the web page that has sent the request.
+    pub(crate) visit: Option<Arc<crate::sessions::Session>>,
+    /// The transaction that collects the writes of this request.
+    pub(crate) staging: Option<Arc<Staging>>,
+    /// The trace that the client has asked for.
+    pub(crate) trace: Option<Arc<Trace>>,
     /// When the request came.
     pub(crate) now: Timestamp,
 }
@@ -134,7 +146,7 @@ pub(crate) fn accept(headers: &HeaderMap) -> HeaderValue {
 }
 
 impl Context {
-    fn header(&self, name: http::HeaderName) -> &str {
+    pub(crate) fn header(&self, name: http::HeaderName) -> &str {
         self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
 
@@ -153,6 +165,57 @@ impl Context {
         if self.server.config.audit.is_some() {
             self.sent.get_or_init(|| Sent::read(object));
         }
+    }
+
+    /// Adds a step to the trace, which lasts until the result is dropped.
+    pub(crate) fn span(&self, name: &'static str) -> Option<Span> {
+        self.trace.as_ref().map(|trace| trace.span(name))
+    }
+
+    /// Fails unless the user has a permission.
+    pub(crate) fn check(&self, attributes: &Attributes) -> ApiResult<()> {
+        if !self.user.is_privileged() {
+            self.server.permissions().authorizer().check(&self.user, attributes)?;
+        }
+        Ok(())
+    }
+
+    /// The origin of a write of this request, for the history.
+    pub(crate) fn origin(&self) -> mvcc::Origin {
+        let (info, manager) = (&self.info, self.query.text("fieldManager"));
+        let is_apply = info.verb == "patch" && self.content_type().starts_with("application/apply-patch");
+        let verb = match info.is_resource {
+            true if is_apply => "apply",
+            true => &info.verb,
+            false => info.path.rsplit('/').next().unwrap_or_default(),
+        };
+        mvcc::Origin {
+            time_us: crate::clock::now(&self.server.seams).as_microsecond(),
+            user: self.user.name.chars().take(ORIGIN_CHARS_MAX).collect(),
+            client: if manager.is_empty() {
+                self.user_agent_manager()
+            } else {
+                manager.chars().take(ORIGIN_CHARS_MAX).collect()
+            },
+            request: if info.subresource.is_empty() {
+                verb.to_owned()
+            } else {
+                format!("{verb} {}", info.subresource)
+            },
+        }
+    }
+
+    /// Runs work that reads the disk or many objects on a thread of its own.
+    pub(crate) async fn scan<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Context) -> ApiResult<T> + Send + 'static,
+    ) -> ApiResult<T> {
+        let (permit, context) = (self.server.scans.clone().acquire_owned().await, self.clone());
+        let scanning = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            work(&context)
+        });
+        scanning.await.map_err(|error| ApiError::Internal(error.to_string()))?
     }
 
     /// Objects of a view.

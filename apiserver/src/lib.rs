@@ -14,6 +14,7 @@ mod status;
 
 mod catalog;
 mod clock;
+mod settings;
 
 mod storage;
 
@@ -22,6 +23,7 @@ mod request;
 
 // Authentication, authorization and other steps before the handlers.
 mod files;
+mod manifests;
 mod permissions;
 mod remote;
 
@@ -30,6 +32,8 @@ mod flow;
 mod identity;
 mod metrics;
 mod reviewers;
+mod sessions;
+mod traces;
 
 // State of the server and of a request.
 mod config;
@@ -44,11 +48,16 @@ mod record;
 mod custom;
 
 // Handlers.
+mod history;
+
 mod admission;
 mod registry;
 
+mod transaction;
+
 mod connect;
 mod discovery;
+mod endpoints;
 
 // The request chain, and modules that use it.
 mod chain;
@@ -64,7 +73,7 @@ pub mod signing;
 pub mod untrusted;
 
 pub use audit::{Audit, AuditError, AuditLimits};
-pub use config::{Advertised, ComponentMetrics, Config, OWN_PAGES, OwnPages, Tls};
+pub use config::{Advertised, ComponentMetrics, Config, Host, OWN_PAGES, OwnPages, Tls};
 pub use context::Fence;
 pub use files::{
     FileError, read_audit_policy, read_authentication, read_authorizers, read_token_file, read_yaml,
@@ -72,7 +81,10 @@ pub use files::{
 pub use identity::{Remotes, RemotesError, RequestHeader, TokenWebhook};
 pub use kinds::coordination::until_renewal;
 pub use local::Local;
-pub use remote::Kubelet;
+pub use manifests::{Support, documents, support};
+pub use remote::{Client, Kubelet};
 pub use schema::selectors::names as label_names;
 pub use server::{ApiServer, ServeError};
+pub use settings::{DEFAULTS as SETTINGS, NAME as SETTINGS_NAME};
+pub use traces::Collector;
 pub use upkeep::bootstrap::Endpoints;

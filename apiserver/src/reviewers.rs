@@ -42,6 +42,8 @@ impl Operation {
 #[derive(Clone, Copy)]
 pub(crate) struct Cluster<'a> {
     pub(crate) store: &'a Store,
+    /// The earlier writes of a transaction.
+    pub(crate) staging: Option<&'a crate::storage::staging::Staging>,
     pub(crate) codec: &'a Codec,
     pub(crate) catalog: &'a Catalog,
     pub(crate) seams: &'a Seams,
@@ -50,6 +52,11 @@ pub(crate) struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
+    /// The objects as the reviewed write finds them.
+    pub(crate) fn view(&self) -> mvcc::View {
+        self.staging.map_or_else(|| self.store.view(), |staging| staging.view())
+    }
+
     /// The permissions after all writes applied so far.
     pub(crate) fn permissions(&self) -> Arc<Snapshot> {
         self.permissions.snapshot(self.store, self.codec)

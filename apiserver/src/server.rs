@@ -83,6 +83,14 @@ impl ApiServer {
         bootstrap::advertise(&self.inner, seen).await;
     }
 
+    /// Writes all objects again that are not encrypted as new ones would be. Returns their number.
+    ///
+    /// # Errors
+    /// The store does not accept the writes, or an object cannot be decrypted.
+    pub fn reseal(&self) -> BoxFuture<'_, Result<usize, String>> {
+        Box::pin(async move { upkeep::reseal::all(&self.inner).await.map_err(|error| error.to_string()) })
+    }
+
     /// Whether `/readyz` reports that the server is ready.
     pub fn ready(&self) -> bool {
         self.inner.is_ready()

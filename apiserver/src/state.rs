@@ -14,6 +14,8 @@ use crate::metrics::Metrics;
 use crate::permissions::{Permissions, Snapshot};
 use crate::remote::{Agents, FrontProxy, Registered};
 use crate::reviewers::Reviewer;
+use crate::sessions::Sessions;
+use crate::settings::Settings;
 use crate::storage::ages::Ages;
 use crate::storage::codec::Codec;
 use crate::storage::turns::Turns;
@@ -21,18 +23,24 @@ use arc_swap::ArcSwap;
 use axum::body::Body;
 use futures::future::BoxFuture;
 use http::Request;
-use mvcc::Revision;
+use mvcc::{Revision, View};
 use raft_store::{Seams, Store};
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 /// After this time without contact to the leader, the state of this server, in particular the permissions, is
 /// considered outdated.
 const CONTACT_SECONDS_MAX: u64 = 5;
+
+/// From this percentage of the memory limit on, Events make room.
+const CROWDED_PERCENT: usize = 90;
+
+/// Number of reads of the history and scans of the store that run at the same time.
+const SCANS_MAX: usize = 2;
 
 /// Handles a request with the whole chain.
 pub(crate) type Answer =
@@ -65,6 +73,12 @@ pub(crate) struct State {
     pub(crate) turns: Turns,
     pub(crate) ages: Ages,
     pub(crate) flow: Flow,
+    pub(crate) settings: ArcSwap<Settings>,
+    /// Wakes the expiry of Events when the objects come close to the memory limit.
+    pub(crate) crowded: Notify,
+    /// The users of the web page.
+    pub(crate) sessions: Sessions,
+    pub(crate) scans: Arc<Semaphore>,
     pub(crate) stopping: CancellationToken,
     /// Admission plugins that wait for an answer, in the order in which they are asked.
     pub(crate) reviewers: Vec<Arc<dyn Reviewer>>,
@@ -79,7 +93,11 @@ impl State {
     pub(crate) fn new(mut config: Config, store: Store, seams: Seams, answer: Answer) -> Self {
         let remotes = std::mem::take(&mut config.remotes);
         let catalog = Catalog::built_in();
-        Self {
+        let state = Self {
+            settings: ArcSwap::from_pointee(Settings::of(&View::default())),
+            crowded: Notify::new(),
+            sessions: Sessions::new(config.signer.clone()),
+            scans: Arc::new(Semaphore::new(SCANS_MAX)),
             codec: Codec::new(config.keyring.clone(), config.accepts_lost),
             forms: forms::none_yet(),
             frames: frames::none_yet(),
@@ -108,7 +126,32 @@ impl State {
             config,
             store,
             seams,
-        }
+        };
+        state.apply_settings(&state.store.view());
+        state
+    }
+
+    /// Uses the settings in a view from now on.
+    pub(crate) fn apply_settings(&self, view: &View) {
+        let settings = Settings::of(view);
+        self.codec.encrypt(settings.encrypted.clone());
+        self.store.past().retain(settings.history);
+        self.settings.store(Arc::new(settings));
+    }
+
+    /// Whether objects of this size are close to the memory limit.
+    pub(crate) fn is_crowded(&self, bytes: usize) -> bool {
+        bytes > self.settings.load().memory_bytes_max / 100 * CROWDED_PERCENT
+    }
+
+    /// The origin of a write that this server makes without a request.
+    pub(crate) fn origin(&self, request: &str) -> Option<Arc<mvcc::Origin>> {
+        Some(Arc::new(mvcc::Origin {
+            time_us: crate::clock::now(&self.seams).as_microsecond(),
+            user: access::users::APISERVER.to_owned(),
+            client: "kube-apiserver".to_owned(),
+            request: request.to_owned(),
+        }))
     }
 
     /// What is served now.

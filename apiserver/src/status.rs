@@ -202,6 +202,9 @@ pub enum ApiError {
     /// This server cannot answer now; another one may.
     #[error("{0}")]
     Unavailable(String),
+    /// The objects would exceed the memory limit of the cluster.
+    #[error("{0}")]
+    NoRoom(String),
 }
 
 /// The result of every step of a request.
@@ -306,6 +309,7 @@ impl ApiError {
             }
             Self::Unavailable(_) => 503,
             Self::Timeout(_) | Self::RevisionTooLarge { .. } => 504,
+            Self::NoRoom(_) => 507,
         }
     }
 
@@ -332,6 +336,7 @@ impl ApiError {
             Self::Plain(_) | Self::Refused(_) => "",
             Self::TooManyRequests { .. } => "TooManyRequests",
             Self::Unavailable(_) => "ServiceUnavailable",
+            Self::NoRoom(_) => "InsufficientStorage",
             Self::Timeout(_) | Self::RevisionTooLarge { .. } => "Timeout",
         }
     }

@@ -29,6 +29,7 @@ pub fn transaction(call: u32, write: &Write) -> Transaction {
         preconditions: write.guards.iter().map(precondition).collect(),
         operations: operations.collect(),
         fence: write.fence.map(Term),
+        origin: None,
     }
 }
 

@@ -7,7 +7,7 @@
 mod cgroups;
 mod container;
 mod events;
-mod grpc;
+pub mod grpc;
 mod hardware;
 mod images;
 pub mod logs;

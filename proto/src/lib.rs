@@ -55,3 +55,9 @@ pub mod health {
 pub mod plugins {
     include!("generated/plugins.inc");
 }
+
+/// The messages for providers that hold encryption keys.
+#[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated; documented in kms.proto")]
+pub mod kms {
+    include!("generated/kms.inc");
+}

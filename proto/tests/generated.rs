@@ -11,7 +11,7 @@ use std::path::Path;
 const OWN: [&str; 2] = ["store.proto", "peer.proto"];
 
 /// The .proto files of other projects, for which only clients are needed.
-const FOREIGN: [&str; 4] = ["plugins.proto", "cri.proto", "containerd.proto", "health.proto"];
+const FOREIGN: [&str; 5] = ["plugins.proto", "cri.proto", "containerd.proto", "health.proto", "kms.proto"];
 
 #[test]
 fn generated_code_corresponds_to_the_proto_files() {

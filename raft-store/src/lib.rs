@@ -7,12 +7,14 @@
 //! delays apply; this crate does not depend on HTTP or on Kubernetes kinds.
 
 mod alarm;
+mod chores;
 mod error;
 mod housekeeping;
 mod hub;
 pub mod log;
 mod machine;
 mod medium;
+pub mod past;
 pub mod peers;
 mod proposal;
 mod replica;
@@ -21,6 +23,8 @@ mod space;
 mod store;
 #[cfg(test)]
 mod tests;
+mod unread;
+pub mod vitals;
 mod volume;
 mod watcher;
 
@@ -30,7 +34,7 @@ pub use housekeeping::Limits;
 pub use medium::{Medium, SnapshotShelf, check_unused};
 pub use mvcc::{
     Change, ChangeKind, Compacted, Entry, FEATURE_LEVEL_MAX, Feature, Interest, Key, Object, Operation,
-    Outcome, Precondition, REFUSED_BY_FENCE, Revision, StateHash, Term, Transaction, View,
+    Origin, Outcome, Precondition, REFUSED_BY_FENCE, Revision, StateHash, Term, Transaction, View,
 };
 pub use replica::{
     MemberInfo, MemberLevel, MembershipError, Position, RaiseError, Survivor, backup, untrusted,

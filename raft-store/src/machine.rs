@@ -12,6 +12,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::hub::Hub;
 use crate::seams::HashSeed;
+use crate::unread::Unread;
 
 /// Number of old views that are kept for clients that read a list in pages. Each costs the tree nodes that have changed
 /// since; sixteen are enough for as many paginated lists at a time.
@@ -26,6 +27,7 @@ pub(crate) struct Shared {
     state: ArcSwap<State>,
     applied: watch::Sender<Revision>,
     pub(crate) hub: Hub,
+    pub(crate) unread: Unread,
     proposals: Mutex<HashMap<ProposalId, oneshot::Sender<Outcome>, HashSeed>>,
     old_views: Mutex<OldViews>,
 }
@@ -74,6 +76,7 @@ impl Shared {
             state: ArcSwap::from_pointee(state),
             applied: watch::Sender::new(revision),
             hub: Hub::new(seed, revision),
+            unread: Unread::default(),
             proposals: Mutex::new(HashMap::with_hasher(seed)),
             old_views: Mutex::default(),
         })
@@ -168,6 +171,7 @@ impl Machine {
             state.history().after(seen).ok().map(|changes| changes.cloned().collect());
         self.state = state;
         self.changes.clear();
+        self.shared.unread.take(Revision(u64::MAX));
         let (revision, oldest) = (self.state.revision(), self.state.history().oldest());
         *self.shared.old_views() = OldViews::default();
         self.shared.state.store(Arc::new(self.state.clone()));
@@ -219,6 +223,7 @@ impl Machine {
                 old_views.expire(oldest);
             }
         }
+        self.shared.unread.add(&self.changes);
         self.publish_state();
         self.shared.hub.dispatch(self.changes.iter(), revision);
         self.shared.resolve(std::mem::take(&mut self.outcomes));

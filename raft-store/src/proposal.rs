@@ -1,6 +1,8 @@
-//! The size of a proposal.
+//! The identifier and the size of a proposal.
 
-use mvcc::{Command, CommandBody, Operation, Transaction};
+use mvcc::{Command, CommandBody, Operation, ProposalId, Transaction};
+
+use crate::seams::Seams;
 
 /// Maximum size of a transaction in bytes. Two objects of the maximum size, 8 MiB, fit.
 pub(crate) const TRANSACTION_BYTES_MAX: usize = 17 << 20;
@@ -22,4 +24,9 @@ pub(crate) fn cost(command: &Command) -> usize {
         CommandBody::Transact(transaction) => transaction_cost(transaction),
         CommandBody::Compact(_) | CommandBody::RaiseFeatureLevel { .. } => 0,
     }
+}
+
+pub(crate) fn proposal_id(seams: &Seams) -> ProposalId {
+    let (high, low) = (seams.random.next(), seams.random.next());
+    ProposalId(u128::from(high) << 64 | u128::from(low))
 }

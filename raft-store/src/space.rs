@@ -86,12 +86,16 @@ impl Space {
         self.shortage.borrow().clone()
     }
 
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        Volume::free_bytes(&self.dir).ok()
+    }
+
     /// Compares the free space with the limits, and allocates the reserve if it fits.
     pub(crate) fn check(&self) {
         let mut whole = self.whole();
         // Two steps may be due: to refill the reserve, and then to accept writes.
         for _ in 0..2 {
-            let Ok(free) = Volume::free_bytes(&self.dir) else { return };
+            let Some(free) = self.free_bytes() else { return };
             match next_step(free, self.kept(), *whole, self.shortage().is_some()) {
                 Step::Nothing => return,
                 Step::Refuse => return self.begin(),

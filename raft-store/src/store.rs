@@ -13,22 +13,25 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use mvcc::{
-    Command, CommandBody, Compacted, FEATURE_LEVEL_MAX, Feature, Interest, Outcome, ProposalId, Revision,
-    StateHash, Term, Transaction, View,
+    Command, CommandBody, Compacted, FEATURE_LEVEL_MAX, Feature, Interest, Outcome, Revision, StateHash,
+    Term, Transaction, View,
 };
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::alarm::{Alarm, Failed, Guard};
+use crate::chores::{House, watch_space};
 use crate::error::{OpenError, ProposeError, ReadError};
-use crate::housekeeping::{Limits, MARK_INTERVAL, Retention};
+use crate::housekeeping::Limits;
 use crate::machine::Shared;
 use crate::medium::Medium;
+use crate::past::Past;
 use crate::peers::{PeerReply, PeerRequest, Peering, Refused, SnapshotReceiver};
-use crate::proposal::{TRANSACTION_BYTES_MAX, transaction_cost};
+use crate::proposal::{TRANSACTION_BYTES_MAX, proposal_id, transaction_cost};
 use crate::replica::{MemberInfo, MemberLevel, MembershipError, Opener, RaiseError, Replica};
 use crate::seams::Seams;
 use crate::space::{Shortage, Space};
+use crate::vitals::{Progress, Vitals};
 use crate::watcher::Watcher;
 
 /// The number of a member. It is unique in the cluster and never changes.
@@ -44,7 +47,7 @@ impl std::fmt::Display for MemberId {
 /// The configuration of a store.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The directory for the log (`raft/`) and the snapshots (`snapshots/`); `None` keeps them in memory.
+    /// The directory for the log (`raft/`), the snapshots (`snapshots/`) and older versions (`history/`); `None` keeps them in memory.
     pub data_dir: Option<PathBuf>,
     /// The number of this member. It must stay the same as long as the data exists.
     pub member: MemberId,
@@ -85,12 +88,6 @@ const OUTCOME_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long to wait for the outcome of a proposal after the connection to the leader was lost.
 const UNKNOWN_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// How long housekeeping waits after a write, so that it handles many writes at once.
-const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How often a full disk is checked for free space.
-const SPACE_INTERVAL: Duration = Duration::from_secs(2);
-
 /// A handle to the store. Clones share it; it runs until [`Store::shutdown`] or until the last clone is
 /// dropped.
 #[derive(Clone)]
@@ -110,6 +107,7 @@ struct Inner {
     tasks: CancellationToken,
     /// The space on the disk; `None` for a store in memory or on a medium of the caller.
     space: Option<Arc<Space>>,
+    past: Arc<Past>,
 }
 
 impl Drop for Inner {
@@ -168,6 +166,11 @@ impl Store {
                 let watching = watch_space(space.clone(), replica.clone(), shared.clone());
                 guarded("the check of free space", watching.boxed());
             }
+            let dir = options.data_dir.filter(|_| space.is_some()).map(|dir| dir.join("history"));
+            let past = Arc::new(Past::open(dir, shared.clone(), seams.clock.clone()));
+            if space.is_some() {
+                guarded("the history on disk", past.clone().keep().boxed());
+            }
             let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX / IN_FLIGHT_UNIT));
             let stopped = AtomicBool::new(false);
             Ok(Self {
@@ -182,6 +185,7 @@ impl Store {
                     alarm,
                     tasks,
                     space,
+                    past,
                 }),
             })
         })
@@ -200,6 +204,11 @@ impl Store {
     /// The revision of [`Store::view`].
     pub fn revision(&self) -> Revision {
         self.inner.shared.state().revision()
+    }
+
+    /// The size of the objects of [`Store::view`].
+    pub fn bytes(&self) -> usize {
+        self.inner.shared.state().view().bytes()
     }
 
     /// A state that contains every write that was acknowledged before the call.
@@ -221,6 +230,21 @@ impl Store {
     /// The state at an earlier revision. A revision inside a transaction is read as the transaction's last one.
     pub fn view_at(&self, revision: Revision) -> Result<View, Compacted> {
         self.inner.shared.view_at(revision)
+    }
+
+    /// The changes that this member remembers, also those that have left the memory.
+    pub fn past(&self) -> &Past {
+        &self.inner.past
+    }
+
+    /// The durations and elections that this member has observed.
+    pub fn vitals(&self) -> &Vitals {
+        self.inner.replica.vitals()
+    }
+
+    /// The positions of this member in the log.
+    pub fn progress(&self) -> Progress {
+        self.inner.replica.progress()
     }
 
     /// The order-independent hash of the published state.
@@ -297,7 +321,9 @@ impl Store {
         let replica = self.inner.replica.clone();
         // A separate task, so that the proposal is not cancelled with its caller.
         let written = tokio::spawn(async move {
+            let began = std::time::Instant::now();
             let written = replica.write(command).await;
+            replica.vitals().replicate.observe(began.elapsed());
             drop(permit);
             written
         });
@@ -411,6 +437,11 @@ impl Store {
         self.inner.space.as_ref()?.shortage()
     }
 
+    /// The free space on the disk of this member, if it has one.
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.inner.space.as_ref()?.free_bytes()
+    }
+
     /// Reports that this member should refuse all writes that can wait: its disk is full, and no other member leads.
     /// They would use up the space that deletions need.
     pub fn refuses_growth(&self) -> Option<Arc<Shortage>> {
@@ -473,6 +504,7 @@ impl Store {
             self.inner.replica.stop().await;
             self.inner.leadership.send_replace(None);
             self.inner.shared.hub.stop();
+            self.inner.past.close().await;
         })
     }
 }
@@ -489,72 +521,8 @@ fn opened_aside(dir: Arc<Path>, space: Arc<Space>) -> BoxFuture<'static, io::Res
     async { opening.await.expect("opening does not panic and is not aborted") }.boxed()
 }
 
-fn proposal_id(seams: &Seams) -> ProposalId {
-    let (high, low) = (seams.random.next(), seams.random.next());
-    ProposalId(u128::from(high) << 64 | u128::from(low))
-}
-
 /// Runs background work until the store stops. A panic in it raises the alarm.
 async fn guarded(tasks: CancellationToken, guard: Guard, work: BoxFuture<'static, ()>) {
     let _guard = guard;
     tasks.run_until_cancelled(work).await;
-}
-
-/// The parts of a store that housekeeping uses.
-struct House {
-    replica: Replica,
-    shared: Arc<Shared>,
-    space: Option<Arc<Space>>,
-}
-
-impl House {
-    /// Compacts history, takes snapshots and purges the log when that is due. Checks shortly after each write, and at
-    /// long intervals otherwise.
-    async fn keep(self, seams: Seams, limits: Limits) {
-        let Self { replica, shared, space } = self;
-        let mut retention = Retention::default();
-        let mut applied = shared.applied();
-        loop {
-            // Without writes nothing grows. The history still gets older, so it is checked at intervals.
-            let _ = tokio::time::timeout(MARK_INTERVAL, applied.changed()).await;
-            tokio::time::sleep(HOUSEKEEPING_INTERVAL).await;
-            let due = retention.plan(seams.clock.now(), shared.state().history(), &limits);
-            if let Some(at) = due.filter(|_| replica.leads().is_some()) {
-                let command = Command::new(proposal_id(&seams), CommandBody::Compact(at));
-                if let Err(error) = replica.write(command).await {
-                    tracing::warn!(%error, %at, "failed to compact history");
-                }
-            }
-            // A snapshot that does not fit on the disk would stop the engine.
-            let has_room =
-                || space.as_ref().is_none_or(|space| space.make_room(replica.snapshot_bytes_max()));
-            if replica.wants_snapshot(&limits)
-                && has_room()
-                && let Err(error) = replica.snapshot(&limits).await
-            {
-                tracing::warn!(%error, "failed to take a snapshot");
-            }
-        }
-    }
-}
-
-/// Finds out whether the disk is full. Checks shortly after each write, at long intervals without writes, and at short
-/// ones while the disk is full. A leader whose disk becomes full transfers its leadership.
-async fn watch_space(space: Arc<Space>, replica: Replica, shared: Arc<Shared>) {
-    let (mut applied, mut was_full) = (shared.applied(), false);
-    loop {
-        if !was_full {
-            let _ = tokio::time::timeout(MARK_INTERVAL, applied.changed()).await;
-        }
-        tokio::time::sleep(SPACE_INTERVAL).await;
-        let checked = space.clone();
-        // On another thread, because reserving space blocks on the disk.
-        let checking = tokio::task::spawn_blocking(move || checked.check());
-        checking.await.expect("checking does not panic and is not aborted");
-        let is_full = space.shortage().is_some();
-        if is_full && !was_full {
-            replica.hand_over().await;
-        }
-        was_full = is_full;
-    }
 }

@@ -1,8 +1,6 @@
 //! A directory of backups. Each has the files `NAME.snapshot`, `NAME.json`, which is written last, and perhaps `NAME.archive`.
 
-use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -10,6 +8,7 @@ use raft_store::backup::{Frame, Frozen};
 use raft_store::{Revision, View};
 use serde::{Deserialize, Serialize};
 
+use super::files::{self, Archive, Content};
 use super::moment::Moment;
 use crate::failure::{Code, Failure};
 
@@ -53,6 +52,14 @@ pub fn failed(path: &Path, error: &io::Error) -> Failure {
             (Code::Damaged, "it is damaged; use another copy, or an earlier time with --at")
         }
         ErrorKind::Unsupported => (Code::Skew, "use the version of kontiki that `kontiki backup list` shows"),
+        kind if files::is_url(path) => (
+            match kind {
+                ErrorKind::PermissionDenied => Code::Permission,
+                ErrorKind::NotFound => Code::NotFound,
+                _ => Code::Other,
+            },
+            "check that the bucket exists, and its address and credentials in the environment; see docs/backup.md",
+        ),
         ErrorKind::PermissionDenied => {
             (Code::Permission, "use sudo, and a directory that the user of the server may write")
         }
@@ -62,34 +69,23 @@ pub fn failed(path: &Path, error: &io::Error) -> Failure {
     Failure::new(code, format!("cannot use {}", path.display())).why(error).fix(fix)
 }
 
-/// Writes a file completely or not at all, and returns its length.
-fn write(path: &Path, content: &dyn Fn(&mut dyn Write) -> io::Result<()>) -> Result<u64, Failure> {
-    let (unfinished, dir) = (path.with_extension("unfinished"), path.parent().unwrap_or(path));
-    let written = || {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        let mut file =
-            BufWriter::new(File::options().create_new(true).write(true).mode(0o600).open(&unfinished)?);
-        content(&mut file)?;
-        file.into_inner()?.sync_all()?;
-        fs::rename(&unfinished, path)?;
-        File::open(dir)?.sync_all()?;
-        fs::metadata(path).map(|metadata| metadata.len())
-    };
-    written().map_err(|error| {
-        // It may not exist.
-        let _ = fs::remove_file(&unfinished);
-        failed(path, &error)
-    })
+fn write(path: &Path, content: Content<'_>) -> Result<u64, Failure> {
+    files::write(path, content).map_err(|error| failed(path, &error))
 }
 
 /// Returns the backups in a directory, oldest first. Other files are ignored.
 pub fn list(dir: &Path) -> Result<Vec<Backup>, Failure> {
-    let mut backups = Vec::new();
-    for entry in fs::read_dir(dir).map_err(|error| failed(dir, &error))? {
-        let path = entry.map_err(|error| failed(dir, &error))?.path();
-        if path.extension().is_some_and(|end| end == "json") && path.with_extension("snapshot").exists() {
-            match serde_json::from_slice(&fs::read(&path).map_err(|error| failed(&path, &error))?) {
-                Ok(backup) => backups.push(Backup { path, ..backup }),
+    let (paths, mut backups) = (files::list(dir).map_err(|error| failed(dir, &error))?, Vec::new());
+    for path in &paths {
+        if path.extension().is_some_and(|end| end == "json")
+            && paths.contains(&path.with_extension("snapshot"))
+        {
+            let mut text = Vec::new();
+            files::open(path)
+                .and_then(|mut file| file.read_to_end(&mut text))
+                .map_err(|error| failed(path, &error))?;
+            match serde_json::from_slice(&text) {
+                Ok(backup) => backups.push(Backup { path: path.clone(), ..backup }),
                 Err(error) => {
                     tracing::warn!(file = %path.display(), %error, "ignoring a backup whose description is damaged")
                 }
@@ -152,7 +148,7 @@ impl Backup {
             verified: None,
         };
         if scheduled {
-            write(&backup.archive(), &|_| Ok(()))?;
+            Archive::create(&backup.archive()).map_err(|error| failed(&backup.archive(), &error))?;
         }
         backup.save().map(|()| backup)
     }
@@ -164,11 +160,8 @@ impl Backup {
     }
 
     pub fn remove(&self) -> Result<(), Failure> {
-        let files = ["json", "snapshot", "archive"].map(|end| self.path.with_extension(end));
-        files
-            .iter()
-            .filter(|path| path.exists())
-            .try_for_each(|path| fs::remove_file(path).map_err(|error| failed(path, &error)))
+        let paths = ["json", "snapshot", "archive"].map(|end| self.path.with_extension(end));
+        paths.iter().try_for_each(|path| files::remove(path).map_err(|error| failed(path, &error)))
     }
 
     pub fn archive(&self) -> PathBuf {
@@ -191,11 +184,8 @@ impl Backup {
     ) -> Result<(Timestamp, u64), Failure> {
         let mut reached = (self.time, self.revision);
         let mut read = || {
-            let mut file: Box<dyn Read> = if self.scheduled {
-                Box::new(BufReader::new(File::open(self.archive())?))
-            } else {
-                Box::new(io::empty())
-            };
+            let mut file: Box<dyn Read> =
+                if self.scheduled { files::open_archive(&self.archive())? } else { Box::new(io::empty()) };
             while !matches!(at, Moment::Revision(wanted) if reached.1 >= wanted) {
                 let Some(frame) = Frame::read(&mut file)? else { break };
                 let next =
@@ -224,8 +214,8 @@ impl Backup {
     /// Reads and verifies the snapshot, and the archive up to a moment.
     pub fn load(&self, at: Moment) -> Result<Loaded, Failure> {
         let path = self.path.with_extension("snapshot");
-        let mut state = File::open(&path)
-            .and_then(|file| Frozen::read(&mut BufReader::new(file)))
+        let mut state = files::open(&path)
+            .and_then(|mut file| Frozen::read(&mut file))
             .map_err(|error| failed(&path, &error))?;
         if state.view().hash().to_string() != self.hash {
             return Err(failed(

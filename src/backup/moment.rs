@@ -26,9 +26,33 @@ impl FromStr for Moment {
             || TimeZone::system().to_ambiguous_timestamp(text.parse::<DateTime>().ok()?).unambiguous().ok();
         let ago =
             || Timestamp::now().checked_sub(text.strip_suffix(" ago")?.parse::<SignedDuration>().ok()?).ok();
-        let time = text.parse().ok().or_else(local).or_else(ago).map(Self::Time);
+        let today = || {
+            jiff::Zoned::now()
+                .with()
+                .time(text.parse().ok().filter(|_| text.find(':') == Some(2))?)
+                .build()
+                .ok()
+        };
+        let time = text
+            .parse()
+            .ok()
+            .or_else(local)
+            .or_else(|| today().map(|time| time.timestamp()))
+            .or_else(ago)
+            .map(Self::Time);
         let revision = || text.strip_prefix("rev:")?.parse().ok().map(Self::Revision);
         let found = time.or_else(revision).or((text == "latest").then_some(Self::Latest));
-        found.ok_or("expected latest, rev:NUMBER, \"10m ago\", 2026-11-22T11:57:00Z, or an unambiguous local time such as \"2026-11-22 11:57\"")
+        found.ok_or("expected latest, rev:NUMBER, \"10m ago\", 2026-11-22T11:57:00Z, or an unambiguous local time such as \"2026-11-22 11:57\" or 11:57")
+    }
+}
+
+/// The form in the parameters of the API.
+impl std::fmt::Display for Moment {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Latest => formatter.write_str("latest"),
+            Self::Time(time) => time.fmt(formatter),
+            Self::Revision(revision) => write!(formatter, "rev:{revision}"),
+        }
     }
 }

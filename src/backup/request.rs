@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 
 use super::folder::{self, Backup};
 use super::moment::Moment;
-use super::schedule::{Backups, Schedule};
+use super::schedule::{Backups, Schedule, Step};
 use super::selection::{Effect, Selection, States};
-use crate::failure::{Code, Failure, Step};
+use crate::failure::{Code, Failure};
+use crate::keys::file::KeyFile;
 
 /// The file in the data directory that names the directory of the last `kontiki backup create`.
 const LAST: &str = "backup-directory";
@@ -32,11 +33,14 @@ pub enum Request {
 }
 
 /// The backups of the asked server.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
     /// The directory of the archive that is being written.
     pub archives_to: Option<PathBuf>,
+    /// The time up to which this server has archived all changes.
+    pub archived_until: Option<Timestamp>,
+    pub last_verified: Option<Timestamp>,
     pub schedule: Option<Schedule>,
     pub directory: Option<PathBuf>,
     pub last: Option<Backup>,
@@ -78,6 +82,27 @@ fn directory(view: &View, data: &Path) -> Option<PathBuf> {
     scheduled.or_else(|| std::fs::read_to_string(data.join(LAST)).ok().map(PathBuf::from))
 }
 
+impl Report {
+    /// Lists the backups of the server with this data directory. It blocks.
+    pub fn of(backups: &Backups, data: &Path) -> Self {
+        let view = backups.store.view();
+        let (directory, cluster) = (directory(&view, data), folder::cluster_of(&view));
+        let mut all =
+            directory.iter().flat_map(|dir| folder::list(dir).unwrap_or_default()).collect::<Vec<_>>();
+        all.retain(|backup| backup.cluster == cluster);
+        let Step { archives_to, archived_until, failure } = backups.last_step();
+        Self {
+            schedule: Schedule::of(&view).unwrap_or_default(),
+            directory,
+            last_verified: all.iter().filter_map(|backup| backup.verified).max(),
+            last: all.pop(),
+            archives_to,
+            archived_until,
+            failure,
+        }
+    }
+}
+
 impl Request {
     /// Carries the request out in the server with this data directory. It blocks, so it needs a thread of its own.
     pub fn answer(self, backups: &Backups, data: &Path) -> Result<Value, Failure> {
@@ -85,20 +110,7 @@ impl Request {
         let (view, current) = (store.view(), || runtime.block_on(store.linearizable()).map_err(unavailable));
         let (known, cluster) = (directory(&view, data), folder::cluster_of(&view));
         match self {
-            Self::Report => {
-                let last = known
-                    .iter()
-                    .flat_map(|dir| folder::list(dir).unwrap_or_default())
-                    .rfind(|backup| backup.cluster == cluster);
-                let (archives_to, failure) = backups.outcome.lock().expect("no holder panics").clone();
-                Ok(json!(Report {
-                    schedule: Schedule::of(&view).unwrap_or_default(),
-                    directory: known,
-                    last,
-                    archives_to,
-                    failure
-                }))
-            }
+            Self::Report => Ok(json!(Report::of(backups, data))),
             Self::Create(dir) => {
                 current()?;
                 let backup = Backup::create(&dir, &store.frozen(), &backups.server(), false)?;
@@ -113,9 +125,7 @@ impl Request {
                         .fix("name a directory with --from")
                 })?;
                 let loaded = folder::load(&from, Some(&cluster), at)?;
-                let keyring = Keyring::parse(
-                    &std::fs::read(data.join("encryption.key")).step("cannot read encryption.key")?,
-                );
+                let keyring = Some(KeyFile::read(data)?.keyring);
                 for _ in 0..ATTEMPTS_MAX {
                     let (now, then) = (current()?, loaded.state.view());
                     let plan = selection.plan(States {

@@ -1,8 +1,6 @@
 //! Writes backups at an interval, and appends all changes in between to their archives. Each server does so for itself, from its
 //! published state and never in the way of a write.
 
-use std::fs::File;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,15 +11,18 @@ use raft_store::{Revision, StateHash, Store, View};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
+use super::files::{Archive, is_url};
 use super::folder::{self, Backup, failed};
 use super::moment::Moment;
-use crate::failure::{Code, Failure, Step};
+use crate::failure::{Code, Failure, Step as _};
 
 /// The ConfigMap in kube-system whose data is a [`Schedule`].
 pub const CONFIG_MAP: &str = "kontiki-backup";
 pub const EVERY_MIN: SignedDuration = SignedDuration::from_secs(10);
 /// The interval of frames, and so the precision of a restore to a time.
 const FRAME_EVERY: Duration = Duration::from_millis(250);
+/// The same in an object store, where requests are paid for, and an object may be replaced once a second.
+const UPLOAD_EVERY: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,14 +37,23 @@ pub struct Schedule {
 #[derive(Clone)]
 pub struct Backups {
     pub store: Store,
-    /// The directory to which the last step of the schedule wrote, or why it failed.
-    pub outcome: Arc<Mutex<(Option<PathBuf>, Option<Failure>)>>,
+    last_step: Arc<Mutex<Step>>,
+}
+
+/// The result of the last step of the schedule.
+#[derive(Clone, Default)]
+pub struct Step {
+    pub archives_to: Option<PathBuf>,
+    /// When the last successful step began. It stays while steps fail.
+    pub archived_until: Option<Timestamp>,
+    pub failure: Option<Failure>,
 }
 
 /// The archive that is being written, and the state to which it leads.
 struct Open {
     directory: PathBuf,
     backup: Backup,
+    archive: Archive,
     end: (Revision, StateHash),
 }
 
@@ -54,7 +64,9 @@ impl Schedule {
         let read = serde_json::from_slice::<serde_json::Value>(&entry.object.bytes)
             .and_then(|object| Self::deserialize(&object["data"]));
         let valid = read.ok().filter(|read| {
-            read.directory.is_absolute() && read.every >= EVERY_MIN && read.keep.is_positive()
+            (read.directory.is_absolute() || is_url(&read.directory))
+                && read.every >= EVERY_MIN
+                && read.keep.is_positive()
         });
         valid.map(Some).ok_or_else(|| {
             Failure::new(Code::Usage, format!("the ConfigMap kube-system/{CONFIG_MAP} is invalid"))
@@ -64,6 +76,14 @@ impl Schedule {
 }
 
 impl Backups {
+    pub fn new(store: Store) -> Self {
+        Self { store, last_step: Arc::default() }
+    }
+
+    pub fn last_step(&self) -> Step {
+        self.last_step.lock().expect("no holder panics").clone()
+    }
+
     pub fn server(&self) -> String {
         self.store.own_member().map(|member| member.id.to_string()).unwrap_or_default()
     }
@@ -72,7 +92,7 @@ impl Backups {
     pub async fn run(self, stop: CancellationToken) {
         let (mut open, mut is_last) = (None, false);
         loop {
-            let (state, server) = (self.store.frozen(), self.server());
+            let (began, state, server) = (Timestamp::now(), self.store.frozen(), self.server());
             let stepped = match Schedule::of(state.view()) {
                 Ok(Some(schedule)) if self.store.is_sound() => {
                     let stepping =
@@ -81,15 +101,17 @@ impl Backups {
                 }
                 other => other.map(|_| None),
             };
-            let directory = stepped.iter().flatten().next().map(|open: &Open| open.directory.clone());
-            let outcome = (directory, stepped.as_ref().err().cloned());
-            let (_, before) =
-                std::mem::replace(&mut *self.outcome.lock().expect("no holder panics"), outcome);
+            let archives_to = stepped.iter().flatten().next().map(|open: &Open| open.directory.clone());
+            let (before, failure) = (self.last_step(), stepped.as_ref().err().cloned());
+            let archived_until =
+                if failure.is_some() { before.archived_until } else { archives_to.as_ref().map(|_| began) };
+            *self.last_step.lock().expect("no holder panics") = Step { archives_to, archived_until, failure };
             let pause = match &stepped {
+                Ok(Some(open)) if is_url(&open.directory) => UPLOAD_EVERY,
                 Ok(Some(_)) => FRAME_EVERY,
                 Ok(None) => FRAME_EVERY * 4,
                 Err(failure) => {
-                    if before.is_none() {
+                    if before.failure.is_none() {
                         tracing::error!(%failure, "cannot write a backup, retrying");
                     }
                     RETRY
@@ -113,17 +135,11 @@ fn step(schedule: &Schedule, open: Option<Open>, state: &Frozen, server: &str) -
         all.filter(|backup| backup.scheduled && backup.server == server && backup.cluster == cluster)
             .collect::<Vec<_>>()
     };
-    if let Some(open) = open.filter(|open| open.directory == *dir).or_else(|| resume(dir, own().pop()?))
+    if let Some(mut open) = open.filter(|open| open.directory == *dir).or_else(|| resume(dir, own().pop()?))
         && let Some(frame) = state.frame(open.end, now.as_millisecond() + 1)
     {
         if end != open.end {
-            // It is opened each time, so that its deletion is noticed.
-            let path = open.backup.archive();
-            let appended = File::options()
-                .append(true)
-                .open(&path)
-                .and_then(|mut file| file.write_all(&frame.encode()).and_then(|()| file.sync_data()));
-            appended.map_err(|error| failed(&path, &error))?;
+            open.archive.append(&frame.encode()).map_err(|error| failed(&open.backup.archive(), &error))?;
         }
         if now.duration_since(open.backup.time).abs() < schedule.every {
             return Ok(Open { end, ..open });
@@ -136,7 +152,8 @@ fn step(schedule: &Schedule, open: Option<Open>, state: &Frozen, server: &str) -
         .try_for_each(|pair| pair[0].remove())?;
     let backup = Backup::create(dir, state, server, true)?;
     tracing::info!(name = backup.name, revision = backup.revision, bytes = backup.bytes, "wrote a backup");
-    Ok(Open { directory: dir.clone(), backup, end })
+    let archive = Archive::resume(&backup.archive(), 0).map_err(|error| failed(&backup.archive(), &error))?;
+    Ok(Open { directory: dir.clone(), backup, archive, end })
 }
 
 /// Continues an archive after its last whole frame.
@@ -153,6 +170,6 @@ fn resume(dir: &Path, backup: Backup) -> Option<Open> {
             .ok()
             .map(|loaded| (loaded.state.view().revision(), loaded.state.view().hash()))
     })?;
-    File::options().write(true).open(backup.archive()).and_then(|file| file.set_len(length)).ok()?;
-    Some(Open { directory: dir.to_owned(), backup, end })
+    let archive = Archive::resume(&backup.archive(), length).ok()?;
+    Some(Open { directory: dir.to_owned(), backup, archive, end })
 }

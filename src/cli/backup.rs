@@ -36,7 +36,7 @@ pub(super) struct Backup {
 enum Verb {
     /// Write one consistent revision of the cluster.
     Create {
-        /// Directory on the host of the server.
+        /// Directory on the host of the server, or s3://, gs:// or az://BUCKET/FOLDER.
         #[arg(value_parser = directory)]
         dir: PathBuf,
         #[command(flatten)]
@@ -44,7 +44,7 @@ enum Verb {
     },
     /// Let every server write backups, and archive all changes between them.
     Schedule {
-        /// Directory on the host of each server.
+        /// Directory on the host of each server, or s3://, gs:// or az://BUCKET/FOLDER.
         #[arg(value_parser = directory, required_unless_present = "off")]
         dir: Option<PathBuf>,
         /// Time between two backups.
@@ -61,7 +61,7 @@ enum Verb {
     },
     /// List the backups in a directory, and how far their archives reach.
     List {
-        /// Directory with backups.
+        /// Directory or URL with backups.
         #[arg(value_parser = directory)]
         dir: PathBuf,
     },
@@ -90,7 +90,7 @@ enum Verb {
 
 #[derive(Debug, Args)]
 struct One {
-    /// Directory with backups.
+    /// Directory or URL with backups.
     #[arg(value_parser = directory)]
     dir: PathBuf,
     /// Name of the backup; the newest one if not given.
@@ -102,9 +102,7 @@ pub(super) type Shown = Result<(Value, String), Failure>;
 
 pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
     if text.contains("://") {
-        return Err(
-            "object stores are not supported yet; use a directory, and copy its files there".to_owned()
-        );
+        return crate::backup::files::check_url(text).map(|()| text.trim_end_matches('/').into());
     }
     std::path::absolute(text).map_err(|error| error.to_string())
 }

@@ -3,10 +3,16 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use serde_json::json;
 
 use super::answer;
+use super::api::Api;
 use super::member::Output;
+use super::table::{cell, table};
+use crate::check::cis::{Answer, Subject, Verdict};
 use crate::check::{Finding, Wanted, check, refusal, repair};
+use crate::compose::run;
+use crate::config::files::Settings;
 use crate::failure::{Code, Failure, Step};
 use crate::install::Role;
 use crate::progress::Progress;
@@ -20,6 +26,9 @@ pub(super) struct Check {
     /// Load missing kernel modules and set sysctls, now and for the next start of the host.
     #[arg(long)]
     fix: bool,
+    /// Answer the controls of the CIS Kubernetes Benchmark for the installation on this host instead.
+    #[arg(long, conflicts_with_all = ["fix", "join"])]
+    cis: bool,
     /// URL of the server to join, whose clock is compared.
     #[arg(long, value_name = "URL")]
     join: Option<String>,
@@ -51,6 +60,9 @@ impl Check {
             None => Role::installed().unwrap_or_default(),
         };
         let wanted = self.wanted(role)?;
+        if self.cis {
+            return self.benchmark(&wanted);
+        }
         let mut findings = check(&wanted);
         if self.fix {
             if !nix::unistd::geteuid().is_root() {
@@ -71,10 +83,58 @@ impl Check {
         refusal(&findings, role).map_or(Ok(()), Err)
     }
 
-    fn wanted(&self, role: Role) -> Result<Wanted, Failure> {
+    fn benchmark(&self, wanted: &Wanted) -> Result<(), Failure> {
+        let (Wanted { role, has_node, data_dir, .. }, settings) = (wanted, self.settings(wanted.role)?);
+        let own = data_dir.join(role.to_string());
+        if let Err(error) = std::fs::read_dir(&own) {
+            let code =
+                if error.kind() == std::io::ErrorKind::NotFound { Code::NotFound } else { Code::Permission };
+            return Err(Failure::new(code, format!("cannot read {}", own.display()))
+                .why(error)
+                .fix("run the command with sudo on an installed host"));
+        }
+        let extends_tokens = run(async {
+            let api = Api::administrator(
+                &format!("https://127.0.0.1:{}", wanted.ports.first().map_or(0, |port| port.0)),
+                &own,
+            )?;
+            Ok(super::settings::stored(&api).await?.1["data"]["extend-token-expiration"] != "false")
+        });
+        let extends_tokens = extends_tokens.map_err(|failure| failure.summary());
+        let answers =
+            Subject { role: *role, has_node: *has_node, data_dir, settings: &settings, extends_tokens }
+                .answers();
+        let row = |answer: &Answer| {
+            let problem = answer.problem.iter().map(|problem| format!(": {problem}")).collect::<String>();
+            vec![answer.control.to_owned(), cell(&json!(answer.result)), format!("{}{problem}", answer.text)]
+        };
+        let [pass, fail, manual, other] =
+            [Verdict::Pass, Verdict::Fail, Verdict::Manual, Verdict::NotApplicable]
+                .map(|verdict| answers.iter().filter(|answer| answer.result == verdict).count());
+        let rows = table(&["CONTROL", "RESULT", "SUBJECT"], answers.iter().map(row));
+        self.output.print(
+            &json!(answers),
+            &format!(
+                "{rows}\n\n{pass} pass, {fail} fail, {manual} are yours to decide, {other} do not apply"
+            ),
+        )?;
+        if fail == 0 {
+            Ok(())
+        } else {
+            Err(Failure::new(Code::Unfit, format!("this host fails {fail} controls of the benchmark")))
+        }
+    }
+
+    fn settings(&self, role: Role) -> Result<Settings, Failure> {
         let root = super::built();
-        let command = root.find_subcommand(role.to_string()).expect("the command exists");
-        let settings = super::settings(command, self.config.clone())?;
+        super::settings(
+            root.find_subcommand(role.to_string()).expect("the command exists"),
+            self.config.clone(),
+        )
+    }
+
+    fn wanted(&self, role: Role) -> Result<Wanted, Failure> {
+        let settings = self.settings(role)?;
         Wanted::new(role, |name| {
             let given = match name {
                 "join" => self.join.clone(),

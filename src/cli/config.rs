@@ -20,6 +20,12 @@ pub(super) enum Config {
     /// Show the settings that `kontiki server` has without flags, from the configuration files and the environment. On a host
     /// with `kontiki install agent`, show those of `kontiki agent`.
     Show(Show),
+    /// Show the settings that change while the cluster runs.
+    Get(super::settings::Get),
+    /// Change such settings on all servers.
+    Set(super::settings::Set),
+    /// Give such settings their defaults.
+    Unset(super::settings::Unset),
 }
 
 #[derive(Debug, Args)]
@@ -47,8 +53,12 @@ struct Line {
 
 impl Config {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let Self::Show(show) = self;
-        show.run()
+        match self {
+            Self::Show(show) => show.run(),
+            Self::Get(get) => get.run(&[]),
+            Self::Set(set) => set.run(),
+            Self::Unset(unset) => unset.run(),
+        }
     }
 }
 

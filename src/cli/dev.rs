@@ -42,6 +42,8 @@ pub(super) struct Dev {
     #[arg(long, value_name = "FILE", value_parser = crate::config::scheduler::read)]
     scheduler_config: Option<controllers::scheduler::Config>,
     #[command(flatten)]
+    extras: super::extras::ExtraFlags,
+    #[command(flatten)]
     audit: AuditFlags,
     #[command(flatten)]
     access: AccessFlags,
@@ -69,6 +71,7 @@ impl Dev {
             data_dir: self.data_dir,
             audit: self.audit.options(),
             accept_unreadable_secrets: self.accept_unreadable_secrets,
+            extras: self.extras.options(),
             scheduler: self.scheduler_config,
             access: self.access.read()?,
             ..Self::config(self.port, &path)?
@@ -106,6 +109,7 @@ impl Dev {
             cluster: Wishes::default(),
             extra_names: Vec::new(),
             accept_unreadable_secrets: false,
+            extras: Default::default(),
             node_grace: None,
             scheduler: None,
             access: Access::default(),

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use access::seal::Keyring;
 use raft_store::View;
 
 use crate::backup::request::open;
 use crate::compose::write_private;
 use crate::config::cluster::{self, ClusterSettings};
 use crate::failure::{Code, Failure, Step, with_causes};
+use crate::keys::file::KeyFile;
 
 /// The authority of the peers is not among them, so that servers of the old cluster cannot talk to a restored one.
 const FILES: [&str; 6] =
@@ -63,12 +63,12 @@ impl Keys {
 
     /// Checks that all objects of a state can be decoded.
     pub(super) fn check(&self, view: &View) -> Result<(), Failure> {
-        let keyring = Keyring::parse(self.0[FILES[0]].as_bytes());
+        let keyring = Some(KeyFile::unlock(&self.0[FILES[0]], None)?.keyring);
         let Some(entry) = view.entries().find(|entry| open(&entry.object, keyring.as_ref()).is_none()) else {
             return Ok(());
         };
         Err(Failure::new(Code::Conflict, format!("these keys do not decrypt {}", entry.object.key))
-            .fix("pass the keys of the cluster that the backup was made of"))
+            .fix("pass the keys of the cluster that the backup was made of, exported after its last `kontiki secrets rotate-key`"))
     }
 
     pub(super) fn install(&self, dir: &Path) -> Result<(), Failure> {

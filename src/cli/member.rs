@@ -115,6 +115,14 @@ impl Connection {
         ))
     }
 
+    /// The same for the commands that use the JSON of the API.
+    pub(super) fn api(&self) -> Result<super::api::Api, Failure> {
+        super::api::Api::administrator(
+            &format!("https://{}", server_of(&self.server)?),
+            &self.data_dir.join("server"),
+        )
+    }
+
     pub(super) fn members(&self) -> Result<Members, Failure> {
         let token = self.token_file.clone().unwrap_or_else(|| self.data_dir.join("server/join-token"));
         Members::at(&self.server, &token)
@@ -192,6 +200,8 @@ mod tests {
             silent_seconds,
             reachable: Some(behind.is_some()),
             behind,
+            version: None,
+            skew_ms: None,
         };
         let membership = Membership {
             members: vec![

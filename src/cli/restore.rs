@@ -34,7 +34,7 @@ pub(super) struct Restore {
     /// A time, "10m ago", rev:NUMBER, or latest.
     #[arg(long, value_name = "WHEN")]
     at: Moment,
-    /// Directory with backups; by default the one that the server writes to.
+    /// Directory or URL with backups; by default the one that the server writes to.
     #[arg(long, value_name = "DIR", value_parser = directory)]
     from: Option<PathBuf>,
     /// Only show what would happen.

@@ -78,6 +78,8 @@ pub(super) struct Server {
     #[arg(long, value_name = "FILE", value_parser = crate::config::scheduler::read)]
     scheduler_config: Option<controllers::scheduler::Config>,
     #[command(flatten)]
+    extras: super::extras::ExtraFlags,
+    #[command(flatten)]
     audit: AuditFlags,
     #[command(flatten)]
     access: AccessFlags,
@@ -131,6 +133,7 @@ impl Server {
             },
             extra_names: self.tls_san.iter().cloned().chain(self.vip.map(|vip| vip.to_string())).collect(),
             accept_unreadable_secrets: self.accept_unreadable_secrets,
+            extras: self.extras.options(),
             scheduler: self.scheduler_config.clone(),
             node_grace: Some(self.node_monitor_grace_period),
             access: self.access.read()?,

@@ -4,18 +4,16 @@ use std::time::Duration;
 
 use clap::Args;
 use jiff::Timestamp;
-use netproxy::views::{NODES, Object, items, text};
-use runtime::{Client, Resource};
-use serde_json::json;
+use netproxy::views::text;
 
 use super::member::{self, Connection, Output};
+use super::table;
 use crate::backup::request::Request;
 use crate::certificates;
 use crate::compose::run;
 use crate::failure::{Code, Failure};
-use crate::status::{Facts, Finding, Health, Troubled, Workers};
+use crate::status::{Facts, Finding, Health, Workers};
 
-const PODS: Resource = Resource::namespaced("", "v1", "pods", "Pod");
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 const FINDINGS_SHOWN_MAX: usize = 20;
 
@@ -32,11 +30,7 @@ impl Status {
     pub(super) fn run(self) -> Result<(), Failure> {
         let facts = run(self.facts())?;
         let findings = facts.findings(Timestamp::now());
-        let (health, mut json) =
-            (findings.first().map_or(Health::Healthy, |worst| worst.health), json!(facts));
-        json["health"] = json!(health);
-        json["mayFail"] = json!(facts.may_fail());
-        json["findings"] = json!(findings);
+        let (health, json) = (Health::of(&findings), facts.json(Timestamp::now()));
         self.output.print(&json, &page(text(&json["health"]), &facts, &findings))?;
         match health {
             Health::Healthy => Ok(()),
@@ -54,50 +48,15 @@ impl Status {
         let backups =
             tokio::time::timeout(ANSWER_MAX, members.backups(&Request::Report)).await.map_err(silent)??;
         let certificates = certificates::list(&self.connection.data_dir, Timestamp::now())?;
-        let mut facts = Facts { servers: members.list().await?, backups, certificates, workers: None };
-        if facts.may_fail().is_some() {
-            let asked = tokio::time::timeout(ANSWER_MAX, workers(self.connection.client()?)).await;
-            facts.workers = asked.ok().and_then(|answer| {
-                answer.inspect_err(|error| tracing::warn!(%error, "cannot list nodes and pods")).ok()
-            });
-        }
+        let mut facts = Facts { servers: members.list().await?, backups, certificates, ..Facts::default() };
+        facts.ask_api(self.connection.client()?).await;
         Ok(facts)
     }
 }
 
-async fn workers(client: Client) -> Result<Workers, kube::Error> {
-    let nodes = client.list::<Object>(&NODES, "", &[]).await?.items;
-    let pods = client.list::<Object>(&PODS, "", &[("fieldSelector", "status.phase=Pending")]).await?.items;
-    let is_ready = |node: &&Object| {
-        items(&node.status["conditions"])
-            .iter()
-            .any(|found| found["type"] == "Ready" && found["status"] == "True")
-    };
-    let unready_nodes =
-        nodes.iter().filter(|node| !is_ready(node)).map(|node| troubled(node, "Ready")).collect();
-    Ok(Workers {
-        nodes: nodes.len(),
-        unready_nodes,
-        pending_pods: pods.iter().map(|pod| troubled(pod, "PodScheduled")).collect(),
-    })
-}
-
-/// The reason is that of a condition that is not true, or else that of a waiting container.
-fn troubled(Object { metadata, status, .. }: &Object, kind: &str) -> Troubled {
-    let conditions = items(&status["conditions"])
-        .iter()
-        .filter(|found| found["type"] == kind && found["status"] != "True");
-    let containers =
-        items(&status["initContainerStatuses"]).iter().chain(items(&status["containerStatuses"]));
-    let mut said = conditions.chain(containers.map(|container| &container["state"]["waiting"]));
-    let reason = said
-        .find_map(|found| found["message"].as_str().or(found["reason"].as_str()))
-        .unwrap_or("no reason is reported yet");
-    Troubled { namespace: metadata.namespace.clone(), name: metadata.name.clone(), reason: reason.to_owned() }
-}
-
 fn page(health: &str, facts: &Facts, findings: &[Finding]) -> String {
-    let tolerance = facts.may_fail().map_or("no quorum".to_owned(), |count| format!("{count} may fail"));
+    let tolerance =
+        facts.servers.may_fail().map_or("no quorum".to_owned(), |count| format!("{count} may fail"));
     let mut lines = vec![
         format!("Cluster       {health}"),
         format!("Servers       {} voting, {tolerance}", facts.servers.voters()),
@@ -112,6 +71,17 @@ fn page(health: &str, facts: &Facts, findings: &[Finding]) -> String {
     let archive =
         facts.backups.archives_to.as_ref().map(|dir| format!("; changes are archived to {}", dir.display()));
     lines.push(format!("Backup        {}{}", last.as_deref().unwrap_or("none"), archive.unwrap_or_default()));
+    if let Some(store) = &facts.store {
+        lines.push(format!(
+            "History       reaches back to {}",
+            table::time(&store["history"]["since"]["time"])
+        ));
+        lines.push(format!(
+            "Objects       {} of {}",
+            table::size(&store["bytes"]),
+            table::size(&store["limitBytes"])
+        ));
+    }
     lines.extend(
         facts
             .certificates

@@ -1,4 +1,6 @@
-//! `kontiki upgrade`: ends the upgrade of a cluster to a new version.
+//! `kontiki upgrade`: plans and ends the upgrade of a cluster to a new version.
+
+mod survey;
 
 use clap::Subcommand;
 
@@ -10,6 +12,14 @@ use crate::failure::{Failure, Step};
 /// Verbs of `kontiki upgrade`.
 #[derive(Debug, Subcommand)]
 pub(super) enum Upgrade {
+    /// Check whether the cluster is ready for the version of this program, and list the steps. Run it with the new program.
+    Plan {
+        #[command(flatten)]
+        connection: Connection,
+        /// Output format.
+        #[arg(short, long, value_enum, default_value_t = Output::Table)]
+        output: Output,
+    },
     /// Let the cluster use the features of the new version, once all servers run it. Afterwards no server can go back
     /// to the old version.
     Commit {
@@ -33,6 +43,9 @@ impl Upgrade {
     pub(super) fn run(self) -> Result<(), Failure> {
         run(async {
             let (levels, output) = match self {
+                Self::Plan { connection, output } => {
+                    return survey::run(&connection, &connection.api()?, output).await;
+                }
                 Self::Commit { connection, output } => {
                     (connection.members()?.commit_upgrade().await?, output)
                 }

@@ -72,7 +72,7 @@ pub(super) fn administrator_tls(dir: &Path) -> Result<ClientConfig, Failure> {
 }
 
 /// Reads a file that only the user of the server can read.
-pub(super) fn read_key(dir: &Path, name: &str) -> Result<Vec<u8>, Failure> {
+pub fn read_key(dir: &Path, name: &str) -> Result<Vec<u8>, Failure> {
     std::fs::read(dir.join(name)).map_err(|error| {
         Failure::new(Code::Permission, format!("cannot read {}", dir.join(name).display()))
             .why(error)

@@ -21,6 +21,11 @@ pub(super) fn local(api: &ApiServer, identity: UserInfo, user_agent: &str, term:
     Client::new(service, "default")
 }
 
+/// Returns a client for a connection that the API server has provided.
+pub(super) fn unfenced(inner: Local) -> Client {
+    Client::new(Fenced { inner, fence: None }, "default")
+}
+
 impl tower::Service<http::Request<kube::client::Body>> for Fenced {
     type Response = <Local as tower::Service<http::Request<kube::client::Body>>>::Response;
     type Error = <Local as tower::Service<http::Request<kube::client::Body>>>::Error;

@@ -55,6 +55,19 @@ pub fn explained(dir: &Path, what: &str, error: &(dyn Error + 'static)) -> Failu
     })
 }
 
+/// The file with the version that has opened the data last.
+const VERSION: &str = "version";
+
+/// Records that this version has opened the data, so that an older one can name it.
+pub(super) fn note_version(dir: &Path) {
+    let (path, text) = (dir.join(VERSION), concat!(env!("CARGO_PKG_VERSION"), "\n"));
+    if std::fs::read_to_string(&path).ok().as_deref() != Some(text)
+        && let Err(error) = std::fs::write(&path, text)
+    {
+        tracing::warn!(%error, "cannot record the version in the data directory");
+    }
+}
+
 /// The causes that an administrator can remove.
 fn known(dir: &Path, error: &io::Error) -> Option<Failure> {
     let path = dir.display();
@@ -63,12 +76,16 @@ fn known(dir: &Path, error: &io::Error) -> Option<Failure> {
     let is_ours = error.raw_os_error().is_none();
     Some(match error.kind() {
         ErrorKind::StorageFull => no_space(dir),
-        ErrorKind::QuotaExceeded => Failure::new(Code::Other, format!("the disk quota on {} is used up", volume()))
-            .why(need(dir))
-            .fix("delete files of this user, or raise its quota; `quota -s` shows it"),
-        ErrorKind::PermissionDenied => Failure::new(Code::Permission, format!("no permission to use {path}"))
-            .why(error)
-            .fix(format!("run kontiki as the owner of the directory, which `ls -ld {path}` shows, or with sudo")),
+        ErrorKind::QuotaExceeded => {
+            Failure::new(Code::Other, format!("the disk quota on {} is used up", volume()))
+                .why(need(dir))
+                .fix("delete files of this user, or raise its quota; `quota -s` shows it")
+        }
+        ErrorKind::PermissionDenied => {
+            Failure::new(Code::Permission, format!("no permission to use {path}")).why(error).fix(format!(
+                "run kontiki as the owner of the directory, which `ls -ld {path}` shows, or with sudo"
+            ))
+        }
         ErrorKind::AlreadyExists | ErrorKind::NotADirectory => {
             Failure::new(Code::Usage, format!("{path} is not a directory"))
                 .why("there is a file with this name, or with the name of a parent directory")
@@ -83,14 +100,20 @@ fn known(dir: &Path, error: &io::Error) -> Option<Failure> {
         ErrorKind::ResourceBusy if is_ours => Failure::new(Code::Conflict, error.to_string())
             .fix("stop that process, or choose another directory with --data-dir"),
         ErrorKind::Unsupported if is_ours => {
+            let noted = std::fs::read_to_string(dir.join(VERSION));
+            let version = noted.map_or("the version that this server ran before".to_owned(), |text| {
+                format!("kontiki {}", text.trim())
+            });
             Failure::new(Code::Other, format!("the data in {path} needs a newer version of kontiki"))
                 .why(error)
-                .fix("start the version that this server ran before; an upgrade cannot be undone after `kontiki upgrade commit`")
+                .fix(format!("start {version}; an upgrade cannot be undone after `kontiki upgrade commit`"))
         }
         ErrorKind::InvalidData if is_ours => damaged(dir, &error.to_string()),
-        ErrorKind::NotFound => Failure::new(Code::NotFound, format!("{path} does not exist and cannot be created"))
-            .why("it is a link to a missing directory, or its file system is not mounted")
-            .fix(format!("see where it leads: ls -ld {path}")),
+        ErrorKind::NotFound => {
+            Failure::new(Code::NotFound, format!("{path} does not exist and cannot be created"))
+                .why("it is a link to a missing directory, or its file system is not mounted")
+                .fix(format!("see where it leads: ls -ld {path}"))
+        }
         _ => return by_number(dir, error),
     })
 }

@@ -4,13 +4,14 @@
 //! the shared authorities and keys (over TLS, never through the log), starts with an empty store and asks the members
 //! to admit it. After a restart it continues as the same member.
 
-mod backups;
 mod contacts;
 mod door;
 mod events;
 mod join;
 mod members;
 mod pages;
+mod report;
+mod requests;
 mod upgrade;
 
 use std::net::SocketAddr;
@@ -27,6 +28,7 @@ use raft_store::{MemberId, Seams, Store};
 use tokio_util::sync::CancellationToken;
 
 use super::server_token::{self, Accepted};
+use crate::backup::schedule::Backups;
 use crate::failure::{Code, Failure, Step};
 
 use contacts::Contacts;
@@ -252,13 +254,19 @@ impl Peers {
     pub(super) fn pages(
         &self,
         authority: &Authority,
-        backups: crate::backup::schedule::Backups,
+        backups: Backups,
+        keys: tokio::sync::mpsc::Sender<crate::keys::rotation::Asked>,
     ) -> Result<(OwnPages, Accepted), Failure> {
         let token = JoinToken::load_or_create(&self.dir.join(server_token::FILE), authority)
             .step("cannot prepare the join token")?;
         let token = Accepted::new(token);
-        let pages = pages::pages(token.clone(), self.dir.clone(), backups, self.contacts.clone());
+        let pages = pages::pages(token.clone(), self.dir.clone(), backups, keys, self.contacts.clone());
         Ok((pages, token))
+    }
+
+    /// What the API server reports about the cluster.
+    pub(super) fn host(&self, backups: Backups) -> Arc<dyn apiserver::Host> {
+        Arc::new(report::Reporter::new(self.dir.clone(), backups, self.contacts.clone()))
     }
 }
 

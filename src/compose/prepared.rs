@@ -9,6 +9,7 @@ use access::seal::{Keyring, SystemRandom};
 use access::tokens::Signer;
 use apiserver::{ApiServer, Config, Kubelet, Tls};
 use raft_store::{Options, Seams, Store};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::advertising::Advertising;
@@ -21,6 +22,7 @@ use super::{
 use crate::backup::schedule::Backups;
 use crate::config::cluster::ClusterSettings;
 use crate::failure::{Failure, Step};
+use crate::keys::rotation::{Asked, Keys};
 
 /// A server whose API is about to answer.
 pub(super) struct Prepared {
@@ -30,6 +32,8 @@ pub(super) struct Prepared {
     pub(super) renewal: Renewal,
     pub(super) store: Store,
     pub(super) backups: Backups,
+    /// The encryption keys of a member of a cluster, with the requests about them.
+    pub(super) keys: Option<(Keys, mpsc::Receiver<Asked>)>,
     pub(super) peers: Option<Peers>,
     /// Ends the connections to other servers.
     pub(super) peering: CancellationToken,
@@ -48,19 +52,8 @@ impl Prepared {
     /// # Errors
     /// The data directory or the keys cannot be used, or no cluster admits this server.
     pub(super) async fn new(mut config: ServerConfig) -> Result<Self, Failure> {
-        if let Some(dir) = &config.data_dir {
-            data_dir::check(dir)?;
-        }
         let peers = config.peers.take();
-        if let (Some(peers), Some(dir)) = (&peers, &config.data_dir) {
-            Peers::prepare(dir, peers).await?;
-        }
-        let cluster = ClusterSettings::establish(config.data_dir.as_deref(), &config.cluster)?;
-        super::network::check_family(
-            config.advertise.ip(),
-            &cluster,
-            "choose another one with --advertise-address; for IPv6 also pass --bind ::",
-        )?;
+        let cluster = establish(&config, peers.as_ref()).await?;
         let identity = identity(&config, &cluster);
         let material = material(&config, &identity)?;
         check_node_name(&config, peers.as_ref(), &material).await?;
@@ -70,14 +63,17 @@ impl Prepared {
         };
         let store = open_store(config.data_dir.as_deref(), peers.as_ref()).await?;
         let access = std::mem::take(&mut config.access);
-        let keyring = match &config.data_dir {
-            Some(dir) => sealing::keyring(dir, &store, config.accept_unreadable_secrets)?,
-            None => Keyring::generate(&mut SystemRandom),
-        };
+        let read =
+            |dir| sealing::keys(dir, &store, config.extras.holder.as_ref(), config.accept_unreadable_secrets);
+        let keys = config.data_dir.as_deref().map(read).transpose()?;
+        let keyring = keys
+            .as_ref()
+            .map_or_else(|| Keyring::generate(&mut SystemRandom).into(), |keys| keys.keyring.clone());
         let mut api_config = api_config(&config, &material, access, keyring)?;
         api_config.service_cidrs =
             cluster.service_cidr.all().map(|range| (range.first(), range.bits())).collect();
         api_config.bootstrap_objects.extend(config.features.iter().flat_map(super::network::objects));
+        api_config.bootstrap_objects.extend(first_settings(&config, &store));
         api_config.audit = config.audit.open(config.data_dir.as_deref())?;
         api_config.bootstrap_objects.extend(for_nodes(&config, peers.is_some(), &material, &cluster)?);
         let tokens = api_config.signer.clone();
@@ -86,18 +82,20 @@ impl Prepared {
         api_config.component_metrics = Some(metrics.pages(config.node.is_some()));
         let advertising = Advertising::new(&store, config.advertise.ip());
         api_config.advertised = advertising.addresses();
-        let backups = Backups { store: store.clone(), outcome: Arc::default() };
+        let (backups, (ask_keys, requests)) = (Backups::new(store.clone()), mpsc::channel(1));
         let (peering, mut server_token) = (CancellationToken::new(), None);
         if let Some(peers) = &peers {
             peers.keep()?;
             peers.serve(&store, &peering)?;
             peers.admitted(&store).await?;
-            let (pages, accepted) = peers.pages(&material.authority, backups.clone())?;
+            let (pages, accepted) = peers.pages(&material.authority, backups.clone(), ask_keys)?;
+            api_config.host = Some(peers.host(backups.clone()));
             (api_config.own_pages, server_token) = (Some(pages), Some(accepted));
             renewal.add_peers(peers.material());
         }
         let api = ApiServer::new(api_config, store.clone());
         Ok(Self {
+            keys: keys.filter(|_| peers.is_some()).map(|keys| (keys, requests)),
             config,
             cluster,
             material,
@@ -113,6 +111,20 @@ impl Prepared {
             api,
         })
     }
+}
+
+/// Reads or fetches the settings of the cluster.
+async fn establish(config: &ServerConfig, peers: Option<&PeersConfig>) -> Result<ClusterSettings, Failure> {
+    if let Some(dir) = &config.data_dir {
+        data_dir::check(dir)?;
+    }
+    if let (Some(peers), Some(dir)) = (peers, &config.data_dir) {
+        Peers::prepare(dir, peers).await?;
+    }
+    let cluster = ClusterSettings::establish(config.data_dir.as_deref(), &config.cluster)?;
+    let fix = "choose another one with --advertise-address; for IPv6 also pass --bind ::";
+    super::network::check_family(config.advertise.ip(), &cluster, fix)?;
+    Ok(cluster)
 }
 
 /// Refuses a server whose node has the name of another one. A server that has joined before keeps its name.
@@ -142,6 +154,17 @@ async fn check_node_name(
     }
 }
 
+/// The settings with which an installed cluster is founded. The CIS benchmark asks for them; older clusters keep their behaviour.
+fn first_settings(config: &ServerConfig, store: &Store) -> Option<serde_json::Value> {
+    let is_founded =
+        config.administrator == Administrator::ByRole && store.revision().0 == 0 && store.term().is_some();
+    let metadata = serde_json::json!({"namespace": "kube-system", "name": apiserver::SETTINGS_NAME});
+    let data = serde_json::json!({"extend-token-expiration": "false"});
+    is_founded.then(
+        || serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}),
+    )
+}
+
 /// The objects that let worker nodes join. A server without a node and other servers is for tests, and has none.
 fn for_nodes(
     config: &ServerConfig,
@@ -167,7 +190,9 @@ async fn open_store(data_dir: Option<&Path>, peers: Option<&Peers>) -> Result<St
         options.peering = Some(peers.peering());
     }
     let opened = Store::open(options, Seams::system()).await;
-    opened.map_err(|error| data_dir::unopened(data_dir.unwrap_or(Path::new("/")), &error))
+    let store = opened.map_err(|error| data_dir::unopened(data_dir.unwrap_or(Path::new("/")), &error))?;
+    data_dir.inspect(|dir| data_dir::note_version(dir));
+    Ok(store)
 }
 
 /// What the certificates of this server are issued for.
@@ -195,7 +220,7 @@ fn api_config(
     config: &ServerConfig,
     material: &Material,
     allowed: Access,
-    keyring: Keyring,
+    keyring: Arc<Keyring>,
 ) -> Result<Config, Failure> {
     let signer = match &config.data_dir {
         Some(dir) => Signer::load_or_generate(&dir.join("pki/service-account.key"))
@@ -217,7 +242,9 @@ fn api_config(
     let client =
         Renewable::of(&material.kubelet_client).step("cannot use the certificate for node agents")?;
     api.kubelet = Some(Kubelet { certificate: client, roots: vec![authority] });
-    api.keyring = Some(Arc::new(keyring));
+    api.keyring = Some(keyring);
+    api.collector.clone_from(&config.extras.collector);
+    api.has_page = !config.extras.is_without_page;
     api.accepts_lost = config.accept_unreadable_secrets;
     let hostname = nix::unistd::gethostname().step("cannot read the host name")?;
     api.hostname = hostname.to_string_lossy().to_lowercase();

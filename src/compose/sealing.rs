@@ -2,14 +2,28 @@
 //! list of Secrets would fail.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use access::seal::{Keyring, SystemRandom};
 use raft_store::Store;
 
 use super::data_dir;
 use crate::failure::{Code, Failure};
+use crate::keys::file::{KeyFile, NAME as FILE};
+use crate::keys::kms::Kms;
+use crate::keys::rotation::Keys;
 
-pub(super) const FILE: &str = "encryption.key";
+/// The value of `--kms-endpoint`: a provider, or none any more.
+#[derive(Clone, Debug)]
+pub struct Holder(Option<Kms>);
+
+impl std::str::FromStr for Holder {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Ok(Self(if text == "none" { None } else { Some(text.parse()?) }))
+    }
+}
 
 /// The flag that starts a server without its keys.
 const ACCEPT: &str = "--accept-unreadable-secrets";
@@ -19,7 +33,12 @@ const ACCEPT: &str = "--accept-unreadable-secrets";
 ///
 /// # Errors
 /// The file cannot be read or written, or a key is missing.
-pub(super) fn keyring(dir: &Path, store: &Store, accepts_lost: bool) -> Result<Keyring, Failure> {
+pub(super) fn keys(
+    dir: &Path,
+    store: &Store,
+    holder: Option<&Holder>,
+    accepts_lost: bool,
+) -> Result<Keys, Failure> {
     let path = dir.join(FILE);
     let is_missing = !path.exists();
     // Servers of a cluster share their keys. With a key of its own, this one would write Secrets that others cannot
@@ -35,17 +54,41 @@ pub(super) fn keyring(dir: &Path, store: &Store, accepts_lost: bool) -> Result<K
     {
         return Err(missing(&path, &why));
     }
-    let keyring = Keyring::load_or_create(&path, &mut SystemRandom)
-        .map_err(|error| data_dir::explained(dir, "cannot read the key that encrypts Secrets", &error))?;
-    let lost: Vec<(String, usize)> = needed.into_iter().filter(|(id, _)| !keyring.contains(id)).collect();
-    match unreadable(&lost) {
-        Some(why) if !accepts_lost => Err(missing(&path, &why)),
-        Some(why) => {
-            tracing::warn!("{why}; they can only be listed and deleted");
-            Ok(keyring)
-        }
-        None => Ok(keyring),
+    let keys =
+        Keys { dir: dir.to_owned(), keyring: Arc::new(load_or_create(dir, holder)?), store: store.clone() };
+    if let Err(failure) = keys.adopt() {
+        tracing::warn!(failure = failure.summary(), "cannot take over an encryption key");
     }
+    let lost: Vec<(String, usize)> =
+        needed.into_iter().filter(|(id, _)| !keys.keyring.contains(id)).collect();
+    match unreadable(&lost) {
+        Some(why) if !accepts_lost => return Err(missing(&path, &why)),
+        Some(why) => tracing::warn!("{why}; they can only be listed and deleted"),
+        None => {}
+    }
+    Ok(keys)
+}
+
+/// The file is written again if another provider is to hold the keys.
+fn load_or_create(dir: &Path, holder: Option<&Holder>) -> Result<Keyring, Failure> {
+    let wanted = holder.map(|holder| holder.0.clone());
+    let present = match std::fs::read_to_string(dir.join(FILE)) {
+        Ok(text) => Some(KeyFile::unlock(&text, wanted.iter().flatten().next())?),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        Err(error) => {
+            return Err(data_dir::explained(dir, "cannot read the key that encrypts Secrets", &error));
+        }
+    };
+    let before = present.as_ref().map(|file| file.kms.clone());
+    let kms = wanted.or(before.clone()).flatten();
+    let file = KeyFile {
+        kms,
+        keyring: present.map_or_else(|| Keyring::generate(&mut SystemRandom), |file| file.keyring),
+    };
+    if before.as_ref() != Some(&file.kms) {
+        file.write(dir)?;
+    }
+    Ok(file.keyring)
 }
 
 /// Says how many objects need keys.

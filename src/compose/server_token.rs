@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, RwLock};
 
 use access::pki::{AgentToken, JoinToken};
-use access::seal::{Bond, Keyring, SystemRandom};
+use access::seal::{Bond, SystemRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k8s::k8s_openapi::api::core::v1::Secret;
@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use super::{joining, write_private};
 use crate::failure::{Failure, Step};
+use crate::keys::file::KeyFile;
 
 /// The file with the token in the data directory of a server.
 pub(super) const FILE: &str = "join-token";
@@ -76,7 +77,7 @@ impl Accepted {
 
 /// The Secret with a token, encrypted with the key in the data directory of a server.
 pub(super) fn secret(token: &JoinToken, dir: &Path) -> Result<Value, Failure> {
-    let sealed = keyring(dir)?.seal(BOND, token.to_string().as_bytes(), &mut SystemRandom);
+    let sealed = KeyFile::read(dir)?.keyring.seal(BOND, token.to_string().as_bytes(), &mut SystemRandom);
     Ok(json!({
         "apiVersion": "v1", "kind": "Secret", "type": "kontiki/server-token",
         "metadata": {"name": NAME, "namespace": NAMESPACE},
@@ -106,12 +107,6 @@ fn opened(secret: &Secret, dir: &Path) -> Result<JoinToken, Failure> {
     const WHAT: &str = "cannot read the join token";
     let sealed =
         secret.data.as_ref().and_then(|data| data.get(KEY)).ok_or("the Secret has no token").step(WHAT)?;
-    let plain = keyring(dir)?.open(BOND, &sealed.0).step(WHAT)?;
+    let plain = KeyFile::read(dir)?.keyring.open(BOND, &sealed.0).step(WHAT)?;
     JoinToken::parse(&String::from_utf8_lossy(&plain)).ok_or("it is not a token").step(WHAT)
-}
-
-fn keyring(dir: &Path) -> Result<Keyring, Failure> {
-    let path = dir.join(super::sealing::FILE);
-    let text = std::fs::read(&path).step(&format!("cannot read {}", path.display()))?;
-    Keyring::parse(&text).ok_or("it contains no keys").step(&format!("cannot use {}", path.display()))
 }

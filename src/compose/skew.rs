@@ -29,6 +29,15 @@ pub(super) fn check(joining: Joining, server: &str, version: &str) -> Result<(),
     })
 }
 
+/// Whether this version can be that of the servers, beside a server or a node with another one.
+pub fn can_follow(version: &str, is_node: bool) -> bool {
+    if is_node {
+        fits(Joining::Node, version, VERSION).is_ok()
+    } else {
+        fits(Joining::Server, VERSION, version).is_ok()
+    }
+}
+
 /// Says why two versions do not fit, and what to do. A version that cannot be read is accepted.
 fn fits(joining: Joining, own: &str, theirs: &str) -> Result<(), (&'static str, String)> {
     let (Some(own), Some(server)) = (minor(own), minor(theirs)) else { return Ok(()) };

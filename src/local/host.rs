@@ -54,6 +54,8 @@ pub struct HostProcess {
     node_monitor_grace_period: jiff::SignedDuration,
     #[arg(long, env = "KONTIKI_INGRESS_ACCESS_LOG")]
     ingress_access_log: bool,
+    #[arg(long, env = "KONTIKI_KMS_ENDPOINT")]
+    kms_endpoint: Option<compose::Holder>,
 }
 
 /// What the host's process reports to `create` and `start`, one JSON value per line.
@@ -131,6 +133,7 @@ impl HostProcess {
             access: compose::Access::default(),
             administrator: compose::Administrator::Privileged,
             accept_unreadable_secrets: false,
+            extras: compose::Extras { holder: self.kms_endpoint.clone(), ..compose::Extras::default() },
             scheduler: self
                 .scheduler_config
                 .as_deref()

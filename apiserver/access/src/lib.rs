@@ -13,7 +13,7 @@ pub mod bootstrap;
 mod chain;
 pub mod node;
 pub mod pki;
-mod private_file;
+pub mod private_file;
 pub mod rbac;
 pub mod seal;
 pub mod text_file;

@@ -7,7 +7,7 @@ use std::path::Path;
 
 /// Writes a file with mode 0600. A reader sees either the old or the new content, even after a power failure: the
 /// content is written to a temporary file, which is synced and renamed, and then the directory is synced.
-pub(crate) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
+pub fn write(path: &Path, content: &[u8]) -> io::Result<()> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     let mut temporary = path.as_os_str().to_owned();

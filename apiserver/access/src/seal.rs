@@ -11,14 +11,14 @@
 //! Random nonces are safe for 2^32 encryptions with one key. The key file has one line per key, `ID BASE64`. The first
 //! key encrypts; all keys decrypt.
 
-use std::path::{Path, PathBuf};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::pki::hex;
-use crate::private_file;
 
 const MAGIC: &[u8] = b"kseal1:";
 const KEY_LEN: usize = 32;
@@ -47,21 +47,6 @@ impl Random for SystemRandom {
 /// The reason why an object was not encrypted or decrypted.
 #[derive(Debug, thiserror::Error)]
 pub enum SealError {
-    /// The key file cannot be read or written.
-    #[error("cannot access {}", path.display())]
-    File {
-        /// Path of the key file.
-        path: PathBuf,
-        /// Error of the operating system.
-        #[source]
-        source: std::io::Error,
-    },
-    /// The key file has another format.
-    #[error("no encryption keys in {}", path.display())]
-    Malformed {
-        /// Path of the key file.
-        path: PathBuf,
-    },
     /// The bytes are not an encrypted object.
     #[error("not a sealed object")]
     NotSealed,
@@ -111,31 +96,16 @@ impl Key {
     }
 }
 
-/// The encryption keys.
+/// The encryption keys. They can be replaced while they are in use.
 pub struct Keyring {
     /// Never empty. The first key encrypts.
-    keys: Vec<Key>,
+    keys: RwLock<Vec<Key>>,
 }
 
 impl Keyring {
     /// Returns a keyring with one new key.
     pub fn generate(random: &mut dyn Random) -> Keyring {
-        Keyring { keys: vec![new_key(random)] }
-    }
-
-    /// Reads the keyring from `path`. If there is no such file, creates a keyring and writes it with mode 0600.
-    pub fn load_or_create(path: &Path, random: &mut dyn Random) -> Result<Keyring, SealError> {
-        let access = |source| SealError::File { path: path.to_owned(), source };
-        match private_file::read(path).map_err(access)? {
-            Some(content) => {
-                Keyring::parse(&content).ok_or_else(|| SealError::Malformed { path: path.to_owned() })
-            }
-            None => {
-                let keyring = Keyring::generate(random);
-                private_file::write(path, keyring.to_text().as_bytes()).map_err(access)?;
-                Ok(keyring)
-            }
-        }
+        Keyring { keys: vec![new_key(random)].into() }
     }
 
     /// Reads a keyring from the text that [`Keyring::to_text`] returns. Joining servers receive it in this form.
@@ -143,32 +113,51 @@ impl Keyring {
         let text = std::str::from_utf8(content).ok()?;
         let keys: Option<Vec<Key>> =
             text.lines().filter(|line| !line.trim().is_empty()).map(parse_key).collect();
-        keys.filter(|keys| !keys.is_empty()).map(|keys| Keyring { keys })
+        keys.filter(|keys| !keys.is_empty()).map(|keys| Keyring { keys: keys.into() })
     }
 
     /// Returns the content of the key file.
     pub fn to_text(&self) -> String {
-        self.keys.iter().map(|key| format!("{} {}\n", key.id, STANDARD.encode(key.secret))).collect()
+        self.keys().iter().map(|key| format!("{} {}\n", key.id, STANDARD.encode(key.secret))).collect()
     }
 
-    /// Adds a new key, which encrypts from now on. The other keys still decrypt.
-    pub fn rotate(&mut self, random: &mut dyn Random) {
-        self.keys.insert(0, new_key(random));
+    /// Uses the keys of another keyring from now on.
+    pub fn replace(&self, other: Keyring) {
+        let keys = other.keys.into_inner().unwrap_or_else(PoisonError::into_inner);
+        *self.keys.write().unwrap_or_else(PoisonError::into_inner) = keys;
     }
 
-    /// Returns the id of the key that encrypts. It is stored with the object.
-    pub fn current(&self) -> &str {
-        &self.keys[0].id
+    /// Returns the id of the key that encrypts.
+    pub fn current(&self) -> String {
+        self.keys()[0].id.clone()
+    }
+
+    /// Returns the id of the key that has encrypted an object. It is stored with the object.
+    pub fn id_of(envelope: &[u8]) -> Option<&str> {
+        let id = envelope.strip_prefix(MAGIC)?.split(|byte| *byte == b':').next()?;
+        std::str::from_utf8(id).ok()
+    }
+
+    /// Returns a keyring whose only key is derived from another secret.
+    pub fn derived(secret: &[u8], purpose: &str) -> Keyring {
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), purpose.as_bytes());
+        let secret = tag.as_ref().try_into().expect("SHA-256 has the length of a key");
+        Keyring { keys: vec![Key::new("derived".to_owned(), secret)].into() }
+    }
+
+    fn keys(&self) -> RwLockReadGuard<'_, Vec<Key>> {
+        self.keys.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether the keyring contains a key.
     pub fn contains(&self, id: &str) -> bool {
-        self.keys.iter().any(|key| key.id == id)
+        self.keys().iter().any(|key| key.id == id)
     }
 
     /// Encrypts an object.
     pub fn seal(&self, bond: Bond<'_>, plain: &[u8], random: &mut dyn Random) -> Vec<u8> {
-        let key = &self.keys[0];
+        let keys = self.keys();
+        let key = &keys[0];
         let mut nonce = [0; NONCE_LEN];
         random.fill(&mut nonce);
         let mut sealed = plain.to_vec();
@@ -189,7 +178,8 @@ impl Keyring {
         let (id, rest) = (&rest[..colon], &rest[colon + 1..]);
         let id = std::str::from_utf8(id).map_err(|_| SealError::NotSealed)?;
         let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>().ok_or(SealError::NotSealed)?;
-        let key = self.keys.iter().find(|key| key.id == id);
+        let keys = self.keys();
+        let key = keys.iter().find(|key| key.id == id);
         let key = key.ok_or_else(|| SealError::UnknownKey { id: id.to_owned() })?;
         let mut plain = sealed.to_vec();
         let opened = key
@@ -259,22 +249,20 @@ mod tests {
 
     #[test]
     fn old_keys_remain_after_a_restart_and_after_a_rotation() {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let path = directory.path().join("encryption.key");
         let mut random = counter();
-        let first = Keyring::load_or_create(&path, &mut random).expect("made");
+        let first = Keyring::generate(&mut random);
         let sealed = first.seal(BOND, b"x", &mut random);
-        let mut again = Keyring::load_or_create(&path, &mut random).expect("read");
+        let again = Keyring::parse(first.to_text().as_bytes()).expect("read");
         assert_eq!(again.current(), first.current());
-        again.rotate(&mut random);
+        let rotated = Keyring::generate(&mut random).to_text() + &first.to_text();
+        again.replace(Keyring::parse(rotated.as_bytes()).expect("two keys"));
         assert_ne!(again.current(), first.current());
-        assert!(again.contains(first.current()));
-        assert!(!first.contains(again.current()));
+        assert!(again.contains(&first.current()));
+        assert!(!first.contains(&again.current()));
         assert_eq!(again.open(BOND, &sealed).expect("opens"), b"x");
         let other = Keyring::generate(&mut random);
         assert!(matches!(other.open(BOND, &sealed), Err(SealError::UnknownKey { .. })));
-
-        std::fs::write(&path, "nonsense").expect("written");
-        assert!(matches!(Keyring::load_or_create(&path, &mut random), Err(SealError::Malformed { .. })));
+        assert_eq!(Keyring::id_of(&sealed), Some(&*first.current()));
+        assert!(Keyring::parse(b"nonsense").is_none());
     }
 }

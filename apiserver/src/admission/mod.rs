@@ -46,6 +46,7 @@ mod selectors;
 mod service_account;
 pub(crate) mod service_addresses;
 pub(crate) mod service_allocation;
+mod settings;
 mod storage_class;
 mod storage_protection;
 mod taint_nodes;
@@ -111,6 +112,7 @@ impl<'a> Subject<'a> {
         let server = &context.server;
         let cluster = Cluster {
             store: &server.store,
+            staging: context.staging.as_deref(),
             codec: &server.codec,
             catalog: &context.catalog,
             seams: &server.seams,
@@ -143,7 +145,7 @@ impl<'a> Subject<'a> {
             target: self.target(),
             name: &self.context.info.path_name,
             user: &self.context.user,
-            dry_run: self.dry_run,
+            dry_run: self.dry_run || self.context.staging.as_ref().is_some_and(|staging| staging.dry_run),
             options: options::of(self),
             notes,
             plugins,
@@ -173,13 +175,14 @@ pub(crate) async fn ask_to_mutate(
     let sub = Subresource::parse(sub).unwrap_or(Subresource::None);
     let plugins = |object: &mut Tree| {
         // The effects are dropped: the pinned phase runs again on the view that the write is decided on.
-        let (view, mut effects) = (context.server.store.view(), Effects::default());
+        let (view, mut effects) = (subject.target().cluster.view(), Effects::default());
         let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
         mutate(&mut review, object, old)
     };
     plugins(&mut object)?;
     let notes = Notes::default();
     // Boxed, so that what few writes need is not part of every write's future.
+    let _span = context.span("mutating admission");
     let asked =
         Box::pin(async { tries.mutate(&reviewers, &subject.write(&notes, &plugins), object, old).await });
     let outcome = asked.await;
@@ -199,6 +202,7 @@ pub(crate) async fn ask_to_validate(
         return Ok(());
     }
     let notes = Notes::default();
+    let _span = subject.context.span("validating admission");
     let asked = Box::pin(async {
         tries.validate(&reviewers, &subject.write(&notes, &|_| Ok(())), object, old).await
     });
@@ -323,6 +327,7 @@ pub(crate) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
     certificates::validate(review, object, old)?;
     role_escalation::validate(review, object, old)?;
     policy::validate_params(review, object, old)?;
+    settings::validate(review, object)?;
     resource_quota::validate(review, object, old)
 }
 

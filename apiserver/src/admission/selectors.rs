@@ -36,7 +36,7 @@ impl Selectors {
             let current = if object.is_null() { old } else { Some(object) };
             return Ok(current.is_some_and(|namespace| self.namespaces.matches_object(namespace)));
         }
-        let view = target.cluster.store.view();
+        let view = target.cluster.view();
         let Some(namespace) = view.find("namespaces", "", target.namespace) else {
             return Err(ApiError::not_found(&GroupResource::new("", "namespaces"), target.namespace));
         };

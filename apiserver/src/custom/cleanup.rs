@@ -99,6 +99,7 @@ async fn delete_objects(server: &State, name: &str, definition: &Tree) {
             preconditions: vec![Precondition::AtRevision(key, entry.revision)],
             operations: vec![operation],
             fence: server.store.term(),
+            origin: server.origin("delete"),
         };
         // An object that was changed meanwhile is deleted by the next look.
         if let Err(error) = server.store.propose(transaction).await {

@@ -53,6 +53,7 @@ pub(crate) async fn write(server: &State, kind: &Kind, entry: &Entry, old: &Tree
         preconditions: vec![Precondition::AtRevision(key.clone(), entry.revision)],
         operations: vec![operation],
         fence: server.store.term(),
+        origin: server.origin("update status"),
     };
     match server.store.propose(transaction).await {
         Ok(Outcome::Applied { .. }) => true,

@@ -99,3 +99,10 @@ pub(crate) fn failure(error: &ApiError, accept: &str) -> Reply {
     }
     reply
 }
+
+/// The text in a header `Warning`.
+pub(crate) fn warning_text(header: &HeaderValue) -> String {
+    let quoted =
+        header.as_bytes().strip_prefix(b"299 - ").and_then(|quoted| serde_json::from_slice(quoted).ok());
+    quoted.unwrap_or_else(|| String::from_utf8_lossy(header.as_bytes()).into_owned())
+}

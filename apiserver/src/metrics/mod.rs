@@ -2,11 +2,13 @@
 //! lookup. [`pages`] has one page for each component of the process, with what its client has counted
 //! ([`clients`]).
 
+pub(crate) mod activity;
 pub(crate) mod admission;
 mod clients;
 mod flow;
 mod pages;
 mod process;
+mod store;
 mod text;
 
 pub(crate) use clients::{Clients, Counted, Counts};
@@ -202,6 +204,7 @@ pub(crate) struct Metrics {
     /// The clients in this process.
     pub(crate) clients: Clients,
     pub(crate) admission: admission::Counters,
+    pub(crate) activity: activity::Activity,
 }
 
 impl Default for Metrics {
@@ -213,6 +216,7 @@ impl Default for Metrics {
             certificates: Histogram::new(&LIFETIMES),
             clients: Clients::default(),
             admission: admission::Counters::default(),
+            activity: activity::Activity::default(),
         }
     }
 }

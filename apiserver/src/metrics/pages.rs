@@ -23,6 +23,10 @@ pub(crate) fn page(server: &State, component: &str) -> Option<String> {
             audit: server.config.audit.as_ref(),
         };
         text::write(&sources, &mut out);
+        let now = crate::clock::now(&server.seams);
+        super::store::write(&server.store, server.settings.load().memory_bytes_max, now, &mut out);
+        server.metrics.activity.write(now, &mut out);
+        server.config.host.iter().for_each(|host| host.metrics(&mut out));
     } else {
         let write = server.config.component_metrics.as_ref()?;
         write(component, &mut out).then_some(())?;

@@ -136,10 +136,6 @@ fn store(store: &Store, catalog: &Catalog, out: &mut Text) {
         let labels = format!("resource=\"{}\"", kind.stored_as);
         out.sample("apiserver_storage_objects", &labels, view.count(&kind.stored_as, None));
     }
-    out.family("kontiki_raft_is_leader", "gauge", "Whether this server is the leader.");
-    out.sample("kontiki_raft_is_leader", "", u8::from(store.term().is_some()));
-    out.family("kontiki_store_revision", "gauge", "Newest revision on this server.");
-    out.sample("kontiki_store_revision", "", view.revision());
 }
 
 fn audit(audit: &Audit, out: &mut Text) {

@@ -9,10 +9,12 @@ use crate::encoding::negotiate;
 use crate::encoding::negotiate::Format;
 use crate::encoding::reply::Reply;
 use crate::flow::{Flows, Granted, Watched};
+use crate::metrics::activity::Client;
 use crate::metrics::{Labels, Took};
 use crate::request::info::RequestInfo;
 use crate::request::query::Query;
 use crate::state::State;
+use crate::traces::Trace;
 use access::{UserInfo, rbac};
 use axum::body::Body;
 use bytes::Bytes;
@@ -26,6 +28,7 @@ use schema::Tree;
 use std::io::Read as _;
 use std::net::{IpAddr, Ipv6Addr};
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -66,6 +69,9 @@ pub(crate) struct Record {
     flows: Option<Arc<Flows>>,
     /// Counts the request as a watch until it ends.
     watched: Option<Watched>,
+    /// The sender, and whether it asks for a list.
+    client: Option<(Arc<Client>, bool)>,
+    traced: Option<(Arc<Trace>, Arc<RequestInfo>, Arc<UserInfo>)>,
 }
 
 impl Record {
@@ -85,6 +91,8 @@ impl Record {
             granted: None,
             flows: None,
             watched: None,
+            client: None,
+            traced: None,
         }
     }
 
@@ -111,6 +119,8 @@ impl Record {
         headers: &HeaderMap,
         peer: Option<IpAddr>,
     ) {
+        let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+        self.client = Some((self.server.metrics.activity.client(&user.name, agent), info.verb == "list"));
         let Some(audit) = &self.server.config.audit else { return };
         self.draft = audit.begin(Arrival {
             audit_id: self.audit_id.clone(),
@@ -121,6 +131,15 @@ impl Record {
             user_agent: headers.get(USER_AGENT).cloned(),
             at: crate::clock::now(&self.server.seams),
         });
+    }
+
+    pub(crate) fn audit_id(&self) -> &HeaderValue {
+        &self.audit_id
+    }
+
+    /// Sends a trace with the response.
+    pub(crate) fn set_trace(&mut self, trace: &Arc<Trace>, info: &Arc<RequestInfo>, user: &Arc<UserInfo>) {
+        self.traced = Some((trace.clone(), info.clone(), user.clone()));
     }
 
     /// Records that the request is made in the name of `user`.
@@ -195,7 +214,9 @@ impl Record {
             let whole = self.server.seams.clock.now().saturating_sub(self.began);
             let took = Took { whole, waited: self.waited };
             self.server.metrics.answered(labels, code, (!self.is_stream).then_some(took));
+            reply = self.charge(reply, whole);
         }
+        self.send_trace(code);
         if let (Some(draft), Some(Named(key))) = (&mut self.draft, reply.extensions().get()) {
             draft.set_name(key);
         }
@@ -223,6 +244,40 @@ impl Record {
             return reply.map(|body| Body::new(Held { body, _kept: granted }));
         }
         reply
+    }
+
+    /// Counts the request for its client. A list of unknown length is counted while it is sent.
+    fn charge(&mut self, reply: Reply, took: Duration) -> Reply {
+        let Some((client, is_list)) = self.client.take() else { return reply };
+        client.answered(reply.status().as_u16(), took, is_list);
+        if !is_list {
+            return reply;
+        }
+        let count = move |bytes| client.list_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if let Some(bytes) = reply.body().size_hint().exact() {
+            count(bytes);
+            return reply;
+        }
+        let counted = move |frame: Frame<Bytes>| {
+            count(frame.data_ref().map_or(0, |data| data.len() as u64));
+            frame
+        };
+        reply.map(|body| Body::new(body.map_frame(counted)))
+    }
+
+    fn send_trace(&self, code: u16) {
+        let config = &self.server.config;
+        if let (Some((trace, info, user)), Some(collector)) = (&self.traced, &config.collector) {
+            let id = self.audit_id.to_str().unwrap_or_default();
+            let attributes = [("url.path", &*info.path), ("user.name", &user.name), ("audit-id", id)];
+            collector.send(
+                trace,
+                format!("{} {}", info.verb, info.resource).trim_end(),
+                code,
+                &attributes,
+                &config.hostname,
+            );
+        }
     }
 
     fn write_event(&self, stage: Stage, code: u16, status: Option<&Tree>, response: Option<&Tree>) {

@@ -23,14 +23,19 @@ const SNIPPET: usize = 30;
 
 /// Reads a request body. Fails if it is larger than [`BYTES_MAX`].
 pub(crate) async fn read(body: Body) -> ApiResult<Bytes> {
+    read_within(body, BYTES_MAX).await
+}
+
+/// Reads a request body of at most this size.
+pub(crate) async fn read_within(body: Body, bytes_max: usize) -> ApiResult<Bytes> {
     // Most requests have no body.
     if http_body::Body::is_end_stream(&body) {
         return Ok(Bytes::new());
     }
-    match Limited::new(body, BYTES_MAX).collect().await {
+    match Limited::new(body, bytes_max).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => {
-            Err(ApiError::TooLarge(format!("Request entity too large: limit is {BYTES_MAX}")))
+            Err(ApiError::TooLarge(format!("Request entity too large: limit is {bytes_max}")))
         }
         Err(error) => Err(ApiError::BadRequest(format!("unable to read the request body: {error}"))),
     }

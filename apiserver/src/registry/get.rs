@@ -5,6 +5,7 @@ use crate::catalog::Kind;
 use crate::context::Context;
 use crate::custom::conversion;
 use crate::encoding::reply::Reply;
+use crate::history;
 use crate::request::query::parse_uint;
 use crate::status::{ApiError, ApiResult};
 use crate::storage::codec::Content;
@@ -15,8 +16,11 @@ use std::sync::Arc;
 /// Responds with the object in the request path.
 pub(super) async fn get(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply> {
     let accepted = context.accept_object()?;
-    let view = view(context).await?;
     let name = &context.info.path_name;
+    let view = match context.query.first("at") {
+        None => view(context).await?,
+        Some(_) => history::view(context, &kind.stored_as, Some(context.namespace()), Some(name)).await?,
+    };
     let entry = view
         .find(&kind.stored_as, context.namespace(), name)
         .ok_or_else(|| ApiError::not_found(&kind.group_resource, name))?;

@@ -9,6 +9,7 @@ use crate::custom::conversion;
 use crate::encoding::negotiate::{Offer, Shape};
 use crate::encoding::render::ListMeta;
 use crate::encoding::reply::Reply;
+use crate::history;
 use crate::registry::chunks;
 use crate::request::options::{ListOptions, Match};
 use crate::request::query::parse_uint;
@@ -213,6 +214,10 @@ fn resume_token(options: &ListOptions) -> ApiResult<Option<Token>> {
 /// The store view for a list, and whether `limit` applies.
 async fn view(context: &Context, selection: &Selection, token: Option<&Token>) -> ApiResult<(View, bool)> {
     let options = &selection.options;
+    if context.query.first("at").is_some() {
+        let (namespace, name) = (selection.namespace.as_deref(), selection.name.as_deref());
+        return Ok((history::view(context, &selection.resource, namespace, name).await?, false));
+    }
     if let Some(token) = token {
         return Ok((resumed_view(context, token).await?, options.revision.is_empty()));
     }

@@ -19,6 +19,7 @@ mod pods;
 pub(crate) mod propose;
 mod resume;
 pub(crate) mod reviews;
+mod room;
 pub(crate) mod route;
 mod scale;
 pub(crate) mod socket;
@@ -26,7 +27,7 @@ mod token;
 mod update;
 mod watch;
 
-pub(crate) use body::{decode as decode_body, read as read_body};
+pub(crate) use body::{decode as decode_body, read as read_body, read_within};
 pub(crate) use create::{check_namespace, create_tree};
 pub(crate) use managed::on_create as record_creator;
 pub(crate) use resume::Token;
@@ -36,6 +37,7 @@ use crate::context::Context;
 use crate::encoding::negotiate::{Accepted, Offer, Shape};
 use crate::encoding::render::{Include, Renderer};
 use crate::encoding::reply::Reply;
+use crate::history;
 use crate::record::Named;
 use crate::status::ApiResult;
 use crate::storage::codec::Content;
@@ -71,6 +73,10 @@ pub(crate) async fn serve(
     if kind.resource.plural == components::PLURAL && kind.resource.group.is_empty() {
         return components::serve(context, kind, target.verb);
     }
+    history::check_query(
+        context,
+        matches!(target.verb, Verb::Get | Verb::List) && target.sub != Subresource::Scale,
+    )?;
     // Each handler is boxed; otherwise the future of a GET would be as large as that of the largest handler.
     let answer: BoxFuture<'_, ApiResult<Reply>> = match (target.verb, target.sub) {
         (Verb::Get, Subresource::Scale) => Box::pin(scale::get(context, kind)),
@@ -79,6 +85,9 @@ pub(crate) async fn serve(
         (Verb::Create, Subresource::Binding) => Box::pin(pods::bind(context, kind, bytes)),
         (Verb::Create, Subresource::Eviction) => Box::pin(pods::evict(context, kind, bytes)),
         (Verb::Create, Subresource::Token) => Box::pin(token::create(context, kind, bytes)),
+        (Verb::Get, _) if context.query.first("history").is_some() => {
+            Box::pin(history::report(context, kind))
+        }
         (Verb::Get, _) => Box::pin(get::get(context, kind)),
         (Verb::List, _) => Box::pin(list::list(context, kind)),
         (Verb::Watch, _) => Box::pin(watch::watch(context, kind)),

@@ -1,5 +1,6 @@
 //! Reads with consistency guarantees and writes with preconditions, with store errors mapped to API errors.
 
+use super::room;
 use crate::context::Context;
 use crate::status::{ApiError, ApiResult};
 use mvcc::{Entry, Operation, Outcome, Precondition, Revision, Transaction, View};
@@ -20,6 +21,10 @@ const WAIT_SECONDS_MAX: u64 = 3;
 
 /// Returns a view that contains all acknowledged writes.
 pub(crate) async fn linearizable(context: &Context) -> ApiResult<View> {
+    if let Some(staging) = &context.staging {
+        return Ok(staging.view());
+    }
+    let _span = context.span("confirm the read");
     context.server.store.linearizable().await.map_err(|error| read_error(&error))
 }
 
@@ -57,15 +62,22 @@ pub(crate) async fn propose(
     preconditions: Vec<Precondition>,
     operations: Vec<Operation>,
 ) -> ApiResult<Proposed> {
-    if let (Some(shortage), Some(main)) = (context.server.store.refuses_growth(), operations.last())
-        && !is_urgent(context, main)
-    {
-        let text =
-            format!("{shortage}: only deletions, leases and the status of nodes and pods can be written");
-        return Err(ApiError::Unavailable(text));
-    }
-    let transaction = Transaction { preconditions, operations, fence: context.fence };
-    match context.server.store.propose(transaction).await {
+    let outcome = match &context.staging {
+        Some(staging) => {
+            Ok(staging.stage(Transaction { preconditions, operations, ..Transaction::default() }))
+        }
+        None => {
+            room::check(context, &operations)?;
+            let origin = Arc::new(context.origin());
+            if let Some(main) = operations.last() {
+                context.server.metrics.activity.written(&main.key().resource, &origin.client);
+            }
+            let _span = context.span("replicate");
+            let (fence, origin) = (context.fence, Some(origin));
+            context.server.store.propose(Transaction { preconditions, operations, fence, origin }).await
+        }
+    };
+    match outcome {
         Ok(Outcome::Applied { entries, last, .. }) => Ok(Proposed::Applied(entries, last)),
         Ok(Outcome::Refused { precondition: mvcc::REFUSED_BY_FENCE, .. }) => {
             Err(ApiError::Unavailable("the client is no longer the leader in its term".into()))
@@ -78,20 +90,5 @@ pub(crate) async fn propose(
             Err(ApiError::Timeout("request did not complete within the allotted timeout".into()))
         }
         Err(error) => Err(ApiError::Unavailable(error.to_string())),
-    }
-}
-
-/// Whether a write is accepted although the disk is full. Deletions free space, and writes to an object that is being
-/// deleted complete its deletion. Leases keep the nodes and the leaders of components. A node reports an eviction, which
-/// also frees space, in the status of the pod.
-fn is_urgent(context: &Context, operation: &Operation) -> bool {
-    let object = match operation {
-        Operation::Delete(_) => return true,
-        Operation::Put(object) => object,
-    };
-    match &*object.key.resource {
-        "leases" => true,
-        "nodes" | "pods" if context.info.subresource == "status" => true,
-        _ => context.server.codec.deleted(object).is_ok_and(|deleted| deleted.is_some()),
     }
 }

@@ -50,7 +50,8 @@ pub(super) async fn create(context: &Context, kind: &Arc<Kind>, bytes: Bytes) ->
     let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
     admission::mutate(&mut review, &mut wanted, None)?;
     let (id, audiences) = (clock::uid(&context.server.seams), [DEFAULT_ISSUER.to_owned()]);
-    let terms = Terms { issuer: DEFAULT_ISSUER, audiences: &audiences, now: context.now, id: &id };
+    let extends = context.server.settings.load().extends_tokens;
+    let terms = Terms { issuer: DEFAULT_ISSUER, audiences: &audiences, now: context.now, id: &id, extends };
     request::prepare(&mut wanted, &account, &terms).map_err(refused)?;
     let grant = request::grant(&wanted, &account, &objects, &terms).map_err(refused)?;
     let token = if options.dry_run { String::new() } else { key.sign(&grant.claims) };

@@ -79,9 +79,7 @@ pub(super) fn check_may_create(context: &Context, kind: &Kind, sub: &str) -> Api
             .in_namespace(&context.info.namespace)
             .named(&context.info.path_name)
             .subresource(sub);
-    let permissions = context.server.permissions();
-    permissions.authorizer().check(&context.user, &attributes)?;
-    Ok(())
+    context.check(&attributes)
 }
 
 /// Checks that the name in the body is that in the path.

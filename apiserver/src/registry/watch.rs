@@ -11,6 +11,7 @@ use crate::custom::conversion;
 use crate::encoding::frames::{FrameKey, TableFrame};
 use crate::encoding::negotiate::{Accepted, Format, Offer, Shape};
 use crate::encoding::reply::Reply;
+use crate::metrics::activity::{Cut, Watch};
 use crate::request::options::ListOptions;
 use crate::status::{ApiError, ApiResult};
 use crate::storage::codec::Content;
@@ -20,6 +21,7 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use mvcc::{Change, ChangeKind, Entry, Interest, Key, Revision, View};
 use raft_store::{WatchEnd, Watcher};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -45,6 +47,7 @@ pub(super) async fn watch(context: &Context, kind: &Arc<Kind>) -> ApiResult<Repl
     let start = start(context, &selection).await?;
     let (sender, receiver) = mpsc::channel(FRAMES_MAX);
     let stream = Stream {
+        reported: reported(context, &sender),
         context: context.clone(),
         kind: kind.clone(),
         accepted,
@@ -67,6 +70,20 @@ pub(super) async fn watch(context: &Context, kind: &Arc<Kind>) -> ApiResult<Repl
     };
     reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media));
     Ok(reply)
+}
+
+fn reported(context: &Context, sender: &mpsc::Sender<Result<Bytes, std::convert::Infallible>>) -> Arc<Watch> {
+    let parts =
+        [&*context.info.path, context.query.text("labelSelector"), context.query.text("fieldSelector")];
+    let activity = &context.server.metrics.activity;
+    activity.watching(Watch {
+        client: activity.client(&context.user.name, context.header(http::header::USER_AGENT)),
+        target: parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" "),
+        began: context.now,
+        queue: sender.downgrade(),
+        event_bytes: 0.into(),
+        blocked_ms: 0.into(),
+    })
 }
 
 fn timeout(context: &Context, requested: Option<i64>) -> Duration {
@@ -117,6 +134,7 @@ struct Stream {
     accepted: Accepted,
     selection: Selection,
     sender: mpsc::Sender<Result<Bytes, std::convert::Infallible>>,
+    reported: Arc<Watch>,
     deadline: Instant,
     /// Whether no event has been sent yet. Only the first Table has column definitions.
     first: bool,
@@ -269,8 +287,7 @@ impl Stream {
                             self.send_change(change).await?;
                         }
                     }
-                    Err(WatchEnd::Gone { resume, oldest }) => return self.fail(&too_old(resume, oldest)).await,
-                    Err(WatchEnd::Lagged { .. } | WatchEnd::Stopped) => return Err(Ended),
+                    Err(end) => return self.end(end).await,
                 },
                 _ = bookmark.tick(), if self.selection.options.bookmarks => self.send_bookmark(watcher.progress(), false).await?,
                 () = tokio::time::sleep_until(last_bookmark), if !sent_last => {
@@ -282,6 +299,19 @@ impl Stream {
                 () = stopping.cancelled() => return Err(Ended),
             }
         }
+    }
+
+    async fn end(&mut self, end: WatchEnd) -> Result<(), Ended> {
+        let activity = &self.context.server.metrics.activity;
+        match end {
+            WatchEnd::Gone { resume, oldest } => {
+                activity.cut(&self.reported, Cut::Compacted);
+                return self.fail(&too_old(resume, oldest)).await;
+            }
+            WatchEnd::Lagged { .. } => activity.cut(&self.reported, Cut::Slow),
+            WatchEnd::Stopped => {}
+        }
+        Err(Ended)
     }
 
     async fn send_change(&mut self, change: &Change) -> Result<(), Ended> {
@@ -365,10 +395,18 @@ impl Stream {
             Err(error) => crate::encoding::render::error_event(&error, self.accepted),
         };
         self.first = false;
-        tokio::select! {
+        self.reported.event_bytes.store(frame.len() as u64, Relaxed);
+        if self.sender.capacity() == 0 {
+            self.reported
+                .blocked_ms
+                .store(crate::clock::now(&self.context.server.seams).as_millisecond(), Relaxed);
+        }
+        let sent = tokio::select! {
             sent = self.sender.send(Ok(frame)) => sent.map_err(|_| Ended),
             () = tokio::time::sleep_until(self.deadline) => Err(Ended),
-        }
+        };
+        self.reported.blocked_ms.store(0, Relaxed);
+        sent
     }
 }
 

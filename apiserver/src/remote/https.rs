@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
-use http::{Method, Request, Response, StatusCode, Uri};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
@@ -63,6 +63,8 @@ pub(crate) struct Https {
     idle: Option<Arc<Mutex<Vec<Idle>>>>,
     /// Size limit of an answer.
     answer_max: usize,
+    /// Headers of every request. They replace those with the same name.
+    headers: HeaderMap,
 }
 
 /// A connection without a request, and its address.
@@ -112,6 +114,7 @@ impl Credential {
 /// An answer.
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
 }
 
@@ -135,6 +138,7 @@ impl Https {
             server_name: None,
             idle: None,
             answer_max: ANSWER_BYTES_MAX,
+            headers: HeaderMap::new(),
         })
     }
 
@@ -146,6 +150,10 @@ impl Https {
     /// Keeps connections open for the next requests.
     pub(crate) fn keeping_connections(self) -> Self {
         Self { idle: Some(Arc::default()), ..self }
+    }
+
+    pub(crate) fn with_headers(self, headers: HeaderMap) -> Self {
+        Self { headers, ..self }
     }
 
     /// Accepts answers of this size in bytes.
@@ -223,13 +231,14 @@ impl Https {
         if let Some(credential) = &self.credential {
             request = request.header(AUTHORIZATION, credential.value().await?);
         }
-        let request = request.body(Full::new(body)).map_err(|error| failed(&error))?;
+        let mut request = request.body(Full::new(body)).map_err(|error| failed(&error))?;
+        request.headers_mut().extend(self.headers.clone());
         let (sender, answer) = self.send(&address, host, request).await?;
-        let status = answer.status();
-        let body = Limited::new(answer.into_body(), self.answer_max).collect().await;
+        let (head, body) = answer.into_parts();
+        let body = Limited::new(body, self.answer_max).collect().await;
         let body = body.map_err(|error| failed(&error))?.to_bytes();
         self.keep(address, sender);
-        Ok(Answer { status, body })
+        Ok(Answer { status: head.status, headers: head.headers, body })
     }
 
     /// Sends the request on an open connection. If the server has closed it meanwhile, the next one is used, and a new

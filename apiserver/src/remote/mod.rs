@@ -3,6 +3,7 @@
 
 mod agents;
 mod backend;
+mod client;
 mod front_proxy;
 mod https;
 mod kubeconfig;
@@ -13,6 +14,7 @@ mod webhook;
 pub(crate) use agents::Agents;
 pub use agents::Kubelet;
 pub(crate) use backend::Backend;
+pub use client::Client;
 pub(crate) use front_proxy::{FrontProxy, NAME as FRONT_PROXY_NAME};
 pub(crate) use https::{ANSWER_BYTES_MAX, Https, HttpsError};
 pub(crate) use kubeconfig::{Remote, read};

@@ -35,6 +35,8 @@ pub struct RequestInfo {
     pub rest: Vec<String>,
     /// Whether the deprecated `/watch/` prefix was used.
     pub watch_prefix: bool,
+    /// Whether the request asks for the stream of reports about the store.
+    pub is_report_stream: bool,
 }
 
 /// Subresources of a Namespace, which follow its name directly.
@@ -55,6 +57,7 @@ pub fn parse(method: &str, path: &str, query: &Query) -> RequestInfo {
             info.version = (*version).to_owned();
             rest
         }
+        ["kontiki", "v1", "store"] => return RequestInfo { is_report_stream: query.flag("watch"), ..info },
         _ => return info,
     };
     info.prefix = parts[0].to_owned();
@@ -135,6 +138,7 @@ impl RequestInfo {
     pub fn is_long_running(&self) -> bool {
         matches!(self.verb.as_str(), "watch" | "proxy")
             || matches!(self.subresource.as_str(), "attach" | "exec" | "proxy" | "log" | "portforward")
+            || self.is_report_stream
     }
 }
 

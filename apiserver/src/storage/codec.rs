@@ -9,15 +9,17 @@ use crate::status::{ApiError, ApiResult, Cause};
 use crate::storage::empties;
 use crate::storage::exact;
 use access::seal::{Bond, Keyring, SystemRandom};
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use jiff::Timestamp;
 use mvcc::{Entry, Key, Object, Revision};
 use schema::Tree;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::json;
 use std::borrow::Cow;
 use std::cell::RefCell;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::convert::Infallible;
 use std::io::Write as _;
 use std::sync::Arc;
@@ -32,6 +34,8 @@ const REVISION_MAX: usize = "\"resourceVersion\":\"18446744073709551615\",".len(
 #[derive(Clone)]
 pub struct Codec {
     keyring: Option<Arc<Keyring>>,
+    /// The resources that are encrypted besides Secrets.
+    encrypted: Arc<ArcSwap<BTreeSet<String>>>,
     /// Whether objects that cannot be decrypted are listed by their metadata and can be deleted.
     accepts_lost: bool,
     /// Number of trees that were made of stored bytes, for tests of what a read costs.
@@ -67,6 +71,7 @@ impl Codec {
     pub fn new(keyring: Option<Arc<Keyring>>, accepts_lost: bool) -> Self {
         Self {
             keyring,
+            encrypted: Arc::default(),
             accepts_lost,
             #[cfg(test)]
             decodes: Arc::default(),
@@ -85,14 +90,46 @@ impl Codec {
         };
         let attributes = attributes(kind, tree, &stored);
         let version = kind.stored.api_version.clone();
-        let mut object = assemble(key, version, &kind.stored.prefix, &stored, attributes);
-        if let (true, Some(keyring)) = (kind.stored.sealed, &self.keyring) {
-            let sealed = keyring.seal(bond(&object), &object.bytes, &mut SystemRandom);
-            object.sealing = Some(keyring.current().into());
-            object.bytes = Bytes::copy_from_slice(&sealed);
-            object.metadata = 0..0;
-        }
-        Ok(object)
+        Ok(self.sealed(assemble(key, version, &kind.stored.prefix, &stored, attributes)))
+    }
+
+    /// Sets the resources that are encrypted besides Secrets.
+    pub fn encrypt(&self, resources: BTreeSet<String>) {
+        self.encrypted.store(Arc::new(resources));
+    }
+
+    /// The keys, if the object is to be encrypted.
+    fn keyring_for(&self, key: &Key) -> Option<&Keyring> {
+        let is_chosen = || self.encrypted.load().contains(&*key.resource) && !crate::settings::is_own(key);
+        self.keyring.as_deref().filter(|_| &*key.resource == "secrets" || is_chosen())
+    }
+
+    fn sealed(&self, object: Object) -> Object {
+        let Some(keyring) = self.keyring_for(&object.key) else { return object };
+        let sealed = keyring.seal(bond(&object), &object.bytes, &mut SystemRandom);
+        let sealing = Keyring::id_of(&sealed).map(Arc::from);
+        Object { sealing, bytes: Bytes::copy_from_slice(&sealed), metadata: 0..0, ..object }
+    }
+
+    /// Whether a readable object is encrypted otherwise than a new one would be.
+    pub fn is_stale(&self, object: &Object) -> bool {
+        let wanted = self.keyring_for(&object.key).map(Keyring::current);
+        wanted.as_deref() != object.sealing.as_deref() && !self.is_lost(object)
+    }
+
+    /// The same object, encrypted as a new one would be.
+    pub fn resealed(&self, object: &Object) -> ApiResult<Object> {
+        let (bytes, start) = (Bytes::copy_from_slice(&self.plain(object)?), object.revision_at - 1);
+        let mut rest =
+            serde_json::Deserializer::from_slice(&bytes[start as usize..]).into_iter::<IgnoredAny>();
+        rest.next().transpose().map_err(|error| ApiError::Internal(error.to_string()))?;
+        let metadata = start..start + u32::try_from(rest.byte_offset()).expect("bodies are small");
+        Ok(self.sealed(Object { sealing: None, bytes, metadata, ..object.clone() }))
+    }
+
+    /// The object as a tree in the version in which it is stored, without resourceVersion.
+    pub fn stored_tree(&self, object: &Object) -> ApiResult<Tree> {
+        serde_json::from_slice(&self.plain(object)?).map_err(|error| ApiError::Internal(error.to_string()))
     }
 
     /// A stored object as a webhook has converted it to the version of `kind`. Its `version` remains that in which it is
@@ -123,7 +160,7 @@ impl Codec {
 
     /// The error for a list that contains objects whose key is missing.
     pub fn check_readable(&self, kind: &Kind, entries: &[Arc<Entry>]) -> ApiResult<()> {
-        let Some(keyring) = self.keyring.as_ref().filter(|_| kind.stored.sealed) else { return Ok(()) };
+        let Some(keyring) = &self.keyring else { return Ok(()) };
         let key_of = |entry: &Arc<Entry>| entry.object.sealing.clone().filter(|id| !keyring.contains(id));
         let lost = entries.iter().filter_map(|entry| key_of(entry).map(|id| (entry, id)));
         let cause = |(entry, id): (&Arc<Entry>, Arc<str>)| Cause {
@@ -174,9 +211,7 @@ impl Codec {
 
     /// The object as a tree in the version of `kind`, with its resourceVersion.
     pub fn tree(&self, kind: &Kind, entry: &Entry, revision: Revision) -> ApiResult<Tree> {
-        let plain = self.plain(&entry.object)?;
-        let tree = serde_json::from_slice(&plain).map_err(|error| ApiError::Internal(error.to_string()))?;
-        self.served(kind, &entry.object, tree, revision)
+        self.served(kind, &entry.object, self.stored_tree(&entry.object)?, revision)
     }
 
     /// A stored tree as `kind` serves it.

@@ -8,4 +8,5 @@ pub(crate) mod lean;
 pub(crate) mod managed;
 pub(crate) mod node_ports;
 pub(crate) mod objects;
+pub(crate) mod staging;
 pub(crate) mod turns;

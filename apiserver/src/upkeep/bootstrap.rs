@@ -212,6 +212,7 @@ pub(crate) async fn replace(server: &State, entry: &Entry, operation: Operation)
         preconditions: vec![Precondition::AtRevision(entry.object.key.clone(), entry.revision)],
         operations: vec![operation],
         fence: None,
+        origin: server.origin("repair"),
     };
     match server.store.propose(transaction).await {
         Ok(Outcome::Applied { .. }) => Ok(()),
@@ -243,6 +244,10 @@ fn context(server: &Arc<State>, kind: &Kind, object: &Tree) -> Context {
     let mut headers = HeaderMap::new();
     headers.insert(http::header::USER_AGENT, HeaderValue::from_static("kube-apiserver"));
     Context {
+        audit_id: http::HeaderValue::from_static(""),
+        visit: None,
+        staging: None,
+        trace: None,
         server: server.clone(),
         catalog: server.catalog(),
         method: Method::POST,

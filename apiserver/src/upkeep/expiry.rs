@@ -1,5 +1,6 @@
 //! Deletes Events one hour after their last write. The deletion is refused if the
 //! Event was written again, so a server with old data cannot delete too much.
+//! Close to the memory limit, the oldest Events go at once.
 
 use crate::catalog::Kind;
 use crate::state::State;
@@ -114,6 +115,7 @@ async fn follow(server: &State, schedule: &mut Schedule, mut watcher: Watcher) -
                 Err(_) => return Ok(()),
             },
             _ = look.tick(), if !schedule.due.is_empty() => delete_due(server, schedule).await,
+            () = server.crowded.notified() => delete_due(server, schedule).await,
             () = server.stopping.cancelled() => return Err(Stopped),
         }
     }
@@ -121,11 +123,18 @@ async fn follow(server: &State, schedule: &mut Schedule, mut watcher: Watcher) -
 
 async fn delete_due(server: &State, schedule: &mut Schedule) {
     let Some(term) = server.store.term() else { return };
-    for (key, revision) in schedule.due(now(server)) {
+    let is_crowded = || server.is_crowded(server.store.view().bytes());
+    let (expired, early) = (schedule.due(now(server)), is_crowded().then(|| schedule.due(i64::MAX)));
+    let count = expired.len();
+    for (at, (key, revision)) in early.unwrap_or(expired).into_iter().enumerate() {
+        if at >= count && !is_crowded() {
+            return;
+        }
         let transaction = Transaction {
             preconditions: vec![Precondition::AtRevision(key.clone(), revision)],
             operations: vec![Operation::Delete(key.clone())],
             fence: Some(term),
+            origin: server.origin("expire"),
         };
         if let Err(error) = server.store.propose(transaction).await {
             tracing::debug!(%error, %key, "failed to delete an expired event, retrying");
@@ -133,6 +142,9 @@ async fn delete_due(server: &State, schedule: &mut Schedule) {
         }
         // A refused deletion means that the Event was written again; its change adds it to the schedule.
         schedule.forget(&key);
+    }
+    if is_crowded() && !schedule.due.is_empty() {
+        server.crowded.notify_one();
     }
 }
 

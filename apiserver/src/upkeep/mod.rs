@@ -9,6 +9,8 @@ mod flow_objects;
 mod flow_table;
 mod presence;
 mod repair;
+pub(crate) mod reseal;
+mod settings;
 
 use crate::admission;
 use crate::custom;
@@ -21,6 +23,7 @@ pub(crate) fn start(server: &Arc<State>) {
     admission::follow_types(server);
     api_services::start(server);
     tokio::spawn(expiry::run(server.clone()));
+    tokio::spawn(settings::run(server.clone()));
     tokio::spawn(ages::run(server.clone()));
     server.identities.start(&server.stopping);
     tokio::spawn(flow_table::run(server.clone()));

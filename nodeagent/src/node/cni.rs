@@ -3,6 +3,7 @@
 //! Routes between nodes, Service addresses and masquerading belong to the service proxy.
 
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -52,6 +53,8 @@ pub fn write(dir: &Path, pod_cidrs: &[String], state_dir: &Path, mtu: Option<u32
     }
     let next = dir.join(format!(".{FILE}.next"));
     std::fs::write(&next, text)?;
+    // The CIS benchmark asks for this mode.
+    std::fs::set_permissions(&next, std::fs::Permissions::from_mode(0o600))?;
     std::fs::rename(next, path)
 }
 

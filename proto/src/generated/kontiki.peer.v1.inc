@@ -163,7 +163,7 @@ pub struct ReadIndexRequest {
     #[prost(message, optional, tag = "1")]
     pub envelope: ::core::option::Option<Envelope>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadIndexReply {
     /// Absent if the member is not the leader, or no quorum confirmed that it is.
     #[prost(message, optional, tag = "1")]
@@ -179,6 +179,12 @@ pub struct ReadIndexReply {
     /// belong to it. Otherwise 0.
     #[prost(uint64, tag = "4")]
     pub excluded_at: u64,
+    /// The member's clock in milliseconds since 1970. 0 if its version does not send it.
+    #[prost(uint64, tag = "5")]
+    pub time_ms: u64,
+    /// The version of the member's program. Empty if it does not send it.
+    #[prost(string, tag = "6")]
+    pub version: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProposeRequest {

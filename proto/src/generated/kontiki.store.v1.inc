@@ -35,6 +35,24 @@ pub struct Transact {
     /// The term in which the writer's member leads; refused in any other term.
     #[prost(uint64, optional, tag = "3")]
     pub fence: ::core::option::Option<u64>,
+    /// Versions that do not know this field drop it. `apply` decides nothing by it.
+    #[prost(message, optional, tag = "4")]
+    pub origin: ::core::option::Option<Origin>,
+}
+/// Who proposed a transaction, and when.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Origin {
+    /// The proposer's clock in microseconds since 1970.
+    #[prost(int64, tag = "1")]
+    pub time_us: i64,
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    /// The field manager or the program.
+    #[prost(string, tag = "3")]
+    pub client: ::prost::alloc::string::String,
+    /// The verb, followed by the subresource if there is one.
+    #[prost(string, tag = "4")]
+    pub request: ::prost::alloc::string::String,
 }
 /// Removes history at or below a revision. The newest state does not change.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -245,6 +263,30 @@ pub struct Change {
     pub entry: ::core::option::Option<Entry>,
     #[prost(message, optional, tag = "7")]
     pub previous: ::core::option::Option<Entry>,
+    #[prost(message, optional, tag = "8")]
+    pub origin: ::core::option::Option<Origin>,
+}
+/// A change in the history on disk. It has the version that the change replaced;
+/// the new one is in the next change of the object, or in the state.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PastChange {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    #[prost(enumeration = "ChangeKind", tag = "2")]
+    pub kind: i32,
+    #[prost(message, optional, tag = "3")]
+    pub key: ::core::option::Option<Key>,
+    /// Microseconds since 1970. It never decreases from one change to the next.
+    #[prost(int64, tag = "4")]
+    pub time_us: i64,
+    #[prost(message, optional, tag = "5")]
+    pub origin: ::core::option::Option<Origin>,
+    /// An encoded Entry, which most readers skip. Empty for a creation.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub previous: ::prost::bytes::Bytes,
+    /// The last revision of its transaction.
+    #[prost(uint64, tag = "7")]
+    pub visible: u64,
 }
 /// The first record of a snapshot file.
 #[derive(Clone, PartialEq, ::prost::Message)]

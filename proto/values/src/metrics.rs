@@ -36,6 +36,12 @@ impl Text {
         }
     }
 
+    /// Adds a gauge with one value and no labels.
+    pub fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
+        self.family(name, "gauge", help);
+        self.sample(name, "", value);
+    }
+
     /// The page.
     pub fn into_string(self) -> String {
         self.0
@@ -44,6 +50,11 @@ impl Text {
     fn push(&mut self, text: std::fmt::Arguments<'_>) {
         self.0.write_fmt(text).expect("writing to a string does not fail");
     }
+}
+
+/// A label whose value may be any text.
+pub fn label(name: &str, value: &str) -> String {
+    format!("{name}=\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
 }
 
 /// A histogram of durations. An observation costs two atomic additions.
@@ -75,6 +86,16 @@ impl Histogram {
     /// Number of observations.
     pub fn count(&self) -> u64 {
         self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum()
+    }
+
+    /// The upper bound in seconds of the bucket that contains a share of the observations, such as 0.99.
+    pub fn quantile(&self, share: f64) -> Option<f64> {
+        let (wanted, mut below) = (self.count() as f64 * share, 0);
+        let reached = self.buckets.iter().position(|bucket| {
+            below += bucket.load(Ordering::Relaxed);
+            below > 0 && below as f64 >= wanted
+        });
+        self.bounds.get(reached?).or(self.bounds.last()).copied()
     }
 
     /// Adds the values to a page, unless nothing was counted.

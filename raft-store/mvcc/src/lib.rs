@@ -30,7 +30,7 @@ pub use hash::StateHash;
 pub use history::{Compacted, History};
 pub use state::{Applied, Command, CommandBody, ProposalId, State};
 pub use types::{
-    Change, ChangeKind, Entry, Interest, Key, Object, Operation, Outcome, Precondition, REFUSED_BY_FENCE,
-    REFUSED_BY_LEVEL, Revision, Term, Transaction,
+    Change, ChangeKind, Entry, Interest, Key, Object, Operation, Origin, Outcome, Precondition,
+    REFUSED_BY_FENCE, REFUSED_BY_LEVEL, Revision, Term, Transaction,
 };
 pub use view::View;

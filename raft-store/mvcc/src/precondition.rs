@@ -28,7 +28,7 @@ pub(crate) fn check(
     }
     for (index, precondition) in transaction.preconditions.iter().enumerate() {
         if !holds(view, history, precondition) {
-            let current = subject(precondition).and_then(|key| view.get(key));
+            let current = precondition.subject().and_then(|key| view.get(key));
             return Err(Refusal { precondition: index, current });
         }
     }
@@ -52,21 +52,6 @@ fn holds(view: &View, history: &History, precondition: &Precondition) -> bool {
         Precondition::NamespaceEmpty { namespace } => view.resources_in(namespace).next().is_none(),
         Precondition::RangeEmpty { resource, namespace } => view.count(resource, namespace.as_deref()) == 0,
         Precondition::Unchanged { range, since } => unchanged(history, range, *since),
-    }
-}
-
-/// The object that a precondition checks. A refusal returns it to the caller.
-fn subject(precondition: &Precondition) -> Option<&Key> {
-    match precondition {
-        Precondition::Absent(key)
-        | Precondition::Exists(key)
-        | Precondition::AtRevision(key, _)
-        | Precondition::Uid(key, _)
-        | Precondition::Attribute { key, .. }
-        | Precondition::Unchanged { range: Interest::Object(key), .. } => Some(key),
-        Precondition::NamespaceEmpty { .. }
-        | Precondition::RangeEmpty { .. }
-        | Precondition::Unchanged { .. } => None,
     }
 }
 

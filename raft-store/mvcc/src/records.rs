@@ -11,7 +11,7 @@ use proto::store as wire;
 use crate::hash::StateHash;
 use crate::state::State;
 use crate::types::{Change, ChangeKind, Entry, Key, Revision};
-use crate::wire::{Malformed, entry, read_entry};
+use crate::wire::{Malformed, entry, kind, origin, read_entry, read_kind, read_origin};
 
 /// The objects of a state, in key order.
 pub fn entries(state: &State) -> impl Iterator<Item = wire::Entry> {
@@ -30,6 +30,7 @@ pub fn changes(state: &State) -> impl Iterator<Item = wire::Change> {
         previous_revision: change.previous.as_ref().map_or(0, |previous| previous.revision.0),
         previous: change.previous.as_ref().and_then(&mut once),
         entry: once(&change.entry),
+        origin: change.origin.as_deref().map(origin),
     })
 }
 
@@ -95,7 +96,8 @@ impl Restorer {
         if !fits || !came_before || visible < revision {
             return Err(Malformed { what: "the fields of a change contradict each other" });
         }
-        self.changes.push(Arc::new(Change { revision, visible, kind, entry, previous }));
+        let origin = message.origin.map(read_origin);
+        self.changes.push(Arc::new(Change { revision, visible, kind, entry, previous, origin }));
         Ok(())
     }
 
@@ -150,22 +152,5 @@ impl Restorer {
     fn version(&self, revision: u64) -> Result<Arc<Entry>, Malformed> {
         let known = self.known.get(&Revision(revision)).cloned();
         known.ok_or(Malformed { what: "a change refers to a version that is missing" })
-    }
-}
-
-fn kind(kind: ChangeKind) -> wire::ChangeKind {
-    match kind {
-        ChangeKind::Created => wire::ChangeKind::Created,
-        ChangeKind::Updated => wire::ChangeKind::Updated,
-        ChangeKind::Deleted => wire::ChangeKind::Deleted,
-    }
-}
-
-fn read_kind(kind: wire::ChangeKind) -> Result<ChangeKind, Malformed> {
-    match kind {
-        wire::ChangeKind::Created => Ok(ChangeKind::Created),
-        wire::ChangeKind::Updated => Ok(ChangeKind::Updated),
-        wire::ChangeKind::Deleted => Ok(ChangeKind::Deleted),
-        wire::ChangeKind::Unspecified => Err(Malformed { what: "a change has an unknown kind" }),
     }
 }

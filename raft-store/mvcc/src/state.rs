@@ -83,6 +83,13 @@ impl State {
         Self { view, history, feature_level: 0 }
     }
 
+    /// A private state with the objects of a view and no history, whose next change follows `revision`. Transactions can be
+    /// tried on it.
+    pub fn branch(mut view: View, revision: Revision) -> Self {
+        view.advance(revision);
+        Self { view, history: History::restored(revision, []), feature_level: 0 }
+    }
+
     /// The same state at the feature level that a snapshot names.
     #[must_use]
     pub fn at_feature_level(self, feature_level: u32) -> Self {
@@ -159,7 +166,8 @@ impl State {
         let mut changes = Vec::with_capacity(transaction.operations.len());
         for operation in &transaction.operations {
             revision = revision.next();
-            let change = Arc::new(self.change(operation, revision, last));
+            let origin = transaction.origin.clone();
+            let change = Arc::new(Change { origin, ..self.change(operation, revision, last) });
             self.view.redo(&change);
             self.history.push(change.clone());
             changes.push(change);
@@ -175,7 +183,8 @@ impl State {
             Operation::Put(object) => put(object, previous, revision, visible),
             Operation::Delete(_) => {
                 let entry = previous.expect("the preconditions found the object to delete");
-                Change { revision, visible, kind: ChangeKind::Deleted, previous: Some(entry.clone()), entry }
+                let (kind, previous) = (ChangeKind::Deleted, Some(entry.clone()));
+                Change { revision, visible, kind, previous, entry, origin: None }
             }
         }
     }
@@ -204,5 +213,5 @@ fn put(object: &Object, previous: Option<Arc<Entry>>, revision: Revision, visibl
     let kind = if previous.is_some() { ChangeKind::Updated } else { ChangeKind::Created };
     let created = previous.as_ref().map_or(revision, |previous| previous.created);
     let entry = Arc::new(Entry::new(object.clone(), revision, created));
-    Change { revision, visible, kind, entry, previous }
+    Change { revision, visible, kind, entry, previous, origin: None }
 }

@@ -165,6 +165,21 @@ pub struct Change {
     pub entry: Arc<Entry>,
     /// The content before the change; `None` for a creation.
     pub previous: Option<Arc<Entry>>,
+    /// The origin of its transaction.
+    pub origin: Option<Arc<Origin>>,
+}
+
+/// Who proposed a transaction, and when. It is only reported: a member may lack it if an older version passed the command on.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Origin {
+    /// The proposer's clock in microseconds since 1970.
+    pub time_us: i64,
+    /// The name of the user.
+    pub user: String,
+    /// The field manager or the program.
+    pub client: String,
+    /// The verb, followed by the subresource if there is one.
+    pub request: String,
 }
 
 impl Change {
@@ -240,6 +255,21 @@ pub enum Precondition {
     },
 }
 
+impl Precondition {
+    /// The object that the condition checks, if it is a single one.
+    pub fn subject(&self) -> Option<&Key> {
+        match self {
+            Self::Absent(key)
+            | Self::Exists(key)
+            | Self::AtRevision(key, _)
+            | Self::Uid(key, _)
+            | Self::Attribute { key, .. }
+            | Self::Unchanged { range: Interest::Object(key), .. } => Some(key),
+            Self::NamespaceEmpty { .. } | Self::RangeEmpty { .. } | Self::Unchanged { .. } => None,
+        }
+    }
+}
+
 /// A set of objects that a watcher follows or a precondition depends on.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Interest {
@@ -300,6 +330,8 @@ pub struct Transaction {
     pub operations: Vec<Operation>,
     /// The term in which the writer's member leads. The transaction is refused in any other term.
     pub fence: Option<Term>,
+    /// Who proposes it.
+    pub origin: Option<Arc<Origin>>,
 }
 
 /// The index in [`Outcome::Refused`] that stands for the fence.

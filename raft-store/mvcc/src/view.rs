@@ -3,6 +3,7 @@
 //! A view consists of a few persistent trees. Cloning it increments a few reference counts, so a reader keeps the view
 //! it started with while further commands are applied. Only `apply` and [`View::rewound`] modify a view.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -30,6 +31,9 @@ pub struct View {
     owners: OrdSet<Owned>,
     /// The number of encrypted objects by the id of their key; keys without objects are absent.
     sealings: OrdMap<Arc<str>, usize>,
+    /// The cost of the objects by resource, and of all; resources without objects are absent.
+    sizes: OrdMap<Arc<str>, usize>,
+    bytes: usize,
     hash: StateHash,
 }
 
@@ -129,6 +133,16 @@ impl View {
         self.tables.keys()
     }
 
+    /// The memory that all objects are counted with, see [`crate::Object::cost`].
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The memory that the objects of a resource are counted with.
+    pub fn bytes_of(&self, resource: &str) -> usize {
+        self.sizes.get(resource).copied().unwrap_or(0)
+    }
+
     /// The keys that encrypt objects, with the number of these objects.
     pub fn sealings(&self) -> impl Iterator<Item = (&Arc<str>, usize)> {
         self.sealings.iter().map(|(id, count)| (id, *count))
@@ -161,6 +175,16 @@ impl View {
         Ok(view)
     }
 
+    /// A view at another revision in which some keys have another version, or none.
+    #[must_use]
+    pub fn rewritten(&self, revision: Revision, versions: &BTreeMap<Key, Option<Arc<Entry>>>) -> View {
+        let mut view = Self { revision, ..self.clone() };
+        for (key, version) in versions {
+            view.replace(self.entry(key), version.as_ref());
+        }
+        view
+    }
+
     /// A view that contains exactly these objects. Used to restore a snapshot.
     pub(crate) fn restored(revision: Revision, entries: impl IntoIterator<Item = Arc<Entry>>) -> Self {
         let mut view = Self { revision, ..Self::default() };
@@ -188,6 +212,7 @@ impl View {
 
     /// The only function that modifies objects and indexes, so that they always agree.
     fn replace(&mut self, before: Option<&Arc<Entry>>, after: Option<&Arc<Entry>>) {
+        self.count_bytes(before, after);
         if let Some(entry) = before {
             self.hash.remove(entry.digest());
             self.count_sealing(entry, false);
@@ -202,6 +227,17 @@ impl View {
             self.store(entry, before.is_none());
             self.index(entry);
         }
+    }
+
+    fn count_bytes(&mut self, before: Option<&Arc<Entry>>, after: Option<&Arc<Entry>>) {
+        let [freed, added] = [before, after].map(|entry| entry.map_or(0, |entry| entry.object.cost()));
+        let Some(entry) = before.or(after).filter(|_| freed != added) else { return };
+        let resource = &entry.object.key.resource;
+        self.bytes = self.bytes + added - freed;
+        match self.bytes_of(resource) + added - freed {
+            0 => self.sizes.remove(resource),
+            bytes => self.sizes.insert(resource.clone(), bytes),
+        };
     }
 
     fn count_sealing(&mut self, entry: &Entry, new: bool) {

@@ -10,7 +10,9 @@ use proto::store as wire;
 use proto::store::{command, interest, operation, precondition};
 
 use crate::state::{Command, CommandBody, ProposalId};
-use crate::types::{Entry, Interest, Key, Object, Operation, Precondition, Revision, Term, Transaction};
+use crate::types::{
+    ChangeKind, Entry, Interest, Key, Object, Operation, Origin, Precondition, Revision, Term, Transaction,
+};
 
 /// A message is not a valid command or record.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -62,6 +64,7 @@ fn transact(transaction: &Transaction) -> wire::Transact {
         preconditions: transaction.preconditions.iter().map(precondition).collect(),
         operations: transaction.operations.iter().map(operation).collect(),
         fence: transaction.fence.map(|term| term.0),
+        origin: transaction.origin.as_deref().map(origin),
     }
 }
 
@@ -70,6 +73,7 @@ fn read_transaction(message: wire::Transact) -> Result<Transaction, Malformed> {
         preconditions: message.preconditions.into_iter().map(read_precondition).collect::<Result<_, _>>()?,
         operations: message.operations.into_iter().map(read_operation).collect::<Result<_, _>>()?,
         fence: message.fence.map(Term),
+        origin: message.origin.map(read_origin),
     })
 }
 
@@ -174,7 +178,8 @@ fn read_interest(message: wire::Interest) -> Result<Interest, Malformed> {
     })
 }
 
-fn key(key: &Key) -> wire::Key {
+/// Converts a key to its message.
+pub fn key(key: &Key) -> wire::Key {
     wire::Key {
         resource: key.resource.to_string(),
         namespace: key.namespace.to_string(),
@@ -182,7 +187,8 @@ fn key(key: &Key) -> wire::Key {
     }
 }
 
-fn read_key(message: Option<wire::Key>) -> Result<Key, Malformed> {
+/// Reads a key from its message.
+pub fn read_key(message: Option<wire::Key>) -> Result<Key, Malformed> {
     let message = need(message, "a key is missing")?;
     Ok(Key::new(message.resource, message.namespace, message.name))
 }
@@ -249,4 +255,34 @@ pub fn entry(entry: &Entry) -> wire::Entry {
 pub fn read_entry(message: wire::Entry) -> Result<Entry, Malformed> {
     let object = read_object(need(message.object, "an entry has no object")?)?;
     Ok(Entry::new(object, Revision(message.revision), Revision(message.created)))
+}
+
+/// Converts the kind of a change to its message.
+pub fn kind(kind: ChangeKind) -> wire::ChangeKind {
+    match kind {
+        ChangeKind::Created => wire::ChangeKind::Created,
+        ChangeKind::Updated => wire::ChangeKind::Updated,
+        ChangeKind::Deleted => wire::ChangeKind::Deleted,
+    }
+}
+
+/// Reads the kind of a change.
+pub fn read_kind(kind: wire::ChangeKind) -> Result<ChangeKind, Malformed> {
+    match kind {
+        wire::ChangeKind::Created => Ok(ChangeKind::Created),
+        wire::ChangeKind::Updated => Ok(ChangeKind::Updated),
+        wire::ChangeKind::Deleted => Ok(ChangeKind::Deleted),
+        wire::ChangeKind::Unspecified => Err(Malformed { what: "a change has an unknown kind" }),
+    }
+}
+
+/// Converts an origin to its message.
+pub fn origin(origin: &Origin) -> wire::Origin {
+    let Origin { time_us, user, client, request } = origin.clone();
+    wire::Origin { time_us, user, client, request }
+}
+
+/// Reads an origin from its message.
+pub fn read_origin(wire::Origin { time_us, user, client, request }: wire::Origin) -> Arc<Origin> {
+    Arc::new(Origin { time_us, user, client, request })
 }

@@ -3,6 +3,7 @@
 //! A [`LogBackend`] stores opaque records by index and does not depend on Raft. It guarantees that a batch for which
 //! [`LogBackend::commit`] has returned `Ok` survives any crash, and that an incomplete batch leaves at most a prefix.
 
+mod database;
 mod disk;
 mod faulty;
 mod frame;
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub(crate) use database::Database;
 pub use disk::DiskLog;
 pub use faulty::{Fault, FaultyBackend, FaultyDisk};
 pub use memory::MemBackend;

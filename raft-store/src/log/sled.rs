@@ -19,27 +19,24 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, Bytes};
 
+use super::damaged;
+use super::database::{Database, SNAPSHOT};
 use super::frame::Place;
-use super::{damaged, lock};
 
 /// sled's segment size. It is stored in the database when that is created, and must never change. sled writes a page
 /// that is larger than a quarter of a segment to a separate file, which is never synced. The values have less than a
 /// hundred bytes, and a page contains seventeen of them, which is far below this limit.
 const SEGMENT_BYTES: usize = 512 << 10;
 
-/// sled's cache. All values are read once, at the start.
-const CACHE_BYTES: u64 = 1 << 20;
-
 /// sled cannot open a database on a full disk. A file of this size reserves the space for it, and is removed when it is
 /// needed.
 const BALLAST_BYTES: u64 = 64 << 20;
 const BALLAST: &str = "ballast";
 
-/// Names that sled uses: the data file, its settings, its index, and the folder for values that are too large for a
+/// Names that sled uses: the data file, its settings, and the folder for values that are too large for a
 /// page.
 const DATA: &str = "db";
 const SETTINGS: &str = "conf";
-const SNAPSHOT: &str = "snap.";
 const BLOBS: &str = "blobs";
 
 const VOTE: &[u8] = b"m/vote";
@@ -83,28 +80,6 @@ pub(super) struct Index {
     stored: Contents,
 }
 
-/// Closes sled without passing on its panics. sled syncs when it is closed and panics if that fails, which would end
-/// the task that opens the log again after a disk failure. The sync is not needed: acknowledged data has been synced
-/// before.
-struct Database(Option<::sled::Db>);
-
-impl std::ops::Deref for Database {
-    type Target = ::sled::Db;
-
-    fn deref(&self) -> &::sled::Db {
-        self.0.as_ref().expect("taken when dropped")
-    }
-}
-
-impl Drop for Database {
-    fn drop(&mut self) {
-        let database = self.0.take();
-        if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(database))).is_err() {
-            tracing::warn!("failed to sync the index of the log while closing it");
-        }
-    }
-}
-
 impl Index {
     /// Whether a directory contains an index, possibly an incomplete one.
     pub(super) fn exists(dir: &Path) -> bool {
@@ -128,11 +103,10 @@ impl Index {
 
     /// Opens or creates the index in a directory. The data that is read is durable.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
-        remove_unfinished(dir)?;
-        let database = match open_database(dir) {
+        let database = match Database::open(dir, SEGMENT_BYTES) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 drop_ballast(dir)?;
-                open_database(dir)?
+                Database::open(dir, SEGMENT_BYTES)?
             }
             opened => opened?,
         };
@@ -261,36 +235,4 @@ fn read(database: &::sled::Db) -> io::Result<Contents> {
         segments.insert(u64::from_be_bytes(number), Extent::read(&value)?);
     }
     Ok(Contents { marks, segments })
-}
-
-/// Opens sled's database. Waits for its lock, because sled releases it on another thread, some time after it was
-/// dropped.
-fn open_database(dir: &Path) -> io::Result<Database> {
-    // sled has no error code for this.
-    let is_locked = |error: &io::Error| error.to_string().contains("could not acquire lock");
-    lock::patiently(dir, is_locked, || try_open_database(dir)).map(|database| Database(Some(database)))
-}
-
-fn try_open_database(dir: &Path) -> io::Result<::sled::Db> {
-    let config = ::sled::Config::new()
-        .path(dir)
-        .cache_capacity(CACHE_BYTES)
-        .mode(::sled::Mode::LowSpace)
-        .use_compression(false)
-        .flush_every_ms(None)
-        .segment_size(SEGMENT_BYTES);
-    Ok(config.open()?)
-}
-
-/// Removes the incomplete file that a crash leaves while sled writes its own index: sled would report it as damage. The
-/// file is never needed, because sled renames it only after it is complete and synced.
-fn remove_unfinished(dir: &Path) -> io::Result<()> {
-    for file in fs::read_dir(dir)? {
-        let path = file?.path();
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if name.starts_with(SNAPSHOT) && name.ends_with(".generating") {
-            fs::remove_file(&path)?;
-        }
-    }
-    Ok(())
 }

@@ -7,14 +7,15 @@
 use std::io;
 use std::ops::Range;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, oneshot};
 
 use super::{LogBackend, Op, Record, join};
 use crate::alarm::Alarm;
+use crate::vitals::Vitals;
 
 /// Called when a commit is durable, or when it has failed.
 type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -61,11 +62,12 @@ pub(crate) struct Task {
 pub(crate) struct Owner {
     backend: Box<dyn LogBackend>,
     failed: Option<io::ErrorKind>,
+    vitals: Arc<Vitals>,
 }
 
 impl Writer {
-    pub(crate) fn start(backend: Box<dyn LogBackend>, alarm: Alarm) -> io::Result<Self> {
-        let owner = Owner { backend, failed: None };
+    pub(crate) fn start(backend: Box<dyn LogBackend>, alarm: Alarm, vitals: Arc<Vitals>) -> io::Result<Self> {
+        let owner = Owner { backend, failed: None, vitals };
         if owner.backend.pause().is_some() {
             let (sender, receiver) = mpsc::unbounded_channel();
             let handle = tokio::spawn(run_paused(owner, receiver, alarm));
@@ -238,6 +240,7 @@ impl Owner {
         if waiting.is_empty() {
             return;
         }
+        let began = Instant::now();
         let result = match self.failed {
             Some(kind) => Err(kind),
             None => self.backend.commit(ops).map_err(|error| {
@@ -245,6 +248,7 @@ impl Owner {
                 error.kind()
             }),
         };
+        self.vitals.on_sync(began.elapsed());
         self.failed = result.err();
         for done in waiting {
             done(result.map_err(io::Error::from));

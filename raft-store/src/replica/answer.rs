@@ -47,6 +47,7 @@ impl Member {
             }
             PeerRequest::Transfer(request) => {
                 let request = read_transfer(request)?;
+                self.lasting().vitals.expect(crate::vitals::Cause::Transfer);
                 let answer = self.raft().handle_transfer_leader(request).await.map_err(stopped)?;
                 Ok(PeerReply::Transfer(wire::TransferReply { accepted: answer.is_ok() }))
             }
@@ -62,6 +63,8 @@ impl Member {
                     feature_level: FEATURE_LEVEL_MAX,
                     last_index: self.last_index(),
                     excluded_at: self.excluded_at(MemberId(from)),
+                    time_ms: self.time_ms(),
+                    version: env!("CARGO_PKG_VERSION").to_owned(),
                 }))
             }
             PeerRequest::Propose(request) => self.take(request).await.map(PeerReply::Propose),

@@ -31,6 +31,10 @@ pub struct MemberLevel {
     pub supported: Result<u32, String>,
     /// Index of the last entry in the member's log, if the member has answered and its version sends it.
     pub last_index: Option<u64>,
+    /// The version of the member's program, under the same condition.
+    pub version: Option<String>,
+    /// How far the member's clock is ahead of that of the asking member, less the time of the answer on the network.
+    pub skew_ms: Option<i64>,
 }
 
 /// The reason why the feature level was not raised.
@@ -92,7 +96,16 @@ impl Member {
         let asking = members.into_iter().map(|member| async {
             let asked = self.ask(member.id, &member.address).await;
             let last_index = asked.as_ref().ok().map(|reply| reply.last_index).filter(|index| *index > 0);
-            MemberLevel { member, supported: asked.map(|reply| reply.feature_level), last_index }
+            let reply = asked.as_ref().ok().filter(|reply| !reply.version.is_empty());
+            let version = reply.map(|reply| reply.version.clone());
+            let skew_ms = reply.and_then(|reply| reply.time_ms.checked_signed_diff(self.time_ms()));
+            MemberLevel {
+                member,
+                supported: asked.map(|reply| reply.feature_level),
+                last_index,
+                version,
+                skew_ms,
+            }
         });
         (membership, join_all(asking).await)
     }
@@ -121,6 +134,8 @@ impl Member {
             return Ok(wire::ReadIndexReply {
                 feature_level: FEATURE_LEVEL_MAX,
                 last_index: self.last_index(),
+                time_ms: self.time_ms(),
+                version: env!("CARGO_PKG_VERSION").to_owned(),
                 ..wire::ReadIndexReply::default()
             });
         }

@@ -17,6 +17,7 @@ use super::tail::Tail;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use crate::alarm::Alarm;
 use crate::log::{LogBackend, Op, Record, Writer};
+use crate::vitals::Vitals;
 
 /// Maximum size of the entries that are sent to another member at once. At least one entry is sent, and even the
 /// largest one fits into a message.
@@ -33,13 +34,14 @@ struct Shared {
     writer: Writer,
     /// Maximum size of the entries that stay in memory after they were applied.
     held_bytes_max: usize,
+    vitals: Arc<Vitals>,
 }
 
 impl LogStore {
     /// An empty log that is lost when the process ends.
     pub(crate) fn in_memory() -> Self {
         let (tail, writer, held_bytes_max) = (Mutex::default(), Writer::Nowhere, usize::MAX);
-        Self { shared: Arc::new(Shared { tail, writer, held_bytes_max }) }
+        Self { shared: Arc::new(Shared { tail, writer, held_bytes_max, vitals: Arc::default() }) }
     }
 
     /// Loads the log of a backend and starts the thread that writes to it.
@@ -47,10 +49,11 @@ impl LogStore {
         mut backend: Box<dyn LogBackend>,
         held_bytes_max: usize,
         alarm: Alarm,
+        vitals: Arc<Vitals>,
     ) -> io::Result<Self> {
         let tail = Mutex::new(Tail::recovered(backend.load()?)?);
-        let writer = Writer::start(backend, alarm)?;
-        Ok(Self { shared: Arc::new(Shared { tail, writer, held_bytes_max }) })
+        let writer = Writer::start(backend, alarm, vitals.clone())?;
+        Ok(Self { shared: Arc::new(Shared { tail, writer, held_bytes_max, vitals }) })
     }
 
     /// Waits for pending writes and closes the backend.
@@ -176,7 +179,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let records = entries.iter().map(record).collect();
             committed.into_iter().chain([Op::Append(records)]).collect()
         };
-        self.shared.writer.submit(build, Box::new(|result| callback.io_completed(result)));
+        let (vitals, began) = (self.shared.vitals.clone(), std::time::Instant::now());
+        let done = move |result| {
+            vitals.append.observe(began.elapsed());
+            callback.io_completed(result);
+        };
+        self.shared.writer.submit(build, Box::new(done));
         Ok(())
     }
 

@@ -30,7 +30,9 @@ use crate::housekeeping::Limits;
 use crate::log::LogBackend;
 use crate::medium::Medium;
 use crate::peers::{Begin, PeerReply, PeerRequest};
+use crate::seams::Clock;
 use crate::store::MemberId;
+use crate::vitals::Vitals;
 use proto::peer as wire;
 
 /// The interval of heartbeats and the range of the election timeout. A follower first waits for the end of the leader's
@@ -67,6 +69,8 @@ pub(super) struct Lasting {
     /// Maximum size of the applied entries that the log keeps in memory, in bytes.
     pub(super) log_held_bytes_max: usize,
     pub(super) alarm: Alarm,
+    pub(super) vitals: Arc<Vitals>,
+    pub(super) clock: Arc<dyn Clock>,
 }
 
 /// A running engine.
@@ -212,6 +216,10 @@ impl Member {
 
     pub(super) fn metrics(&self) -> Metrics {
         self.raft.metrics()
+    }
+
+    pub(super) fn lasting(&self) -> &Lasting {
+        &self.lasting
     }
 
     pub(super) fn arrivals(&self) -> MutexGuard<'_, Arrivals> {
@@ -446,11 +454,11 @@ impl Member {
 
 async fn open_log(backend: Option<Box<dyn LogBackend>>, lasting: &Lasting) -> Result<LogStore, OpenError> {
     let Some(backend) = backend else { return Ok(LogStore::in_memory()) };
-    let (held, alarm) = (lasting.log_held_bytes_max, lasting.alarm.clone());
+    let (held, alarm, vitals) = (lasting.log_held_bytes_max, lasting.alarm.clone(), lasting.vitals.clone());
     let opened = if backend.is_inline() {
-        LogStore::open(backend, held, alarm)
+        LogStore::open(backend, held, alarm, vitals)
     } else {
-        let opening = tokio::task::spawn_blocking(move || LogStore::open(backend, held, alarm));
+        let opening = tokio::task::spawn_blocking(move || LogStore::open(backend, held, alarm, vitals));
         opening.await.expect("loading does not panic and is not aborted")
     };
     opened.map_err(|error| match error.kind() {

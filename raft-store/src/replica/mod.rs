@@ -14,6 +14,7 @@ mod log_store;
 mod member;
 mod membership;
 mod network;
+mod progress;
 mod reads;
 mod reinstall;
 mod shelf;

@@ -31,6 +31,7 @@ use crate::medium::Medium;
 use crate::peers::{PeerReply, PeerRequest, Peering, Refused};
 use crate::seams::Seams;
 use crate::store::MemberId;
+use crate::vitals::{Cause, Progress, Vitals};
 
 /// Opens the medium. Called again after each disk failure.
 pub(crate) type Opener = Arc<dyn Fn() -> BoxFuture<'static, io::Result<Medium>> + Send + Sync>;
@@ -76,6 +77,7 @@ struct Start {
     soundness: Arc<Soundness>,
     log_held_bytes_max: usize,
     alarm: Alarm,
+    vitals: Arc<Vitals>,
     seams: Seams,
     /// Whether this member is the leader and a membership change is incomplete.
     half_changed: watch::Sender<bool>,
@@ -114,6 +116,7 @@ impl Replica {
             soundness,
             log_held_bytes_max,
             alarm,
+            vitals: Arc::default(),
             seams,
             half_changed,
         });
@@ -181,6 +184,14 @@ impl Replica {
     pub(super) async fn leads_no_more(&self, term: u64) {
         self.member().led_after(term).await;
         tokio::time::sleep(TAKEOVER_WAIT).await;
+    }
+
+    pub(crate) fn vitals(&self) -> &Vitals {
+        &self.start.vitals
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        self.running.load().progress()
     }
 
     /// Whether the store can have other members.
@@ -348,6 +359,7 @@ impl Replica {
         if member.is_sole() || !self.has_peers() || member.leads().is_none() {
             return false;
         }
+        self.start.vitals.expect(Cause::Transfer);
         unhurried(async move { member.hand_over(HANDOVER_MAX).await }).await.unwrap_or(false)
     }
 
@@ -383,8 +395,9 @@ impl Replica {
     ) {
         loop {
             let member = self.member();
-            let mut seen = None;
+            let (mut seen, mut noted) = (None, 0);
             let changed = || {
+                member.note_leader(&mut noted);
                 publish(&leadership, member.leads());
                 publish(&self.start.half_changed, member.leads().is_some() && !member.is_settled());
                 let position = member.membership_position();
@@ -434,6 +447,8 @@ impl Start {
             soundness: self.soundness.clone(),
             log_held_bytes_max: self.log_held_bytes_max,
             alarm: self.alarm.clone(),
+            vitals: self.vitals.clone(),
+            clock: self.seams.clock.clone(),
         };
         Member::start(medium, self.id, peers, lasting, seed).await
     }

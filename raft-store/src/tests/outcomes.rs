@@ -86,7 +86,7 @@ async fn increment(store: Store, times: usize) {
         let transaction = Transaction {
             preconditions: vec![Precondition::AtRevision(key("counter"), read.revision)],
             operations: vec![mvcc::Operation::Put(object("counter", &next.to_string()))],
-            fence: None,
+            ..Transaction::default()
         };
         if matches!(store.propose(transaction).await, Ok(Outcome::Applied { .. })) {
             done += 1;

@@ -161,6 +161,7 @@ impl Flags {
             cluster: Wishes { flags: wanted(&self.service_cluster_ip_range)?, ..Wishes::default() },
             extra_names: Vec::new(),
             accept_unreadable_secrets: false,
+            extras: Default::default(),
             node_grace: None,
             scheduler: None,
             access: self.access.read()?,

@@ -1,7 +1,7 @@
 //! `kontiki dev run`: a command with a cluster of its own.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{Dev, Folder, assets};
+use crate::cli::apply::is_manifest;
 use crate::compose::{Server, run as run_server};
 use crate::failure::{Code, Failure, Step};
 
@@ -81,11 +82,6 @@ impl Run {
         }
         Ok(found)
     }
-}
-
-fn is_manifest(path: &Path) -> bool {
-    let extension = path.extension().and_then(|extension| extension.to_str());
-    matches!(extension, Some("yaml" | "yml" | "json"))
 }
 
 /// The documents of a file that are CustomResourceDefinitions.

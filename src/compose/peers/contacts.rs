@@ -10,35 +10,49 @@ use raft_store::{MemberId, MemberLevel, Store};
 /// How often the other servers are asked.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time of the last answer of each server.
+/// A server with the time since it last answered.
+pub(super) type Answer = (MemberLevel, Option<Duration>);
+
 #[derive(Default)]
-pub(super) struct Contacts(Mutex<BTreeMap<MemberId, Instant>>);
+pub(super) struct Contacts {
+    /// The time of the last answer of each server.
+    times: Mutex<BTreeMap<MemberId, Instant>>,
+    last: Mutex<Vec<Answer>>,
+}
 
 impl Contacts {
     /// Asks all servers of the cluster now. Returns their answers, each with the time since the server last answered;
     /// `None` if it has not answered since this process started.
-    pub(super) async fn ask(&self, store: &Store) -> Vec<(MemberLevel, Option<Duration>)> {
+    pub(super) async fn ask(&self, store: &Store) -> Vec<Answer> {
         let answers = store.member_levels().await;
         let now = Instant::now();
-        let mut last = self.0.lock().expect("no panic while the lock is held");
+        let mut last = self.times.lock().expect("no panic while the lock is held");
         last.retain(|id, _| answers.iter().any(|answer| answer.member.id == *id));
         let answered = answers.iter().filter(|answer| answer.supported.is_ok());
         last.extend(answered.map(|answer| (answer.member.id, now)));
-        answers
+        let answers: Vec<Answer> = answers
             .into_iter()
             .map(|answer| {
                 let since = last.get(&answer.member.id).map(|last| now.duration_since(*last));
                 (answer, since)
             })
-            .collect()
+            .collect();
+        self.last.lock().expect("no panic while the lock is held").clone_from(&answers);
+        answers
+    }
+
+    /// The result of the last [`Self::ask`].
+    pub(super) fn last(&self) -> Vec<Answer> {
+        self.last.lock().expect("no panic while the lock is held").clone()
     }
 
     /// Asks the other servers regularly, if there are any. Never returns.
     pub(super) async fn keep(&self, store: &Store) {
         let mut membership = store.membership();
         loop {
-            if membership.borrow_and_update().len() > 1 {
-                self.ask(store).await;
+            let has_others = membership.borrow_and_update().len() > 1;
+            self.ask(store).await;
+            if has_others {
                 tokio::time::sleep(INTERVAL).await;
             } else {
                 // The sender lives as long as `store`.

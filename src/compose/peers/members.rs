@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use access::text_file::{self, TextFileError};
 use http::Method;
-use raft_store::{MemberLevel, Store};
+use raft_store::Store;
 use serde::{Deserialize, Serialize};
 
-use super::contacts::Contacts;
+use super::contacts::{Answer, Contacts};
 use super::door::Door;
 use crate::failure::{Code, Failure, Step, with_causes};
 
@@ -48,6 +48,10 @@ pub struct Listed {
     pub reachable: Option<bool>,
     /// Number of log entries that the server lacks compared with the reachable one that has most.
     pub behind: Option<u64>,
+    /// The version of its program, if it answers and tells it.
+    pub version: Option<String>,
+    /// Milliseconds that its clock is ahead of the asked server's, under the same condition.
+    pub skew_ms: Option<i64>,
 }
 
 /// All servers of a cluster.
@@ -85,6 +89,15 @@ impl Membership {
         Ok(found.first().copied())
     }
 
+    /// How many more servers may fail; `None` without a quorum.
+    pub fn may_fail(&self) -> Option<usize> {
+        let answering = self
+            .members
+            .iter()
+            .filter(|member| member.role != Role::Learner && member.reachable != Some(false));
+        answering.count().checked_sub(self.voters() / 2 + 1)
+    }
+
     /// The number of voters, including the leader.
     pub fn voters(&self) -> usize {
         self.members.iter().filter(|member| member.role != Role::Learner).count()
@@ -93,10 +106,13 @@ impl Membership {
 
 /// Answers with the list of servers, after asking each of them.
 pub(super) async fn page(store: &Store, contacts: &Contacts) -> (u16, String) {
-    let asked = contacts.ask(store).await;
+    (200, serde_json::to_string(&membership(store, contacts.ask(store).await)).expect("texts and numbers"))
+}
+
+pub(super) fn membership(store: &Store, asked: Vec<Answer>) -> Membership {
     let (leader, own) = (store.leader(), store.own_member().map(|member| member.id));
     let most = asked.iter().filter_map(|(answer, _)| answer.last_index).max().unwrap_or_default();
-    let listed = |(answer, since): (MemberLevel, Option<Duration>)| Listed {
+    let listed = |(answer, since): Answer| Listed {
         role: match answer.member.is_voter {
             _ if leader == Some(answer.member.id) => Role::Leader,
             true => Role::Voter,
@@ -107,9 +123,10 @@ pub(super) async fn page(store: &Store, contacts: &Contacts) -> (u16, String) {
         behind: answer.last_index.map(|last| most - last),
         id: answer.member.id.to_string(),
         address: answer.member.address,
+        version: answer.version,
+        skew_ms: answer.skew_ms,
     };
-    let membership = Membership { members: asked.into_iter().map(listed).collect() };
-    (200, serde_json::to_string(&membership).expect("texts and numbers"))
+    Membership { members: asked.into_iter().map(listed).collect() }
 }
 
 /// Transfers leadership to another server. The answer says whether this server was the leader.
@@ -220,6 +237,8 @@ mod tests {
             silent_seconds: None,
             reachable: None,
             behind: None,
+            version: None,
+            skew_ms: None,
         };
         let membership = Membership {
             members: vec![

@@ -10,23 +10,31 @@ use http::{Method, header};
 use raft_store::{MemberId, MembershipError, Store};
 
 use super::contacts::Contacts;
-use super::{join, members, upgrade};
+use super::{join, members, requests, upgrade};
 use crate::backup::schedule::Backups;
 use crate::compose::server_token::Accepted;
+use crate::keys::rotation::Asked;
 
 /// Builds the handler for all pages.
-pub(super) fn pages(token: Accepted, dir: PathBuf, backups: Backups, contacts: Arc<Contacts>) -> OwnPages {
+pub(super) fn pages(
+    token: Accepted,
+    dir: PathBuf,
+    backups: Backups,
+    keys: tokio::sync::mpsc::Sender<Asked>,
+    contacts: Arc<Contacts>,
+) -> OwnPages {
     Arc::new(move |parts| {
         let page = Page::of(&parts.method, parts.uri.path())?;
         let shown = parts.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let is_known =
             shown.and_then(|value| value.strip_prefix("Bearer ")).is_some_and(|shown| token.is(shown));
         let (dir, store, contacts) = (dir.clone(), backups.store.clone(), contacts.clone());
-        let (backups, uri) = (backups.clone(), parts.uri.clone());
+        let (backups, keys, uri) = (backups.clone(), keys.clone(), parts.uri.clone());
         let answer = async move {
             match page {
                 _ if !is_known => (401, "the join token is not that of this cluster\n".to_owned()),
-                Page::Backups => super::backups::page(uri.query().unwrap_or_default(), backups, dir).await,
+                Page::Backups => requests::backups(uri.query().unwrap_or_default(), backups, dir).await,
+                Page::Keys => requests::keys(uri.query().unwrap_or_default(), keys).await,
                 Page::Join => join::page(&dir, &store),
                 Page::Members => members::page(&store, &contacts).await,
                 Page::Remove(member) => removed(&store, member).await,
@@ -42,6 +50,7 @@ pub(super) fn pages(token: Accepted, dir: PathBuf, backups: Backups, contacts: A
 #[derive(Debug, PartialEq, Eq)]
 enum Page {
     Backups,
+    Keys,
     Join,
     Members,
     Remove(MemberId),
@@ -54,7 +63,8 @@ impl Page {
     fn of(method: &Method, path: &str) -> Option<Self> {
         let member = path.strip_prefix(members::PATH).map(|rest| rest.strip_prefix('/'));
         match (method, path, member) {
-            (&Method::POST, super::backups::PATH, _) => Some(Self::Backups),
+            (&Method::POST, requests::BACKUPS, _) => Some(Self::Backups),
+            (&Method::POST, requests::KEYS, _) => Some(Self::Keys),
             (&Method::POST, join::PATH, _) => Some(Self::Join),
             (&Method::GET, members::PATH, _) => Some(Self::Members),
             (&Method::POST, members::TRANSFER_PATH, _) => Some(Self::TransferLeader),

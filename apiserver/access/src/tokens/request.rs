@@ -82,6 +82,8 @@ pub struct Terms<'a> {
     pub now: Timestamp,
     /// A new unique id.
     pub id: &'a str,
+    /// Whether the token of a pod is valid for a year.
+    pub extends: bool,
 }
 
 /// A token that has to be signed.
@@ -177,7 +179,8 @@ pub fn grant(
     let asked = request["spec"]["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS);
 
     let for_api = audiences.iter().all(|audience| terms.audiences.contains(audience));
-    let extend = asked == POD_TOKEN_SECONDS && for_api && matches!(bound, BoundTo::Pod { .. });
+    let extend =
+        terms.extends && asked == POD_TOKEN_SECONDS && for_api && matches!(bound, BoundTo::Pod { .. });
     let now = terms.now.as_second();
     let claims = Claims {
         audiences,

@@ -286,7 +286,7 @@ impl Bindable for Store {
 /// Returns the response to a TokenRequest with this spec for the account `name`.
 fn ask(name: &str, spec: Value) -> Result<request::Grant, String> {
     let audiences = api();
-    let terms = Terms { issuer: DEFAULT_ISSUER, audiences: &audiences, now: at(0), id: "j" };
+    let terms = Terms { issuer: DEFAULT_ISSUER, audiences: &audiences, now: at(0), id: "j", extends: true };
     let account = json!({"metadata": {"namespace": "ns", "name": name, "uid": "sa-uid"}});
     let mut body = json!({"spec": spec});
     prepare(&mut body, &account, &terms).map_err(|error| error.to_string())?;

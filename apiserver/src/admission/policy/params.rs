@@ -82,7 +82,7 @@ impl ParamRef {
             (true, "", own) => own,
             (true, other, _) => other,
         };
-        let view = target.cluster.store.view();
+        let view = target.cluster.view();
         let entries: Vec<&Arc<Entry>> = match &self.selector {
             None => view.find(&kind.stored_as, namespace, &self.name).into_iter().collect(),
             Some(selector) => {

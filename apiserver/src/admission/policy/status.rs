@@ -99,6 +99,7 @@ async fn check(server: &State, entry: &Entry) -> bool {
         preconditions: vec![Precondition::AtRevision(key.clone(), entry.revision)],
         operations: vec![Operation::Put(object)],
         fence: server.store.term(),
+        origin: server.origin("update status"),
     };
     match server.store.propose(transaction).await {
         Ok(Outcome::Applied { .. }) => true,

@@ -133,6 +133,7 @@ async fn mutations_are_repeated_after_later_changes() {
 
 fn cluster<'a>(state: &'a State, catalog: &'a Catalog) -> Cluster<'a> {
     Cluster {
+        staging: None,
         store: &state.store,
         codec: &state.codec,
         catalog,

@@ -207,7 +207,7 @@ pub(super) fn namespace(write: &Write<'_>) -> ApiResult<Tree> {
     if target.namespace.is_empty() || target.is_namespace() {
         return Ok(Tree::Null);
     }
-    let view = target.cluster.store.view();
+    let view = target.cluster.view();
     let namespace = target.cluster.objects(&view).core("namespaces", "", target.namespace);
     namespace.ok_or_else(|| ApiError::not_found(&GroupResource::new("", "namespaces"), target.namespace))
 }

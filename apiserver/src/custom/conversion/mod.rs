@@ -89,10 +89,8 @@ async fn convert(server: &State, kind: &Kind, entries: &[Arc<Entry>]) -> ApiResu
     let (Some(translation), Some(custom)) = (&kind.translation, &kind.custom) else {
         return Ok(entries.to_vec());
     };
-    let read = |entry: &Arc<Entry>| {
-        let stored = serde_json::from_slice(&entry.object.bytes);
-        stored.map(|stored| custom.revived(stored)).map_err(|error| ApiError::Internal(error.to_string()))
-    };
+    let read =
+        |entry: &Arc<Entry>| server.codec.stored_tree(&entry.object).map(|stored| custom.revived(stored));
     let objects = entries.iter().map(read).collect::<ApiResult<Vec<Tree>>>()?;
     let converted = translation.translator.translate(objects, &kind.api_version).await?;
     let converted = converted.into_iter().zip(entries).map(|(mut object, entry)| {

@@ -101,6 +101,7 @@ fn transaction() -> impl Strategy<Value = Transaction> {
             preconditions,
             operations,
             fence: fence.map(Term),
+            origin: None,
         },
     )
 }

@@ -90,8 +90,17 @@ fn a_transaction_with_everything() {
         preconditions: every_precondition(),
         operations: vec![Operation::Put(object()), Operation::Delete(key())],
         fence: Some(Term(7)),
+        origin: None,
     };
     check("transaction.hex", &command(CommandBody::Transact(transaction)));
+}
+
+#[test]
+fn a_transaction_with_its_origin() {
+    let (user, client, request) = ("ann".into(), "kubectl".into(), "patch scale".into());
+    let origin = Some(mvcc::Origin { time_us: 1_700_000_000_000_001, user, client, request }.into());
+    let transaction = Transaction { origin, ..Transaction::default() };
+    check("origin.hex", &command(CommandBody::Transact(transaction)));
 }
 
 #[test]

@@ -1,0 +1,66 @@
+//! The endpoints below `/kontiki/v1/` for users of the API, which the command line and the web page read. docs/endpoints.md
+//! describes them. They pass through the whole chain, in contrast to the pages for the join token.
+
+mod store;
+mod usage;
+pub(crate) mod web;
+
+use crate::context::Context;
+use crate::encoding::negotiate::PLAIN;
+use crate::encoding::reply::{self, Reply};
+use crate::status::{ApiError, ApiResult};
+use crate::{history, registry, transaction};
+use axum::body::Body;
+use schema::Tree;
+use serde_json::json;
+
+const PREFIX: &str = "/kontiki/v1/";
+/// Size limit of a transaction's body, which is about that of an entry of the log.
+const TRANSACTION_BYTES_MAX: usize = 16 << 20;
+
+/// The name of the endpoint that a request is for.
+pub(crate) fn name(context: &Context) -> Option<&str> {
+    context.info.path.strip_prefix(PREFIX)
+}
+
+/// Whether every authenticated user may call the endpoint, because it checks the permissions for each object.
+pub(crate) fn checks_for_itself(context: &Context) -> bool {
+    matches!(name(context), Some("transactions" | "undelete" | "changes" | "sign-in" | "session"))
+        && !context.user.in_group(access::groups::UNAUTHENTICATED)
+}
+
+pub(crate) async fn serve(context: &Context, body: Body) -> ApiResult<Reply> {
+    let answer = match (context.method.as_str(), name(context).unwrap_or_default()) {
+        ("POST", "transactions") => {
+            transaction::serve(context, &registry::read_within(body, TRANSACTION_BYTES_MAX).await?).await?
+        }
+        ("POST", "undelete") => transaction::undelete(context).await?,
+        ("GET", "changes") => history::changes(context).await?,
+        ("GET", "status") => status(context).await,
+        ("GET", "store") if context.query.flag("watch") => return Ok(store::stream(context)),
+        ("GET", "store") => store::report(&context.server),
+        ("GET", "usage") => context.scan(|context| Ok(usage::report(&context.server))).await?,
+        ("GET", "clients") => context.server.metrics.activity.report(context.now),
+        ("POST", "sign-in") => web::sign_in(context)?,
+        ("PUT" | "DELETE", "session") => web::change_session(context)?,
+        (
+            _,
+            "transactions" | "undelete" | "changes" | "status" | "store" | "usage" | "clients" | "sign-in"
+            | "session",
+        ) => {
+            return Err(ApiError::MethodNotAllowed);
+        }
+        _ => return Err(ApiError::NoSuchPage),
+    };
+    Ok(reply::tree(200, PLAIN, &answer))
+}
+
+/// A server that is no member of a cluster only knows whether it works.
+async fn status(context: &Context) -> Tree {
+    let server = &context.server;
+    let Some(host) = &server.config.host else {
+        return json!({"health": if server.is_ready() { "healthy" } else { "unavailable" }, "members": [], "findings": []});
+    };
+    let own = access::UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS]);
+    host.status(crate::local::Local::new(server.clone(), own, "kontiki-status")).await
+}

@@ -1,0 +1,135 @@
+//! Reads of the past, the reports about them, and undelete.
+
+use super::loopback::must;
+use super::{MAPS, NONE, assert_says, column, limited, map, revision, server};
+use apiserver::Local;
+use serde_json::{Value, json};
+
+const ONE: &str = "/api/v1/namespaces/default/configmaps/one";
+const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+const UNDELETE: &str = "/kontiki/v1/undelete?namespace=default";
+
+async fn get(client: &Local, path: &str) -> Value {
+    must(client, 200, "GET", path, NONE).await
+}
+
+async fn set(client: &Local, manager: &str, value: &str) -> Value {
+    must(client, 200, "PATCH", &format!("{ONE}?fieldManager={manager}"), &json!({"data": {"value": value}}))
+        .await
+}
+
+#[tokio::test]
+async fn objects_and_lists_are_read_at_a_revision_or_a_time() {
+    let (_, admin) = server().await;
+    let first = must(&admin, 201, "POST", MAPS, &map("one", "1")).await;
+    let second = set(&admin, "editor", "2").await;
+    let both = revision(&must(&admin, 201, "POST", MAPS, &map("two", "3")).await);
+    must(&admin, 200, "DELETE", ONE, NONE).await;
+
+    assert_eq!(get(&admin, &format!("{ONE}?at=rev:{}", revision(&first))).await, first);
+    must(&admin, 404, "GET", &format!("{ONE}?at=rev:{}", revision(&first) - 1), NONE).await;
+    let versions = get(&admin, &format!("{ONE}?history=versions")).await["versions"].take();
+    assert_eq!(column(&versions, "/change"), json!(["deleted", "updated", "created"]));
+    assert_eq!(get(&admin, &format!("{ONE}?at=rev:{}", versions[1]["revision"])).await, second);
+    let time = versions[0]["time"].as_str().unwrap();
+    for (query, values) in [
+        (format!("at=rev:{both}"), json!(["2", "3"])),
+        (format!("at=rev:{both}&fieldSelector=metadata.name=one"), json!(["2"])),
+        (format!("at={time}"), json!(["3"])),
+    ] {
+        assert_eq!(
+            column(&get(&admin, &format!("{MAPS}?{query}")).await["items"], "/data/value"),
+            values,
+            "{query}"
+        );
+    }
+    for (method, query, code, text) in [
+        ("GET", "at=2001-01-01T00:00:00Z", 410, "reaches back to"),
+        ("GET", "at=rev:999999", 400, "does not exist yet"),
+        ("GET", "at=yesterday", 400, "must be a time"),
+        ("GET", "at=latest&watch=true", 400, "only for a get or a list"),
+        ("DELETE", "at=latest", 400, "only for a get or a list"),
+        ("GET", "history=versions", 400, "needs the name"),
+    ] {
+        assert_says(&must(&admin, code, method, &format!("{MAPS}?{query}"), NONE).await, text);
+    }
+}
+
+#[tokio::test]
+async fn the_writers_of_a_field_are_named_and_so_are_two_that_fight() {
+    let (api, admin) = server().await;
+    let user = limited(&api, &admin, &["patch"]).await;
+    let first = revision(&must(&admin, 201, "POST", MAPS, &map("one", "0")).await);
+    set(&admin, "scaler", "1").await;
+    set(&user, "deployer", "2").await;
+    assert_eq!(get(&admin, &format!("{ONE}?history=versions")).await["conflicts"], json!([]));
+    for _ in 0..3 {
+        set(&admin, "scaler", "1").await;
+        set(&user, "deployer", "2").await;
+    }
+    let report = get(&admin, &format!("{ONE}?history=blame")).await;
+    let line = report["fields"].as_array().unwrap().iter().find(|line| line["path"] == "data.value").unwrap();
+    assert_eq!([&line["value"], &line["user"], &line["client"]], ["2", "patch", "deployer"]);
+    assert_eq!(
+        report["conflicts"],
+        json!([{"path": "data.value", "writers": {"deployer (patch)": 4, "scaler (admin)": 4}}])
+    );
+    let diff = get(&admin, &format!("{ONE}?history=diff&from=rev:{first}")).await;
+    assert_eq!(diff["fields"], json!([{"path": "data.value", "from": "0", "to": "2"}]));
+}
+
+#[tokio::test]
+async fn the_past_needs_the_permissions_of_the_present_and_reports_hide_secrets() {
+    let (api, admin) = server().await;
+    let user = limited(&api, &admin, &["get", "list"]).await;
+    let applied =
+        json!({"kubectl.kubernetes.io/last-applied-configuration": r#"{"data": {"word": "Zmlyc3Q="}}"#});
+    let secret = json!({"metadata": {"name": "key", "annotations": applied}, "data": {"word": "Zmlyc3Q="}});
+    let first = revision(&must(&admin, 201, "POST", SECRETS, &secret).await);
+    must(&admin, 200, "PATCH", &format!("{SECRETS}/key"), &json!({"data": {"word": "c2Vjb25k"}})).await;
+    must(&admin, 201, "POST", MAPS, &map("one", "1")).await;
+    for query in [format!("history=diff&from=rev:{first}"), "history=versions".into(), "history=blame".into()]
+    {
+        must(&user, 403, "GET", &format!("{SECRETS}/key?{query}"), NONE).await;
+        let report = get(&admin, &format!("{SECRETS}/key?{query}")).await.to_string();
+        assert!(
+            report.contains("data.word") && !report.contains("Zmlyc3Q") && !report.contains("c2Vjb25k"),
+            "{report}"
+        );
+    }
+    must(&user, 403, "GET", &format!("{SECRETS}?at=rev:{first}"), NONE).await;
+    assert_eq!(column(&get(&user, "/kontiki/v1/changes").await["changes"], "/name"), json!(["one"]));
+    for report in ["store", "usage", "clients", "status"] {
+        must(&user, 403, "GET", &format!("/kontiki/v1/{report}"), NONE).await;
+    }
+
+    must(&admin, 200, "DELETE", &format!("{SECRETS}/key"), NONE).await;
+    must(&admin, 200, "DELETE", ONE, NONE).await;
+    for target in ["resource=secrets&name=key", "resource=configmaps&name=one"] {
+        must(&user, 403, "POST", &format!("{UNDELETE}&{target}"), NONE).await;
+    }
+}
+
+#[tokio::test]
+async fn undelete_brings_back_the_state_before_the_deletion_began() {
+    let (_, admin) = server().await;
+    let mut held = map("one", "1");
+    held["metadata"]["finalizers"] = json!(["example.com/hold"]);
+    let first = must(&admin, 201, "POST", MAPS, &held).await;
+    let undelete = format!("{UNDELETE}&resource=configmaps&name=one");
+    must(&admin, 409, "POST", &undelete, NONE).await;
+    must(&admin, 200, "DELETE", ONE, NONE).await;
+    set(&admin, "cleaner", "emptied").await;
+    must(&admin, 200, "PATCH", ONE, &json!({"metadata": {"finalizers": null}})).await;
+
+    must(&admin, 200, "POST", &format!("{undelete}&dryRun=All"), NONE).await;
+    must(&admin, 404, "GET", ONE, NONE).await;
+    must(&admin, 200, "POST", &undelete, NONE).await;
+    let again = get(&admin, ONE).await;
+    assert_eq!(
+        (&again["data"], &again["metadata"]["finalizers"]),
+        (&first["data"], &held["metadata"]["finalizers"])
+    );
+    assert_ne!(again["metadata"]["uid"], first["metadata"]["uid"]);
+    must(&admin, 404, "POST", &format!("{UNDELETE}&resource=configmaps&name=never"), NONE).await;
+}

@@ -1,0 +1,72 @@
+//! The memory limit refuses growth and nothing else, and needs no action once there is room again.
+
+use super::loopback::{must, send};
+use super::{MAPS, NONE, assert_says, column, map, server, until};
+use apiserver::{Local, SETTINGS_NAME};
+use serde_json::{Value, json};
+
+const EVENTS: &str = "/api/v1/namespaces/default/events";
+
+async fn set(admin: &Local, code: u16, data: Value) -> Value {
+    let path = format!("/api/v1/namespaces/kube-system/configmaps/{SETTINGS_NAME}?fieldManager=test");
+    let settings =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": SETTINGS_NAME}, "data": data});
+    must(admin, code, "APPLY", &path, &settings).await
+}
+
+async fn limited_to(admin: &Local, bytes: u64) {
+    until(async || must(admin, 200, "GET", "/kontiki/v1/store", NONE).await["limitBytes"] == bytes).await;
+}
+
+#[tokio::test]
+async fn at_the_limit_events_go_first_and_only_growth_is_refused() {
+    let (_, admin) = server().await;
+    assert_says(&set(&admin, 422, json!({"memory-limit": "lots"})).await, "memory-limit");
+    assert_says(&set(&admin, 422, json!({"memory-limt": "1Mi"})).await, "memory-limt");
+    set(&admin, 201, json!({"memory-limit": "1Mi"})).await;
+    limited_to(&admin, 1 << 20).await;
+    let event =
+        json!({"metadata": {"name": "old"}, "involvedObject": {"namespace": "default"}, "message": "x"});
+    must(&admin, 201, "POST", EVENTS, &event).await;
+
+    let mut count = 0;
+    for size in [50_000, 1000, 0] {
+        let (code, refusal) = loop {
+            match send(&admin, "POST", MAPS, &map(&format!("m{count}"), &"x".repeat(size))).await {
+                (201, _) => count += 1,
+                other => break other,
+            }
+        };
+        assert_eq!((code, &refusal["reason"]), (507, &json!("InsufficientStorage")), "{refusal}");
+        assert_says(&refusal, "kontiki top objects");
+        if size == 1000 {
+            until(async || must(&admin, 200, "GET", EVENTS, NONE).await["items"] == json!([])).await;
+        }
+    }
+    let usage = must(&admin, 200, "GET", "/kontiki/v1/usage", NONE).await;
+    assert_eq!(
+        column(&json!([usage["resources"][0], usage["namespaces"][0], usage["writers"][0]]), "/name"),
+        json!(["configmaps", "default", "test"])
+    );
+    assert!(usage["bytes"].as_u64() <= Some(1 << 20), "{usage}");
+
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+    must(
+        &admin,
+        201,
+        "POST",
+        leases,
+        &json!({"metadata": {"name": "lock"}, "spec": {"holderIdentity": "x".repeat(5000)}}),
+    )
+    .await;
+    let (first, value) = (format!("{MAPS}/m0"), |size| json!({"data": {"value": "y".repeat(size)}}));
+    must(&admin, 507, "PATCH", &first, &value(60_000)).await;
+    must(&admin, 200, "PATCH", &first, &value(49_000)).await;
+    must(&admin, 200, "DELETE", &first, NONE).await;
+    must(&admin, 201, "POST", MAPS, &map("fits", &"x".repeat(30_000))).await;
+
+    must(&admin, 507, "POST", MAPS, &map("large", &"x".repeat(500_000))).await;
+    set(&admin, 200, json!({"memory-limit": "2Mi"})).await;
+    limited_to(&admin, 2 << 20).await;
+    must(&admin, 201, "POST", MAPS, &map("large", &"x".repeat(500_000))).await;
+}

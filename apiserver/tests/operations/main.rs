@@ -1,0 +1,89 @@
+//! What this server offers beyond upstream's API: transactions, the history, the memory limit and traces.
+
+mod history;
+mod limit;
+#[allow(dead_code, reason = "these tests call no webhook over TLS")]
+#[path = "../loopback/mod.rs"]
+mod loopback;
+mod traces;
+mod transactions;
+
+use access::tokens::Signer;
+use access::{UserInfo, groups};
+use apiserver::{ApiServer, Config, Local};
+use loopback::{must, send};
+use raft_store::{Options, Seams, Store};
+use serde_json::{Value, json};
+
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const TRANSACTIONS: &str = "/kontiki/v1/transactions";
+const NONE: &Value = &Value::Null;
+
+/// A new server, and a client with every permission.
+async fn server() -> (ApiServer, Local) {
+    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
+    let api = ApiServer::new(Config::new(Signer::generate()), store);
+    api.bootstrap().await;
+    let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+    (api, admin)
+}
+
+/// A client with these verbs for the ConfigMaps of the namespace `default`, and no others.
+async fn limited(api: &ApiServer, admin: &Local, verbs: &[&str]) -> Local {
+    let (base, name) = ("/apis/rbac.authorization.k8s.io/v1/namespaces/default", verbs.join("-"));
+    let rules = json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": verbs}]);
+    must(admin, 201, "POST", &format!("{base}/roles"), &json!({"metadata": {"name": name}, "rules": rules}))
+        .await;
+    let binding = json!({
+        "metadata": {"name": name}, "subjects": [{"kind": "User", "name": name}],
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": name},
+    });
+    must(admin, 201, "POST", &format!("{base}/rolebindings"), &binding).await;
+    let user = api.local(UserInfo::authenticated(&name, &[]), "limited");
+    let review = json!({"spec": {"resourceAttributes": {"namespace": "default", "resource": "configmaps", "verb": verbs[0]}}});
+    let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+    until(async || send(&user, "POST", path, &review).await.1["status"]["allowed"] == true).await;
+    user
+}
+
+async fn until(mut holds: impl AsyncFnMut() -> bool) {
+    for _ in 0..3000 {
+        if holds().await {
+            return;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    panic!("the condition never held");
+}
+
+fn object(kind: &str, name: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}})
+}
+
+fn map(name: &str, value: &str) -> Value {
+    let mut map = object("ConfigMap", name);
+    map["data"] = json!({"value": value});
+    map
+}
+
+fn revision(object: &Value) -> u64 {
+    object["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse().ok()).expect("a revision")
+}
+
+/// One field of each item, such as `/metadata/name`.
+fn column(items: &Value, pointer: &str) -> Value {
+    items
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(|item| item.pointer(pointer).cloned().unwrap_or_default())
+        .collect()
+}
+
+#[track_caller]
+fn assert_says(status: &Value, part: &str) {
+    assert!(
+        status["message"].as_str().is_some_and(|text| text.contains(part)),
+        "{part:?} is not in {status}"
+    );
+}

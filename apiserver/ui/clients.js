@@ -1,0 +1,41 @@
+// Which client loads this server: the facts of `kontiki top clients`, `top watches` and `top writes`.
+
+import * as api from "./api.js";
+import { ago, bytes, card, duration, h, mark, number, problem, quiet, show, table } from "./dom.js";
+
+const ROWS_MAX = 25;
+
+export async function clients(body, _, signal) {
+  const step = async () => show(body, page(await api.get("/kontiki/v1/clients")));
+  await api.repeat(signal, 5, step, (error) => show(body, problem(error)));
+}
+
+const client = ({ user, agent }) => [user, h("br"), quiet(agent)];
+const count = (field) => (row) => number(row[field]);
+const lag = ({ lagSeconds }) => (lagSeconds >= 1 ? mark("warn", duration(lagSeconds)) : "none");
+
+function page({ clients, watches, watchCount, writes }) {
+  return [
+    h("h1", {}, "Clients and watches"),
+    card("Requests to this server since its start", table([
+      ["Client", client, "long"],
+      ["Requests", count("requests"), "number"],
+      ["Errors", count("errors"), "number"],
+      ["Time", (row) => duration(row.milliseconds / 1000), "number"],
+      ["Lists", count("lists"), "number"],
+      ["Listed", (row) => bytes(row.listBytes), "number"],
+      ["Watches", count("watches"), "number"],
+      ["Cut", count("cutWatches"), "number"],
+    ], clients.slice(0, ROWS_MAX), "No client has sent a request.")),
+    card(watchCount > ROWS_MAX ? `The ${ROWS_MAX} slowest of ${number(watchCount)} watches` : "Watches", table([
+      ["Client", client, "long"],
+      ["Watched", (row) => row.target, "long"],
+      ["Began", (row) => ago(row.began), "number"],
+      ["Lag", lag, "number"],
+      ["Queued", (row) => bytes(row.queuedBytes), "number"],
+    ], watches.slice(0, ROWS_MAX), "No watch is open.")),
+    card("Writes", table([
+      ["Resource", (row) => row.resource, "long"], ["Writer", (row) => row.manager, "long"], ["Writes", count("writes"), "number"],
+    ], writes.slice(0, ROWS_MAX), "Nothing was written through this server.")),
+  ];
+}

@@ -1,0 +1,96 @@
+// Builds elements and formats values. A string always becomes a text node, so no text of a user can become markup.
+
+const SVG = "http://www.w3.org/2000/svg";
+
+/** An element. An attribute whose name starts with "on" is a listener. Children that are false or null are left out. */
+export function h(tag, attributes, ...children) {
+  const element = ["svg", "rect"].includes(tag) ? document.createElementNS(SVG, tag) : document.createElement(tag);
+  for (const [name, value] of Object.entries(attributes ?? {})) {
+    if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
+    else if (value !== false && value != null) element.setAttribute(name, value === true ? "" : value);
+  }
+  element.append(...present(children));
+  return element;
+}
+
+const present = (children) => children.flat(Infinity).filter((child) => child !== false && child != null);
+
+/** Replaces the children, unless that changes nothing or would take away text that the user has selected. */
+export function show(parent, ...children) {
+  const fresh = present(children);
+  const selection = getSelection();
+  const isSelected = !selection.isCollapsed && parent.contains(selection.anchorNode);
+  const isSame = fresh.length === parent.childNodes.length &&
+    fresh.every((child, index) => parent.childNodes[index].isEqualNode(child));
+  if (isSame || isSelected) return;
+  const scrolled = [...parent.querySelectorAll(".scroll, pre")].map((old) => [old.scrollLeft, old.scrollTop]);
+  const focused = parent.contains(document.activeElement) && document.activeElement.href;
+  parent.replaceChildren(...fresh);
+  parent.querySelectorAll(".scroll, pre").forEach((box, index) => box.scrollTo(...(scrolled[index] ?? [0, 0])));
+  if (focused) [...parent.querySelectorAll("a")].find((link) => link.href === focused)?.focus({ preventScroll: true });
+}
+
+export const card = (title, ...children) => h("section", {}, h("h2", {}, title), children);
+export const quiet = (text) => h("span", { class: "quiet" }, text);
+export const code = (text) => h("code", {}, text);
+export const problem = (error) => h("p", { class: "bad", role: "alert" }, error.message);
+
+/** A state. `tone` is good, warn, bad or quiet, and each has its own shape. */
+export const mark = (tone, text) => h("span", { class: `mark ${tone}` }, text);
+
+export function tile(label, value, note, tone) {
+  return h("div", { class: "tile" }, h("span", {}, label), h("strong", { class: tone }, value), h("span", {}, note));
+}
+
+/** A link to a view of this page. */
+export function link(view, parameters, ...children) {
+  return h("a", { href: `#${view}?${query(parameters)}` }, children);
+}
+
+/** A query string without the parameters that are empty. */
+export function query(parameters) {
+  return new URLSearchParams(Object.entries(parameters).filter(([, value]) => value != null && value !== ""));
+}
+
+/** A table. A column is [title, function of a row, class], where the class "long" wraps and "number" aligns right. */
+export function table(columns, rows, empty) {
+  if (!rows.length) return h("p", { class: "quiet" }, empty);
+  const head = h("tr", {}, columns.map(([title, , kind]) => h("th", { class: kind, scope: "col" }, title)));
+  const line = (row) => h("tr", {}, columns.map(([title, cell, kind]) => h("td", { class: kind, "data-title": title }, cell(row))));
+  return h("div", { class: "scroll" }, h("table", {}, h("thead", {}, head), h("tbody", {}, rows.map(line))));
+}
+
+export const number = (value) => Math.round(value).toLocaleString("en-US");
+export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
+
+export function bytes(count) {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(count, 1)) / 10));
+  const value = count / 1024 ** power;
+  return `${value.toFixed(power && value < 10 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+export function duration(seconds) {
+  if (seconds > 0 && seconds < 1) return `${+(seconds * 1000).toPrecision(2)} ms`;
+  const [unit, size] = [["d", 86400], ["h", 3600], ["min", 60]].find(([, size]) => seconds >= 2 * size) ?? ["s", 1];
+  return `${number(Math.floor(seconds / size))} ${unit}`;
+}
+
+export const secondsSince = (time) => Math.round((Date.now() - Date.parse(time)) / 1000);
+export const ago = (time) => `${duration(Math.max(0, secondsSince(time)))} ago`;
+
+/** The local time, with the date unless it is today. */
+export function clock(time) {
+  const date = new Date(time);
+  const text = date.toLocaleString("sv-SE");
+  return date.toDateString() === new Date().toDateString() ? text.slice(11) : text;
+}
+
+/** The groups of items that have the same key, the largest first. */
+export function groups(items, key) {
+  const found = new Map();
+  for (const item of items) {
+    if (!found.has(key(item))) found.set(key(item), []);
+    found.get(key(item)).push(item);
+  }
+  return [...found].sort(([, one], [, other]) => other.length - one.length);
+}

@@ -1,0 +1,131 @@
+//! Three members of the store beside three of etcd: writes per second, and the CPU time of all members per write.
+//!
+//! Each member is a process with its own directory. It syncs its log and reaches the others over TLS on loopback. The clients
+//! are tasks in the process of the leader, so neither side pays for a client protocol. Each replaces its own value.
+//!
+//! A member has the arguments `DIRECTORY OWN_ADDRESS ADDRESS…` and prints `ready`. To each line `CLIENTS MILLISECONDS BYTES`
+//! it answers with the number of writes, which is 0 on a follower. `etcd-member` is the program of `benches/peers/etcd`.
+
+#![expect(clippy::print_stdout, reason = "the report is the output of this program")]
+
+mod member;
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Size of a stored ConfigMap with 1 KiB of data.
+const VALUE_BYTES: usize = 1500;
+const PERIOD: Duration = Duration::from_secs(4);
+/// The sides take turns, and the round with the median throughput counts.
+const ROUNDS: usize = 3;
+/// Set for this program as a member of the store, to `on` or `off`.
+const HISTORY: &str = "MEMBER_HISTORY";
+
+fn main() -> Result<()> {
+    if let Ok(history) = std::env::var(HISTORY) {
+        return member::run(&std::env::args().skip(1).collect::<Vec<_>>(), history == "on");
+    }
+    let (own, etcd) = (std::env::current_exe()?, Path::new("etcd-member"));
+    let sides = [("etcd", etcd, ""), ("kontiki", &own, "on"), ("kontiki, no history", &own, "off")];
+    println!(
+        "{:>7}  {:<20} {:>9} {:>7} {:>13} {:>7}",
+        "clients", "store", "writes/s", "× etcd", "CPU µs/write", "× etcd"
+    );
+    for clients in [1, 64, 1000] {
+        let mut results = sides.map(|_| Vec::new());
+        for _ in 0..ROUNDS {
+            for ((_, program, history), results) in sides.iter().zip(&mut results) {
+                results.push(Cluster::start(program, history)?.measure(clients)?);
+            }
+        }
+        let medians = results.map(|mut rounds| {
+            rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
+            rounds[ROUNDS / 2]
+        });
+        for ((name, ..), (rate, cpu)) in sides.iter().zip(medians) {
+            let (faster, dearer) = (rate / medians[0].0, cpu / medians[0].1);
+            println!("{clients:>7}  {name:<20} {rate:>9.0} {faster:>7.2} {cpu:>13.1} {dearer:>7.2}");
+        }
+    }
+    Ok(())
+}
+
+struct Cluster {
+    members: Vec<(Child, BufReader<ChildStdout>)>,
+    folder: tempfile::TempDir,
+}
+
+impl Cluster {
+    fn start(program: &Path, history: &str) -> Result<Self> {
+        // The directory for temporary files may be in memory, where a sync costs nothing.
+        let mut cluster =
+            Self { members: Vec::new(), folder: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))? };
+        member::write_certificate(cluster.folder.path())?;
+        let ports = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
+        let addresses = ports.map(|port| port.local_addr().expect("a bound socket").to_string());
+        for (index, address) in addresses.iter().enumerate() {
+            let mut command = Command::new(program);
+            command.arg(cluster.folder.path().join(index.to_string())).arg(address).args(&addresses);
+            let child = command.env(HISTORY, history).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+            let mut child = child.with_context(|| {
+                format!("cannot start {}; use ./x bench store_vs_etcd", program.display())
+            })?;
+            let output = BufReader::new(child.stdout.take().expect("a piped output"));
+            cluster.members.push((child, output));
+        }
+        ensure!(cluster.answers()? == ["ready"; 3], "a member of {} has not started", program.display());
+        Ok(cluster)
+    }
+
+    fn answers(&mut self) -> Result<Vec<String>> {
+        self.members
+            .iter_mut()
+            .map(|(_, output)| Ok(output.lines().next().context("a member has ended")??))
+            .collect()
+    }
+
+    /// Writes per second, and microseconds of CPU time per write, after a warm-up.
+    fn measure(mut self, clients: usize) -> Result<(f64, f64)> {
+        self.write(clients, PERIOD / 8)?;
+        let (began, before) = (Instant::now(), self.cpu_seconds()?);
+        let count = self.write(clients, PERIOD)?;
+        Ok((count / began.elapsed().as_secs_f64(), (self.cpu_seconds()? - before) * 1e6 / count))
+    }
+
+    fn write(&mut self, clients: usize, period: Duration) -> Result<f64> {
+        for (child, _) in &mut self.members {
+            let input = child.stdin.as_mut().expect("a piped input");
+            writeln!(input, "{clients} {} {VALUE_BYTES}", period.as_millis())?;
+        }
+        self.answers()?.iter().map(|count| Ok(count.parse::<f64>()?)).sum()
+    }
+
+    /// User and system time of all members. The kernel reports them in hundredths of a second.
+    fn cpu_seconds(&self) -> Result<f64> {
+        let mut ticks = 0.0;
+        for (child, _) in &self.members {
+            let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id()))?;
+            for field in stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2) {
+                ticks += field.parse::<f64>()?;
+            }
+        }
+        Ok(ticks / 100.0)
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for (child, _) in &mut self.members {
+            // It may have ended already.
+            let _ = child.kill().and_then(|()| child.wait());
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! One member of the store, with the transport and the settings of a server.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use anyhow::{Result, bail};
+use mvcc::{Key, Object, Operation, Origin, Transaction};
+use raft_store::past::Retention;
+use raft_store::peers::grpc::{Grpc, PEER_NAME, serve};
+use raft_store::peers::{Begin, Peering};
+use raft_store::{MemberId, Options, Seams, Store};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+
+/// Writes the certificate that all members present and trust.
+pub fn write_certificate(folder: &Path) -> Result<()> {
+    let made = rcgen::generate_simple_self_signed([PEER_NAME.to_owned()])?;
+    std::fs::write(folder.join("certificate"), made.cert.der())?;
+    Ok(std::fs::write(folder.join("key"), made.signing_key.serialize_der())?)
+}
+
+fn tls(folder: &Path) -> Result<(ClientConfig, ServerConfig)> {
+    // Another part of the program may have chosen the same provider.
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let chain = vec![CertificateDer::from(std::fs::read(folder.join("certificate"))?)];
+    let key = PrivateKeyDer::try_from(std::fs::read(folder.join("key"))?).map_err(anyhow::Error::msg)?;
+    let mut roots = RootCertStore::empty();
+    roots.add(chain[0].clone())?;
+    let verifier = rustls::server::WebPkiClientVerifier::builder(Arc::new(roots.clone())).build()?;
+    let server = ServerConfig::builder()
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(chain.clone(), key.clone_key())?;
+    Ok((ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key)?, server))
+}
+
+/// Runs until the standard input ends.
+pub fn run(arguments: &[String], has_history: bool) -> Result<()> {
+    let [dir, own, addresses @ ..] = arguments else { bail!("expected DIRECTORY OWN_ADDRESS ADDRESS…") };
+    let runtime = tokio::runtime::Runtime::new()?;
+    let store = runtime.block_on(start(Path::new(dir), own, addresses))?;
+    store
+        .past()
+        .retain(Retention { age: Duration::from_secs(7 * 86_400), bytes: u64::from(has_history) << 30 });
+    println!("ready");
+    for line in std::io::stdin().lines() {
+        let numbers = line?.split(' ').map(str::parse).collect::<Result<Vec<usize>, _>>()?;
+        let [clients, milliseconds, bytes] = numbers[..] else {
+            bail!("expected CLIENTS MILLISECONDS BYTES")
+        };
+        let (clients, end) = (
+            store.term().map_or(0, |_| clients),
+            Instant::now() + Duration::from_millis(milliseconds as u64),
+        );
+        let tasks: Vec<_> =
+            (0..clients).map(|client| runtime.spawn(write(store.clone(), client, bytes, end))).collect();
+        println!("{}", tasks.into_iter().map(|task| runtime.block_on(task)?).sum::<Result<u64>>()?);
+    }
+    Ok(())
+}
+
+async fn start(dir: &Path, own: &str, addresses: &[String]) -> Result<Store> {
+    let (client, server) = tls(dir.parent().unwrap_or(dir))?;
+    let members = || (1..).map(MemberId).zip(addresses);
+    let Some((member, _)) = members().find(|(_, address)| *address == own) else {
+        bail!("{own} is not a member")
+    };
+    let begin = if member == MemberId(1) { Begin::Found } else { Begin::Join };
+    let peering = Peering {
+        cluster: "bench".into(),
+        address: own.into(),
+        transport: Arc::new(Grpc::new(client)),
+        begin,
+    };
+    let store =
+        Store::open(Options { member, peering: Some(peering), ..Options::in_dir(dir) }, Seams::system())
+            .await?;
+    let listener = tokio::net::TcpListener::bind(own).await?;
+    tokio::spawn(serve(store.clone(), listener, server, tokio_util::sync::CancellationToken::new()));
+    for (other, address) in members().skip(1).filter(|_| member == MemberId(1)) {
+        while store.admit(other, address).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+    store
+        .membership()
+        .wait_for(|members| members.iter().filter(|member| member.is_voter).count() == addresses.len())
+        .await?;
+    Ok(store)
+}
+
+async fn write(store: Store, client: usize, bytes: usize, end: Instant) -> Result<u64> {
+    let mut count = 0;
+    while Instant::now() < end {
+        let time_us = i64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_micros())?;
+        let origin =
+            Origin { time_us, user: "bench".into(), client: "bench".into(), request: "update".into() };
+        let operations = vec![Operation::Put(object(client, bytes))];
+        store
+            .propose(Transaction { operations, origin: Some(Arc::new(origin)), ..Transaction::default() })
+            .await?;
+        count += 1;
+    }
+    Ok(count)
+}
+
+fn object(client: usize, bytes: usize) -> Object {
+    let mut json = br#"{"metadata":{"name":"client"},"data":""#.to_vec();
+    json.resize(bytes - 2, b'x');
+    json.extend(b"\"}");
+    Object {
+        key: Key::new("configmaps", "default", format!("client-{client}")),
+        uid: format!("00000000-0000-0000-0000-{client:012}").into(),
+        version: "v1".into(),
+        sealing: None,
+        labels: Vec::new(),
+        attributes: Vec::new(),
+        owners: Vec::new(),
+        metadata: 12..29,
+        revision_at: 13,
+        bytes: json.into(),
+    }
+}

@@ -1,0 +1,80 @@
+//! The periodic work of a store: it carries out what `housekeeping` and `space` decide.
+//!
+//! Import circle with `replica::supervisor`: the store starts this work, which proposes through its replica.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mvcc::{Command, CommandBody};
+
+use crate::housekeeping::{Limits, MARK_INTERVAL, Retention};
+use crate::machine::Shared;
+use crate::proposal::proposal_id;
+use crate::replica::Replica;
+use crate::seams::Seams;
+use crate::space::Space;
+
+/// How long housekeeping waits after a write, so that it handles many writes at once.
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a full disk is checked for free space.
+const SPACE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The parts of a store that housekeeping uses.
+pub(crate) struct House {
+    pub(crate) replica: Replica,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) space: Option<Arc<Space>>,
+}
+
+impl House {
+    /// Compacts history, takes snapshots and purges the log when that is due. Checks shortly after each write, and at
+    /// long intervals otherwise.
+    pub(crate) async fn keep(self, seams: Seams, limits: Limits) {
+        let Self { replica, shared, space } = self;
+        let mut retention = Retention::default();
+        let mut applied = shared.applied();
+        loop {
+            // Without writes nothing grows. The history still gets older, so it is checked at intervals.
+            let _ = tokio::time::timeout(MARK_INTERVAL, applied.changed()).await;
+            tokio::time::sleep(HOUSEKEEPING_INTERVAL).await;
+            let due = retention.plan(seams.clock.now(), shared.state().history(), &limits);
+            if let Some(at) = due.filter(|_| replica.leads().is_some()) {
+                let command = Command::new(proposal_id(&seams), CommandBody::Compact(at));
+                if let Err(error) = replica.write(command).await {
+                    tracing::warn!(%error, %at, "failed to compact history");
+                }
+            }
+            // A snapshot that does not fit on the disk would stop the engine.
+            let has_room =
+                || space.as_ref().is_none_or(|space| space.make_room(replica.snapshot_bytes_max()));
+            if replica.wants_snapshot(&limits)
+                && has_room()
+                && let Err(error) = replica.snapshot(&limits).await
+            {
+                tracing::warn!(%error, "failed to take a snapshot");
+            }
+        }
+    }
+}
+
+/// Finds out whether the disk is full. Checks shortly after each write, at long intervals without writes, and at short
+/// ones while the disk is full. A leader whose disk becomes full transfers its leadership.
+pub(crate) async fn watch_space(space: Arc<Space>, replica: Replica, shared: Arc<Shared>) {
+    let (mut applied, mut was_full) = (shared.applied(), false);
+    loop {
+        if !was_full {
+            let _ = tokio::time::timeout(MARK_INTERVAL, applied.changed()).await;
+        }
+        tokio::time::sleep(SPACE_INTERVAL).await;
+        let checked = space.clone();
+        // On another thread, because reserving space blocks on the disk.
+        let checking = tokio::task::spawn_blocking(move || checked.check());
+        checking.await.expect("checking does not panic and is not aborted");
+        let is_full = space.shortage().is_some();
+        if is_full && !was_full {
+            replica.hand_over().await;
+        }
+        was_full = is_full;
+    }
+}

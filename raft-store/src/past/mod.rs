@@ -1,0 +1,356 @@
+//! The history of objects beyond the memory. Each member keeps its own, from its published state and never in the way of a
+//! write.
+//!
+//! A change is kept with the version that it replaced. The version of an object at a revision is therefore in its first change
+//! after that revision, or else in the state. This needs every change since then: a member that has missed some, for example
+//! because it received a snapshot, begins its history again.
+//!
+//! ```text
+//! generations on disk           recent, in memory
+//! [from ... until][from ... until][ record record record ] seen
+//! ```
+
+mod generation;
+mod reader;
+mod record;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::io;
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mvcc::{Change, Revision, State};
+
+use crate::machine::Shared;
+use crate::seams::Clock;
+use crate::volume::Volume;
+pub use generation::Mark;
+use generation::{Extent, Generation};
+pub use reader::{Reader, Scope};
+pub use record::Record;
+
+/// Resources that change all the time and say little later. They are readable as long as they are in the memory.
+pub const FLEETING: [&str; 2] = ["leases.coordination.k8s.io", "events"];
+
+/// The pause between two looks at a changing state.
+const LOOK_PAUSE: Duration = Duration::from_millis(250);
+/// Recent records are written at this interval, and after changes of this size. Both are far below what the state keeps, so
+/// the log still has them after a crash.
+const WRITE_AGE: Duration = Duration::from_secs(120);
+const WRITE_BYTES: usize = 2 << 20;
+/// With more unwritten records than this, the disk is too slow, and the history begins again.
+const RECENT_BYTES_MAX: usize = 128 << 20;
+/// The number of generations into which the retention is divided.
+const GENERATIONS: u32 = 8;
+/// With less free space, the history gives up its files, so that the log can use their space.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// How much history a member keeps on its disk. With zero for either limit, it keeps only that in the memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Retention {
+    /// Changes are kept at least this long, if they fit.
+    pub age: Duration,
+    /// The size of all files.
+    pub bytes: u64,
+}
+
+/// The history of one member.
+pub struct Past {
+    /// `None` keeps only what the state has.
+    dir: Option<PathBuf>,
+    shared: Arc<Shared>,
+    clock: Arc<dyn Clock>,
+    known: Mutex<Known>,
+    /// Held while files are written or removed.
+    writing: Mutex<()>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// Oldest first, without gaps. The last one ends at `recent_from`.
+    generations: Vec<(Extent, Arc<Generation>)>,
+    /// Generations whose files are still to be removed.
+    dropped: Vec<Arc<Generation>>,
+    recent: VecDeque<Record>,
+    recent_from: Mark,
+    recent_bytes: usize,
+    /// The size of all changes since the last attempt to write.
+    changed_bytes: usize,
+    /// The last change that was looked at; `None` before the first look of an empty history.
+    seen: Option<Mark>,
+    /// `None` until the owner of the store has set it. Nothing is written or removed before.
+    retention: Option<Retention>,
+    /// Whether the last attempt to write has failed or found no space.
+    is_failing: bool,
+}
+
+impl Past {
+    pub(crate) fn open(dir: Option<PathBuf>, shared: Arc<Shared>, clock: Arc<dyn Clock>) -> Self {
+        let known = dir.as_deref().map(Known::read).unwrap_or_default();
+        if dir.is_some() {
+            shared.unread.subscribe();
+        }
+        Self { dir, shared, clock, known: Mutex::new(known), writing: Mutex::default() }
+    }
+
+    /// Sets the limits. They apply within two minutes.
+    pub fn retain(&self, retention: Retention) {
+        self.known().retention = Some(retention);
+    }
+
+    /// The limits that were set last.
+    pub fn retention(&self) -> Retention {
+        self.known().retention.unwrap_or(Retention { age: Duration::ZERO, bytes: 0 })
+    }
+
+    /// The oldest state that can be read.
+    pub fn oldest(&self) -> Mark {
+        self.look().0.oldest()
+    }
+
+    /// The size of the files.
+    pub fn bytes(&self) -> u64 {
+        let generations = self.known().generations.clone();
+        generations.iter().map(|(_, generation)| generation.bytes()).sum()
+    }
+
+    /// The history up to the published state. Its methods block on the disk.
+    pub fn reader(&self) -> Reader {
+        let (known, state) = self.look();
+        let (generations, recent) = (known.generations.clone(), known.recent.iter().cloned().collect());
+        Reader { oldest: known.oldest(), state, generations, recent, chunk: Vec::new() }
+    }
+
+    /// Follows the state and writes its changes. Never returns.
+    pub(crate) async fn keep(self: Arc<Self>) {
+        let (mut applied, mut writing) = (self.shared.applied(), None::<tokio::task::JoinHandle<()>>);
+        let mut tidied = tokio::time::Instant::now();
+        loop {
+            let _ = tokio::time::timeout(WRITE_AGE, applied.changed()).await;
+            tokio::time::sleep(LOOK_PAUSE).await;
+            let is_full = self.look().0.changed_bytes >= WRITE_BYTES;
+            if (is_full || tidied.elapsed() >= WRITE_AGE)
+                && writing.as_ref().is_none_or(|task| task.is_finished())
+            {
+                let past = self.clone();
+                writing = Some(tokio::task::spawn_blocking(move || past.write()));
+                tidied = tokio::time::Instant::now();
+            }
+        }
+    }
+
+    /// Closes the files. Recent changes are in the log, and are read again at the next start.
+    pub(crate) async fn close(self: &Arc<Self>) {
+        if self.dir.is_none() {
+            return;
+        }
+        let past = self.clone();
+        let closing = tokio::task::spawn_blocking(move || {
+            let is_compacted = past.look().0.recent_from.revision < past.shared.state().history().oldest();
+            if is_compacted {
+                past.write();
+            }
+            let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
+            let generations = past.known().generations.clone();
+            generations.iter().for_each(|(_, generation)| generation.close());
+        });
+        // A panic has been logged, and the history is not needed for anything else.
+        let _ = closing.await;
+    }
+
+    /// Adds the changes of the published state to the recent ones.
+    fn look(&self) -> (MutexGuard<'_, Known>, Arc<State>) {
+        let mut known = self.known();
+        let state = Arc::clone(&self.shared.state());
+        let now_us = self.now_us();
+        for change in self.shared.unread.take(state.revision()) {
+            known.add(&change, now_us);
+        }
+        known.follow(&state, now_us);
+        if self.dir.is_none() || known.is_failing || !known.retention.is_some_and(Retention::keeps_any) {
+            known.forget_before(state.history().oldest());
+        }
+        (known, state)
+    }
+
+    /// Writes the recent changes, and removes generations beyond the limits.
+    fn write(&self) {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.known().changed_bytes = 0;
+        let retention = self.known().retention;
+        let (Some(dir), Some(retention)) = (&self.dir, retention) else { return };
+        let is_short =
+            Volume::free_bytes(dir.parent().unwrap_or(dir)).is_ok_and(|free| free < FREE_BYTES_MIN);
+        let written = match retention.keeps_any() {
+            true if is_short => Err(io::ErrorKind::StorageFull.into()),
+            // sled panics on some damaged files.
+            true => std::panic::catch_unwind(AssertUnwindSafe(|| self.append(dir, retention)))
+                .unwrap_or_else(|_| Err(io::Error::other("sled has panicked"))),
+            false => Ok(()),
+        };
+        let generations = self.known().generations.clone();
+        generations.iter().rev().skip(1).for_each(|(_, full)| full.close());
+        let sizes: Vec<u64> = generations.iter().map(|(_, generation)| generation.bytes()).collect();
+        let mut known = self.known();
+        let was_failing = std::mem::replace(&mut known.is_failing, written.is_err());
+        if let Some(error) = written.as_ref().err().filter(|_| !was_failing) {
+            tracing::warn!(%error, "failed to write the history, keeping only that in memory");
+        }
+        let is_kept = written.is_ok() && retention.keeps_any();
+        let count = if is_kept { known.expired(retention, &sizes, self.now_us()) } else { usize::MAX };
+        known.drop_generations(count);
+        let dropped = std::mem::take(&mut known.dropped);
+        drop(known);
+        dropped.iter().for_each(|generation| generation.remove());
+    }
+
+    fn append(&self, dir: &Path, retention: Retention) -> io::Result<()> {
+        let (records, from, until, last) = {
+            let (known, _) = self.look();
+            let records: Vec<Record> = known.recent.iter().cloned().collect();
+            (records, known.recent_from, known.seen.unwrap_or_default(), known.generations.last().cloned())
+        };
+        // Without records, the extent still has to follow, or the next start would find a gap.
+        if until.revision == from.revision || (records.is_empty() && last.is_none()) {
+            return Ok(());
+        }
+        let has_room = |(extent, generation): &(Extent, Arc<Generation>)| {
+            generation.bytes() < retention.bytes / u64::from(GENERATIONS)
+                && until.time_us - extent.from.time_us < micros(retention.age / GENERATIONS)
+        };
+        let (extent, generation) = match last.filter(has_room) {
+            Some((extent, generation)) => (Extent { until, ..extent }, generation),
+            None => {
+                let folder = dir.join(format!("{:020}", until.revision.0));
+                (Extent { from, until }, Arc::new(Generation::at(folder)))
+            }
+        };
+        let appended = generation.append(from.revision, &records, extent);
+        let mut known = self.known();
+        // The history may have begun again meanwhile.
+        if appended.is_ok() && known.recent_from == from {
+            known.generations.retain(|(_, known)| !Arc::ptr_eq(known, &generation));
+            known.generations.push((extent, generation));
+            known.take_recent(until);
+        } else if extent.from == from {
+            known.dropped.push(generation);
+        }
+        appended
+    }
+
+    fn now_us(&self) -> i64 {
+        micros(self.clock.now())
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().expect("no panic while the lock is held")
+    }
+}
+
+impl Retention {
+    fn keeps_any(self) -> bool {
+        self.bytes > 0 && !self.age.is_zero()
+    }
+}
+
+impl Known {
+    /// Finds the generations in a directory. Those before a gap, and those that were never completed, are dropped.
+    fn read(dir: &Path) -> Self {
+        let mut folders: Vec<PathBuf> =
+            std::fs::read_dir(dir).into_iter().flatten().flatten().map(|folder| folder.path()).collect();
+        folders.sort();
+        let mut known = Self::default();
+        for folder in folders {
+            let (extent, generation) = (Generation::read_extent(&folder), Arc::new(Generation::at(folder)));
+            let Some(extent) = extent else {
+                generation.remove();
+                continue;
+            };
+            if known.seen != Some(extent.from) {
+                known.drop_generations(usize::MAX);
+            }
+            known.generations.push((extent, generation));
+            (known.recent_from, known.seen) = (extent.until, Some(extent.until));
+        }
+        known
+    }
+
+    fn oldest(&self) -> Mark {
+        self.generations.first().map_or(self.recent_from, |(extent, _)| extent.from)
+    }
+
+    fn follow(&mut self, state: &State, now_us: i64) {
+        let history = state.history();
+        let is_whole =
+            |seen: &Mark| seen.revision >= history.oldest() && self.recent_bytes <= RECENT_BYTES_MAX;
+        let seen = self.seen.filter(is_whole).unwrap_or_else(|| {
+            let first = history.iter().find_map(|change| change.origin.as_ref());
+            let time_us = first.map_or(now_us, |origin| origin.time_us.clamp(0, now_us));
+            let start = Mark { revision: history.oldest(), time_us };
+            self.drop_generations(usize::MAX);
+            (self.recent, self.recent_bytes, self.recent_from) = (VecDeque::new(), 0, start);
+            start
+        });
+        self.seen = Some(seen);
+        history.after(seen.revision).into_iter().flatten().for_each(|change| self.add(change, now_us));
+    }
+
+    /// Adds a change if it is the next one.
+    fn add(&mut self, change: &Change, now_us: i64) {
+        let Some(seen) = self.seen.as_mut().filter(|seen| seen.revision.0 + 1 == change.revision.0) else {
+            return;
+        };
+        *seen = Mark { revision: change.revision, time_us: time_of(change, now_us).max(seen.time_us) };
+        self.changed_bytes += change.cost();
+        if !FLEETING.contains(&&*change.key().resource) {
+            let record = Record::of(change, seen.time_us);
+            self.recent_bytes += record.cost();
+            self.recent.push_back(record);
+        }
+    }
+
+    /// Keeps no more in memory than the state does.
+    fn forget_before(&mut self, revision: Revision) {
+        if self.generations.is_empty() && self.recent_from.revision < revision {
+            let forgotten = self.recent.iter().take_while(|record| record.revision <= revision).last();
+            let time_us = forgotten.map_or(self.recent_from.time_us, |record| record.time_us);
+            self.take_recent(Mark { revision, time_us });
+        }
+    }
+
+    fn take_recent(&mut self, until: Mark) {
+        while let Some(record) = self.recent.pop_front_if(|record| record.revision <= until.revision) {
+            self.recent_bytes -= record.cost();
+        }
+        self.recent.shrink_to(2 * self.recent.len());
+        self.recent_from = until;
+    }
+
+    /// The number of generations that have to go, so that the others and the growth of the last one are within the limits.
+    fn expired(&self, retention: Retention, sizes: &[u64], now_us: i64) -> usize {
+        let fitting = retention.bytes - retention.bytes / u64::from(GENERATIONS);
+        let is_expired = |(at, (extent, _)): &(usize, &(Extent, Arc<Generation>))| {
+            sizes.iter().skip(*at).sum::<u64>() > fitting
+                || now_us - extent.until.time_us > micros(retention.age)
+        };
+        self.generations.iter().enumerate().take_while(is_expired).count()
+    }
+
+    fn drop_generations(&mut self, count: usize) {
+        let dropped = self.generations.drain(..count.min(self.generations.len()));
+        self.dropped.extend(dropped.map(|(_, generation)| generation));
+    }
+}
+
+/// The proposer's time. A clock that is ahead would move all later changes into the future, so this member's is the limit.
+fn time_of(change: &Change, now_us: i64) -> i64 {
+    change.origin.as_ref().map_or(now_us, |origin| origin.time_us.min(now_us))
+}
+
+fn micros(duration: Duration) -> i64 {
+    i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
+}

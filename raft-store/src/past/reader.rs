@@ -1,0 +1,250 @@
+//! Questions about the history, answered from one state with the recent changes and the generations that lead to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use mvcc::{Key, Revision, State, View};
+
+use super::FLEETING;
+use super::generation::{Extent, Generation, Mark, prefix};
+use super::record::{Record, damaged};
+
+/// The history up to one state.
+pub struct Reader {
+    pub(super) oldest: Mark,
+    pub(super) state: Arc<State>,
+    pub(super) generations: Vec<(Extent, Arc<Generation>)>,
+    pub(super) recent: Vec<Record>,
+    /// The chunk that was read last.
+    pub(super) chunk: Vec<Record>,
+}
+
+/// The objects of a resource; only those of a namespace, and only one of these.
+#[derive(Debug, Clone, Copy)]
+pub struct Scope<'a> {
+    /// The resource, as in [`Key`].
+    pub resource: &'a str,
+    /// Empty for a resource without namespaces; `None` for all.
+    pub namespace: Option<&'a str>,
+    /// Only counts together with a namespace.
+    pub name: Option<&'a str>,
+}
+
+/// Gets the next change, and says whether it wants another one.
+type Visit<'a> = &'a mut dyn FnMut(&Record) -> io::Result<bool>;
+
+impl<'a> Scope<'a> {
+    /// One object.
+    pub fn of(key: &'a Key) -> Self {
+        Self { resource: &key.resource, namespace: Some(&key.namespace), name: Some(&key.name) }
+    }
+
+    fn parts(&self) -> Vec<&'a str> {
+        [Some(self.resource), self.namespace, self.name].into_iter().map_while(|part| part).collect()
+    }
+}
+
+fn begins_with(key: &Key, parts: &[&str]) -> bool {
+    parts.iter().zip([&key.resource, &key.namespace, &key.name]).all(|(part, own)| **part == **own)
+}
+
+impl Reader {
+    /// The state to which the history leads.
+    pub fn now(&self) -> &View {
+        self.state.view()
+    }
+
+    /// The oldest state that can be read.
+    pub fn oldest(&self) -> Mark {
+        self.oldest
+    }
+
+    /// The newest revision at a time; `None` if the history begins later. Changes of [`FLEETING`] resources count only if
+    /// `resource` is one.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub fn revision_at(&self, resource: &str, time_us: i64) -> io::Result<Option<Revision>> {
+        if FLEETING.contains(&resource) {
+            let mut changes = self.state.history().iter().rev();
+            let is_before =
+                |change: &&Arc<mvcc::Change>| change.origin.as_ref().is_some_and(|at| at.time_us <= time_us);
+            return Ok(changes.find(is_before).map(|change| change.revision));
+        }
+        let last = |records: &[Record]| {
+            records.iter().rfind(|record| record.time_us <= time_us).map(|record| record.revision)
+        };
+        if time_us < self.oldest.time_us {
+            return Ok(None);
+        }
+        if let Some(revision) = last(&self.recent) {
+            return Ok(Some(revision));
+        }
+        for (extent, generation) in
+            self.generations.iter().rev().filter(|(extent, _)| extent.from.time_us <= time_us)
+        {
+            if let Some(first) = generation.chunk_at(time_us)? {
+                return Ok(last(&generation.chunk(first.min(extent.until.revision))?));
+            }
+        }
+        Ok(Some(self.oldest.revision))
+    }
+
+    /// A view in which the objects of the scopes are as they were at a revision. Nothing may be concluded from its other
+    /// objects. `None` if the history begins later.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub fn view_at(&mut self, scopes: &[Scope<'_>], revision: Revision) -> io::Result<Option<View>> {
+        let revision = self.end_of_transaction(revision.min(self.state.revision()));
+        let mut versions = BTreeMap::new();
+        for scope in scopes {
+            let is_fleeting = FLEETING.contains(&scope.resource);
+            if revision < if is_fleeting { self.state.history().oldest() } else { self.oldest.revision } {
+                return Ok(None);
+            }
+            let (parts, mut first) = (scope.parts(), BTreeMap::<Vec<u8>, Revision>::new());
+            self.revisions(&parts, revision, &mut |object, changed| match first.get_mut(object) {
+                Some(known) => *known = changed.min(*known),
+                None => drop(first.insert(object.to_vec(), changed)),
+            })?;
+            // In the order of the revisions, so that each chunk is read once.
+            for changed in BTreeSet::from_iter(first.into_values()) {
+                let record = self.record(changed)?;
+                versions.insert(record.key.clone(), record.previous()?);
+            }
+            for record in self.in_memory(scope).iter().filter(|record| record.revision > revision) {
+                if !versions.contains_key(&record.key) {
+                    versions.insert(record.key.clone(), record.previous()?);
+                }
+            }
+        }
+        Ok(Some(self.now().rewritten(revision, &versions)))
+    }
+
+    /// Visits the changes of an object, newest first.
+    ///
+    /// # Errors
+    /// The disk cannot be read, or the visitor fails.
+    pub fn changes_of(&mut self, key: &Key, visit: Visit<'_>) -> io::Result<()> {
+        let scope = Scope::of(key);
+        for record in self.in_memory(&scope).iter().rev() {
+            if !visit(record)? {
+                return Ok(());
+            }
+        }
+        let mut revisions = BTreeSet::new();
+        self.revisions(&scope.parts(), Revision::ZERO, &mut |_, changed| {
+            revisions.insert(changed);
+        })?;
+        for changed in revisions.into_iter().rev() {
+            if !visit(self.record(changed)?)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Visits all changes up to a revision, newest first.
+    ///
+    /// # Errors
+    /// The disk cannot be read, or the visitor fails.
+    pub fn changes(&self, until: Revision, visit: Visit<'_>) -> io::Result<()> {
+        let mut wants_more = |records: &[Record]| {
+            for record in records.iter().rev().filter(|record| record.revision <= until) {
+                if !visit(record)? {
+                    return Ok::<_, io::Error>(false);
+                }
+            }
+            Ok(true)
+        };
+        if !wants_more(&self.recent)? {
+            return Ok(());
+        }
+        for (extent, generation) in
+            self.generations.iter().rev().filter(|(extent, _)| extent.from.revision < until)
+        {
+            let mut next = until.min(extent.until.revision).min(self.state.revision());
+            while let chunk = generation.chunk(next)?
+                && let Some(first) = chunk.first()
+            {
+                if !wants_more(&chunk)? {
+                    return Ok(());
+                }
+                next = Revision(first.revision.0 - 1);
+            }
+        }
+        Ok(())
+    }
+
+    /// The revision before the transaction that contains a change.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub fn before_transaction(&self, change: Revision) -> io::Result<Revision> {
+        let mut first = change;
+        self.changes(change, &mut |record| {
+            let is_part = record.visible >= change;
+            first = if is_part { record.revision } else { first };
+            Ok(is_part)
+        })?;
+        Ok(Revision(first.0.saturating_sub(1)))
+    }
+
+    /// A reader never sees half of a transaction.
+    fn end_of_transaction(&mut self, revision: Revision) -> Revision {
+        if let Ok(visible) = self.state.history().visible(revision) {
+            return visible;
+        }
+        self.record(revision).map_or(revision, |record| record.visible)
+    }
+
+    fn in_memory(&self, scope: &Scope<'_>) -> Vec<Record> {
+        let parts = scope.parts();
+        if !FLEETING.contains(&scope.resource) {
+            return self.recent.iter().filter(|record| begins_with(&record.key, &parts)).cloned().collect();
+        }
+        let changes = self.state.history().iter().filter(|change| begins_with(change.key(), &parts));
+        changes
+            .map(|change| Record::of(change, change.origin.as_ref().map_or(0, |origin| origin.time_us)))
+            .collect()
+    }
+
+    /// Visits the changes on the disk after a revision. After a restart, the disk may be ahead of the state for a moment.
+    fn revisions(
+        &self,
+        parts: &[&str],
+        after: Revision,
+        visit: &mut dyn FnMut(&[u8], Revision),
+    ) -> io::Result<()> {
+        for (extent, generation) in
+            self.generations.iter().filter(|(extent, _)| extent.until.revision > after)
+        {
+            let wanted = after.next()..=extent.until.revision.min(self.state.revision());
+            generation.revisions(&prefix(parts), &mut |object, changed| {
+                if wanted.contains(&changed) {
+                    visit(object, changed);
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, revision: Revision) -> io::Result<&Record> {
+        let find =
+            |records: &[Record]| records.binary_search_by_key(&revision, |record| record.revision).ok();
+        if let Some(at) = find(&self.recent) {
+            return Ok(&self.recent[at]);
+        }
+        if find(&self.chunk).is_none()
+            && let Some((_, generation)) =
+                self.generations.iter().find(|(extent, _)| extent.until.revision >= revision)
+        {
+            self.chunk = generation.chunk(revision)?;
+        }
+        find(&self.chunk)
+            .map(|at| &self.chunk[at])
+            .ok_or_else(|| damaged(format!("revision {revision} is missing")))
+    }
+}

@@ -1,0 +1,109 @@
+//! One change as the history keeps it, and its encoding.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mvcc::{Change, ChangeKind, Entry, Key, Origin, Revision, wire};
+use prost::Message as _;
+use proto::store::PastChange;
+
+/// A change with the version that it replaced. The version that it wrote is in the next change of the object, or in the state.
+#[derive(Debug, Clone)]
+pub struct Record {
+    /// The revision of the change.
+    pub revision: Revision,
+    /// The last revision of its transaction.
+    pub visible: Revision,
+    /// The kind of the change.
+    pub kind: ChangeKind,
+    /// The object that changed.
+    pub key: Key,
+    /// Microseconds since 1970. It never decreases from one revision to the next.
+    pub time_us: i64,
+    /// Who proposed the change, if that is known.
+    pub origin: Option<Arc<Origin>>,
+    previous: Previous,
+}
+
+#[derive(Debug, Clone)]
+enum Previous {
+    Shared(Option<Arc<Entry>>),
+    Encoded(Bytes),
+}
+
+pub(super) fn damaged(error: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error.to_string())
+}
+
+impl Record {
+    pub(super) fn of(change: &Change, time_us: i64) -> Self {
+        let (revision, kind, origin) = (change.revision, change.kind, change.origin.clone());
+        let previous = Previous::Shared(change.previous.clone());
+        Self { revision, visible: change.visible, kind, key: change.key().clone(), time_us, origin, previous }
+    }
+
+    /// The version before the change; `None` for a creation.
+    ///
+    /// # Errors
+    /// The stored version cannot be decoded.
+    pub fn previous(&self) -> io::Result<Option<Arc<Entry>>> {
+        match &self.previous {
+            Previous::Shared(entry) => Ok(entry.clone()),
+            Previous::Encoded(bytes) if bytes.is_empty() => Ok(None),
+            Previous::Encoded(bytes) => {
+                // Decoded from a slice, so that the version does not keep its whole chunk in memory.
+                let message = proto::store::Entry::decode(&bytes[..]).map_err(damaged)?;
+                Ok(Some(Arc::new(wire::read_entry(message).map_err(damaged)?)))
+            }
+        }
+    }
+
+    /// The memory that the record keeps alive, in bytes.
+    pub(super) fn cost(&self) -> usize {
+        /// The record itself and its origin.
+        const OVERHEAD: usize = 256;
+        OVERHEAD
+            + match &self.previous {
+                Previous::Shared(entry) => entry.as_ref().map_or(0, |entry| entry.object.cost()),
+                Previous::Encoded(bytes) => bytes.len(),
+            }
+    }
+
+    /// Appends the record to a chunk.
+    pub(super) fn encode(&self, chunk: &mut Vec<u8>) {
+        let previous = match &self.previous {
+            Previous::Shared(None) => Bytes::new(),
+            Previous::Shared(Some(entry)) => wire::entry(entry).encode_to_vec().into(),
+            Previous::Encoded(bytes) => bytes.clone(),
+        };
+        let message = PastChange {
+            revision: self.revision.0,
+            visible: self.visible.0,
+            kind: wire::kind(self.kind).into(),
+            key: Some(wire::key(&self.key)),
+            time_us: self.time_us,
+            origin: self.origin.as_deref().map(wire::origin),
+            previous,
+        };
+        message.encode_length_delimited(chunk).expect("a vector grows");
+    }
+
+    /// Reads all records of a chunk.
+    pub(super) fn decode_all(mut chunk: Bytes) -> io::Result<Vec<Self>> {
+        let mut records = Vec::new();
+        while !chunk.is_empty() {
+            let message = PastChange::decode_length_delimited(&mut chunk).map_err(damaged)?;
+            records.push(Self {
+                revision: Revision(message.revision),
+                visible: Revision(message.visible),
+                kind: wire::read_kind(message.kind()).map_err(damaged)?,
+                key: wire::read_key(message.key).map_err(damaged)?,
+                time_us: message.time_us,
+                origin: message.origin.map(wire::read_origin),
+                previous: Previous::Encoded(message.previous),
+            });
+        }
+        Ok(records)
+    }
+}

@@ -1,0 +1,241 @@
+//! The history against a model that keeps every state.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use mvcc::{Command, CommandBody, Key, Operation, Origin, ProposalId, Term, Transaction, View};
+
+use super::*;
+use crate::machine::Machine;
+use crate::seams::{HashSeed, Seams};
+use crate::tests::fixture::{key, object};
+
+const DAY: Duration = Duration::from_secs(86_400);
+const ALL: Scope<'static> = Scope { resource: "configmaps", namespace: None, name: None };
+
+#[derive(Default)]
+struct Seconds(AtomicU64);
+
+impl Clock for Seconds {
+    fn now(&self) -> Duration {
+        Duration::from_secs(self.0.load(Ordering::Relaxed))
+    }
+}
+
+struct Rig {
+    dir: tempfile::TempDir,
+    machine: Machine,
+    clock: Arc<Seconds>,
+    past: Past,
+    retention: Retention,
+    /// The state after each transaction, with its time.
+    states: Vec<(i64, View)>,
+}
+
+impl Rig {
+    fn new(retention: Retention) -> Self {
+        let (dir, machine) = (tempfile::tempdir().unwrap(), Machine::new(State::default(), HashSeed(0)));
+        let clock = Arc::<Seconds>::default();
+        let past = Past::open(Some(dir.path().join("history")), machine.shared().clone(), clock.clone());
+        past.retain(retention);
+        Self { dir, machine, clock, past, retention, states: Vec::new() }
+    }
+
+    fn restart(&mut self) {
+        let dir = Some(self.dir.path().join("history"));
+        self.past = Past::open(dir, self.machine.shared().clone(), self.clock.clone());
+        self.past.retain(self.retention);
+    }
+
+    fn apply(&mut self, body: CommandBody) {
+        self.machine.apply(&Command::new(ProposalId(0), body), Term(1));
+        self.machine.publish();
+    }
+
+    /// Commits a transaction one second after the last.
+    fn commit(&mut self, operations: Vec<Operation>) {
+        self.clock.0.fetch_add(1, Ordering::Relaxed);
+        let time_us = self.past.now_us();
+        let origin = Some(Arc::new(Origin { time_us, user: "ann".into(), ..Origin::default() }));
+        self.apply(CommandBody::Transact(Transaction { operations, origin, ..Transaction::default() }));
+        self.states.push((time_us, self.machine.state().view().clone()));
+    }
+
+    fn put(&mut self, name: &str, content: &str) {
+        self.commit(vec![Operation::Put(object(name, content))]);
+    }
+
+    /// Lets all changes leave the memory.
+    fn compact(&mut self) {
+        self.apply(CommandBody::Compact(self.machine.state().revision()));
+    }
+
+    /// Checks every state that the history claims to have, by time and by revision. Returns their number.
+    fn check(&self) -> usize {
+        let mut reader = self.past.reader();
+        let mut checked = 0;
+        for (time_us, view) in &self.states {
+            let found = reader.view_at(&[ALL], view.revision()).unwrap();
+            assert_eq!(found.is_some(), view.revision() >= reader.oldest().revision);
+            let Some(found) = found else { continue };
+            assert_eq!(found.hash(), view.hash(), "at revision {}", view.revision());
+            if *time_us >= reader.oldest().time_us && view.revision() > reader.oldest().revision {
+                assert_eq!(reader.revision_at("configmaps", time_us + 1).unwrap(), Some(view.revision()));
+            }
+            checked += 1;
+        }
+        checked
+    }
+}
+
+#[test]
+fn every_state_is_readable_after_it_has_left_the_memory_and_after_restarts() {
+    let mut rig = Rig::new(Retention { age: DAY / 64, bytes: 1 << 30 });
+    let random = Seams::seeded(7).random;
+    for round in 0..400 {
+        let names: std::collections::BTreeSet<u64> = (0..3).map(|_| random.next() % 12).collect();
+        let operation = |name: u64| match rig.machine.state().view().entry(&key(&name.to_string())) {
+            Some(entry) if random.next().is_multiple_of(3) => Operation::Delete(entry.object.key.clone()),
+            // Some versions are larger than a part of a chunk.
+            _ => Operation::Put(object(
+                &name.to_string(),
+                &format!("{round} ").repeat(1 << (random.next() % 15)),
+            )),
+        };
+        let operations = names.into_iter().map(operation).collect();
+        rig.commit(operations);
+        match random.next() % 40 {
+            0 => rig.restart(),
+            1..4 => {
+                rig.past.write();
+                rig.compact();
+            }
+            _ => {}
+        }
+    }
+    assert!(rig.past.known().generations.len() > 1);
+    assert_eq!(rig.check(), 400);
+    let (mut reader, mut revisions) = (rig.past.reader(), Vec::new());
+    reader
+        .changes(Revision(u64::MAX), &mut |record| Ok((revisions.push(record.revision.0), true).1))
+        .unwrap();
+    assert_eq!(revisions, (1..=rig.machine.state().revision().0).rev().collect::<Vec<_>>());
+    let inside = reader.view_at(&[ALL], Revision(1)).unwrap().unwrap();
+    assert_eq!(inside.hash(), rig.states[0].1.hash(), "a transaction is read whole");
+}
+
+#[test]
+fn the_changes_of_an_object_have_their_origin_and_the_replaced_version() {
+    let mut rig = Rig::new(Retention { age: DAY, bytes: 1 << 30 });
+    rig.put("a", "one");
+    rig.put("ab", "other");
+    rig.put("a", "two");
+    rig.past.write();
+    rig.compact();
+    rig.commit(vec![Operation::Delete(key("a"))]);
+    let mut seen = Vec::new();
+    let mut visit = |record: &Record| {
+        let previous = record.previous()?.map(|entry| entry.object.bytes.clone());
+        seen.push(format!(
+            "{} {:?} {} {previous:?}",
+            record.revision,
+            record.kind,
+            record.origin.as_ref().unwrap().user
+        ));
+        Ok(true)
+    };
+    rig.past.reader().changes_of(&key("a"), &mut visit).unwrap();
+    assert_eq!(seen, ["4 Deleted ann Some(b\"two\")", "3 Updated ann Some(b\"one\")", "1 Created ann None"]);
+}
+
+#[test]
+fn the_oldest_changes_go_when_they_exceed_the_size_or_the_age() {
+    let mut rig = Rig::new(Retention { age: DAY, bytes: 32 << 20 });
+    for round in 0..100 {
+        rig.put("a", &format!("{round:4}").repeat(1 << 17));
+        rig.past.write();
+        rig.compact();
+        assert!(rig.past.bytes() <= rig.retention.bytes, "{} bytes", rig.past.bytes());
+    }
+    assert!((8..64).contains(&rig.check()), "{} states of 512 KiB", rig.check());
+    rig.clock.0.fetch_add(2 * DAY.as_secs(), Ordering::Relaxed);
+    rig.put("a", "new");
+    rig.past.write();
+    assert_eq!(rig.check(), 2);
+    rig.past.retain(Retention { age: DAY, bytes: 0 });
+    rig.past.write();
+    assert_eq!(std::fs::read_dir(rig.dir.path().join("history")).unwrap().count(), 0);
+}
+
+#[test]
+fn after_a_gap_no_wrong_state_is_shown() {
+    let mut rig = Rig::new(Retention { age: DAY, bytes: 1 << 30 });
+    rig.put("a", "one");
+    rig.past.write();
+    rig.put("a", "missed");
+    rig.compact();
+    // As if the member had received this state in a snapshot.
+    rig.machine.replace(rig.machine.state().clone());
+    rig.put("a", "three");
+    assert_eq!(rig.check(), 2);
+    rig.past.write();
+    rig.restart();
+    assert_eq!((rig.check(), rig.past.oldest().revision), (2, Revision(2)));
+}
+
+#[test]
+fn changes_that_are_compacted_before_the_next_look_leave_no_gap() {
+    let mut rig = Rig::new(Retention { age: DAY, bytes: 1 << 30 });
+    rig.put("a", "one");
+    rig.past.write();
+    rig.put("a", "burst");
+    rig.compact();
+    rig.put("a", "three");
+    assert_eq!((rig.check(), rig.past.oldest().revision), (3, Revision::ZERO));
+}
+
+#[test]
+fn data_without_its_extent_is_written_again() {
+    let mut rig = Rig::new(Retention { age: DAY, bytes: 1 << 30 });
+    rig.put("a", "one");
+    rig.past.write();
+    let extent = rig.dir.path().join(format!("history/{:020}/extent", 1));
+    let before = std::fs::read(&extent).unwrap();
+    (0..20).for_each(|round| rig.put("a", &round.to_string().repeat(5000)));
+    rig.past.write();
+    std::fs::write(&extent, before).unwrap();
+    rig.restart();
+    rig.put("b", "one");
+    rig.past.write();
+    rig.compact();
+    assert_eq!(rig.check(), 22);
+}
+
+#[test]
+fn damaged_files_are_given_up() {
+    let mut rig = Rig::new(Retention { age: DAY, bytes: 1 << 30 });
+    rig.put("a", "one");
+    rig.past.write();
+    rig.restart();
+    std::fs::write(rig.dir.path().join(format!("history/{:020}/conf", 1)), "segment_size: 3\n____").unwrap();
+    for content in ["two", "three"] {
+        rig.put("a", content);
+        rig.past.write();
+        rig.compact();
+    }
+    assert_eq!(rig.check(), 2);
+    assert!(!rig.past.known().is_failing);
+}
+
+#[test]
+fn leases_are_only_in_the_memory() {
+    let mut rig = Rig::new(Retention { age: DAY, bytes: 1 << 30 });
+    let lease = Key::new(FLEETING[0], "default", "a");
+    for content in ["one", "two"] {
+        rig.commit(vec![Operation::Put(mvcc::Object { key: lease.clone(), ..object("a", content) })]);
+    }
+    let first = |rig: &Rig| rig.past.reader().view_at(&[Scope::of(&lease)], Revision(1)).unwrap();
+    assert_eq!(first(&rig).unwrap().get(&lease).unwrap().object.bytes, "one");
+    rig.past.write();
+    rig.compact();
+    assert!(first(&rig).is_none());
+}

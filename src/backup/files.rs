@@ -1,0 +1,92 @@
+//! The operations on the files of backups. A path is that of this host, or a URL such as `s3://bucket/folder/name`.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use super::bucket::{Bucket, Tail};
+pub use super::bucket::{check_url, is_url};
+
+/// Writes the content of a file.
+pub(super) type Content<'a> = &'a dyn Fn(&mut dyn Write) -> io::Result<()>;
+
+/// An archive that is being written.
+pub(super) enum Archive {
+    File(PathBuf),
+    Parts(Tail),
+}
+
+/// The files in a folder.
+pub(super) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    match Bucket::of(dir)? {
+        Some((bucket, prefix)) => Ok(bucket.names(&prefix)?.into_iter().map(|name| dir.join(name)).collect()),
+        None => fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect(),
+    }
+}
+
+pub(super) fn open(path: &Path) -> io::Result<Box<dyn Read>> {
+    match Bucket::of(path)? {
+        Some((bucket, name)) => bucket.open(&name),
+        None => Ok(Box::new(BufReader::new(File::open(path)?))),
+    }
+}
+
+pub(super) fn open_archive(path: &Path) -> io::Result<Box<dyn Read>> {
+    Bucket::of(path)?.map_or_else(|| open(path), |(bucket, prefix)| bucket.open_parts(&prefix))
+}
+
+/// Writes a file completely or not at all, and returns its length.
+pub(super) fn write(path: &Path, content: Content<'_>) -> io::Result<u64> {
+    if let Some((bucket, name)) = Bucket::of(path)? {
+        return bucket.write(&name, content);
+    }
+    let (unfinished, dir) = (path.with_extension("unfinished"), path.parent().unwrap_or(path));
+    let written = || {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let mut file =
+            BufWriter::new(File::options().create_new(true).write(true).mode(0o600).open(&unfinished)?);
+        content(&mut file)?;
+        file.into_inner()?.sync_all()?;
+        fs::rename(&unfinished, path)?;
+        File::open(dir)?.sync_all()?;
+        fs::metadata(path).map(|metadata| metadata.len())
+    };
+    // It may not exist.
+    written().inspect_err(|_| drop(fs::remove_file(&unfinished)))
+}
+
+/// Removes a file or an archive, if it exists.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    let removed =
+        Bucket::of(path)?.map_or_else(|| fs::remove_file(path), |(bucket, name)| bucket.remove(&name));
+    removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+impl Archive {
+    /// Creates an empty archive. In an object store, that is one without parts.
+    pub(super) fn create(path: &Path) -> io::Result<()> {
+        if is_url(path) { Ok(()) } else { write(path, &|_| Ok(())).map(drop) }
+    }
+
+    /// Continues an archive after this many bytes.
+    pub(super) fn resume(path: &Path, length: u64) -> io::Result<Self> {
+        if let Some((bucket, prefix)) = Bucket::of(path)? {
+            return Ok(Self::Parts(Tail::new(bucket, prefix, length)));
+        }
+        File::options().write(true).open(path)?.set_len(length)?;
+        Ok(Self::File(path.to_owned()))
+    }
+
+    /// Appends bytes durably.
+    pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Parts(tail) => tail.append(bytes),
+            // It is opened each time, so that its deletion is noticed.
+            Self::File(path) => {
+                let mut file = File::options().append(true).open(path)?;
+                file.write_all(bytes).and_then(|()| file.sync_data())
+            }
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! `kontiki history`, `diff` and `blame`: who has changed an object, when, and in which fields.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use netproxy::views::items;
+use serde_json::{Value, json};
+
+use super::api::{Api, ApiFlags, Named};
+use super::member::Output;
+use super::table::{cell, safe, table, time};
+use crate::backup::moment::Moment;
+use crate::failure::{Code, Failure};
+
+/// Number of fields that a line of the history names.
+const FIELDS_SHOWN_MAX: usize = 3;
+const VALUE_CHARS_MAX: usize = 40;
+/// Number of changes of the whole cluster that `diff --all` fetches.
+const CHANGES_MAX: usize = 50_000;
+
+#[derive(Debug, Args)]
+pub(super) struct History {
+    #[command(flatten)]
+    object: Named,
+    /// Number of changes to show, the newest first.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    limit: u16,
+    #[command(flatten)]
+    api: ApiFlags,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Blame {
+    #[command(flatten)]
+    object: Named,
+    /// Show only the fields that begin with this, such as spec.replicas.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    path: String,
+    #[command(flatten)]
+    api: ApiFlags,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Diff {
+    /// Resource, such as deployment or deploy; or RESOURCE/NAME.
+    #[arg(required_unless_present = "all")]
+    resource: Option<String>,
+    /// Name of the object.
+    name: Option<String>,
+    /// Namespace; by default that of the context, and with --all every one.
+    #[arg(short, long)]
+    namespace: Option<String>,
+    /// List all objects that have changed, by writer.
+    #[arg(long, conflicts_with = "resource")]
+    all: bool,
+    /// A time, "10m ago" or rev:NUMBER.
+    #[arg(long, value_name = "WHEN")]
+    from: Moment,
+    /// The same, or latest.
+    #[arg(long, value_name = "WHEN", default_value = "latest")]
+    to: Moment,
+    #[command(flatten)]
+    api: ApiFlags,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+impl History {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        self.api.run(async |api| {
+            let query = [("history", "versions"), ("limit", &self.limit.to_string())];
+            let report = api.get(&self.object.find_one(api).await?.path(), &query).await?;
+            let row = |version: &Value| {
+                let how = format!("{} {}", cell(&version["client"]), cell(&version["request"]));
+                vec![
+                    cell(&version["revision"]),
+                    time(&version["time"]),
+                    cell(&version["user"]),
+                    how,
+                    summary(version),
+                ]
+            };
+            let text = table(
+                &["REVISION", "WHEN", "WHO", "HOW", "CHANGED"],
+                items(&report["versions"]).iter().map(row),
+            );
+            self.output.print(&report, &(text + &notes(&report)))
+        })
+    }
+}
+
+impl Blame {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        self.api.run(async |api| {
+            let mut report =
+                api.get(&self.object.find_one(api).await?.path(), &[("history", "blame")]).await?;
+            let path = self.path.trim_start_matches('.');
+            for list in ["fields", "conflicts"] {
+                report[list] = items(&report[list])
+                    .iter()
+                    .filter(|one| cell(&one["path"]).starts_with(path))
+                    .cloned()
+                    .collect();
+            }
+            if items(&report["fields"]).is_empty() {
+                return Err(Failure::new(Code::NotFound, format!("the object has no field {path}"))
+                    .fix("omit --path to see all"));
+            }
+            let row = |field: &Value| {
+                let [path, revision, user, client] =
+                    ["path", "revision", "user", "client"].map(|name| cell(&field[name]));
+                vec![path, short(&field["value"]), revision, time(&field["time"]), user, client]
+            };
+            let text = table(
+                &["FIELD", "VALUE", "REVISION", "WHEN", "WHO", "WITH"],
+                items(&report["fields"]).iter().map(row),
+            );
+            self.output.print(&report, &(text + &notes(&report)))
+        })
+    }
+}
+
+impl Diff {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        self.api.run(async |api| {
+            let Some(resource) = self.resource.clone() else { return self.all(api).await };
+            let object = Named { resource, name: self.name.clone(), namespace: self.namespace.clone() };
+            let query = [("history", "diff"), ("from", &self.from.to_string()), ("to", &self.to.to_string())];
+            let report = api.get(&object.find_one(api).await?.path(), &query).await?;
+            let side = |side: &Value| {
+                format!(
+                    "revision {}{}",
+                    side["revision"],
+                    if side["exists"] == true { "" } else { " (absent)" }
+                )
+            };
+            let mut lines = vec![format!("--- {}\n+++ {}", side(&report["from"]), side(&report["to"]))];
+            for field in items(&report["fields"]) {
+                let values = [('-', &field["from"]), ('+', &field["to"])]
+                    .into_iter()
+                    .filter(|(_, value)| !value.is_null());
+                lines.extend(
+                    values.map(|(sign, value)| safe(&format!("{sign} {}: {value}", cell(&field["path"])))),
+                );
+            }
+            self.output.print(&report, &lines.join("\n"))
+        })
+    }
+
+    async fn all(&self, api: &Api) -> Result<(), Failure> {
+        let (from, namespace) = (self.from.to_string(), self.namespace.as_deref().unwrap_or_default());
+        let (mut report, mut changes) = (json!({"continue": self.to.to_string()}), Vec::new());
+        while let Some(to) = report["continue"].as_str().filter(|_| changes.len() < CHANGES_MAX) {
+            let query = [("from", &*from), ("to", to), ("namespace", namespace), ("limit", "5000")];
+            report = api.get("/kontiki/v1/changes", &query).await?;
+            changes.extend_from_slice(items(&report["changes"]));
+        }
+        let mut objects: BTreeMap<[String; 4], Vec<String>> = BTreeMap::new();
+        for change in changes.iter().rev() {
+            let [user, client, namespace, resource, name] =
+                ["user", "client", "namespace", "resource", "name"].map(|name| cell(&change[name]));
+            objects
+                .entry([user, client, namespace, format!("{resource}/{name}")])
+                .or_default()
+                .push(cell(&change["change"]));
+        }
+        let row = |(names, mut kinds): ([String; 4], Vec<String>)| {
+            let count = kinds.len().to_string();
+            kinds.dedup();
+            names.into_iter().chain([count, kinds.join(", ")]).collect()
+        };
+        let mut text =
+            table(&["WHO", "WITH", "NAMESPACE", "OBJECT", "WRITES", "CHANGE"], objects.into_iter().map(row))
+                + &notes(&report);
+        if let Some(to) = report["continue"].as_str() {
+            text +=
+                &format!("\nthese are the newest {} changes; see earlier ones with --to {to}", changes.len());
+        }
+        self.output.print(
+            &json!({"since": report["since"], "continue": report["continue"], "changes": changes}),
+            &text,
+        )
+    }
+}
+
+fn summary(version: &Value) -> String {
+    let mut fields: Vec<&Value> = items(&version["fields"]).iter().collect();
+    if fields.is_empty() {
+        return cell(&version["change"]);
+    }
+    // What a user has asked for comes before the annotations that record it.
+    fields.sort_by_key(|field| cell(&field["path"]).starts_with("metadata.annotations"));
+    let field = |field: &&Value| {
+        format!("{} {} → {}", cell(&field["path"]), short(&field["from"]), short(&field["to"]))
+    };
+    let more =
+        fields.len().saturating_sub(FIELDS_SHOWN_MAX) as u64 + version["moreFields"].as_u64().unwrap_or(0);
+    let shown =
+        fields.iter().take(FIELDS_SHOWN_MAX).map(field).chain((more > 0).then(|| format!("{more} more")));
+    shown.collect::<Vec<_>>().join(", ")
+}
+
+fn short(value: &Value) -> String {
+    let text = cell(value);
+    text.char_indices().nth(VALUE_CHARS_MAX).map_or(text.clone(), |(end, _)| format!("{}…", &text[..end]))
+}
+
+/// The lines below a table: contested fields, and the reach of the history.
+fn notes(report: &Value) -> String {
+    let conflict = |conflict: &Value| {
+        let writers = conflict["writers"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(writer, count)| safe(&format!("{writer} {count} times")));
+        format!(
+            "\nwriters conflict on {}: {}",
+            cell(&conflict["path"]),
+            writers.collect::<Vec<_>>().join(", ")
+        )
+    };
+    let conflicts: String = items(&report["conflicts"]).iter().map(conflict).collect();
+    format!("\n{conflicts}\nhistory reaches back to {}", time(&report["since"]["time"]))
+}

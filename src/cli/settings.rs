@@ -1,0 +1,100 @@
+//! `kontiki config get`, `set` and `unset`: the settings that change while the cluster runs.
+
+use apiserver::{SETTINGS, SETTINGS_NAME};
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::api::{Api, ApiFlags};
+use super::apply::TRANSACTIONS;
+use super::member::Output;
+use super::table::{cell, table};
+use crate::failure::{Code, Failure};
+
+#[derive(Debug, Args)]
+pub(super) struct Get {
+    #[command(flatten)]
+    api: ApiFlags,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Set {
+    /// Settings with their values, such as history-age=30d.
+    #[arg(required = true, value_name = "NAME=VALUE", value_parser = assignment)]
+    settings: Vec<(String, String)>,
+    #[command(flatten)]
+    get: Get,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Unset {
+    /// Settings that get their defaults again.
+    #[arg(required = true, value_name = "NAME", value_parser = name)]
+    settings: Vec<String>,
+    #[command(flatten)]
+    get: Get,
+}
+
+fn name(text: &str) -> Result<String, String> {
+    let names = SETTINGS.map(|(name, _)| name);
+    names
+        .contains(&text)
+        .then(|| text.to_owned())
+        .ok_or_else(|| format!("only these change while the cluster runs: {}", names.join(", ")))
+}
+
+fn assignment(text: &str) -> Result<(String, String), String> {
+    let (setting, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name(setting)?, value.to_owned()))
+}
+
+impl Set {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        self.get.run(&self.settings.iter().map(|(name, value)| (&**name, Some(&**value))).collect::<Vec<_>>())
+    }
+}
+
+impl Unset {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        self.get.run(&self.settings.iter().map(|name| (&**name, None)).collect::<Vec<_>>())
+    }
+}
+
+impl Get {
+    /// Makes the changes, and prints all settings.
+    pub(super) fn run(&self, changes: &[(&str, Option<&str>)]) -> Result<(), Failure> {
+        self.api.run(async |api| {
+            let (verb, mut object) = stored(api).await?;
+            let mut data = object["data"].as_object().cloned().unwrap_or_default();
+            for (name, value) in changes {
+                data.remove(*name);
+                data.extend(value.map(|value| ((*name).to_owned(), json!(value))));
+            }
+            object["data"] = json!(data);
+            if !changes.is_empty() {
+                api.post(TRANSACTIONS, &[], &json!({"items": [{verb: object}]})).await?;
+            }
+            let settings = SETTINGS.map(|(name, default)| match data.get(name) {
+                Some(value) => json!({"name": name, "value": value, "origin": "cluster"}),
+                None => json!({"name": name, "value": default, "origin": "default"}),
+            });
+            let rows = settings
+                .iter()
+                .map(|setting| ["name", "value", "origin"].map(|field| cell(&setting[field])).to_vec());
+            self.output.print(&json!(settings), &table(&["SETTING", "VALUE", "ORIGIN"], rows))
+        })
+    }
+}
+
+/// The ConfigMap with the settings, and the verb that writes it.
+pub(super) async fn stored(api: &Api) -> Result<(&'static str, Value), Failure> {
+    match api.get(&format!("/api/v1/namespaces/kube-system/configmaps/{SETTINGS_NAME}"), &[]).await {
+        Err(failure) if failure.code() == Code::NotFound as u8 => {
+            let metadata = json!({"namespace": "kube-system", "name": SETTINGS_NAME});
+            Ok(("create", json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata})))
+        }
+        found => Ok(("update", found?)),
+    }
+}

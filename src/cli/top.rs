@@ -1,0 +1,103 @@
+//! `kontiki top`: what uses the store and the server.
+
+use clap::{Args, ValueEnum};
+use netproxy::views::items;
+use serde_json::Value;
+
+use super::api::ApiFlags;
+use super::member::Output;
+use super::table::{cell, size, table, time};
+use crate::failure::Failure;
+
+#[derive(Debug, Args)]
+pub(super) struct Top {
+    #[arg(value_enum)]
+    what: What,
+    /// Number of rows of each table.
+    #[arg(long, default_value_t = 10)]
+    limit: usize,
+    #[command(flatten)]
+    api: ApiFlags,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum What {
+    /// The size of the objects by resource, namespace and writer.
+    Objects,
+    /// The clients of the server, by the time of their requests since its start.
+    Clients,
+    /// The watches of the server, those that lag first.
+    Watches,
+    /// The writes through the server since its start, by resource and manager.
+    Writes,
+}
+
+/// The head of a column, its field, and how that is shown.
+type Column = (&'static str, &'static str, fn(&Value) -> String);
+
+const CLIENTS: [Column; 8] = [
+    ("USER", "user", cell),
+    ("REQUESTS", "requests", cell),
+    ("ERRORS", "errors", cell),
+    ("MILLISECONDS", "milliseconds", cell),
+    ("LISTS", "lists", cell),
+    ("LISTED", "listBytes", size),
+    ("WATCHES", "watches", cell),
+    ("PROGRAM", "agent", cell),
+];
+const WATCHES: [Column; 5] = [
+    ("USER", "user", cell),
+    ("SINCE", "began", time),
+    ("LAG SECONDS", "lagSeconds", cell),
+    ("QUEUED", "queuedBytes", size),
+    ("WATCHES", "target", cell),
+];
+const WRITES: [Column; 3] =
+    [("RESOURCE", "resource", cell), ("MANAGER", "manager", cell), ("WRITES", "writes", cell)];
+
+impl Top {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        self.api.run(async |api| {
+            let report = api
+                .get(
+                    if self.what == What::Objects { "/kontiki/v1/usage" } else { "/kontiki/v1/clients" },
+                    &[],
+                )
+                .await?;
+            let list = |name: &str, columns: &[Column]| {
+                let row = |row: &Value| columns.iter().map(|(_, field, show)| show(&row[field])).collect();
+                table(
+                    &columns.iter().map(|column| column.0).collect::<Vec<_>>(),
+                    items(&report[name]).iter().take(self.limit).map(row),
+                )
+            };
+            let sizes = |name, head| {
+                list(name, &[(head, "name", cell), ("OBJECTS", "objects", cell), ("SIZE", "bytes", size)])
+            };
+            let text = match self.what {
+                What::Objects => {
+                    let sum = format!(
+                        "{} objects take {} of {}",
+                        report["objects"],
+                        size(&report["bytes"]),
+                        size(&report["limitBytes"])
+                    );
+                    [
+                        sum,
+                        sizes("resources", "RESOURCE"),
+                        sizes("namespaces", "NAMESPACE"),
+                        sizes("writers", "WRITER"),
+                    ]
+                    .join("\n\n")
+                }
+                What::Clients => list("clients", &CLIENTS),
+                What::Watches => list("watches", &WATCHES),
+                What::Writes => list("writes", &WRITES),
+            };
+            self.output.print(&report, &text)
+        })
+    }
+}

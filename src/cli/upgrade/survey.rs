@@ -1,0 +1,120 @@
+//! `kontiki upgrade plan`: collects the facts with requests that every version of a server answers, and prints the plan.
+
+use apiserver::Support;
+use netproxy::views::{items, text};
+use serde_json::{Value, json};
+
+use crate::backup::request::{Report, Request};
+use crate::cli::api::Api;
+use crate::cli::member::{Connection, Output};
+use crate::cli::table::safe;
+use crate::compose::can_follow;
+use crate::failure::{Code, Failure};
+use crate::upgrade::Facts;
+
+const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+/// The programs that are replaced together with the servers.
+const OWN_MANAGERS: [&str; 2] = ["kube-apiserver", "kube-controller-manager"];
+
+pub(super) async fn run(connection: &Connection, api: &Api, output: Output) -> Result<(), Failure> {
+    let members = connection.members()?;
+    let mut facts = Facts { servers: members.list().await?, ..Facts::default() };
+    // Servers of the first version have neither feature levels nor backups.
+    facts.level = members.feature_levels().await.map_or(0, |levels| levels.used);
+    let backups: Report = members.backups(&Request::Report).await.unwrap_or_default();
+    (facts.backup, facts.is_archived) = (backups.last, backups.archives_to.is_some());
+    let store = api.get("/kontiki/v1/store", &[]).await.unwrap_or_default();
+    let free = store["freeBytes"].as_u64().or(raft_store::Volume::free_bytes(&connection.data_dir).ok());
+    facts.disk = free.map(|free| (free, store["bytes"].as_u64().unwrap_or(0)));
+    versions(api, &mut facts).await?;
+    old_apis(api, &mut facts).await?;
+    let plan = facts.plan(jiff::Timestamp::now());
+    let findings = plan.findings.iter().map(ToString::to_string);
+    let steps = plan.steps.iter().zip(1..).map(|(step, number)| format!("{number:3}  {step}"));
+    let lines: Vec<String> = [format!("upgrade to kontiki {}\n", plan.to)]
+        .into_iter()
+        .chain(findings)
+        .chain([String::new()])
+        .chain(steps)
+        .collect();
+    output.print(&json!(plan), &lines.join("\n"))?;
+    if plan.is_blocked() {
+        Err(Failure::new(Code::Conflict, "the cluster is not ready for the upgrade"))
+    } else {
+        Ok(())
+    }
+}
+
+async fn versions(api: &Api, facts: &mut Facts) -> Result<(), Failure> {
+    let served = api.get("/version", &[]).await?;
+    if !can_follow(text(&served["gitVersion"]), false) {
+        facts.skews.push(format!("the servers run {}", safe(text(&served["gitVersion"]))));
+    }
+    for node in items(&api.get("/api/v1/nodes", &[]).await?["items"]) {
+        let (name, version) =
+            (text(&node["metadata"]["name"]), text(&node["status"]["nodeInfo"]["kubeletVersion"]));
+        if !can_follow(version, true) {
+            facts.skews.push(format!("node {name} runs {}", safe(version)));
+        }
+        if items(&node["status"]["addresses"])
+            .iter()
+            .all(|address| facts.servers.find(text(&address["address"])).is_empty())
+        {
+            facts.agents.push(name.to_owned());
+        }
+    }
+    Ok(())
+}
+
+/// The managed fields of an object say in which version each program has written it.
+async fn old_apis(api: &Api, facts: &mut Facts) -> Result<(), Failure> {
+    let defined =
+        api.get("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &[]).await.unwrap_or_default();
+    for resource in api.resources().await? {
+        let (name, mut resume) = (resource.qualified(), Value::Null);
+        let definition = items(&defined["items"]).iter().find(|one| one["metadata"]["name"] == name);
+        loop {
+            let query = [("limit", "2000"), ("continue", text(&resume))];
+            let page = match api.quietly(&resource.path(""), &query, METADATA).await {
+                Ok(page) => page,
+                Err(failure) => {
+                    break tracing::warn!(
+                        resource = name,
+                        failure = failure.summary(),
+                        "cannot list a resource"
+                    );
+                }
+            };
+            for metadata in items(&page["items"]).iter().map(|object| &object["metadata"]) {
+                let entries = items(&metadata["managedFields"])
+                    .iter()
+                    .filter(|entry| !OWN_MANAGERS.contains(&text(&entry["manager"])));
+                for version in entries.map(|entry| text(&entry["apiVersion"])) {
+                    let support = definition.map_or_else(
+                        || apiserver::support(version, &resource.plural),
+                        |found| custom(found, version),
+                    );
+                    let object = format!("{}/{}", text(&metadata["namespace"]), text(&metadata["name"]));
+                    facts.note_api(support, &name, &safe(version), safe(object.trim_start_matches('/')));
+                }
+            }
+            resume = page["metadata"]["continue"].clone();
+            if text(&resume).is_empty() {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn custom(definition: &Value, api_version: &str) -> Support {
+    let name = api_version.rsplit('/').next().unwrap_or_default();
+    match items(&definition["spec"]["versions"])
+        .iter()
+        .find(|version| version["name"] == name && version["served"] == true)
+    {
+        None => Support::Removed,
+        Some(version) if version["deprecated"] == true => Support::Deprecated,
+        Some(_) => Support::Served,
+    }
+}
