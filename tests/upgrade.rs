@@ -1,5 +1,5 @@
 //! Servers of two versions form one cluster: they are upgraded one at a time, one goes back to the old version, and no
-//! acknowledged write is lost. `OLD` is the path of the older `kontiki`; without it the test is skipped.
+//! acknowledged write is lost, and no request fails that its client repeats on the next server. `OLD` is the path of the older `kontiki`; without it the test is skipped.
 //!
 //! The servers are real processes on simulated hosts, see [`tests::hosts`]. A writer for each server records which
 //! writes were acknowledged.
@@ -23,6 +23,8 @@ use tests::wait::until;
 
 const PAUSE: Duration = Duration::from_millis(50);
 const SERVERS: usize = 3;
+/// As often as client-go repeats a request.
+const RETRIES_MAX: usize = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_versions_form_one_cluster() {
@@ -223,10 +225,10 @@ struct Writes {
 impl Writes {
     fn begin(cluster: &Cluster) -> Self {
         let (acknowledged, stop) = (Arc::<Mutex<BTreeSet<String>>>::default(), Arc::<AtomicBool>::default());
-        let writer = |host| {
-            let way = (cluster.path("kubeconfig", host), cluster.hosts.entrance(host));
-            tokio::spawn(write(host, way, acknowledged.clone(), stop.clone()))
-        };
+        let ways: Vec<Way> = (0..SERVERS)
+            .map(|host| (cluster.path("kubeconfig", host), cluster.hosts.entrance(host)))
+            .collect();
+        let writer = |host| tokio::spawn(write(host, ways.clone(), acknowledged.clone(), stop.clone()));
         let writers = (0..SERVERS).map(writer).collect();
         Self { acknowledged, stop, writers }
     }
@@ -272,34 +274,43 @@ impl Writes {
     }
 }
 
-/// Creates objects on one server. Reconnects after an error; the outcome of that write is unknown, so its name is not
-/// recorded.
+/// The kubeconfig and the entrance of a server.
+type Way = (PathBuf, PathBuf);
+
+/// Creates objects on one server, and on the others while that one does not answer. Fails if a write does.
 async fn write(
     host: usize,
-    way: (PathBuf, PathBuf),
+    ways: Vec<Way>,
     acknowledged: Arc<Mutex<BTreeSet<String>>>,
     stop: Arc<AtomicBool>,
 ) -> Result<()> {
-    let mut number = 0_u64;
-    while !stop.load(Ordering::Acquire) {
-        let Ok(mut api) = connect(&way.0, &way.1).await else {
-            tokio::time::sleep(PAUSE).await;
-            continue;
-        };
-        while !stop.load(Ordering::Acquire) {
-            number += 1;
-            let name = format!("upgrade-{host}-{number}");
-            let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"c": name}});
-            let sending = api.send(Method::POST, CONFIGMAPS, Some(&body));
+    let mut apis: Vec<Option<Api>> = ways.iter().map(|_| None).collect();
+    for number in (0..).take_while(|_| !stop.load(Ordering::Acquire)) {
+        let name = format!("upgrade-{host}-{number}");
+        let body =
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"c": name}});
+        for attempt in 0.. {
+            let server = (host + attempt) % SERVERS;
+            let sending = async {
+                let mut api = match apis[server].take() {
+                    Some(api) => api,
+                    None => connect(&ways[server].0, &ways[server].1).await?,
+                };
+                let answer = api.send(Method::POST, CONFIGMAPS, Some(&body)).await?;
+                apis[server] = Some(api);
+                anyhow::Ok(answer)
+            };
             match tokio::time::timeout(Duration::from_secs(2), sending).await {
-                Ok(Ok((StatusCode::CREATED, _))) => {
-                    acknowledged.lock().expect("no panic while the lock is held").insert(name);
-                }
+                Ok(Ok((StatusCode::CREATED, _))) => break,
+                // An earlier attempt was committed, and its answer was lost.
+                Ok(Ok((StatusCode::CONFLICT, _))) if attempt > 0 => break,
                 Ok(Ok((status, answer))) if !status.is_server_error() => bail!("{name}: {status} {answer}"),
-                Ok(Ok(_) | Err(_)) | Err(_) => break,
+                failure => ensure!(attempt < RETRIES_MAX, "{name} has failed {attempt} times: {failure:?}"),
             }
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            tokio::time::sleep(PAUSE * attempt as u32).await;
         }
+        acknowledged.lock().expect("no panic while the lock is held").insert(name);
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
     Ok(())
 }

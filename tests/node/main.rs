@@ -1,16 +1,16 @@
-//! Storage, devices, evictions, scheduling and the network on local clusters. Each test is a shell script in this folder with the commands
+//! Storage, devices, evictions, scheduling, the network and operations on local clusters. Each test is a shell script in this folder with the commands
 //! of a user; `prelude.sh` describes what it can call.
 
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use tests::cluster::{kontiki, kubectl};
+use tests::cluster::{cache, kontiki, kubectl};
 use tests::local::Local;
 
 /// Plays a script on a new cluster with this number of further nodes. Nothing may be left afterwards.
 fn play(name: &str, agents: u8) -> Result<()> {
-    play_in("ipv4", name, agents)
+    play_in("ipv4", name, (1, agents))
 }
 
 fn play_projects(name: &str, agents: u8) -> Result<()> {
@@ -21,18 +21,19 @@ fn play_projects(name: &str, agents: u8) -> Result<()> {
     play(name, agents)
 }
 
-fn play_in(family: &str, name: &str, agents: u8) -> Result<()> {
+fn play_in(family: &str, name: &str, hosts: (u8, u8)) -> Result<()> {
     if let Some(reason) = Local::unfit() {
         eprintln!("SKIPPED: {reason}");
         return Ok(());
     }
     let (here, work) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("node"), tempfile::tempdir()?);
-    let local = Local::create_with_agents_and(name, agents, vec![("KONTIKI_IP_FAMILY", family.to_owned())])?;
+    let local = Local::create_hosts_with(name, hosts, vec![("KONTIKI_IP_FAMILY", family.to_owned())])?;
     let status = Command::new("bash")
         .args(["-c", r#". "$HERE/prelude.sh"; . "$HERE/$0.sh""#, name])
         .env("PATH", format!("{}:{}", kubectl("1.36", work.path())?.display(), std::env::var("PATH")?))
         .envs([
             ("HERE", here),
+            ("CACHE", cache()?),
             ("KONTIKI", kontiki()?),
             ("FOLDER", local.folder()),
             ("KUBECONFIG", local.kubeconfig.clone()),
@@ -81,12 +82,12 @@ fn the_published_suites_for_gateways_and_ingresses_pass() -> Result<()> {
 
 #[test]
 fn network_policies_hold_from_the_first_packet_in_a_cluster_of_ipv6() -> Result<()> {
-    play_in("ipv6", "policies", 1)
+    play_in("ipv6", "policies", (1, 1))
 }
 
 #[test]
 fn network_load_balancers_get_addresses_of_both_families_that_move() -> Result<()> {
-    play_in("dual", "balancers", 2)
+    play_in("dual", "balancers", (1, 2))
 }
 
 #[test]
@@ -97,4 +98,19 @@ fn network_ingresses_and_gateways_route_requests() -> Result<()> {
 #[test]
 fn a_namespace_that_was_deleted_under_load_is_restored_to_the_second_before() -> Result<()> {
     play("restore", 0)
+}
+
+#[test]
+fn backups_and_archives_in_an_object_store_restore_a_cluster() -> Result<()> {
+    play("bucket", 0)
+}
+
+#[test]
+fn keys_are_replaced_under_load_and_wrapped_by_a_provider() -> Result<()> {
+    play_in("ipv4", "keys", (3, 0))
+}
+
+#[test]
+fn the_page_the_metrics_and_the_history_show_what_happens_to_three_servers() -> Result<()> {
+    play_in("ipv4", "page", (3, 0))
 }

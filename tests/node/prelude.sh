@@ -1,8 +1,8 @@
 #!/bin/bash
 # Functions for the scripts of this folder. They run in FOLDER, the directory of the cluster, which the hosts share with the
-# machine. HERE is this folder.
+# machine. HERE is this folder, and CACHE has the tools that `.ci/deps` installs.
 set -Eeuo pipefail
-export XDG_DATA_HOME=${FOLDER%/kontiki/*}
+export XDG_DATA_HOME=${FOLDER%/kontiki/*} PATH=$PATH:$CACHE/tools/bin
 trap 'echo "${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND failed" >&2' ERR
 trap finish EXIT
 
@@ -31,15 +31,25 @@ configure() {
 # crash HOST: kills the process of a host and starts it again.
 crash() { cluster kill "$1" && cluster restart "$1"; }
 
-# shows PATTERN COMMAND…: repeats the command until its whole output matches the pattern.
+# shows PATTERN COMMAND…: repeats the command until its whole output matches the pattern, for PATIENCE seconds at most.
 shows() {
-    local output end=$((SECONDS + 150))
+    local output end=$((SECONDS + ${PATIENCE:-150}))
     # shellcheck disable=SC2053
     until output=$("${@:2}" 2>&1 || true) && [[ $output == $1 ]]; do
         [ "$SECONDS" -lt "$end" ] || { printf 'line %s: %s\nwanted: %s\ngot: %s\n' "${BASH_LINENO[0]}" "${*:2}" "$1" "$output" >&2; exit 1; }
         sleep 0.3
     done
 }
+
+# ends CODE COMMAND…: prints the output of a command if it has this exit code.
+ends() { local output code=0; output=$("${@:2}" 2>&1) || code=$?; if [ "$code" = "$1" ]; then echo "$output"; else echo "exit code $code"; fi; }
+
+# admin_on HOST WORD…: runs a command of kontiki for the server of a host. `admin` does so on the first host.
+admin_on() { on "$1" "$KONTIKI" "${@:2}" --data-dir "$FOLDER/$1"; }
+admin() { admin_on server-0 "$@"; }
+
+# has PROGRAM: whether a program is installed. Says what is skipped if it is not.
+has() { command -v "$1" >/dev/null || { echo "SKIPPED: what needs $1 (as root, .ci/deps operate installs it)" >&2; false; }; }
 
 # field OBJECT PATH: prints a field.
 field() { kubectl get "$1" -o "jsonpath={$2}"; }

@@ -1,12 +1,9 @@
 #!/bin/bash
 # Backups, their archives and restores on a cluster with a node.
 
-admin() { on server-0 "$KONTIKI" "$@" --data-dir "$FOLDER/server-0"; }
 shop() { kubectl -n shop "$@"; }
 objects() { shop get namespace/shop secret/key configmap/settings service/web serviceaccount/default -o yaml | grep -v resourceVersion; }
 workloads() { shop get deployments,replicasets -o 'jsonpath={range .items[*]}{.metadata.uid}{.spec}{end}'; echo; }
-# ends CODE COMMAND…: prints the output of a command if it has this exit code.
-ends() { local output code=0; output=$("${@:2}" 2>&1) || code=$?; if [ "$code" = "$1" ]; then echo "$output"; else echo "exit code $code"; fi; }
 # archived: prints a time at which the archive had all earlier writes.
 archived() {
     local name=mark-$RANDOM$RANDOM

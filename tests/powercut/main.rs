@@ -128,6 +128,13 @@ async fn full_disk() -> Result<()> {
     if status != StatusCode::OK {
         bail!("a read with a full disk returned {status} {answer}");
     }
+    // Without leases, the nodes would become NotReady and the components would lose their leaders.
+    let (leases, lease) =
+        ("/apis/coordination.k8s.io/v1/namespaces/default/leases", json!({"metadata": {"name": "lock"}}));
+    let (status, answer) = api.send(Method::POST, leases, Some(&lease)).await?;
+    if status != StatusCode::CREATED {
+        bail!("a lease with a full disk returned {status} {answer}");
+    }
     std::fs::remove_file(filler)?;
     let began = std::time::Instant::now();
     loop {

@@ -54,7 +54,7 @@ impl Local {
 
     /// Like [`Local::create`], with further worker nodes.
     pub fn create_with_agents(purpose: &str, agents: u8) -> Result<Self> {
-        Self::new(purpose, (1, agents), Vec::new())
+        Self::create_hosts_with(purpose, (1, agents), Vec::new())
     }
 
     /// Like [`Local::create_with_agents`], with these variables in the environment of the hosts.
@@ -63,20 +63,21 @@ impl Local {
         agents: u8,
         environment: Vec<(&'static str, String)>,
     ) -> Result<Self> {
-        Self::new(purpose, (1, agents), environment)
+        Self::create_hosts_with(purpose, (1, agents), environment)
     }
 
     /// Like [`Local::create`], with several servers and further worker nodes.
     pub fn create_hosts(purpose: &str, servers: u8, agents: u8) -> Result<Self> {
-        Self::new(purpose, (servers, agents), Vec::new())
+        Self::create_hosts_with(purpose, (servers, agents), Vec::new())
     }
 
     /// Like [`Local::create`], as a user with these variables.
     pub fn create_with(purpose: &str, environment: Vec<(&'static str, String)>) -> Result<Self> {
-        Self::new(purpose, (1, 0), environment)
+        Self::create_hosts_with(purpose, (1, 0), environment)
     }
 
-    fn new(
+    /// Like [`Local::create_hosts`], with these variables in the environment of the hosts.
+    pub fn create_hosts_with(
         purpose: &str,
         (servers, agents): (u8, u8),
         environment: Vec<(&'static str, String)>,

@@ -23,7 +23,8 @@ def encode(message):
             if isinstance(value, int):
                 encoded += number(field << 3) + number(value)
             else:
-                data = encode(value) if isinstance(value, dict) else value.encode()
+                data = encode(value) if isinstance(value, dict) else value
+                data = data.encode() if isinstance(data, str) else data
                 encoded += number(field << 3 | 2) + number(len(data)) + data
     return encoded
 
