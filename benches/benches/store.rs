@@ -31,7 +31,8 @@ fn object(index: usize, filler: &str) -> Object {
 }
 
 fn put(object: Object, preconditions: Vec<Precondition>) -> Command {
-    let transaction = Transaction { preconditions, operations: vec![Operation::Put(object)], fence: None };
+    let transaction =
+        Transaction { preconditions, operations: vec![Operation::Put(object)], ..Transaction::default() };
     Command { proposal: ProposalId(1), feature_level: 0, body: CommandBody::Transact(transaction) }
 }
 
