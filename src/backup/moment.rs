@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Timestamp};
+use jiff::{Span, SpanRelativeTo, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// A state of the cluster.
@@ -24,8 +24,10 @@ impl FromStr for Moment {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let local =
             || TimeZone::system().to_ambiguous_timestamp(text.parse::<DateTime>().ok()?).unambiguous().ok();
-        let ago =
-            || Timestamp::now().checked_sub(text.strip_suffix(" ago")?.parse::<SignedDuration>().ok()?).ok();
+        let ago = || {
+            let span = text.strip_suffix(" ago")?.parse::<Span>().ok()?;
+            Timestamp::now().checked_sub(span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?).ok()
+        };
         let today = || {
             jiff::Zoned::now()
                 .with()
@@ -53,6 +55,22 @@ impl std::fmt::Display for Moment {
             Self::Latest => formatter.write_str("latest"),
             Self::Time(time) => time.fmt(formatter),
             Self::Revision(revision) => write!(formatter, "rev:{revision}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_distance_has_any_unit_up_to_weeks() {
+        for (text, seconds) in
+            [("90s ago", 90), ("1h 30m ago", 5400), ("3d ago", 259_200), ("1w ago", 604_800)]
+        {
+            let (before, moment, after) = (Timestamp::now(), text.parse(), Timestamp::now());
+            let Ok(Moment::Time(time)) = moment else { panic!("{text}: {moment:?}") };
+            assert!((before..=after).contains(&(time + jiff::SignedDuration::from_secs(seconds))), "{text}");
         }
     }
 }

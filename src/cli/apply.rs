@@ -170,6 +170,7 @@ impl Commit {
         lines.push(match (&report["firstRevision"], &report["lastRevision"]) {
             _ if self.dry_run => "nothing was changed; repeat the command without --dry-run".to_owned(),
             (Value::Null, _) => "nothing had to be changed".to_owned(),
+            (first, last) if first == last => format!("committed as revision {first}"),
             (first, last) => format!("committed as revisions {first} to {last}"),
         });
         self.output.print(report, &lines.join("\n"))
