@@ -245,10 +245,8 @@ mod tests {
             activity.client("busy", &format!("{number}{}", "ä".repeat(200)));
             activity.written(&resource, &format!("\"{number}\n"));
         }
-        assert_eq!(
-            (lock(&activity.clients).len(), lock(&activity.clients)["busy"].len()),
-            (USERS_MAX, PROGRAMS_MAX)
-        );
+        assert_eq!(lock(&activity.clients).len(), USERS_MAX);
+        assert_eq!(lock(&activity.clients)["busy"].len(), PROGRAMS_MAX);
         assert_eq!(activity.report(Timestamp::UNIX_EPOCH)["clients"][0]["agent"], "kubectl");
         let mut out = Text::default();
         activity.write(Timestamp::UNIX_EPOCH, &mut out);
