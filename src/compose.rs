@@ -11,6 +11,7 @@ mod client;
 pub mod clock;
 pub mod data_dir;
 mod host_shutdown;
+mod invitation;
 mod joining;
 mod leading;
 mod metrics;

@@ -273,6 +273,52 @@ fn tokens_are_limited_and_replaced() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_token_for_servers_has_a_lifetime_and_a_number_of_uses() -> Result<()> {
+    if let Some(reason) = Hosts::unfit() {
+        eprintln!("skipped: {reason}");
+        return Ok(());
+    }
+    let cluster = Cluster::start()?;
+    let create =
+        |flags: &[&str]| cluster.administer(&[&["token", "create", "--role", "server"], flags].concat());
+    let refuses = |what: &str, token: &str| {
+        let output = cluster.join("server", token, &["--no-agent"], &[]);
+        output.map(|output| check(what, &output, 8, &["does not accept this token"]))
+    };
+    let (expired, revoked, outdated) = (create(&["--ttl", "1ms"])?, create(&[])?, create(&[])?);
+    refuses("expired token", &expired)?;
+    cluster.administer(&["token", "revoke", &revoked])?;
+    refuses("revoked token", &revoked)?;
+    cluster.administer(&["token", "replace"])?;
+    refuses("token from before the join token was replaced", &outdated)?;
+
+    let token = create(&[])?;
+    std::fs::write(cluster.path("token"), &token)?;
+    let listed =
+        cluster.administer(&["member", "list", "--token-file", &cluster.path("token").display().to_string()]);
+    ensure!(listed.is_err(), "the token is accepted for more than a join");
+    let mut command = cluster.hosts.command(1, &kontiki()?);
+    command.args(["server", "--no-agent", "--join", "https://172.31.7.1:6443", "--token", &token]);
+    command.arg("--data-dir").arg(cluster.path("second")).arg("--kubeconfig").arg(cluster.path("joined"));
+    let mut server =
+        command.stdout(Stdio::null()).stderr(std::fs::File::create(cluster.path("second.log"))?).spawn()?;
+    let began = Instant::now();
+    while !cluster.path("joined").exists() && server.try_wait()?.is_none() && began.elapsed() < PATIENCE {
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    let lists = cluster
+        .administer(&["member", "list"])
+        .and_then(|members| Ok(members + &cluster.administer(&["token", "list"])?));
+    let again = cluster.join("server", &token, &["--no-agent", "--port", "7443", "--peer-port", "7444"], &[]);
+    let _ = server.kill();
+    server.wait()?;
+    let (lists, log) = (lists?, std::fs::read_to_string(cluster.path("second.log"))?);
+    ensure!(lists.contains("172.31.7.2:6444") && lists.contains("1/1    (for servers)"), "{lists}\n{log}");
+    check("used token", &again?, 8, &["is used up"]);
+    Ok(())
+}
+
 fn expired_token(cluster: &Cluster) -> Result<()> {
     let token = cluster.administer(&["token", "create", "--ttl", "1s"])?;
     let began = Instant::now();

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use serde_json::json;
 
 use super::answer;
@@ -22,7 +22,7 @@ use crate::progress::Progress;
 pub(super) struct Check {
     /// What the host is to run; by default what is installed, or a server.
     #[arg(value_enum)]
-    role: Option<CheckedRole>,
+    role: Option<Role>,
     /// Load missing kernel modules and set sysctls, now and for the next start of the host.
     #[arg(long)]
     fix: bool,
@@ -46,19 +46,9 @@ pub(super) struct Check {
     output: Output,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum CheckedRole {
-    Server,
-    Agent,
-}
-
 impl Check {
     pub(super) fn run(&self, progress: &Progress) -> Result<(), Failure> {
-        let role = match self.role {
-            Some(CheckedRole::Server) => Role::Server,
-            Some(CheckedRole::Agent) => Role::Agent,
-            None => Role::installed().unwrap_or_default(),
-        };
+        let role = self.role.or_else(Role::installed).unwrap_or_default();
         let wanted = self.wanted(role)?;
         if self.cis {
             return self.benchmark(&wanted);

@@ -11,16 +11,20 @@ use super::answer;
 use super::member::Output;
 use crate::compose::{ListedToken, Tokens, run};
 use crate::failure::{Code, Failure, Step, with_causes};
+use crate::install::Role;
 use crate::progress::Progress;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Token {
-    /// Create a token with which worker nodes can join, and print it.
+    /// Create a token with which hosts can join, and print it.
     Create {
+        /// What the hosts join as. A token for servers grants full control of the cluster.
+        #[arg(long, value_enum, default_value_t = Role::Agent)]
+        role: Role,
         /// How long nodes can join with it, such as 30m or 24h; 0s for ever.
         #[arg(long, default_value = "24h", value_name = "DURATION")]
         ttl: SignedDuration,
-        /// How many nodes can join with it; without a limit if not given.
+        /// How many nodes can join with it; by default one server, or any number of worker nodes.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         uses: Option<u32>,
         /// What the token is for.
@@ -29,7 +33,7 @@ pub(super) enum Token {
         #[command(flatten)]
         connection: Connection,
     },
-    /// List the tokens with which worker nodes can join, without their secrets.
+    /// List the tokens with which hosts can join, without their secrets.
     List {
         #[command(flatten)]
         connection: Connection,
@@ -75,19 +79,24 @@ impl Token {
     pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
         run(async {
             match self {
-                Self::Create { ttl, uses, description, connection } => {
+                Self::Create { role, ttl, uses, description, connection } => {
                     let tokens = connection.tokens()?;
                     let lifetime = Some(ttl).filter(|ttl| !ttl.is_zero());
                     if ttl.is_negative() {
                         return Err(Failure::new(Code::Usage, "the lifetime of a token cannot be negative"));
                     }
                     let step = progress.step("token");
-                    let token = tokens.create(lifetime, uses, &description).await?;
+                    let token = match role {
+                        Role::Agent => tokens.create(lifetime, uses, &description).await?.to_string(),
+                        Role::Server => {
+                            tokens.invite(lifetime, uses.unwrap_or(1), &description).await?.to_string()
+                        }
+                    };
                     let server = tokens.server().await?.unwrap_or_else(|| "https://HOST:6443".to_owned());
                     step.done(&format!(
-                        "on the new node: sudo kontiki agent --join {server} --token-file FILE"
+                        "on the new host: sudo kontiki install {role} --join {server} --token {token}"
                     ));
-                    answer(&token.to_string())
+                    answer(&token)
                 }
                 Self::List { connection, output } => list(&connection.tokens()?.list().await?, output),
                 Self::Replace { connection } => answer(&connection.tokens()?.replace().await?.to_string()),
@@ -113,14 +122,18 @@ fn list(tokens: &[ListedToken], output: Output) -> Result<(), Failure> {
     }
     answer(&format!("{:8} {:22} {:6} {}", "ID", "EXPIRES", "USES", "DESCRIPTION"))?;
     tokens.iter().try_for_each(|token| {
-        let expires = match (token.usable, &token.expires) {
-            (false, _) => "revoked",
-            (true, Some(at)) => at,
-            (true, None) => "never",
+        let expires = match &token.expires {
+            _ if !token.usable && token.role == "agent" => "revoked",
+            Some(at) => at,
+            None => "never",
         };
-        let uses = token.uses.map_or("-".to_owned(), |uses| format!("{}/{uses}", token.used_by.len()));
-        answer(&format!("{:8} {expires:22} {uses:6} {}", token.id, token.description))
+        let uses = token.uses.map_or("-".to_owned(), |uses| format!("{}/{uses}", token.used));
+        answer(&format!("{:8} {expires:22} {uses:6} {}", token.id, described(token)))
     })
+}
+
+fn described(ListedToken { role, description, .. }: &ListedToken) -> String {
+    if *role == "server" { format!("(for servers) {description}") } else { description.clone() }
 }
 
 #[derive(Debug, Args)]

@@ -177,7 +177,7 @@ impl Peers {
         if !store.members().is_empty() && store.is_removed().await {
             return Err(self.removed());
         }
-        let mut known = join.members().await?;
+        let mut known = join.members(&self.dir).await?;
         let deadline = tokio::time::Instant::now() + ADMISSION_MAX;
         let mut reason = "the cluster has no voter with an address".to_owned();
         while tokio::time::Instant::now() < deadline {

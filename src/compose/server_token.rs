@@ -5,7 +5,7 @@
 //! accepts only the newest token. A server that was off accepts its old token until it has read the Secret.
 
 use std::path::Path;
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
 
 use access::pki::{AgentToken, JoinToken};
 use access::seal::{Bond, SystemRandom};
@@ -15,7 +15,7 @@ use k8s::k8s_openapi::api::core::v1::Secret;
 use runtime::{DeleteOptions, Event, Resource, Source, Watch};
 use serde_json::{Value, json};
 
-use super::{joining, write_private};
+use super::{invitation, joining, write_private};
 use crate::failure::{Failure, Step};
 use crate::keys::file::KeyFile;
 
@@ -28,11 +28,15 @@ const BOND: Bond<'_> = Bond { resource: "join-token", namespace: NAMESPACE, name
 
 /// The token that a server accepts. Clones share it.
 #[derive(Clone)]
-pub(super) struct Accepted(Arc<RwLock<JoinToken>>);
+pub(super) struct Accepted {
+    token: Arc<RwLock<JoinToken>>,
+    /// Reads invitations, as soon as the API answers.
+    client: Arc<OnceLock<runtime::Client>>,
+}
 
 impl Accepted {
     pub(super) fn new(token: JoinToken) -> Self {
-        Self(Arc::new(RwLock::new(token)))
+        Self { token: Arc::new(RwLock::new(token)), client: Arc::default() }
     }
 
     /// Compares a received token in constant time.
@@ -40,13 +44,25 @@ impl Accepted {
         self.current().is(shown)
     }
 
+    /// Counts one use of a token from `kontiki token create --role server`. Returns whether it was valid.
+    ///
+    /// # Errors
+    /// That is not known yet.
+    pub(super) async fn redeem(&self, shown: &str) -> Result<bool, String> {
+        let Some(token) = JoinToken::parse(shown) else { return Ok(false) };
+        let client = self.client.get().ok_or("the server is starting")?;
+        invitation::redeem(client, &token, &self.current())
+            .await
+            .map_err(|error| runtime::failure::message(&error))
+    }
+
     fn current(&self) -> JoinToken {
-        self.0.read().expect("no panic while the lock is held").clone()
+        self.token.read().expect("no panic while the lock is held").clone()
     }
 
     /// Accepts the newest token for as long as it is polled. `dir` is the data directory of this server.
     pub(super) async fn follow(self, client: kube::Client, dir: &Path) {
-        let client = runtime::Client::new(client);
+        let client = self.client.get_or_init(|| runtime::Client::new(client)).clone();
         let source = Source::all(&Resource::of::<Secret>()).fields(&format!("metadata.name={NAME}"));
         let mut secrets = Watch::<Secret>::new(client.clone(), source);
         loop {
@@ -61,7 +77,7 @@ impl Accepted {
             match opened(secret, dir) {
                 Ok(token) if token == before => {}
                 Ok(token) => {
-                    *self.0.write().expect("no panic while the lock is held") = token.clone();
+                    *self.token.write().expect("no panic while the lock is held") = token.clone();
                     if let Err(failure) = stored(dir, &token) {
                         tracing::error!(%failure, "cannot store the new join token");
                     }

@@ -1,5 +1,5 @@
 //! The tokens with which worker nodes join, as the administrator of a server manages them. Each is a bootstrap token in a
-//! Secret.
+//! Secret. Those for servers are invitations.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,6 +14,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::administration::{administrator_tls, read_key};
+use super::invitation::{self, Invitation};
 use super::joining::counted::{self, Uses};
 use super::joining::{self, Limits, SECRET_PREFIX};
 use super::{agent, peers, server_token};
@@ -40,13 +41,17 @@ pub struct Tokens {
 pub struct ListedToken {
     /// The public part of the token.
     pub id: String,
+    /// `agent` or `server`.
+    pub role: &'static str,
     /// When the token expires, if it does.
     pub expires: Option<String>,
     /// Whether nodes can join with it.
     pub usable: bool,
     /// How many nodes can join with it, if there is a limit.
     pub uses: Option<usize>,
-    /// The nodes that have joined with a token that has a limit.
+    /// How many have joined with a token that has a limit.
+    pub used: usize,
+    /// The worker nodes among them.
     pub used_by: Vec<String>,
     /// What it was created for.
     pub description: String,
@@ -87,6 +92,24 @@ impl Tokens {
         Ok(token)
     }
 
+    /// Like [`Self::create`], for servers.
+    ///
+    /// # Errors
+    /// The server does not answer or refuses the request.
+    pub async fn invite(
+        &self,
+        lifetime: Option<SignedDuration>,
+        uses: u32,
+        description: &str,
+    ) -> Result<JoinToken, Failure> {
+        let (token, expires) = (self.join.another(), lifetime.map(|lifetime| Timestamp::now() + lifetime));
+        let invitation =
+            Invitation { expires, uses: uses as usize, used: 0, description: description.to_owned() };
+        let (secrets, secret) = (Resource::of::<Secret>(), invitation.secret(&token, &self.join));
+        let created = self.client.create(&secrets, (NAMESPACE, "", ""), &secret).await;
+        created.map(|_| token).map_err(|error| refused("create the token", &error))
+    }
+
     /// The URL at which other hosts reach a server.
     ///
     /// # Errors
@@ -115,6 +138,8 @@ impl Tokens {
             let groups = text("auth-extra-groups").unwrap_or_default();
             let is_ours = groups.split(',').any(|group| [joining::GROUP, counted::GROUP].contains(&group));
             is_ours.then(|| ListedToken {
+                role: "agent",
+                used: uses.as_ref().map_or(0, |uses| uses.nodes.len()),
                 uses: uses.as_ref().map(|uses| uses.max),
                 used_by: uses.map(|uses| uses.nodes).unwrap_or_default(),
                 id: text("token-id").unwrap_or_default(),
@@ -123,7 +148,32 @@ impl Tokens {
                 description: text("description").unwrap_or_default(),
             })
         });
-        Ok(tokens.collect())
+        Ok(tokens.chain(self.invitations().await?).collect())
+    }
+
+    async fn invitations(&self) -> Result<Vec<ListedToken>, Failure> {
+        let selector = format!("type={}", invitation::TYPE);
+        let query = [("fieldSelector", &*selector)];
+        let found = self.client.list::<Secret>(&Resource::of::<Secret>(), NAMESPACE, &query).await;
+        let listed = |secret: &Secret| {
+            let (invitation, _) = Invitation::of(secret)?;
+            Some(ListedToken {
+                id: secret.metadata.name.as_ref()?.strip_prefix(invitation::PREFIX)?.to_owned(),
+                role: "server",
+                expires: invitation.expires.map(|time| format!("{time:.0}")),
+                usable: invitation.is_usable(Timestamp::now()),
+                uses: Some(invitation.uses),
+                used: invitation.used,
+                used_by: Vec::new(),
+                description: invitation.description,
+            })
+        };
+        Ok(found
+            .map_err(|error| refused("list the tokens", &error))?
+            .items
+            .iter()
+            .filter_map(listed)
+            .collect())
     }
 
     /// Replaces the join token of servers, and with it the token for worker nodes in the file agent-token. Returns the new one
@@ -182,12 +232,14 @@ impl Tokens {
     /// There is no such token, or the server does not answer.
     pub async fn revoke(&self, token: &str) -> Result<String, Failure> {
         let given = AgentToken::parse(token).map(|token| token.bootstrap_token().to_owned());
+        let given = given.or_else(|| JoinToken::parse(token).map(|token| token.id()));
         let id = given.as_deref().unwrap_or(token).split('.').next().unwrap_or_default().to_owned();
-        if self.list().await?.iter().all(|known| known.id != id) {
+        let Some(known) = self.list().await?.into_iter().find(|known| known.id == id) else {
             return Err(Failure::new(Code::NotFound, format!("no such token: {id}"))
                 .fix("list the tokens with: kontiki token list"));
-        }
-        let (name, secrets) = (format!("{SECRET_PREFIX}{id}"), Resource::of::<Secret>());
+        };
+        let prefix = if known.role == "server" { invitation::PREFIX } else { SECRET_PREFIX };
+        let (name, secrets) = (format!("{prefix}{id}"), Resource::of::<Secret>());
         let own = AgentToken::of(&self.join);
         // The servers would create the Secret of their own token again.
         let result = if own.bootstrap_token().starts_with(&format!("{id}.")) {

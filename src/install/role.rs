@@ -11,12 +11,12 @@ const SERVER_START: &str = "kontiki server";
 const AGENT_START: &str = "kontiki agent";
 
 /// The command that the service runs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Role {
-    /// `kontiki server`
+    /// A control-plane replica.
     #[default]
     Server,
-    /// `kontiki agent`
+    /// A worker node without a server.
     Agent,
 }
 

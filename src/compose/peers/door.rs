@@ -51,6 +51,11 @@ impl Door {
         &self.server
     }
 
+    /// The same server with another token.
+    pub(super) fn with(&self, token: JoinToken) -> Self {
+        Self { server: self.server.clone(), token }
+    }
+
     pub(super) fn token(&self) -> &JoinToken {
         &self.token
     }
@@ -68,7 +73,7 @@ impl Door {
                 Ok(Ok((StatusCode::OK, body))) => return Ok(body),
                 Ok(Ok((StatusCode::UNAUTHORIZED, _))) => {
                     return Err(Failure::new(Code::Permission, "the cluster does not accept this token")
-                        .why("it is wrong or was replaced with `kontiki token replace`")
+                        .why("it is wrong, has expired, is used up, or was replaced with `kontiki token replace`")
                         .fix("copy the file join-token from a server's data directory"));
                 }
                 Ok(Ok((StatusCode::CONFLICT, body))) => {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use access::pki::{Authority, Issued};
+use access::pki::{Authority, Issued, JoinToken};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
@@ -77,7 +77,7 @@ impl Join {
         if dir.join("pki/ca.crt").exists() {
             return self.check_belongs(dir);
         }
-        let bundle = self.fetch().await?;
+        let bundle = fetch(&self.door).await?;
         clock::check(self.server()).await?;
         skew::check(Joining::Server, self.server(), &bundle.version)?;
         let settings = bundle.files.contains_key(SETTINGS).then_some(SETTINGS);
@@ -99,14 +99,14 @@ impl Join {
     }
 
     /// The servers that already belong to the cluster.
-    pub(super) async fn members(&self) -> Result<Vec<Member>, Failure> {
-        let members = self.fetch().await?.members;
+    pub(super) async fn members(&self, dir: &Path) -> Result<Vec<Member>, Failure> {
+        let members = self.fetch_again(dir).await?.members;
         Ok(members.into_iter().map(|known| Member { id: known.id, address: known.address }).collect())
     }
 
     /// Waits until the server to join answers, and returns a failure if its cluster was recovered without this one.
     pub(super) async fn excluded(&self, dir: &Path) -> Option<Failure> {
-        let bundle = self.fetch().await.ok()?;
+        let bundle = self.fetch_again(dir).await.ok()?;
         let theirs = bundle.files.get(PEER_AUTHORITY).and_then(|text| STANDARD.decode(text).ok())?;
         let ours = std::fs::read(dir.join(PEER_AUTHORITY)).ok()?;
         (theirs != ours).then(|| {
@@ -132,10 +132,24 @@ impl Join {
             .fix("choose another --data-dir, or remove this one if its data is not needed"))
     }
 
-    async fn fetch(&self) -> Result<Bundle, Failure> {
-        let body = self.door.ask(&Method::POST, PATH, ANSWER_MAX).await?;
-        serde_json::from_slice(&body).step("cannot read the answer of the server")
+    /// Asks with the join token that came with the shared files, because the given token may have been good for one use.
+    /// If that one was replaced meanwhile, the given one may be the new one.
+    async fn fetch_again(&self, dir: &Path) -> Result<Bundle, Failure> {
+        let own =
+            std::fs::read_to_string(dir.join("join-token")).ok().and_then(|text| JoinToken::parse(&text));
+        if let Some(own) = own.filter(|own| own != self.door.token()) {
+            match fetch(&self.door.with(own)).await {
+                Err(failure) if failure.code() == Code::Permission as u8 => {}
+                answer => return answer,
+            }
+        }
+        fetch(&self.door).await
     }
+}
+
+async fn fetch(door: &Door) -> Result<Bundle, Failure> {
+    let body = door.ask(&Method::POST, PATH, ANSWER_MAX).await?;
+    serde_json::from_slice(&body).step("cannot read the answer of the server")
 }
 
 /// Answers with the shared files, for a client that has presented the join token.

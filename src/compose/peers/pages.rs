@@ -26,13 +26,22 @@ pub(super) fn pages(
     Arc::new(move |parts| {
         let page = Page::of(&parts.method, parts.uri.path())?;
         let shown = parts.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let is_known =
-            shown.and_then(|value| value.strip_prefix("Bearer ")).is_some_and(|shown| token.is(shown));
+        let shown = shown.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default().to_owned();
+        let (is_known, token) = (token.is(&shown), token.clone());
         let (dir, store, contacts) = (dir.clone(), backups.store.clone(), contacts.clone());
         let (backups, keys, uri) = (backups.clone(), keys.clone(), parts.uri.clone());
         let answer = async move {
             match page {
-                _ if !is_known => (401, "the join token is not that of this cluster\n".to_owned()),
+                Page::Join if !is_known => match join::page(&dir, &store) {
+                    // Only an answer with the keys counts as a use.
+                    (200, keys) => match token.redeem(&shown).await {
+                        Ok(true) => (200, keys),
+                        Ok(false) => unknown(),
+                        Err(why) => (503, format!("cannot check the token: {why}\n")),
+                    },
+                    _ => (503, "not ready yet\n".to_owned()),
+                },
+                _ if !is_known => unknown(),
                 Page::Backups => requests::backups(uri.query().unwrap_or_default(), backups, dir).await,
                 Page::Keys => requests::keys(uri.query().unwrap_or_default(), keys).await,
                 Page::Join => join::page(&dir, &store),
@@ -45,6 +54,10 @@ pub(super) fn pages(
         };
         Some(answer.boxed())
     })
+}
+
+fn unknown() -> (u16, String) {
+    (401, "the join token is not that of this cluster\n".to_owned())
 }
 
 #[derive(Debug, PartialEq, Eq)]

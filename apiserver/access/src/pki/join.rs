@@ -41,9 +41,35 @@ impl JoinToken {
     /// # Errors
     /// The authority's key cannot be read.
     pub fn generate(authority: &Authority) -> Result<JoinToken, PkiError> {
+        Ok(JoinToken { pin: pin(authority)?, secret: String::new() }.another())
+    }
+
+    /// Generates a token for the same cluster with a new secret.
+    #[must_use]
+    pub fn another(&self) -> JoinToken {
         let mut secret = [0; SECRET_BYTES];
         aws_lc_rs::rand::fill(&mut secret).expect("the operating system has randomness");
-        Ok(JoinToken { pin: pin(authority)?, secret: hex(&secret) })
+        JoinToken { pin: self.pin.clone(), secret: hex(&secret) }
+    }
+
+    /// A name for the token that does not reveal its secret.
+    pub fn id(&self) -> String {
+        hex(&aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, self.secret.as_bytes()).as_ref()[..4])
+    }
+
+    /// A proof that a holder of this token allows `other` under these terms. It reveals neither secret.
+    pub fn vouch(&self, other: &JoinToken, terms: &str) -> String {
+        let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, self.secret.as_bytes());
+        hex(aws_lc_rs::hmac::sign(&key, format!("invitation {other} {terms}").as_bytes()).as_ref())
+    }
+
+    /// Compares a proof with that of [`Self::vouch`] in constant time.
+    pub fn has_vouched(&self, other: &JoinToken, terms: &str, proof: &str) -> bool {
+        aws_lc_rs::constant_time::verify_slices_are_equal(
+            self.vouch(other, terms).as_bytes(),
+            proof.as_bytes(),
+        )
+        .is_ok()
     }
 
     /// Parses a token. Returns `None` if the text has another format.
