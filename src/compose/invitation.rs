@@ -11,8 +11,7 @@ use k8s::k8s_openapi::api::core::v1::Secret;
 use runtime::{Client, PatchKind, Resource};
 use serde_json::{Value, json};
 
-use super::server_token::NAMESPACE;
-
+const NAMESPACE: &str = "kube-system";
 pub(super) const TYPE: &str = "kontiki/server-invitation";
 pub(super) const PREFIX: &str = "kontiki-invitation-";
 
