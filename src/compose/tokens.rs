@@ -232,7 +232,7 @@ impl Tokens {
     /// There is no such token, or the server does not answer.
     pub async fn revoke(&self, token: &str) -> Result<String, Failure> {
         let given = AgentToken::parse(token).map(|token| token.bootstrap_token().to_owned());
-        let given = given.or_else(|| JoinToken::parse(token).map(|token| token.id()));
+        let given = JoinToken::parse(token).map(|token| token.id()).or(given);
         let id = given.as_deref().unwrap_or(token).split('.').next().unwrap_or_default().to_owned();
         let Some(known) = self.list().await?.into_iter().find(|known| known.id == id) else {
             return Err(Failure::new(Code::NotFound, format!("no such token: {id}"))
