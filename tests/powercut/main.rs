@@ -69,6 +69,15 @@ async fn a_full_disk_refuses_writes_and_recovers() {
     full_disk().await.unwrap_or_else(|error| panic!("{error:?}"));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leases_and_deletions_pass_from_the_reserve_of_a_full_disk() {
+    if let Some(reason) = Disk::unfit() {
+        eprintln!("skipped: a full disk ({reason})");
+        return;
+    }
+    reserve().await.unwrap_or_else(|error| panic!("{error:?}"));
+}
+
 /// Cuts the power repeatedly. Returns the number of acknowledged writes, none of which was lost.
 async fn rig(cuts: u64, seed: u64, kernel: Option<&Path>) -> Result<usize> {
     let (mut disk, aside) = (Disk::make(DISK_MEBIBYTES)?, tempfile::tempdir()?);
@@ -128,13 +137,6 @@ async fn full_disk() -> Result<()> {
     if status != StatusCode::OK {
         bail!("a read with a full disk returned {status} {answer}");
     }
-    // Without leases, the nodes would become NotReady and the components would lose their leaders.
-    let (leases, lease) =
-        ("/apis/coordination.k8s.io/v1/namespaces/default/leases", json!({"metadata": {"name": "lock"}}));
-    let (status, answer) = api.send(Method::POST, leases, Some(&lease)).await?;
-    if status != StatusCode::CREATED {
-        bail!("a lease with a full disk returned {status} {answer}");
-    }
     std::fs::remove_file(filler)?;
     let began = std::time::Instant::now();
     loop {
@@ -159,6 +161,36 @@ async fn full_disk() -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Without leases, the nodes would become NotReady and the components would lose their leaders.
+async fn reserve() -> Result<()> {
+    let (mut disk, aside) = (Disk::make(256)?, tempfile::tempdir()?);
+    let dev = start(&disk, aside.path(), None)?;
+    let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+    let (reserve, mut count) = (disk.root().join("data/reserve"), 0);
+    tests::wait::until("the reserve is allocated", async || Ok(reserve.metadata()?.len() >= 64 << 20))
+        .await?;
+    fill(&disk.root().join("filler"))?;
+    let (status, answer) = loop {
+        match create(&mut api, &format!("big-{count}"), 500_000).await? {
+            (StatusCode::CREATED, _) => count += 1,
+            refused => break refused,
+        }
+    };
+    if status != StatusCode::SERVICE_UNAVAILABLE
+        || !answer["message"].to_string().contains("no space left on")
+    {
+        bail!("a write to a full disk returned {status} {answer}");
+    }
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+    let created = api.send(Method::POST, leases, Some(&json!({"metadata": {"name": "lock"}}))).await?;
+    let deleted = api.send(Method::DELETE, &format!("{leases}/lock"), None).await?;
+    if (created.0, deleted.0) != (StatusCode::CREATED, StatusCode::OK) {
+        bail!("with a full disk, a lease returned {created:?}, and its deletion {deleted:?}");
+    }
+    drop(dev);
+    disk.unmount()
 }
 
 async fn create(api: &mut Api, name: &str, bytes: usize) -> Result<(StatusCode, serde_json::Value)> {
