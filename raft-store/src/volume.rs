@@ -36,7 +36,9 @@ impl Volume {
     /// The directory does not exist, or the file system does not answer.
     pub fn free_bytes(dir: &Path) -> io::Result<u64> {
         let found = rustix::fs::statvfs(dir)?;
-        let blocks = if rustix::process::geteuid().is_root() { found.f_bfree } else { found.f_bavail };
+        // ext4 reports up to this many blocks as free that it keeps even from root, for its own metadata.
+        let of_root = found.f_bfree.saturating_sub(4096).max(found.f_bavail);
+        let blocks = if rustix::process::geteuid().is_root() { of_root } else { found.f_bavail };
         Ok(blocks * found.f_frsize)
     }
 }
