@@ -23,6 +23,13 @@ FLAGS = [
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
+def until(holds, explain):
+    end = time.monotonic() + int(os.environ.get("PATIENCE", "150"))
+    while not holds():
+        assert time.monotonic() < end, explain()
+        time.sleep(0.2)
+
+
 class Browser:
     def __init__(self, port):
         self.url = f"http://127.0.0.1:{port}/session"
@@ -45,10 +52,8 @@ class Browser:
 
     def sees(self, *texts):
         """Waits until the page shows all of these texts."""
-        end = time.monotonic() + int(os.environ.get("PATIENCE", "150"))
-        while not all(map((shown := self.run("return document.body.innerText")).__contains__, texts)):
-            assert time.monotonic() < end, f"wanted: {texts}\ngot: {shown}"
-            time.sleep(0.2)
+        read = "return document.body.innerText"
+        until(lambda: all(map(self.run(read).__contains__, texts)), lambda: f"wanted: {texts}\ngot: {self.run(read)}")
 
     def click(self, using, value):
         (element,) = self.call("/element", {"using": using, "value": value}).values()

@@ -3,7 +3,6 @@
 import os
 import subprocess
 import sys
-import time
 
 import browser
 
@@ -53,8 +52,8 @@ def undelete(page):
     page.sees("1 object would come back", "Switch on Edit first")
     assert page.run(FETCH, "DELETE", "/api/v1/namespaces/shop/pods/huge") == 403
     page.click("css selector", "#edit")
-    while page.run("return !document.querySelector('#preview') || !!document.querySelector('#undelete')"):
-        page.sees("Kontiki")
+    is_new = "return !!document.querySelector('#preview') && !document.querySelector('#undelete')"
+    browser.until(lambda: page.run(is_new), lambda: "the view is not shown again with Edit")
     page.click("css selector", "#preview")
     page.sees("1 object would come back")
     page.click("css selector", "#undelete")
@@ -83,8 +82,8 @@ def as_viewer(page):
 def without_quorum(page):
     for host in ("server-1", "server-2"):
         run(KONTIKI, "local", "kill", host, "--name", os.path.basename(os.environ["FOLDER"]))
-    while subprocess.run(["kubectl", "get", "--raw", "/readyz"], capture_output=True).returncode == 0:
-        time.sleep(0.3)
+    ready = ["kubectl", "get", "--raw", "/readyz"]
+    browser.until(lambda: subprocess.run(ready, capture_output=True).returncode, lambda: "the server stays ready")
     page.open(run(KONTIKI, "ui"))
     view(page, "outage", "has no quorum", "The cluster is unavailable", "unreachable")
     go(page, "workloads?namespace=shop")
