@@ -59,7 +59,7 @@ pub(crate) fn plan(view: &View<'_>) -> Vec<Action> {
         let family = if ipv6 { "IPv6" } else { "IPv4" };
         if view.service.spec.ip_families.iter().any(|have| have == family) {
             families.push(family);
-            plan_family(view, ipv6, family, &mut actions);
+            actions.extend(reused(view, plan_family(view, ipv6, family)));
         }
     }
     for slice in view.slices.iter().filter(|slice| !families.contains(&slice.address_type.as_str())) {
@@ -68,8 +68,32 @@ pub(crate) fn plan(view: &View<'_>) -> Vec<Action> {
     actions
 }
 
-fn plan_family(view: &View<'_>, ipv6: bool, family: &str, actions: &mut Vec<Action>) {
-    let mut groups = wanted(view, ipv6);
+/// Makes one update of each pair of a creation and a deletion. No client then sees the old slice beside the new one.
+fn reused(view: &View<'_>, actions: Vec<Action>) -> Vec<Action> {
+    let (mut deletions, mut writes): (Vec<Action>, Vec<Action>) =
+        actions.into_iter().partition(|action| matches!(action, Action::Delete { .. }));
+    let mut creations = writes.iter_mut().filter(|action| matches!(action, Action::Create(_)));
+    deletions.retain(|deletion| {
+        // The garbage collector deletes the slices of an earlier Service with this name.
+        let is_own = |slice: &&Arc<Whole<EndpointSlice>>| {
+            slice.metadata.controller().is_some_and(|owner| owner.uid == view.service.metadata.uid)
+        };
+        let old = view.slices.iter().filter(is_own).find(|slice| delete(slice) == *deletion);
+        let Some((old, creation)) = old.and_then(|old| Some((old, creations.next()?))) else { return true };
+        let Action::Create(new) = creation else { return true };
+        let mut tree = old.tree.clone();
+        tree["metadata"]["labels"] = new["metadata"]["labels"].take();
+        (tree["endpoints"], tree["ports"]) = (new["endpoints"].take(), new["ports"].take());
+        set_trigger(view, &mut tree);
+        *creation = Action::Update { name: old.metadata.name.clone(), tree };
+        false
+    });
+    writes.append(&mut deletions);
+    writes
+}
+
+fn plan_family(view: &View<'_>, ipv6: bool, family: &str) -> Vec<Action> {
+    let (mut groups, mut actions) = (wanted(view, ipv6), Vec::new());
     let slices: Vec<&Whole<EndpointSlice>> = view
         .slices
         .iter()
@@ -89,11 +113,12 @@ fn plan_family(view: &View<'_>, ipv6: bool, family: &str, actions: &mut Vec<Acti
             .filter(|slice| key_of(slice.ports.as_deref().unwrap_or_default()) == key)
             .collect();
         used.extend(own.iter().map(|slice| slice.metadata.name.clone()));
-        plan_group(view, family, &ports, endpoints, &own, actions);
+        plan_group(view, family, &ports, endpoints, &own, &mut actions);
     }
     actions.extend(
         slices.iter().filter(|slice| !used.contains(&slice.metadata.name)).map(|slice| delete(slice)),
     );
+    actions
 }
 
 /// The endpoints of an IP family, grouped by the ports of their pods.

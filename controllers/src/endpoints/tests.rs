@@ -101,12 +101,13 @@ fn slices_are_updated_with_few_writes() {
     assert_eq!(run(&web, "", &mut slices), 1);
     assert_eq!(print(&slices), ":");
     assert_eq!(run(&web, "", &mut slices), 0);
-    run(&web, "1 2! 3x 4_", &mut slices);
+    // With a creation and a deletion, clients would see the empty slice beside the new one.
+    assert_eq!(run(&web, "1 2! 3x 4_", &mut slices), 1);
     assert_eq!(print(&slices), "8080: p1 p2!~");
     assert_eq!(run(&web, "1 2! 3x 4_", &mut slices), 0);
     assert_eq!(run(&web, "1! 2!- 5!", &mut slices), 1);
     assert_eq!(print(&slices), "8080: p1!~ p2~- p5!~");
-    assert_eq!(run(&web, "", &mut slices), 2);
+    assert_eq!(run(&web, "", &mut slices), 1);
     assert_eq!(print(&slices), ":");
 }
 
