@@ -7,9 +7,6 @@ use crate::pod::spec;
 /// Returns the host name inside the pod, shortened to the length that the kernel accepts.
 pub fn hostname(pod: &Pod, cluster_domain: &str) -> String {
     let short = short_hostname(pod);
-    if let Some(name) = spec::spec(pod).hostname_override.as_deref().filter(|name| !name.is_empty()) {
-        return name.to_owned();
-    }
     if spec::spec(pod).set_hostname_as_fqdn == Some(true) {
         return fqdn(pod, cluster_domain).unwrap_or(short);
     }
@@ -18,15 +15,20 @@ pub fn hostname(pod: &Pod, cluster_domain: &str) -> String {
 
 fn short_hostname(pod: &Pod) -> String {
     let given = spec::spec(pod).hostname.as_deref().filter(|name| !name.is_empty());
-    let name = given.unwrap_or_else(|| spec::name(pod));
+    let name = overriding(pod).or(given).unwrap_or_else(|| spec::name(pod));
     // A DNS label has at most 63 bytes and may end in neither a dash nor a dot.
     let cut: String = name.chars().take(63).collect();
     cut.trim_end_matches(['-', '.']).to_owned()
 }
 
-/// Returns the pod's name in the cluster's DNS. Only pods with a subdomain have one.
+fn overriding(pod: &Pod) -> Option<&str> {
+    spec::spec(pod).hostname_override.as_deref().filter(|name| !name.is_empty())
+}
+
+/// Returns the pod's name in the cluster's DNS. Only pods with a subdomain have one, and `hostnameOverride` hides it.
 fn fqdn(pod: &Pod, cluster_domain: &str) -> Option<String> {
-    let subdomain = spec::spec(pod).subdomain.as_deref().filter(|name| !name.is_empty())?;
+    let subdomain =
+        spec::spec(pod).subdomain.as_deref().filter(|name| !name.is_empty() && overriding(pod).is_none())?;
     Some(format!("{}.{subdomain}.{}.svc.{cluster_domain}", short_hostname(pod), spec::namespace(pod)))
 }
 
@@ -62,4 +64,19 @@ pub fn hosts(pod: &Pod, ips: &[String], cluster_domain: &str, node_hosts: Option
         }
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_overridden_host_name_can_be_resolved() {
+        let spec = serde_json::json!({"containers": [], "hostname": "a", "subdomain": "b", "hostnameOverride": "c.example"});
+        let pod = serde_json::from_value(serde_json::json!({"metadata": {"name": "p"}, "spec": spec}))
+            .expect("a pod");
+        assert_eq!(hostname(&pod, "cluster.local"), "c.example");
+        let text = hosts(&pod, &["10.1.0.2".to_owned()], "cluster.local", None);
+        assert!(text.ends_with("\n10.1.0.2\tc.example\n"), "{text}");
+    }
 }

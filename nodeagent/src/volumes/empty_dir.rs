@@ -40,8 +40,8 @@ fn create(path: &Path, source: &EmptyDirVolumeSource, pod: &Pod) -> Result<(), V
                 .as_ref()
                 .and_then(|size| quantity::whole(&size.0))
                 .and_then(|size| u64::try_from(size).ok());
+            // A new tmpfs is open to all users, with the sticky bit.
             mounts::tmpfs(path, size.filter(|size| *size > 0))?;
-            allow_all(path)?;
         }
         Some(medium) if medium.starts_with("HugePages") => {
             mounts::huge_pages(path, page_size(medium, pod)?)?;
