@@ -90,6 +90,10 @@ impl View<'_> {
             let addresses = addresses.into_iter().filter(is_used).collect();
             return Reach { addresses, own: Some(own), ..Reach::default() };
         }
+        // A server without a node can share its host with a kubelet. The route would take the place of that to the pods.
+        if self.underlay.interface.iter().any(|(own, _)| addresses.contains(own)) {
+            return Reach::default();
+        }
         let networks: Option<Vec<Range>> =
             annotation(NETWORKS).map(|text| text.split(',').filter_map(Range::parse).collect());
         let is_near = |address: &&IpAddr| self.shares_network(**address, networks.as_deref());
@@ -203,6 +207,11 @@ mod tests {
         assert_eq!(routes, expected, "{ranges:?} {addresses:?} {networks:?}");
         let own = View { own: Some("other"), ..view }.reach(&node);
         assert!(own.routes.is_empty(), "own pods");
+    }
+
+    #[test]
+    fn the_pods_of_another_node_on_this_host_get_no_route() {
+        check(&["10.244.1.0/24"], &["10.0.0.1"], None, &[]);
     }
 
     #[test]
