@@ -169,6 +169,17 @@ def picture_layer(name: str) -> Layer:
 Image = tuple[str, list[tuple[str, bytes]], dict]
 
 
+def private_registry(pause: tuple[str, bytes], settings: dict) -> Layer:
+    """The image pause:testing, in the folder from which `agnhost fake-registry-server` serves it."""
+    archive, layer = Archive(), Layer()
+    archive.add("pause:testing", [pause], settings)
+    manifest = archive.manifests[0]["digest"]
+    for digest, data in archive.blobs.items():
+        kind, number = "manifests" if digest == manifest else "blobs", digest.removeprefix("sha256:")
+        layer.file(f"var/registry/pause/{kind}/sha256/{number[:2]}/{number}/data", data)
+    return layer.file("var/registry/pause/manifests/testing", manifest.encode())
+
+
 def aggregated_server(programs: Path, base: tuple[str, bytes]) -> list[Image]:
     """The images of the aggregated API server that the suite installs, and of its etcd."""
     images = (
@@ -206,7 +217,7 @@ def images(agnhost_program: str, rootfs: str) -> list[Image]:
     waits = {"Entrypoint": ["/agnhost"], "Cmd": ["pause"]}
     pauses = {"Entrypoint": ["/pause"], "User": "65535:65535"}
     return [
-        (f"{E2E}agnhost:2.63.0", [base, agnhost], waits),
+        (f"{E2E}agnhost:2.63.0", [base, agnhost, private_registry(pause, pauses).packed()], waits),
         (f"{E2E}agnhost:2.55", [base, agnhost], waits),
         (f"{E2E}nautilus:1.8", [base, agnhost, picture_layer("nautilus").packed()], serves),
         (f"{E2E}kitten:1.8", [base, agnhost, picture_layer("kitten").packed()], serves),
@@ -214,6 +225,7 @@ def images(agnhost_program: str, rootfs: str) -> list[Image]:
         (f"{E2E}nginx:1.27-0", [base, agnhost], serves),
         (f"{E2E}glibc-dns-testing:2.0.0", [base], {"Cmd": ["/bin/bash"]}),
         (f"{E2E}nonewprivs:1.4", [base, uid], {"Cmd": ["nnp"]}),
+        (f"{E2E}nonroot:1.5", [base], {"Cmd": ["/bin/bash"], "User": "1234"}),
         (f"{E2E}busybox:1.37.0-1", [busybox], {"Cmd": ["sh"]}),
         ("docker.io/library/busybox:1.36", [busybox], {"Cmd": ["sh"]}),
         ("registry.k8s.io/pause:3.10.2", [pause], pauses),

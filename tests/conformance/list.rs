@@ -1,5 +1,6 @@
 //! Reads and writes tests.tsv: every conformance test of Kubernetes 1.36, what it needs, and whether it passes.
-//! network.tsv has the same columns for the other tests of sig-network.
+//! network.tsv has the same columns for the other tests of sig-network, and beyond.tsv for those of nodes, sig-apps and
+//! sig-scheduling.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -22,6 +23,16 @@ pub enum Verdict {
     Passes,
     /// The test fails for this reason.
     Fails(String),
+}
+
+impl Verdict {
+    /// Whether the test is run. A reason that begins with "not run" says that the test needs another kind of cluster.
+    pub fn is_run(&self, with_failing: bool) -> bool {
+        match self {
+            Self::Passes => true,
+            Self::Fails(why) => with_failing && !why.starts_with("not run"),
+        }
+    }
 }
 
 /// The text for [`Verdict::Passes`] in the table.

@@ -11,6 +11,7 @@ mod leftovers;
 mod list;
 mod node;
 mod report;
+mod submission;
 mod suite;
 
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ use clap::Parser;
 use regex::Regex;
 use tests::cluster::Dev;
 use tests::local::Local;
-use tests::meter::Meter;
+use tests::meter::{self, Meter};
 use tests::upstream::{self, Upstream};
 
 use list::{Row, Verdict};
@@ -38,6 +39,15 @@ struct Options {
     /// Run the tests of network.tsv instead, on three nodes with these address families: ipv4, ipv6 or dual.
     #[arg(long, value_name = "FAMILY")]
     network: Option<String>,
+    /// Run the tests of beyond.tsv instead: those of nodes, workloads and scheduling outside conformance.
+    #[arg(long, conflicts_with = "network")]
+    beyond: bool,
+    /// Number of servers; 3 by default, and 1 with --network.
+    #[arg(long)]
+    servers: Option<u8>,
+    /// Number of further nodes.
+    #[arg(long, default_value_t = 2)]
+    agents: u8,
     /// Run only the tests with these requirements: api, nodes or pods. Tests that need only the API run without a node.
     #[arg(long)]
     needs: Option<String>,
@@ -51,7 +61,7 @@ struct Options {
     #[arg(long)]
     all: bool,
     /// Number of parallel tests. Serial tests run alone afterwards.
-    #[arg(long, default_value_t = 8)]
+    #[arg(long, default_value_t = 20)]
     procs: usize,
     /// Number of runs on the same cluster.
     #[arg(long, default_value_t = 1)]
@@ -62,10 +72,10 @@ struct Options {
     /// Also run the tests on upstream's control plane, and print the times of both.
     #[arg(long)]
     beside: bool,
-    /// Write the results of this run into tests.tsv.
+    /// Write the results of this run into the table.
     #[arg(long)]
     update: bool,
-    /// Keep the output of the suite in this folder.
+    /// The folder for the output of the suite and the files of a submission; `conformance` in cargo's target folder by default.
     #[arg(long)]
     output: Option<PathBuf>,
 }
@@ -84,11 +94,17 @@ fn main() -> Result<ExitCode> {
         println!("only tests that need no node: {reason}");
         options.needs = Some("api".to_owned());
     }
-    let table = if options.network.is_some() { "network" } else { "tests" };
+    let table = match (&options.network, options.beyond) {
+        (Some(_), _) => "network",
+        (None, true) => "beyond",
+        (None, false) => "tests",
+    };
     let rows = list::read(table)?;
     let chosen: Vec<&Row> = rows.iter().filter(|row| is_chosen(&options, row)).collect();
-    let temporary = tempfile::tempdir()?;
-    let output = options.output.clone().unwrap_or_else(|| temporary.path().to_owned());
+    let output = match &options.output {
+        Some(folder) => std::path::absolute(folder)?,
+        None => std::env::current_exe()?.ancestors().nth(2).context("the target folder")?.join("conformance"),
+    };
     let mut wrong = 0;
     let outcomes = run(&options, &binaries, &output, &chosen, &mut wrong)?;
     if options.update {
@@ -97,13 +113,28 @@ fn main() -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     println!("{} passed, {wrong} differ from what is expected", passed(&outcomes));
+    if table == "tests" && wrong == 0 && passed(&outcomes) == rows.len() && options.kubeconfig.is_none() {
+        let folder = submission::write(&output, &run_name(options.runs), options.hosts())?;
+        println!("the files of a submission are in {}", folder.display());
+    }
     Ok(if wrong == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+impl Options {
+    /// The numbers of servers and of further nodes.
+    fn hosts(&self) -> (u8, u8) {
+        (self.servers.unwrap_or(if self.network.is_some() { 1 } else { 3 }), self.agents)
+    }
+}
+
+fn run_name(number: usize) -> String {
+    format!("kontiki-{}", number.max(1))
 }
 
 fn is_chosen(options: &Options, row: &Row) -> bool {
     options.needs.as_ref().is_none_or(|needs| *needs == row.needs)
         && (row.needs != "dual" || options.network.as_deref() == Some("dual"))
-        && (options.all || row.verdict == Verdict::Passes)
+        && row.verdict.is_run(options.all)
         && options.only.as_ref().is_none_or(|name| name.is_match(&row.name))
         && !options.skip.as_ref().is_some_and(|name| name.is_match(&row.name))
 }
@@ -118,14 +149,13 @@ fn run(
 ) -> Result<Outcomes> {
     let mut suite = Suite { binaries, procs: options.procs, nodes: 2, output, network: None };
     if let Some(kubeconfig) = &options.kubeconfig {
-        return repeated(options, &suite, kubeconfig, chosen, None, wrong);
+        return repeated(options, &suite, (kubeconfig, &[]), chosen, None, wrong);
     }
     if options.needs.as_deref() != Some("api") {
-        let node = Node::create(binaries, options.network.as_deref())?;
+        let node = Node::create(binaries, options.hosts(), options.network.as_deref())?;
         (suite.network, suite.nodes) = (Some(node.network()), node.hosts().len());
-        let kubeconfig = node.kubeconfig.clone();
-        let run = || repeated(options, &suite, &kubeconfig, chosen, Some(&node), wrong);
-        let outcomes = measured("kontiki", &[node.pid()?], run)?;
+        let outcomes =
+            repeated(options, &suite, (&node.kubeconfig, &node.pids()?), chosen, Some(&node), wrong)?;
         for left in node.delete()? {
             println!("left after the deletion of the cluster: {left}");
             *wrong += 1;
@@ -135,8 +165,7 @@ fn run(
     std::fs::create_dir_all(output)?;
     let log = std::fs::File::create(output.join("kontiki.log")).context("kontiki's log")?;
     let dev = Dev::logging(&[], Stdio::from(log))?;
-    let run = || repeated(options, &suite, &dev.kubeconfig, chosen, None, wrong);
-    let outcomes = measured("kontiki", &[dev.pid()], run)?;
+    let outcomes = repeated(options, &suite, (&dev.kubeconfig, &[dev.pid()]), chosen, None, wrong)?;
     if options.beside {
         let peer = Upstream::start(binaries)?;
         let pids = peer.processes();
@@ -149,14 +178,15 @@ fn run(
 fn repeated(
     options: &Options,
     suite: &Suite<'_>,
-    kubeconfig: &Path,
+    (kubeconfig, pids): (&Path, &[u32]),
     chosen: &[&Row],
     node: Option<&Node>,
     wrong: &mut usize,
 ) -> Result<Outcomes> {
     let mut outcomes = Outcomes::new();
     for number in 1..=options.runs.max(1) {
-        outcomes = suite.run(kubeconfig, chosen, &format!("kontiki-{number}"))?;
+        outcomes = measured("kontiki", pids, || suite.run(kubeconfig, chosen, &run_name(number)))?;
+        println!("run {number}: {} of {} pass", passed(&outcomes), chosen.len());
         *wrong += compare(chosen, &outcomes);
         print_slowest(&outcomes);
         let left = node.map(|node| leftovers::find(node, &suite.binaries.join("kubectl")));
@@ -168,13 +198,14 @@ fn repeated(
     Ok(outcomes)
 }
 
-/// Runs the suite and prints the elapsed time and the CPU time of the servers.
+/// Runs the suite and prints the elapsed time, and the CPU time of the machine and of the processes in `pids`.
 fn measured<T>(who: &str, pids: &[u32], run: impl FnOnce() -> Result<T>) -> Result<T> {
-    let meter = Meter::start(pids)?;
+    let (meter, before) = (Meter::start(pids)?, meter::machine_cpu()?);
     let result = run()?;
     let reading = meter.read()?;
     let wall = reading.wall.as_secs_f64();
-    println!("{who}: {wall:.0} s, {:.1} s of CPU in the servers", reading.cpu_ms / 1000.0);
+    let (all, own) = (meter::machine_cpu()?.saturating_sub(before).as_secs(), reading.cpu_ms / 1000.0);
+    println!("{wall:.0} s, {all} s of CPU on the machine, {own:.1} s of them in the processes of {who}");
     Ok(result)
 }
 

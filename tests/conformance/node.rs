@@ -1,6 +1,6 @@
-//! A cluster with two nodes and the images of the suite. The suite runs inside the network namespace of the first host:
-//! tests connect to the addresses of nodes, pods and Services. For network.tsv the cluster has three nodes and addresses for load
-//! balancers, and the suite is a client outside of it.
+//! A cluster of `kontiki local` with the images of the suite. The suite runs inside the network namespace of the first host:
+//! tests connect to the addresses of nodes, pods and Services. For network.tsv the cluster has addresses for load balancers, and
+//! the suite is a client outside of it.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -11,8 +11,8 @@ use anyhow::{Context as _, Result, bail};
 const POOL: &str = "--from-literal=addresses=172.30.0.210-172.30.0.250,fd00:172:30::200/120";
 /// The address of the first host.
 const HOST: &str = "172.30.0.1";
-/// The port of the registry on the first host.
-const REGISTRY: u16 = 5000;
+/// The port of the registry on the first host. Tests start their own at port 5000.
+const REGISTRY: u16 = 5050;
 /// The address and port of the API inside the host.
 const API: &str = "172.30.0.1:6443";
 
@@ -31,6 +31,7 @@ impl Drop for Registry {
 pub struct Node {
     registry: Registry,
     local: Local,
+    servers: u8,
     agents: u8,
     is_outside: bool,
     /// The administrator's kubeconfig with the address of the node.
@@ -39,17 +40,16 @@ pub struct Node {
 
 impl Node {
     /// Creates the images if the folder does not have them, and the cluster.
-    pub fn create(binaries: &Path, family: Option<&str>) -> Result<Self> {
+    pub fn create(binaries: &Path, (servers, agents): (u8, u8), family: Option<&str>) -> Result<Self> {
         let images = images(binaries)?;
-        let agents = if family.is_some() { 2 } else { 1 };
         let environment = Vec::from_iter(family.map(|family| ("KONTIKI_IP_FAMILY", family.to_owned())));
-        let local = Local::create_with_agents_and("conformance", agents, environment)?;
+        let local = Local::create_hosts_with("conformance", (servers, agents), environment)?;
         local.load(&images)?;
         let kubeconfig = local.folder().join("kubeconfig-inside");
         let text = std::fs::read_to_string(&local.kubeconfig).context("the kubeconfig of the cluster")?;
         std::fs::write(&kubeconfig, inside(&text))?;
         let registry = registry(&network(&local, "server-0"), &images)?;
-        let node = Self { registry, local, agents, is_outside: family.is_some(), kubeconfig };
+        let node = Self { registry, local, servers, agents, is_outside: family.is_some(), kubeconfig };
         for host in node.hosts() {
             node.pull_from_registry(&host)?;
         }
@@ -105,9 +105,9 @@ impl Node {
         Ok(())
     }
 
-    /// The process id of the server.
-    pub fn pid(&self) -> Result<u32> {
-        self.pid_of("server-0")
+    /// The process ids of kontiki on all hosts.
+    pub fn pids(&self) -> Result<Vec<u32>> {
+        self.hosts().iter().map(|host| self.pid_of(host)).collect()
     }
 
     /// The process id of kontiki on a host.
@@ -129,7 +129,7 @@ impl Node {
     /// The names of all hosts.
     pub fn hosts(&self) -> Vec<String> {
         let agents = (0..self.agents).map(|number| format!("agent-{number}"));
-        std::iter::once("server-0".to_owned()).chain(agents).collect()
+        (0..self.servers).map(|number| format!("server-{number}")).chain(agents).collect()
     }
 
     /// The network namespace in which the suite runs.

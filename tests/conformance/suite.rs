@@ -1,4 +1,4 @@
-//! Starts the suite: ginkgo runs e2e.test, first the parallel tests and then the serial ones.
+//! Starts the suite: ginkgo runs e2e.test, first the parallel tests and then, one at a time, the serial ones.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -11,8 +11,8 @@ use crate::report::{self, Outcomes};
 
 /// The longest duration of a run, in ginkgo's format. After it, the suite reports the interrupted tests.
 const TIMEOUT: &str = "90m";
-/// Tests with this text in their name must not run in parallel.
-const SERIAL: &str = "[Serial]";
+/// The output of ginkgo, in the folder of a run.
+pub const LOG: &str = "e2e.log";
 /// Options for every cluster: the suite collects no logs from nodes and does not wait for system pods.
 const OPTIONS: &[&str] = &["--provider=skeleton", "--minStartupPods=-1", "--disable-log-dump"];
 /// Options with which the suite does not wait for nodes.
@@ -33,32 +33,25 @@ pub struct Suite<'a> {
 }
 
 impl Suite<'_> {
-    /// Runs tests on a cluster and returns their results. `who` is part of the names of the output files.
-    pub fn run(&self, kubeconfig: &Path, rows: &[&Row], who: &str) -> Result<Outcomes> {
-        let (serial, parallel): (Vec<&Row>, Vec<&Row>) =
-            rows.iter().copied().partition(|row| row.name.contains(SERIAL));
-        let mut outcomes = self.part(kubeconfig, &parallel, self.procs, &format!("{who}-parallel"))?;
-        outcomes.extend(self.part(kubeconfig, &serial, 1, &format!("{who}-serial"))?);
-        Ok(outcomes)
-    }
-
-    fn part(&self, kubeconfig: &Path, rows: &[&Row], procs: usize, name: &str) -> Result<Outcomes> {
-        if rows.is_empty() {
-            return Ok(Outcomes::new());
-        }
+    /// Runs tests on a cluster and returns their results. `name` is the folder for the files of this run.
+    pub fn run(&self, kubeconfig: &Path, rows: &[&Row], name: &str) -> Result<Outcomes> {
+        anyhow::ensure!(!rows.is_empty(), "the options select no test");
         let folder = self.output.join(name);
+        // The report of an earlier run must not count if ginkgo fails to write one.
+        let _ = std::fs::remove_dir_all(&folder);
         std::fs::create_dir_all(&folder)?;
-        let log = File::create(folder.join("output.log"))?;
+        let log = File::create(folder.join(LOG))?;
         let names: Vec<String> = rows.iter().map(|row| regex::escape(&row.name)).collect();
         let mut ginkgo = self.ginkgo();
         ginkgo
-            .args([format!("--procs={procs}"), format!("--timeout={TIMEOUT}")])
-            .args(["--keep-going", "-v", "--silence-skips", "--json-report=report.json"])
+            .args([format!("--procs={}", self.procs), format!("--timeout={TIMEOUT}")])
+            .args(["--keep-going", "-v", "--no-color", "--silence-skips", "--json-report=report.json"])
             .arg(format!("--output-dir={}", folder.display()))
             .arg(format!("--focus={}", names.join("|")))
             .arg(self.binaries.join("e2e.test"))
             .arg("--")
             .args(OPTIONS)
+            .arg(format!("--report-dir={}", folder.display()))
             .arg(format!("--num-nodes={}", self.nodes))
             .args(if self.network.is_none() { WITHOUT_NODES } else { &[] })
             .arg(format!("--kubeconfig={}", kubeconfig.display()))

@@ -46,6 +46,17 @@ fn cpu(pids: &[u32]) -> anyhow::Result<Duration> {
     pids.iter().map(one).sum()
 }
 
+/// The time for which all cores of the machine have worked since its start.
+pub fn machine_cpu() -> anyhow::Result<Duration> {
+    let text = std::fs::read_to_string("/proc/stat")?;
+    let ticks: Vec<u64> = text.split_whitespace().skip(1).map_while(|word| word.parse().ok()).collect();
+    let [user, nice, system, _idle, _waiting, interrupts, soft_interrupts, ..] = ticks[..] else {
+        anyhow::bail!("/proc/stat has too few columns");
+    };
+    // The kernel reports a hundred ticks a second.
+    Ok(Duration::from_millis((user + nice + system + interrupts + soft_interrupts) * 10))
+}
+
 /// Resident memory of all processes in MB (10^6 bytes, as in upstream's figures).
 pub fn rss_mb(pids: &[u32]) -> anyhow::Result<f64> {
     let mut bytes = 0;
