@@ -33,6 +33,7 @@ mod node;
 mod recover;
 mod restore;
 mod secrets;
+mod separate;
 mod server;
 mod settings;
 mod status;
@@ -69,6 +70,12 @@ enum Verb {
     Uninstall(install::Uninstall),
     /// Run a worker node that joins the cluster of a server.
     Agent(Box<agent::Agent>),
+    /// Run only the controllers, in the place of kube-controller-manager.
+    Controllers(Box<separate::Controllers>),
+    /// Run only the scheduler, in the place of kube-scheduler.
+    Scheduler(separate::Scheduler),
+    /// Run only the service proxy, in the place of kube-proxy.
+    Proxy(Box<separate::Proxy>),
     /// Manage the tokens with which worker nodes join.
     Token {
         #[command(subcommand)]
@@ -175,6 +182,9 @@ impl Cli {
             Verb::Install { verb } => verb.run(&progress),
             Verb::Uninstall(uninstall) => uninstall.run(&progress),
             Verb::Agent(agent) => agent.run(),
+            Verb::Controllers(controllers) => controllers.run(),
+            Verb::Scheduler(scheduler) => scheduler.run(),
+            Verb::Proxy(proxy) => proxy.run(),
             Verb::Token { verb } => verb.run(&progress),
             Verb::Cert { verb } => verb.run(&progress),
             Verb::Member { verb } => verb.run(),

@@ -1,6 +1,7 @@
 //! Composes a server from the components of this workspace: the store, the API server, the controllers and the
 //! scheduler while this member leads, and on a worker node the node agent and the service proxy. It decides which
-//! identity each component's API client has. [`Agent`] is a worker node without a control plane.
+//! identity each component's API client has. [`Agent`] is a worker node without a control plane, and [`separate`] runs
+//! one component against any API server.
 
 mod administration;
 mod advertising;
@@ -22,6 +23,7 @@ mod peers;
 mod prepared;
 mod renewal;
 mod sealing;
+pub mod separate;
 mod server_token;
 mod skew;
 mod tokens;

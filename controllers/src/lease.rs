@@ -14,7 +14,7 @@ use values::time;
 
 use crate::resources;
 
-const NAMESPACE: &str = "kube-system";
+pub(crate) const NAMESPACE: &str = "kube-system";
 /// The annotation with the term of the leader that has written the lease.
 const TERM: &str = "kontiki.local/term";
 /// Time between two renewals.
@@ -23,7 +23,7 @@ const RENEW_EVERY: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(2);
 /// The value of `leaseDurationSeconds`. It is upstream's default, which tools may compare with the time of
 /// the last renewal.
-const DURATION_SECONDS: i64 = 15;
+pub(crate) const DURATION_SECONDS: i64 = 15;
 
 /// The name of the holder, which is the host name.
 pub(crate) fn holder() -> String {
@@ -83,7 +83,7 @@ async fn renew(
     }
 }
 
-fn new(name: &str) -> Value {
+pub(crate) fn new(name: &str) -> Value {
     json!({
         "apiVersion": "coordination.k8s.io/v1",
         "kind": "Lease",
@@ -93,12 +93,12 @@ fn new(name: &str) -> Value {
 }
 
 /// The lease after a renewal by `holder`. A change of the holder counts as a transition.
-fn renewed(mut lease: Value, holder: &str, now: Timestamp) -> Value {
+pub(crate) fn renewed(mut lease: Value, holder: &str, now: Timestamp) -> Value {
     let now = time::format_micro(now);
     let before = lease["spec"]["holderIdentity"].as_str().unwrap_or_default().to_owned();
     if before != holder {
         let transitions = lease["spec"]["leaseTransitions"].as_i64().unwrap_or(0);
-        let is_first = before.is_empty();
+        let is_first = lease["spec"]["acquireTime"].is_null();
         lease["spec"]["holderIdentity"] = json!(holder);
         lease["spec"]["acquireTime"] = json!(now);
         lease["spec"]["leaseTransitions"] = json!(transitions + i64::from(!is_first));

@@ -2,8 +2,9 @@
 //!
 //! Each controller consists of a pure plan, which turns a view into actions, and a shell, which reads caches,
 //! plans and executes the actions with preconditions. This crate does not depend on the server or the store.
-//! It uses the `kube` clients that the caller provides, and works with any API server. It does not elect a
-//! leader: the caller runs it only on the leader, and the transport rejects the writes of a former leader.
+//! It uses the `kube` clients that the caller provides, and works with any API server. In a server, the
+//! caller runs it only on the leader, and the transport rejects the writes of a former leader. A separate process
+//! holds an [`Election`] first.
 
 pub mod scheduler;
 
@@ -18,6 +19,7 @@ mod cronjob;
 mod daemonset;
 mod deployment;
 mod disruption;
+mod election;
 mod endpoints;
 mod ephemeral;
 mod garbage;
@@ -44,6 +46,7 @@ mod volumes;
 mod workloads;
 
 pub use certificates::{Certificates, RequestFacts};
+pub use election::Election;
 pub use metrics::Metrics;
 pub use tokens::Tokens;
 pub use volumes::local_storage_class;
@@ -180,6 +183,8 @@ pub struct Options {
     pub metrics: Metrics,
     /// The term of the leader on which the controllers run. Their Lease shows it.
     pub term: Option<u64>,
+    /// Whether the caller holds the Lease after an election. Otherwise the controllers renew it.
+    pub is_elected: bool,
 }
 
 impl Options {
@@ -194,6 +199,7 @@ impl Options {
             node_grace: NODE_GRACE,
             metrics: Metrics::default(),
             term: None,
+            is_elected: false,
         }
     }
 }
@@ -286,9 +292,10 @@ fn start(
     if wanted(Controller::HorizontalPodAutoscaler) {
         autoscaler::start(&mut starter);
     }
-    let lease =
-        lease::keep(starter.reader.clone(), "kube-controller-manager", options.term, starter.cancel.clone());
-    starter.spawn(Box::pin(lease));
+    if !options.is_elected {
+        let (client, cancel) = (starter.reader.clone(), starter.cancel.clone());
+        starter.spawn(Box::pin(lease::keep(client, "kube-controller-manager", options.term, cancel)));
+    }
     starter.follow(&nodes, Source::all(&resources::NODES));
     starter.follow(&pods, Source::all(&resources::PODS));
     starter.follow(&namespaces, Source::all(&resources::NAMESPACES));

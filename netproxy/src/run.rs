@@ -37,8 +37,10 @@ pub struct Options {
     pub addresses: Vec<IpAddr>,
     /// The address and port that this node's DNS resolver listens on.
     pub dns_listen: SocketAddr,
-    /// The cluster's DNS address, which is in the resolv.conf of pods.
-    pub dns_address: IpAddr,
+    /// The cluster's DNS address, which is in the resolv.conf of pods. `None` leaves DNS to another program.
+    pub dns_address: Option<IpAddr>,
+    /// Whether Services get rules. If another proxy makes them, only the DNS address gets some.
+    pub has_services: bool,
     /// The cluster's DNS domain, such as "cluster.local".
     pub domain: String,
     /// The ranges of all pods' addresses in the cluster in CIDR notation, one per address family.
@@ -63,21 +65,20 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
         } else {
             options.upstreams.clone()
         };
-        let zone = Zone::new(&options.domain).served_at(vec![options.dns_address]).incomplete();
+        let zone = Zone::new(&options.domain).served_at(Vec::from_iter(options.dns_address)).incomplete();
         let pods = options.pod_cidrs.iter().filter_map(|range| Range::parse(range)).collect();
         let resolver = Arc::new(
             Resolver::new(zone, upstreams).only_for(Clients::Local(pods)).counted_in(options.metrics.dns()),
         );
-        let serving = dns::serve(resolver.clone(), Sockets::bind(options.dns_listen)?, stop.clone());
         let client = runtime::Client::new(client);
-        let configuring = dns::follow_settings(client.clone(), resolver.clone());
+        let resolving = resolve(&options, client.clone(), resolver.clone(), stop.clone())?;
         let changes = Changes::watch(&client, &options.node);
         let (mode, exposures) = (plane.mode(), Exposures::default());
         let announcing =
             balancer::announce(client, options.node.clone(), options.addresses[0], mode, exposures.clone());
         // A task of its own, so that a large change of the rules does not delay its heartbeats.
         let _announcing = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(announcing));
-        let outputs = (Health::serve(mode, options.metrics.clone()), exposures);
+        let outputs = (options.has_services.then(|| Health::serve(mode, options.metrics.clone())), exposures);
         let proxying = async {
             match plane {
                 Choice::Ipvs(plane) => Proxy::new(&options, resolver, plane, outputs).follow(changes).await,
@@ -89,12 +90,30 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
             Ok(())
         };
         tokio::select! {
-            result = serving => result,
-            () = configuring => Ok(()),
+            result = resolving => result,
             result = proxying => result,
             () = stop.cancelled() => Ok(()),
         }
     })
+}
+
+/// Answers DNS queries, unless another program does.
+fn resolve(
+    options: &Options,
+    client: runtime::Client,
+    resolver: Arc<Resolver>,
+    stop: CancellationToken,
+) -> io::Result<BoxFuture<'static, io::Result<()>>> {
+    if options.dns_address.is_none() {
+        return Ok(Box::pin(std::future::pending()));
+    }
+    let serving = dns::serve(resolver.clone(), Sockets::bind(options.dns_listen)?, stop);
+    Ok(Box::pin(async move {
+        tokio::select! {
+            result = serving => result,
+            () = dns::follow_settings(client, resolver) => Ok(()),
+        }
+    }))
 }
 
 /// Checks whether this machine supports `mode`, so that a server can report it before it starts other components.
@@ -111,6 +130,10 @@ pub fn usable(mode: ProxyMode) -> io::Result<()> {
 /// Selects how Services are implemented, and removes what an earlier run in the other mode has left in the kernel. The
 /// nftables table is replaced in both modes; IPVS objects are recognized by their dummy device.
 fn open_plane(options: &Options) -> io::Result<Choice<IpvsPlane>> {
+    // The IPVS objects may be those of kube-proxy, which uses the same device.
+    if !options.has_services {
+        return Ok(Choice::Nftables);
+    }
     let (choice, reason) = mode::choose(options.mode, || IpvsPlane::open(networks(options, false)))?;
     tracing::info!(requested = %options.mode, mode = %choice.mode(), reason, "selected proxy mode");
     if matches!(choice, Choice::Nftables) {
@@ -137,7 +160,9 @@ struct Proxy<P> {
     plane: P,
     /// Whether the kernel has what `applied` says.
     is_applied: bool,
-    health: Health,
+    /// `None` if another proxy implements Services, and has the ports.
+    health: Option<Health>,
+    family: Family,
     exposures: Exposures,
     metrics: Metrics,
 }
@@ -147,7 +172,7 @@ impl<P: Plane> Proxy<P> {
         options: &Options,
         resolver: Arc<Resolver>,
         plane: P,
-        (health, exposures): (Health, Exposures),
+        (health, exposures): (Option<Health>, Exposures),
     ) -> Self {
         let (mut state, fixed) = (State::default(), dns_frontends(options));
         state.addresses.clone_from(&options.addresses);
@@ -157,6 +182,7 @@ impl<P: Plane> Proxy<P> {
             inputs: Inputs::new(state, resolver),
             fixed,
             health,
+            family: Family::of(options.addresses[0]),
             exposures,
             applied: Applied::default(),
             plane,
@@ -166,7 +192,7 @@ impl<P: Plane> Proxy<P> {
     }
 
     async fn follow(mut self, mut watched: Changes) {
-        let mut table = Presence::of(TABLE, self.fixed[0].family);
+        let mut table = Presence::of(TABLE, self.family);
         loop {
             let result = tokio::select! {
                 is_open = watched.apply_next(&mut self.inputs) => {
@@ -208,7 +234,10 @@ impl<P: Plane> Proxy<P> {
 
     async fn apply_changes(&mut self) -> io::Result<()> {
         let began = Instant::now();
-        let frontends = |id: &ServiceId| self.inputs.frontends(id, &self.node);
+        let frontends = |id: &ServiceId| match self.health {
+            Some(_) => self.inputs.frontends(id, &self.node),
+            None => Vec::new(),
+        };
         let changes = self.applied.changes(self.inputs.changed(), frontends);
         if self.is_applied {
             self.plane.change(&changes).await?;
@@ -218,11 +247,13 @@ impl<P: Plane> Proxy<P> {
             kernel::tune_connection_tracking();
         }
         self.metrics.synced(began.elapsed(), changes.len());
-        self.health.set_leaving(self.inputs.is_leaving);
+        self.health.iter().for_each(|health| health.set_leaving(self.inputs.is_leaving));
         for id in self.inputs.changed() {
             let exposure = self.inputs.exposure(id);
             let local = exposure.nodes.as_ref().and_then(|nodes| nodes.get(&self.node));
-            self.health.set(id, exposure.health_port, local.copied().unwrap_or(0));
+            if let Some(health) = &mut self.health {
+                health.set(id, exposure.health_port, local.copied().unwrap_or(0));
+            }
             self.exposures.set(id, exposure);
         }
         for age in self.inputs.take_ages() {
@@ -247,12 +278,13 @@ fn networks(options: &Options, has_slots: bool) -> Vec<Networks> {
 
 /// The frontends that send DNS queries for the cluster's DNS address to this node's resolver.
 fn dns_frontends(options: &Options) -> Vec<Frontend> {
+    let Some(address) = options.dns_address else { return Vec::new() };
     let backends = Backends::To(vec![options.dns_listen]);
     let frontend = |protocol: Protocol| Frontend {
         service: ServiceId { namespace: "kube-system".to_owned(), name: "node-dns".to_owned() },
         port: Port { name: "dns".to_owned(), protocol, port: 53, node_port: None },
-        family: Family::of(options.dns_address),
-        cluster: vec![options.dns_address],
+        family: Family::of(address),
+        cluster: vec![address],
         external: Vec::new(),
         hosted: None,
         guard: None,

@@ -4,9 +4,11 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
+use clap::builder::ArgPredicate;
 use netproxy::ProxyMode;
 
 use super::node::{NodeFlags, node_name};
+use super::separate::KubeletFlags;
 use super::server::listen;
 use super::token::TokenFlags;
 use crate::compose::{AGENT_PORT, Agent as Running, AgentConfig, Target, run};
@@ -17,6 +19,7 @@ use crate::failure::{Code, Failure};
 
 /// Flags of `kontiki agent`.
 #[derive(Debug, Args)]
+#[command(mut_arg("cni", |cni| cni.default_value_if("kubeconfig", ArgPredicate::IsPresent, "none")))]
 pub(super) struct Agent {
     /// Configuration file with these flags as keys, without --; by default /etc/kontiki/config.yaml and
     /// /etc/kontiki/config.d/*.yaml are read.
@@ -44,10 +47,15 @@ pub(super) struct Agent {
     proxy_mode: ProxyMode,
     #[command(flatten)]
     worker: NodeFlags,
+    #[command(flatten)]
+    kubelet: KubeletFlags,
+    #[command(flatten)]
+    cluster: Wanted,
 }
 
 impl Agent {
     pub(super) fn run(self) -> Result<(), Failure> {
+        self.kubelet.check()?;
         if !nix::unistd::geteuid().is_root() {
             return Err(Failure::new(Code::Permission, "a worker node needs root")
                 .why("it creates mounts, cgroups and network rules")
@@ -61,15 +69,12 @@ impl Agent {
         // Checked before the cluster knows this node. The node agent listens on it later.
         drop(listen(address, AGENT_PORT, None)?);
         let name = node_name(self.name.as_deref())?;
-        let config = AgentConfig {
-            data_dir: self.data_dir.join("agent"),
-            join,
-            node: self.worker.node(name, address, &self.runtime_endpoint, self.proxy_mode),
-            cluster: Wishes {
-                flags: Wanted::default(),
-                file: Settings::read(self.config.as_deref())?.cluster,
-            },
-        };
+        let node = self.worker.node(name, address, &self.runtime_endpoint, self.proxy_mode);
+        let cluster = Wishes { flags: self.cluster, file: Settings::read(self.config.as_deref())?.cluster };
+        if let Some(kubeconfig) = &self.kubelet.kubeconfig {
+            return self.kubelet.run(kubeconfig, node, &cluster);
+        }
+        let config = AgentConfig { data_dir: self.data_dir.join("agent"), join, node, cluster };
         run(async {
             let mut agent = Running::start(config).await?;
             agent.log_node();

@@ -71,11 +71,7 @@ impl ApiFlags {
             .as_ref()
             .or(candidates.iter().find(|path| path.exists()))
             .unwrap_or(&candidates[0]);
-        apiserver::Client::read(path, self.context.as_deref()).map(Api).map_err(|error| {
-            Failure::new(Code::Usage, "cannot use the kubeconfig")
-                .why(with_causes(&error))
-                .fix("name one with a client certificate or a token: --kubeconfig FILE")
-        })
+        read(path, self.context.as_deref()).map(Api)
     }
 
     /// Runs a command with the connection.
@@ -190,6 +186,15 @@ impl Api {
         }
         Ok(all)
     }
+}
+
+/// Reads a kubeconfig.
+pub(super) fn read(path: &std::path::Path, context: Option<&str>) -> Result<apiserver::Client, Failure> {
+    apiserver::Client::read(path, context).map_err(|error| {
+        Failure::new(Code::Usage, "cannot use the kubeconfig")
+            .why(with_causes(&error))
+            .fix("name one with a client certificate or a token: --kubeconfig FILE")
+    })
 }
 
 pub(super) fn parse(body: &[u8]) -> Result<Value, Failure> {

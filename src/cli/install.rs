@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::{Args, Subcommand};
 
 use super::{agent, answer, server};
-use crate::failure::Failure;
+use crate::failure::{Code, Failure};
 use crate::install::{Configuration, Installation, Role};
 use crate::progress::Progress;
 
@@ -82,6 +82,13 @@ impl Install {
             .subcommand_matches("install")
             .and_then(|install| install.subcommand_matches(&name))
             .expect("this command was given");
+        if role == Role::Agent && flags.contains_id("kubeconfig") {
+            return Err(Failure::new(
+                Code::Usage,
+                "cannot install a node agent that takes the place of a kubelet",
+            )
+            .fix("run `kontiki agent --kubeconfig FILE` in the unit of the kubelet"));
+        }
         let command = root.find_subcommand(&name).expect("the command exists");
         let configuration = Configuration::of_flags(role, command, flags)?;
         let installation = Installation::plan(&configuration, how.force)?;

@@ -99,7 +99,10 @@ fn filter(quiet: bool, verbose: u8) -> String {
         (true, _) => "error".to_owned(),
         // openraft logs a warning for every vote that a newer one supersedes, which happens at every start of a single
         // server.
-        (false, 0) => "warn,kontiki=info,netproxy=info,ingress=info,openraft=error".to_owned(),
+        (false, 0) => {
+            "warn,kontiki=info,netproxy=info,ingress=info,controllers::election=info,openraft=error"
+                .to_owned()
+        }
         (false, 1) => format!("warn,openraft=error,{}", own("debug")),
         // These libraries log each frame and each page.
         (false, 2) => format!("debug,h2=info,hyper=info,tower=info,rustls=info,sled=info,{}", own("debug")),

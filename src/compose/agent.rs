@@ -99,6 +99,7 @@ impl Agent {
         let clients = node::Clients {
             agent: client.clone(),
             proxy: transport::client(&servers, "kube-proxy", None),
+            is_separate: false,
             tls: serving.borrow().clone(),
             renewed: Some(renewed),
         };
@@ -113,6 +114,23 @@ impl Agent {
         keep(known.clone().renew_client(client.clone(), servers.clone(), name.clone()).boxed());
         keep(known.renew_serving(client.clone(), (name.clone(), address), serving).boxed());
         keep(async move { servers.check().await }.boxed());
+        Ok(Self { name, socket, client, stop, shutdown, tasks, failed })
+    }
+
+    /// Starts only the node agent, as a client of any API server.
+    ///
+    /// # Errors
+    /// The host does not fit the settings.
+    pub(super) fn separate(
+        clients: node::Clients,
+        node: Node,
+        cluster: &ClusterSettings,
+    ) -> Result<Self, Failure> {
+        let (stop, mut tasks, (sender, failed)) =
+            (CancellationToken::new(), JoinSet::new(), mpsc::channel(4));
+        let (name, socket, client) =
+            (node.name.clone(), node.runtime_endpoint.clone(), clients.agent.clone());
+        let shutdown = node::spawn(&mut tasks, clients, (node, cluster, &Metrics::default()), &stop, sender)?;
         Ok(Self { name, socket, client, stop, shutdown, tasks, failed })
     }
 

@@ -7,6 +7,7 @@ use access::UserInfo;
 use access::pki::Authority;
 use apiserver::ApiServer;
 use controllers::Controller;
+use futures::future::{OptionFuture, join_all};
 use raft_store::Store;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -14,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::certificates::{Signer, TokenSigner};
 use super::{client, joining, network};
 use crate::config::cluster::ClusterSettings;
+use crate::config::features::{Feature, Features};
 
 /// What the controllers need: the keys that sign certificates and tokens, their metrics, and the settings of the cluster.
 #[derive(Clone)]
@@ -23,7 +25,7 @@ pub(super) struct Parts {
     pub(super) metrics: controllers::Metrics,
     /// Whether only the controllers run that tests of an operator rely on.
     pub(super) is_for_tests: bool,
-    pub(super) features: Option<crate::config::features::Features>,
+    pub(super) features: Option<Features>,
     /// The ports of this server.
     pub(super) ports: Vec<u16>,
     pub(super) cluster: ClusterSettings,
@@ -89,15 +91,21 @@ async fn lead(api: ApiServer, term: u64, parts: Parts, until: CancellationToken)
     let approver = UserInfo::authenticated(access::users::CONTROLLER_MANAGER, &[access::groups::MASTERS]);
     let networker =
         runtime::Client::new(client::local(&api, approver.clone(), "kontiki-network", Some(term)));
+    let has = |part| parts.features.as_ref().is_none_or(|features| features.has(part));
+    let controllers = has(Feature::Controllers).then(|| controllers::run(manager, options, until.clone()));
+    let scheduling = has(Feature::Scheduler)
+        .then(|| controllers::scheduler::run(scheduler, parts.scheduler, term, parts.metrics, until.clone()));
     let networking = parts
         .features
         .map(|features| tokio::spawn(network::lead(networker, features, parts.ports, until.clone())));
     let approver = client::local(&api, approver, "kontiki-node-approver", Some(term));
     let approving = joining::approve(approver, parts.cluster, parts.server_names);
     let approving = until.clone().run_until_cancelled_owned(approving);
-    let controllers = controllers::run(manager, options, until.clone());
-    let scheduling = controllers::scheduler::run(scheduler, parts.scheduler, term, parts.metrics, until);
-    tokio::join!(controllers, scheduling, approving, futures::future::OptionFuture::from(networking));
+    tokio::join!(
+        join_all(controllers.into_iter().chain(scheduling)),
+        approving,
+        OptionFuture::from(networking)
+    );
 }
 
 /// The identity of a component, or of the service account that upstream gives to a controller.

@@ -104,6 +104,8 @@ pub struct Node {
 pub(super) struct Clients {
     pub(super) agent: kube::Client,
     pub(super) proxy: kube::Client,
+    /// Whether the cluster's DNS and Services are left to other processes.
+    pub(super) is_separate: bool,
     pub(super) tls: nodeagent::ServerTls,
     /// Later certificates of the node agent.
     pub(super) renewed: Option<watch::Receiver<nodeagent::ServerTls>>,
@@ -131,6 +133,7 @@ impl Clients {
         let clients = Self {
             agent: client::local(api, UserInfo::node(&node.name), "kubelet", None),
             proxy: client::local(api, UserInfo::authenticated(users::PROXY, &[]), "kube-proxy", None),
+            is_separate: false,
             tls,
             renewed: Some(renewed),
         };
@@ -150,13 +153,13 @@ pub(super) fn spawn(
     stop: &CancellationToken,
     failed: mpsc::Sender<Failure>,
 ) -> Result<HostShutdown, Failure> {
-    netproxy::usable(node.proxy_mode).map_err(|error| {
-        Failure::new(Code::Unfit, "cannot start the service proxy").why(error).fix("use --proxy-mode auto")
-    })?;
+    check_mode(node.proxy_mode)?;
     let mut options = agent_options(&node, cluster);
     let addresses = network::addresses(node.address, node.ipv6, cluster)?;
     options.node_ip_secondary = addresses.get(1).copied();
-    options.network_gate = spawn_features(tasks, &clients, (&node, cluster, metrics), &addresses, stop);
+    if !clients.is_separate {
+        options.network_gate = spawn_features(tasks, &clients, (&node, cluster, metrics), &addresses, stop);
+    }
     options.pod_mtu = netproxy::routes::mtu(node.address).ok();
     options.tls = Some(clients.tls);
     options.renewed_tls = clients.renewed;
@@ -183,11 +186,15 @@ pub(super) fn spawn(
         };
         tasks.spawn(netproxy::routes::run(clients.proxy.clone(), routes, stop.clone()));
     }
+    if clients.is_separate {
+        return Ok(shutdown);
+    }
     let options = netproxy::Options {
         node: node.name,
         addresses,
         dns_listen: SocketAddr::new(node.address, DNS_PORT),
-        dns_address: cluster.cluster_dns,
+        dns_address: Some(cluster.cluster_dns),
+        has_services: node.features.has(Feature::Proxy),
         domain: cluster.cluster_domain.clone(),
         pod_cidrs,
         mode: node.proxy_mode,
@@ -201,6 +208,13 @@ pub(super) fn spawn(
         }
     });
     Ok(shutdown)
+}
+
+/// Checks that the kernel supports a mode of the service proxy.
+pub(super) fn check_mode(mode: netproxy::ProxyMode) -> Result<(), Failure> {
+    netproxy::usable(mode).map_err(|error| {
+        Failure::new(Code::Unfit, "cannot start the service proxy").why(error).fix("use --proxy-mode auto")
+    })
 }
 
 /// Starts the ingress proxy and NetworkPolicies.

@@ -1,4 +1,4 @@
-//! The parts of the network that users can replace with other programs.
+//! The parts that users can replace with other programs.
 
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
@@ -10,6 +10,9 @@ pub enum Feature {
     Ingress,
     Servicelb,
     NetworkPolicy,
+    Proxy,
+    Controllers,
+    Scheduler,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -19,7 +22,7 @@ pub enum CloudProvider {
 
 /// Which parts run.
 #[derive(Args, Clone, Debug, Default)]
-#[command(next_help_heading = "Network")]
+#[command(next_help_heading = "Replaceable parts")]
 pub struct Features {
     /// Switch off a built-in part. Give the same values on all hosts.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "PART")]

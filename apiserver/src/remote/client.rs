@@ -1,4 +1,4 @@
-//! A client of an API server for the command line, with the address and the credentials of a kubeconfig.
+//! A client of an API server for the command line and for components in processes of their own, with the address and the credentials of a kubeconfig.
 
 use super::https::{Answer, Https, HttpsError};
 use super::kubeconfig::{Remote, read_context};
@@ -7,6 +7,8 @@ use crate::request::query::escape;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::{ACCEPT, HeaderValue, USER_AGENT, WARNING};
+use http::{Request, Response};
+use hyper::body::Incoming;
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ const ANSWER_BYTES_MAX: usize = 1 << 30;
 type Answered<'a> = BoxFuture<'a, Result<(u16, Vec<String>, Bytes), String>>;
 
 /// A client of the API server in a kubeconfig.
+#[derive(Clone)]
 pub struct Client(Remote);
 
 impl Client {
@@ -35,7 +38,12 @@ impl Client {
     /// One of them is invalid.
     pub fn new(url: &str, authority: &str, identity: (&str, &str)) -> Result<Self, String> {
         let https = Https::new(authority, Some(identity)).map_err(|error| error.to_string())?;
-        Ok(Self::of(Remote { url: url.to_owned(), https, namespace: String::new() }))
+        Ok(Self::of(Remote {
+            url: url.to_owned(),
+            https,
+            namespace: String::new(),
+            roots: authority.to_owned(),
+        }))
     }
 
     fn of(remote: Remote) -> Self {
@@ -45,6 +53,29 @@ impl Client {
     /// The URL of the server.
     pub fn server(&self) -> &str {
         self.0.url.trim_end_matches('/')
+    }
+
+    /// The authorities that the client trusts, in PEM. Empty if they are those of the host.
+    pub fn authority(&self) -> &str {
+        &self.0.roots
+    }
+
+    /// A client for the same server that shows no credentials but those in its requests.
+    #[must_use]
+    pub fn anonymous(&self) -> Self {
+        let https = self.0.https.anonymous(&self.0.roots).expect("these authorities were accepted before");
+        Self(Remote { https, ..self.0.clone() })
+    }
+
+    /// Sends a request for a path of the server, and returns when the answer begins.
+    pub fn stream(&self, mut request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Incoming>, String>> {
+        Box::pin(async move {
+            let url = format!("{}{}", self.server(), request.uri());
+            *request.uri_mut() = url.parse().map_err(|error| format!("{url}: {error}"))?;
+            let answered = tokio::time::timeout(ANSWER_MAX, self.0.https.stream(request)).await;
+            let answered = answered.unwrap_or(Err(HttpsError::TimedOut(ANSWER_MAX)));
+            answered.map_err(|error| format!("{}: {error}", self.server()))
+        })
     }
 
     /// The namespace of the context.

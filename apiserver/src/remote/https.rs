@@ -147,6 +147,11 @@ impl Https {
         Self { credential, ..self }
     }
 
+    /// A client for the same server without credentials, and without the connections that have shown some.
+    pub(crate) fn anonymous(&self, roots: &str) -> Result<Self, HttpsError> {
+        Ok(Self { server_name: self.server_name.clone(), ..Self::new(roots, None)? }.keeping_connections())
+    }
+
     /// Keeps connections open for the next requests.
     pub(crate) fn keeping_connections(self) -> Self {
         Self { idle: Some(Arc::default()), ..self }
@@ -214,10 +219,7 @@ impl Https {
         method: Method,
         body: Bytes,
     ) -> Result<Answer, HttpsError> {
-        let Some(host) = uri.host().filter(|_| uri.scheme_str() == Some("https")) else {
-            return Err(HttpsError::Url(uri.to_string()));
-        };
-        let host = host.trim_start_matches('[').trim_end_matches(']');
+        let host = host_of(&uri)?;
         let address = address.unwrap_or_else(|| (host.to_owned(), uri.port_u16().unwrap_or(443)));
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
         let mut request = Request::builder()
@@ -239,6 +241,24 @@ impl Https {
         let body = body.map_err(|error| failed(&error))?.to_bytes();
         self.keep(address, sender);
         Ok(Answer { status: head.status, headers: head.headers, body })
+    }
+
+    /// Sends a request to the server of its URL, and returns as soon as the answer begins. The body may last for ever.
+    pub(crate) async fn stream(&self, request: Request<Bytes>) -> Result<Response<Incoming>, HttpsError> {
+        let (mut head, body) = request.into_parts();
+        let uri = std::mem::take(&mut head.uri);
+        let host = host_of(&uri)?;
+        head.uri = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
+        let authority = uri.authority().map_or(host, |authority| authority.as_str());
+        head.headers.insert(HOST, HeaderValue::from_str(authority).map_err(|error| failed(&error))?);
+        if let Some(credential) = &self.credential {
+            head.headers.insert(AUTHORIZATION, credential.value().await?);
+        }
+        let address = (host.to_owned(), uri.port_u16().unwrap_or(443));
+        let (sender, answer) = self.send(&address, host, Request::from_parts(head, Full::new(body))).await?;
+        // It is not ready for another request before the body has ended.
+        self.keep(address, sender);
+        Ok(answer)
     }
 
     /// Sends the request on an open connection. If the server has closed it meanwhile, the next one is used, and a new
@@ -276,6 +296,7 @@ impl Https {
         let stream =
             TcpStream::connect((address.0.as_str(), address.1)).await.map_err(|error| failed(&error))?;
         let _ = stream.set_nodelay(true);
+        let _ = keep_alive(&stream);
         let connected = self.connector.connect(name, stream).await;
         let stream = connected.map_err(|error| HttpsError::Transport(connect_error(&error)))?;
         let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
@@ -302,6 +323,21 @@ impl Https {
         }
         idle.push((address, sender));
     }
+}
+
+fn host_of(uri: &Uri) -> Result<&str, HttpsError> {
+    let host = uri.host().filter(|_| uri.scheme_str() == Some("https"));
+    let host = host.ok_or_else(|| HttpsError::Url(uri.to_string()))?;
+    Ok(host.trim_start_matches('[').trim_end_matches(']'))
+}
+
+/// Lets a silent connection, such as that of a watch, fail half a minute after the host of its server has gone.
+fn keep_alive(stream: &TcpStream) -> rustix::io::Result<()> {
+    use rustix::net::sockopt;
+    sockopt::set_tcp_keepidle(stream, Duration::from_secs(15))?;
+    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(5))?;
+    sockopt::set_tcp_keepcnt(stream, 3)?;
+    sockopt::set_socket_keepalive(stream, true)
 }
 
 fn failed(error: &dyn std::fmt::Display) -> HttpsError {

@@ -16,11 +16,14 @@ const UNSUPPORTED_OF_USER: [&str; 6] =
     ["exec", "auth-provider", "as", "as-uid", "as-groups", "as-user-extra"];
 
 /// The address of a webhook and a client for it.
+#[derive(Clone)]
 pub(crate) struct Remote {
     pub(crate) url: String,
     pub(crate) https: Https,
     /// The namespace of the context; may be empty.
     pub(crate) namespace: String,
+    /// The trusted authorities in PEM; empty for those of the host.
+    pub(crate) roots: String,
 }
 
 /// Reads a kubeconfig.
@@ -60,7 +63,7 @@ pub(super) fn read_context(path: &Path, name: Option<&str>) -> Result<Remote, Fi
     let https = Https::new(&roots, client).map_err(wrong)?;
     let https = https.with_server_name(text(cluster.tree, "tls-server-name")).map_err(wrong)?;
     let namespace = text(context.tree, "namespace").to_owned();
-    Ok(Remote { url, https: https.with_credential(credential), namespace })
+    Ok(Remote { url, https: https.with_credential(credential), namespace, roots })
 }
 
 #[derive(Clone, Copy)]

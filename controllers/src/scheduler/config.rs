@@ -24,11 +24,18 @@ pub struct Config {
     pub(super) profiles: Vec<Arc<Profile>>,
     pub(super) extenders: Vec<Extender>,
     pub(super) backoff: Backoff,
+    /// Whether the caller holds the Lease after an election. Otherwise the scheduler renews it.
+    pub is_elected: bool,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        Config { profiles: vec![Arc::default()], extenders: Vec::new(), backoff: Backoff::default() }
+        Config {
+            profiles: vec![Arc::default()],
+            extenders: Vec::new(),
+            backoff: Backoff::default(),
+            is_elected: false,
+        }
     }
 }
 
@@ -50,7 +57,7 @@ impl Config {
             Backoff { first: SignedDuration::from_secs(first), max: SignedDuration::from_secs(max) };
         let sample_percent = file.get("percentageOfNodesToScore").count(100, 0)?;
         let mut base = Profile { sample_percent, ..Profile::default() };
-        let mut config = Config { profiles: Vec::new(), extenders: Vec::new(), backoff };
+        let mut config = Config { profiles: Vec::new(), backoff, ..Config::default() };
         for field in file.get("extenders").items()? {
             config.extenders.push(extender(&field, connect, &mut base.ignored)?);
         }

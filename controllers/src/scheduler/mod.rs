@@ -132,7 +132,8 @@ fn start(
     let profiles = profiles.collect();
     let mut state = State { decisions: seed, ..State::default() };
     state.pending.backoff = config.backoff;
-    let lease = tokio::spawn(lease::keep(client.clone(), "kube-scheduler", None, cancel.clone()));
+    let lease = (!config.is_elected)
+        .then(|| tokio::spawn(lease::keep(client.clone(), "kube-scheduler", None, cancel.clone())));
     let scheduler = Arc::new(Scheduler {
         profiles,
         extenders: config.extenders,
@@ -145,7 +146,7 @@ fn start(
         metrics,
     });
     let (mut tasks, synced) = watches::start(&scheduler, &client, &cancel);
-    tasks.push(lease);
+    tasks.extend(lease);
     Box::pin(async move {
         tokio::select! {
             () = cancel.cancelled() => {}

@@ -44,10 +44,7 @@ impl Issued {
     pub fn from_pem(certificate: &[u8], key: &[u8]) -> Option<Issued> {
         let (certificate, key) = (decode(certificate).ok()?, decode(key).ok()?);
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
-        let PrivateKeyDer::Pkcs8(key) = PrivateKeyDer::from_pem_slice(key.as_bytes()).ok()? else {
-            return None;
-        };
-        Some(Issued { certificate, key: key.secret_pkcs8_der().to_vec() })
+        Some(Issued { certificate, key: pkcs8(&key)? })
     }
 
     /// Returns the certificate in PEM format.
@@ -63,6 +60,27 @@ impl Issued {
     /// Returns the private key for use by TLS.
     pub fn key(&self) -> PrivateKeyDer<'static> {
         PrivatePkcs8KeyDer::from(self.key.clone()).into()
+    }
+}
+
+/// Reads the first private key in PEM, and returns it in the format PKCS #8. kubeadm writes the older formats.
+pub(crate) fn pkcs8(pem: &str) -> Option<Vec<u8>> {
+    use aws_lc_rs::encoding::{AsDer as _, Pkcs8V1Der};
+    use aws_lc_rs::signature::{self, EcdsaKeyPair, RsaKeyPair};
+    match PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok()? {
+        PrivateKeyDer::Pkcs8(key) => Some(key.secret_pkcs8_der().to_vec()),
+        PrivateKeyDer::Pkcs1(key) => {
+            let der: Pkcs8V1Der<'_> = RsaKeyPair::from_der(key.secret_pkcs1_der()).ok()?.as_der().ok()?;
+            Some(der.as_ref().to_vec())
+        }
+        key => {
+            let curves =
+                [&signature::ECDSA_P256_SHA256_ASN1_SIGNING, &signature::ECDSA_P384_SHA384_ASN1_SIGNING];
+            let pair = curves
+                .into_iter()
+                .find_map(|curve| EcdsaKeyPair::from_private_key_der(curve, key.secret_der()).ok());
+            Some(pair?.to_pkcs8v1().ok()?.as_ref().to_vec())
+        }
     }
 }
 
@@ -93,8 +111,7 @@ impl Authority {
 
     /// Creates an authority from an existing certificate and key.
     pub fn from_issued(issued: Issued) -> Result<Authority, PkiError> {
-        let der = PrivatePkcs8KeyDer::from(issued.key.clone());
-        let key = KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256)?;
+        let key = KeyPair::try_from(issued.key.as_slice())?;
         let issuer = Issuer::from_ca_cert_der(&issued.certificate, key)?;
         Ok(Authority { issued, issuer })
     }
@@ -116,8 +133,7 @@ impl Authority {
 
     /// Returns the SHA-256 of the authority's public key in kubeadm's format, `sha256:HEX`.
     pub fn pin(&self) -> Result<String, PkiError> {
-        let key = PrivatePkcs8KeyDer::from(self.issued.key.clone());
-        let key = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ECDSA_P256_SHA256)?;
+        let key = KeyPair::try_from(self.issued.key.as_slice())?;
         let spki = rcgen::PublicKeyData::subject_public_key_info(&key);
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &spki);
         Ok(format!("sha256:{}", hex(digest.as_ref())))

@@ -18,6 +18,7 @@ mod tls;
 mod trust;
 mod unverified;
 
+pub(crate) use authority::pkcs8;
 pub use authority::{Authority, Issued, Purpose};
 pub(crate) use authority::{hex, pem};
 pub use described::Described;

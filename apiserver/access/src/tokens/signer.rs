@@ -11,8 +11,6 @@ use aws_lc_rs::rsa::{KeyPair, KeySize};
 use aws_lc_rs::signature::{self, KeyPair as _, UnparsedPublicKey};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use rustls_pki_types::PrivatePkcs8KeyDer;
-use rustls_pki_types::pem::PemObject;
 use tokio::sync::watch;
 
 use super::claims::Claims;
@@ -61,11 +59,10 @@ impl Key {
         Key::of(pair)
     }
 
-    /// Reads a key from the text that [`Key::to_pem`] returns.
+    /// Reads an RSA key from PEM, in the format PKCS #8 or PKCS #1.
     pub fn from_pem(text: &[u8]) -> Option<Key> {
         let text = crate::text_file::decode(text).ok()?;
-        let der = PrivatePkcs8KeyDer::from_pem_slice(text.as_bytes()).ok()?;
-        Key::of(KeyPair::from_pkcs8(der.secret_pkcs8_der()).ok()?).ok()
+        Key::of(KeyPair::from_pkcs8(&crate::pki::pkcs8(&text)?).ok()?).ok()
     }
 
     /// Returns the private key in PEM format (PKCS #8).
