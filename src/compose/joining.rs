@@ -55,6 +55,8 @@ fn objects(token: &AgentToken, authority_pem: &str, cluster: &ClusterSettings) -
     let settings = serde_json::to_string(cluster).expect("texts");
     let rule = |group: &str, resource: &str, verbs: &[&str]| json!({"apiGroups": [group], "resources": [resource], "verbs": verbs});
     let certificates = "certificates.k8s.io";
+    // A kubelet waits for its certificate with a list and a watch.
+    let requests = rule(certificates, "certificatesigningrequests", &["create", "get", "list", "watch"]);
     let mut read_settings = rule("", "configmaps", &["get"]);
     read_settings["resourceNames"] = json!([CONFIG_MAP]);
     let bind = |name: &str, role: &str, group: &str| {
@@ -75,7 +77,7 @@ fn objects(token: &AgentToken, authority_pem: &str, cluster: &ClusterSettings) -
             "rules": [
                 read_settings,
                 rule("", "nodes", &["get"]),
-                rule(certificates, "certificatesigningrequests", &["create", "get"]),
+                requests.clone(),
                 rule(certificates, "certificatesigningrequests/nodeclient", &["create"]),
             ],
         }),
@@ -84,7 +86,7 @@ fn objects(token: &AgentToken, authority_pem: &str, cluster: &ClusterSettings) -
             "rules": [
                 read_settings,
                 rule("", "nodes", &["get"]),
-                rule(certificates, "certificatesigningrequests", &["create", "get"]),
+                requests,
             ],
         }),
         bind(ROLE, ROLE, GROUP),

@@ -30,7 +30,7 @@ settles() {
 # answers: the Service is reached from a pod and at its node port. Only Kontiki's proxy brings a DNS server.
 answers() {
     local page='hello from kontiki' request
-    shows "$page" curl -sS -m 3 --noproxy '*' "http://$ADDRESS:$(kubectl get service web -o 'jsonpath={.spec.ports[0].nodePort}')"
+    shows "$page" curl -sS -m 3 --noproxy '*' "http://$NODE:$(kubectl get service web -o 'jsonpath={.spec.ports[0].nodePort}')"
     request="timeout 3 wget -q -O- http://$(kubectl get service web -o 'jsonpath={.spec.clusterIP}')"
     # So many requests reach every backend, and none of them may lead to a pod that is gone.
     shows "$page" kubectl exec deployment/visitor -- sh -c "for _ in \$(seq 30); do $request || echo failed; done | sort -u"
@@ -40,6 +40,7 @@ answers() {
 holder() { kubectl -n kube-system get lease kube-controller-manager -o 'jsonpath={.spec.holderIdentity}'; }
 
 sysctl -qw net.ipv4.ip_forward=1
+ip address replace "$NODE/24" dev eth0
 start_runtime
 start_api
 start_controllers controllers

@@ -6,6 +6,7 @@
 use std::io::Write as _;
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, Result, ensure};
 use tests::cluster::{kontiki, kubectl};
@@ -27,6 +28,9 @@ use Source::{BuiltIn, Separate, Upstream};
 const PARTS: [&str; 5] = ["API", "CONTROLLERS", "SCHEDULER", "AGENT", "PROXY"];
 
 fn play(sources: [Source; 5]) -> Result<()> {
+    // The hosts of a process have the same names.
+    static ALONE: Mutex<()> = Mutex::new(());
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let upstream = tests::upstream::folder();
     let missing =
         (upstream.is_none() && sources.contains(&Upstream)).then(|| "UPSTREAM is not set".to_owned());

@@ -2,6 +2,9 @@
 # Starts the components of a cell. API, CONTROLLERS, SCHEDULER, AGENT and PROXY are built-in, separate or upstream. The functions
 # run in an empty folder, which gets the keys, kubeconfigs and logs. Each component has the identity that kubeadm gives it.
 SERVER=https://$ADDRESS:6443 PODS=10.244.0.0/16
+# A node of its own has another address than the server, which approves no certificate of a node for its own address.
+NODE=$ADDRESS
+[ "$AGENT" = built-in ] || NODE=10.0.0.12
 # The tests share the disk of the machine, which may be nearly full.
 NO_EVICTION=$REPOSITORY/tests/docs/kubelet.yaml
 
@@ -18,7 +21,7 @@ key() { openssl genrsa -traditional -out "$1.key" 2048 2>/dev/null; }
 issue() {
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout "$1.key" -out "$1.crt" -subj "$2" \
         -CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext extendedKeyUsage=clientAuth,serverAuth \
-        -addext "subjectAltName=IP:$ADDRESS,IP:10.96.0.1,DNS:node" 2>/dev/null
+        -addext "subjectAltName=IP:$ADDRESS,IP:$NODE,IP:10.96.0.1,DNS:node" 2>/dev/null
 }
 
 # kubeconfig NAME CREDENTIALS: writes NAME.conf.
@@ -97,7 +100,7 @@ start_agent() {
         local flags=(--kubelet-config "$NO_EVICTION")
         # Kontiki's API server verifies the certificates of nodes; upstream's does not by default.
         [ "$API" = upstream ] || flags+=(--tls-cert-file node.crt --tls-private-key-file node.key)
-        start kontiki-agent "$KONTIKI" agent --kubeconfig node.conf "${flags[@]}"
+        start kontiki-agent "$KONTIKI" agent --kubeconfig node.conf --node-ip "$NODE" "${flags[@]}"
     fi
     # What a network plugin would do.
     shows '10.244.*' kubectl get node node -o 'jsonpath={.spec.podCIDR}'
@@ -124,13 +127,13 @@ start_kubelet() {
         authentication: {x509: {clientCAFile: '$PWD/ca.crt'}}, clusterDNS: [10.96.0.10], clusterDomain: cluster.local,
         protectKernelDefaults: true, failCgroupV1: false, failSwapOn: false, oomScoreAdj: 0, maxOpenFiles: $(ulimit -Hn),
         localStorageCapacityIsolation: false, evictionHard: {memory.available: 1Mi}, imageGCHighThresholdPercent: 100}" >kubelet.yaml
-    start kubelet "$UPSTREAM/kubelet" --config kubelet.yaml --node-ip "$ADDRESS" "${flags[@]}"
+    start kubelet "$UPSTREAM/kubelet" --config kubelet.yaml --node-ip "$NODE" "${flags[@]}"
 }
 
 start_proxy() {
     user proxy /CN=system:kube-proxy
     case $PROXY in
-        separate) start kontiki-proxy "$KONTIKI" proxy --kubeconfig proxy.conf --cluster-cidr "$PODS" --dns ;;
+        separate) start kontiki-proxy "$KONTIKI" proxy --kubeconfig proxy.conf --cluster-cidr "$PODS" --node-ip "$NODE" --dns ;;
         upstream) start kube-proxy "$UPSTREAM/kube-proxy" --kubeconfig proxy.conf --cluster-cidr "$PODS" --proxy-mode nftables \
             --conntrack-max-per-core 0 --oom-score-adj 0 ;;
     esac
