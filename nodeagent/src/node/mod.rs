@@ -1,6 +1,7 @@
 //! The Node object: its registration, status and lease, and the facts about the host.
 
 pub mod cni;
+mod extended;
 pub mod facts;
 pub mod labels;
 pub mod lease;

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::object::{self, Observation};
 use super::support::Support;
-use super::{cni, lease};
+use super::{cni, extended, lease};
 use crate::events::Severity;
 use crate::shared::Shared;
 
@@ -96,6 +96,7 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
             Ok(node) => {
                 cidrs = pod_cidrs(&shared, &node);
                 stored = merged(stored, &node);
+                offer_extended(&shared, &node).await;
             }
             Err(error) if is_not_found(&error) => sent = None,
             Err(error) => tracing::debug!(%error, "failed to read the node, retrying"),
@@ -127,6 +128,18 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
             _ = strain.changed() => {}
             _ = devices.changed() => tokio::time::sleep(CHECK_EARLY).await,
         }
+    }
+}
+
+/// Makes the extended resources in the capacity allocatable. A failure is repeated with the next check.
+async fn offer_extended(shared: &Shared, node: &Node) {
+    let devices = shared.devices.counts();
+    let changes = extended::allocatable_patch(node, |name| devices.iter().any(|(known, ..)| known == name));
+    if !changes.is_empty()
+        && let Err(error) =
+            patch(shared, "status", PatchKind::Merge, &json!({"status": {"allocatable": changes}})).await
+    {
+        tracing::debug!(%error, "failed to update the extended resources of the node, retrying");
     }
 }
 
