@@ -152,6 +152,8 @@ def agnhost_layer(program: str, rootfs: str) -> Layer:
     passwd += f"{user}:x:1000:1000::/home/{user}:/bin/sh\n"
     group += f"{user}:x:1000:\ngroup-defined-in-image:x:50000:{user}\n"
     layer = Layer().file("agnhost", Path(program).read_bytes(), 0o755).link("agnhost-2", "agnhost")
+    # The shell of the published image knows this command, and Debian's does not.
+    layer.file("usr/local/bin/[[", Path("/bin/busybox").read_bytes(), 0o755)
     certificate_file, key = certificate()
     layer.file("localhost.crt", certificate_file).file("localhost.key", key)
     layer.folders("uploads", mode=0o777).file("etc/passwd", passwd.encode())

@@ -8,8 +8,10 @@ use anyhow::{Context as _, Result, bail};
 
 use crate::node::Node;
 
-/// The namespaces of every cluster.
-const NAMESPACES: [&str; 4] = ["default", "kube-node-lease", "kube-public", "kube-system"];
+/// The namespaces of the cluster itself.
+const NAMESPACES: [&str; 5] = ["default", "kube-node-lease", "kube-public", "kube-system", INGRESS];
+/// The namespace of the ingress controller, which exists from the first Ingress on. Its objects must go with the last one.
+const INGRESS: &str = "kontiki-ingress";
 /// How often the node is looked at, once a second. The last namespaces are deleted after the end of the suite.
 const LOOKS_MAX: usize = 120;
 
@@ -29,13 +31,15 @@ pub fn find(node: &Node, kubectl: &Path) -> Result<Vec<String>> {
 fn look(node: &Node, kubectl: &Path) -> Result<Vec<String>> {
     let folder = node.folder();
     let name = node.name();
-    let mut get = Command::new(kubectl);
-    get.args(["get", "namespaces", "-o", "name", "--kubeconfig"]).arg(folder.join("kubeconfig"));
-    let namespaces = lines(&mut get)?.into_iter().filter(|line| {
+    let get = |kinds: &str| {
+        let words = ["get", kinds, "-n", INGRESS, "-o", "name", "--kubeconfig"];
+        lines(Command::new(kubectl).args(words).arg(folder.join("kubeconfig")))
+    };
+    let namespaces = get("namespaces")?.into_iter().filter(|line| {
         let name = line.trim_start_matches("namespace/");
         !NAMESPACES.contains(&name)
     });
-    let mut left: Vec<String> = namespaces.collect();
+    let mut left: Vec<String> = namespaces.chain(get("services,secrets")?).collect();
     for host in node.hosts() {
         look_at(node, &host, &mut left)?;
     }
