@@ -76,6 +76,9 @@ pub trait Strategy: Send + Sync {
     /// Drops or sets what a creator may not decide (status, generation) before validation.
     fn prepare_create(&self, _obj: &mut Tree) {}
 
+    /// Runs after [`Self::prepare_create`] if the client has sent no labels, so that all labels come from defaults.
+    fn inherit_labels(&self, _obj: &mut Tree) {}
+
     /// Carries over from `old` what this kind of update may not change.
     fn prepare_update(&self, _sub: Subresource, _new: &mut Tree, _old: &Tree) {}
 

@@ -103,6 +103,7 @@ impl Config {
         let mut tree = result.object;
         if result.changed {
             schema::default::apply(&kind.schema, &mut tree);
+            context.empties.note_labels(&tree);
             kind.strategy.default(&mut tree);
         }
         Ok(tree)

@@ -85,6 +85,7 @@ pub(crate) fn decode(
     validation: FieldValidation,
 ) -> ApiResult<Tree> {
     let mut decoded = decode_as(context, Expected::of(kind), body, validation)?;
+    context.empties.note_labels(&decoded.tree);
     kind.strategy.default(&mut decoded.tree);
     Ok(decoded.tree)
 }

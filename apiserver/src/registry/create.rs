@@ -143,6 +143,9 @@ async fn attempt(
     admission::mutate(&mut review, &mut tree, None)?;
     identity.give(context, &mut tree);
     write::prepare_create(&*kind.strategy, &mut tree);
+    if !context.empties.had_labels() {
+        kind.strategy.inherit_labels(&mut tree);
+    }
     kind.strategy.stamp(Subresource::None, &mut tree, None, &clock::seconds(context.now));
     admission::allocate(&mut review, &mut tree, None)?;
     let errors = write::validate_create(&*kind.strategy, &context.empties.get().put_back(&tree));

@@ -8,19 +8,29 @@ use schema::{Schema, Shape, Tree};
 use std::borrow::Cow;
 use std::sync::{Arc, Mutex};
 
-/// The empty lists and maps of a request's body. Only validation uses them.
+/// The empty lists and maps of a request's body, which only validation uses, and whether it had labels before defaulting.
 #[derive(Clone, Default)]
-pub(crate) struct SentEmpty(Arc<Mutex<Empties>>);
+pub(crate) struct SentEmpty(Arc<Mutex<(Empties, bool)>>);
 
 impl SentEmpty {
     /// Notes those of a body before it is conformed. If a patch is tried again, the last result counts.
     pub(crate) fn note(&self, schema: &Schema, tree: &Tree) {
-        *self.0.lock().expect("no panic while the lock is held") = Empties::of(schema, tree);
+        self.0.lock().expect("no panic while the lock is held").0 = Empties::of(schema, tree);
+    }
+
+    /// Notes whether a body has labels, before it gets its defaults.
+    pub(crate) fn note_labels(&self, tree: &Tree) {
+        let has_labels = tree["metadata"]["labels"].as_object().is_some_and(|labels| !labels.is_empty());
+        self.0.lock().expect("no panic while the lock is held").1 = has_labels;
+    }
+
+    pub(crate) fn had_labels(&self) -> bool {
+        self.0.lock().expect("no panic while the lock is held").1
     }
 
     /// Returns a copy of those that were noted.
     pub(crate) fn get(&self) -> Empties {
-        self.0.lock().expect("no panic while the lock is held").clone()
+        self.0.lock().expect("no panic while the lock is held").0.clone()
     }
 }
 

@@ -65,19 +65,19 @@ impl Strategy for Jobs {
 
     fn prepare_create(&self, obj: &mut Tree) {
         if bool_at(obj, "spec.manualSelector") != Some(true) {
-            // The labels that defaulting copied from the template must also include the labels generated
-            // here. If a client sends the same labels for both, they cannot be distinguished from copied
-            // ones.
-            let are_copied = at(obj, "metadata.labels") == at(obj, "spec.template.metadata.labels");
-            let has_labels = at(obj, "metadata.labels").is_some();
             generate_selector(obj);
-            if has_labels && are_copied {
-                copy_template_labels(obj);
-            }
         }
         set(obj, "status", json!({}));
         meta::start_generation(obj);
         template::drop_disabled(obj, None);
+    }
+
+    /// The labels that defaulting has copied from the template also get those that were generated.
+    fn inherit_labels(&self, obj: &mut Tree) {
+        let both = map_at(obj, "metadata.labels").zip(map_at(obj, "spec.template.metadata.labels"));
+        if both.is_some_and(|(own, all)| own.iter().all(|(name, value)| all.get(name) == Some(value))) {
+            copy_template_labels(obj);
+        }
     }
 
     fn prepare_update(&self, sub: Subresource, new: &mut Tree, old: &Tree) {

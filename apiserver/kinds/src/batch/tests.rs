@@ -20,6 +20,7 @@ fn job(spec: Value) -> Value {
     }
     strategy("jobs").default(&mut job);
     strategy("jobs").prepare_create(&mut job);
+    strategy("jobs").inherit_labels(&mut job);
     job
 }
 
@@ -44,7 +45,7 @@ fn a_job_selects_its_pods_by_uid() {
 #[test]
 fn labels_that_the_client_sent_are_kept() {
     let mut job = json!({"metadata": {"name": "j", "uid": "u", "labels": {"x": "y"}},
-        "spec": {"template": {"metadata": {"labels": {"a": "b"}}}}});
+        "spec": {"template": {"metadata": {"labels": {"x": "y"}}}}});
     strategy("jobs").default(&mut job);
     strategy("jobs").prepare_create(&mut job);
     assert_eq!(at(&job, "metadata.labels"), Some(&json!({"x": "y"})));
