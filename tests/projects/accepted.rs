@@ -96,7 +96,7 @@ pub(crate) fn charts(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-fn entries(folder: &PathBuf) -> Result<Vec<PathBuf>> {
+pub(crate) fn entries(folder: &PathBuf) -> Result<Vec<PathBuf>> {
     let read = std::fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))?;
     let mut paths = read.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
     paths.sort();

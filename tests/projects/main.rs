@@ -11,15 +11,18 @@
 //! | suites | kubebuilder projects with their compiled suites: `go test -c -o suite.test` in the folder of a package |
 //! | manifests | a file for each project: published, or printed by `helm template` or `kubectl kustomize` |
 //!
-//! `PROJECT=argo-cd` applies the manifests of one project.
+//! `PROJECT=argo-cd` applies the manifests of one project. With `UPSTREAM`, the stored objects are compared with upstream's.
 
 mod accepted;
 mod cert_manager;
 mod kubelet;
+mod kueue;
 mod metrics_server;
 mod prometheus_operator;
+mod same;
 mod stage;
 mod suites;
+mod virtual_kubelet;
 
 use anyhow::Result;
 
@@ -51,6 +54,25 @@ fn metrics_server_answers_through_aggregation() -> Result<()> {
 #[test]
 fn manifests_are_accepted() -> Result<()> {
     with_stage(accepted::manifests)
+}
+
+#[test]
+fn manifests_have_the_same_results_as_upstream() -> Result<()> {
+    let (Some(projects), Some(binaries)) = (stage::projects(), tests::upstream::folder()) else {
+        eprintln!("SKIPPED: the comparison with upstream needs PROJECTS and UPSTREAM");
+        return Ok(());
+    };
+    with_stage(|stage| same::results(stage, &projects.join("manifests"), &binaries))
+}
+
+#[test]
+fn kueue_admits_jobs_within_a_quota() -> Result<()> {
+    with_stage(kueue::admits_jobs)
+}
+
+#[test]
+fn virtual_kubelet_is_a_node_that_runs_pods() -> Result<()> {
+    with_stage(virtual_kubelet::runs_pods)
 }
 
 #[test]

@@ -83,6 +83,14 @@ impl Stage {
         command
     }
 
+    /// Moves this thread, and the processes that it starts, into the network of the cluster, which has no way out.
+    pub(crate) fn enter(&self) -> Result<()> {
+        Ok(nix::sched::setns(
+            std::fs::File::open(self.hosts.entrance(0))?,
+            nix::sched::CloneFlags::CLONE_NEWNET,
+        )?)
+    }
+
     /// Runs kubectl. An error contains its output.
     pub(crate) fn kubectl(&self, arguments: &[&str]) -> Result<String> {
         self.client("kubectl-1.36", arguments)
@@ -153,8 +161,6 @@ impl Stage {
     /// Starts the program of a Deployment with its arguments, its environment and its service account, as its pod would
     /// run it. Further arguments replace those of the Deployment.
     pub(crate) fn operate(&mut self, namespace: &str, name: &str, more: &[&str]) -> Result<()> {
-        let program = self.projects.join("bin").join(name);
-        ensure!(program.exists(), "{} does not exist: build the operator there", program.display());
         let deployment = self.get(&["-n", namespace, "deployment", name])?;
         let pod = &deployment["spec"]["template"]["spec"];
         let container = &pod["containers"][0];
@@ -165,7 +171,22 @@ impl Stage {
                 |text: String, (name, value): &(String, String)| text.replace(&format!("$({name})"), value);
             environment.iter().fold(argument.to_owned(), expand)
         });
-        let account = self.account(namespace, pod["serviceAccountName"].as_str().context("an account")?)?;
+        let arguments: Vec<String> = arguments.chain(more.iter().map(ToString::to_string)).collect();
+        let account = pod["serviceAccountName"].as_str().context("an account")?;
+        self.run_as((namespace, account), name, &arguments, &environment)
+    }
+
+    /// Starts a program of the folder `bin` with a service account, as in a pod.
+    pub(crate) fn run_as(
+        &mut self,
+        (namespace, account): (&str, &str),
+        name: &str,
+        arguments: &[String],
+        environment: &[(String, String)],
+    ) -> Result<()> {
+        let program = self.projects.join("bin").join(name);
+        ensure!(program.exists(), "{} does not exist: build the operator there", program.display());
+        let account = self.account(namespace, account)?;
         let log = self.folder.path().join(format!("{name}.log"));
         let output = std::fs::File::create(&log)?;
         let server = self.kubectl(&["config", "view", "-o", "jsonpath={.clusters[0].cluster.server}"])?;
@@ -176,7 +197,6 @@ impl Stage {
             .arg(account)
             .arg(program)
             .args(arguments)
-            .args(more)
             .env_remove("KUBECONFIG")
             .env("KUBERNETES_SERVICE_HOST", "127.0.0.1")
             .env("KUBERNETES_SERVICE_PORT", port)
