@@ -1,10 +1,10 @@
 //! Finds what tests have left on running nodes: every pod and namespace of the suite is deleted at its end.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 
 use crate::node::Node;
 
@@ -43,10 +43,24 @@ fn look(node: &Node, kubectl: &Path) -> Result<Vec<String>> {
     for host in node.hosts() {
         look_at(node, &host, &mut left)?;
     }
-    let cgroups = format!("*{name}*/pod*");
-    let found = lines(Command::new("find").args(["/sys/fs/cgroup", "-type", "d", "-path", &cgroups]))?;
-    left.extend(found.into_iter().map(|folder| format!("cgroup {folder}")));
+    // cgroup v2 has one hierarchy, and v1 has one for each controller.
+    let root = Path::new("/sys/fs/cgroup");
+    let own = folders(root).into_iter().chain([root.to_owned()]).map(|top| top.join("kontiki").join(name));
+    let mut cgroups: Vec<PathBuf> = own.filter(|folder| folder.exists()).collect();
+    ensure!(!cgroups.is_empty(), "the cluster has no cgroup");
+    while let Some(cgroup) = cgroups.pop() {
+        match cgroup.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"pod")) {
+            true => left.push(format!("cgroup {}", cgroup.display())),
+            false => cgroups.extend(folders(&cgroup)),
+        }
+    }
     Ok(left)
+}
+
+/// The folders in a folder. One that is removed meanwhile has none.
+fn folders(parent: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect()
 }
 
 /// Adds the containers, interfaces and mounts of a host.

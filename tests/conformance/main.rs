@@ -153,6 +153,9 @@ fn run(
     }
     if options.needs.as_deref() != Some("api") {
         let node = Node::create(binaries, options.hosts(), options.network.as_deref())?;
+        if options.beyond {
+            node.add_zones(binaries)?;
+        }
         (suite.network, suite.nodes) = (Some(node.network()), node.hosts().len());
         let outcomes =
             repeated(options, &suite, (&node.kubeconfig, &node.pids()?), chosen, Some(&node), wrong)?;

@@ -55,17 +55,23 @@ impl Node {
         }
         if let Some(family) = family {
             node.move_client(family)?;
-            let zones = node
-                .hosts()
-                .into_iter()
-                .map(|host| format!("label node {host} topology.kubernetes.io/zone={host}"));
-            for words in zones.chain([format!("-n kube-system create configmap load-balancer {POOL}")]) {
-                let mut kubectl = Command::new(binaries.join("kubectl"));
-                kubectl.env("KUBECONFIG", &node.local.kubeconfig).args(words.split(' '));
-                anyhow::ensure!(kubectl.status()?.success(), "kubectl {words} failed");
-            }
+            node.add_zones(binaries)?;
+            node.kubectl(binaries, &format!("-n kube-system create configmap load-balancer {POOL}"))?;
         }
         Ok(node)
+    }
+
+    /// Puts each node into a zone of its own.
+    pub fn add_zones(&self, binaries: &Path) -> Result<()> {
+        let label = |host: &String| format!("label node {host} topology.kubernetes.io/zone={host}");
+        self.hosts().iter().try_for_each(|host| self.kubectl(binaries, &label(host)))
+    }
+
+    fn kubectl(&self, binaries: &Path, words: &str) -> Result<()> {
+        let mut kubectl = Command::new(binaries.join("kubectl"));
+        kubectl.env("KUBECONFIG", &self.local.kubeconfig).args(words.split(' '));
+        anyhow::ensure!(kubectl.status()?.success(), "kubectl {words} failed");
+        Ok(())
     }
 
     /// Lets the suite reach load balancers from another network. It takes any address near the nodes for a replaced one.
