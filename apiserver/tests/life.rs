@@ -156,20 +156,22 @@ impl Specimen<'_> {
         same("protobuf and JSON create", &dry, &created)
     }
 
-    /// Waits until the server has written the status of a new definition.
+    /// Waits until the server has written the status of a new definition or APIService.
     async fn is_settled(&self) -> Step<()> {
-        if self.resource().kind != "CustomResourceDefinition" {
-            return Ok(());
-        }
+        let awaited = match self.resource().kind.as_str() {
+            "CustomResourceDefinition" => "Established",
+            "APIService" => "Available",
+            _ => return Ok(()),
+        };
         for _ in 0..1000 {
             let conditions = self.read().await?["status"]["conditions"].take();
-            let is_established = |condition: &Value| condition["type"] == "Established";
-            if conditions.as_array().is_some_and(|conditions| conditions.iter().any(is_established)) {
+            let is_awaited = |condition: &Value| condition["type"] == awaited;
+            if conditions.as_array().is_some_and(|conditions| conditions.iter().any(is_awaited)) {
                 return Ok(());
             }
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
-        Err("the definition is not established".to_owned())
+        Err(format!("there is no condition {awaited}"))
     }
 
     /// Reads again if the server has changed the object in the meantime, as it does to report a status.

@@ -231,12 +231,18 @@ fn container_status(
     old: Option<&ContainerStatus>,
     has_init: bool,
 ) -> ContainerStatus {
-    let mut status = match view.observed.latest(&container.name) {
+    let latest = view.observed.latest(&container.name);
+    // A restart counts when the new container has started. Clients would take the last state for that of the new one.
+    if let Some(old) =
+        old.filter(|old| !view.ending && is_before_restart(latest.map(|latest| latest.state), old))
+    {
+        return old.clone();
+    }
+    let mut status = match latest {
         Some(latest) => observed_status(view, container, latest, old),
         None => unobserved_status(view, role, container, old, has_init),
     };
     status.volume_mounts = volume_mounts(container);
-    let latest = view.observed.latest(&container.name);
     if waits_for_start(view, role, container, latest)
         && let Some(waiting) = view.memory.waiting.get(&container.name)
     {
@@ -254,6 +260,12 @@ fn container_status(
     // The API server adds an empty last state. Without it here, the status would always differ from the stored one.
     status.last_state.get_or_insert_default();
     status
+}
+
+/// Whether the last status shows a container that has ended, and its successor is created but not started.
+pub(super) fn is_before_restart(latest: Option<State>, old: &ContainerStatus) -> bool {
+    let has_ended = old.last_state.as_ref().is_some_and(|state| state.terminated.is_some());
+    latest == Some(State::Created) && (is_terminated(old) || (is_waiting(old) && has_ended))
 }
 
 /// Whether the status shows the reason why the container does not run.

@@ -70,6 +70,14 @@ fn phases() {
 }
 
 #[test]
+fn a_restart_is_not_reported_before_the_new_container_has_started() {
+    use super::observed::State::{Created, Running};
+    let keeps = |latest, old| super::status::is_before_restart(Some(latest), &status(old));
+    assert!(keeps(Created, "a again 1") && keeps(Created, "a exit 1"));
+    assert!(!keeps(Running, "a again 1") && !keeps(Created, "a running") && !keeps(Created, "a waiting"));
+}
+
+#[test]
 fn phases_with_init_containers() {
     check("Always init:x a", "x running, a waiting", "Pending");
     check("Always init:x a", "x exit 0, a waiting", "Pending");
