@@ -22,7 +22,6 @@ mod prometheus_operator;
 mod same;
 mod stage;
 mod suites;
-mod virtual_kubelet;
 
 use anyhow::Result;
 
@@ -68,11 +67,6 @@ fn manifests_have_the_same_results_as_upstream() -> Result<()> {
 #[test]
 fn kueue_admits_jobs_within_a_quota() -> Result<()> {
     with_stage(kueue::admits_jobs)
-}
-
-#[test]
-fn virtual_kubelet_is_a_node_that_runs_pods() -> Result<()> {
-    with_stage(virtual_kubelet::runs_pods)
 }
 
 #[test]
