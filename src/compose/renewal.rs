@@ -125,7 +125,7 @@ impl Renewal {
     /// Renews what is due, and returns when the next certificate is.
     fn renew(&self, dir: &Path, now: Timestamp) -> Result<Timestamp, Failure> {
         let what = "cannot renew a certificate";
-        let material = Material::renew(dir, &self.identity, now).step(what)?;
+        let material = Material::load_or_create(dir, &self.identity, now).step(what)?;
         for (used, issued) in
             [(&self.serving, &material.serving), (&self.kubelet_client, &material.kubelet_client)]
         {

@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 
-use super::{Authority, Issued, PkiError, Purpose};
+use super::{Authority, Issued, PkiError, Purpose, Renewable};
 use crate::private_file;
 use crate::user::{groups, users};
 
@@ -84,8 +84,8 @@ impl Material {
         Material::complete(authority, identity, now, &mut |_, issue| issue())
     }
 
-    /// Reads the certificates from `directory`. Missing certificates, those that expire soon and those that lack a name
-    /// are issued and written there. The authority is never replaced.
+    /// Reads the certificates from `directory`. Missing certificates, those that expire soon, those that lack a name and
+    /// those older than the file [`ROTATE`] are issued and written there. The authority is never replaced.
     pub fn load_or_create(
         directory: &Path,
         identity: &Identity,
@@ -100,20 +100,13 @@ impl Material {
             }
         };
         Material::complete(authority, identity, now, &mut |wanted, issue| {
-            if let Some(issued) = load(directory, wanted.file)?.filter(|issued| wanted.is_met_by(issued, now))
-            {
+            if let Some(issued) = wanted.stored(directory, now)? {
                 return Ok(issued);
             }
             let issued = issue()?;
             save(directory, wanted.file, &issued)?;
             Ok(issued)
         })
-    }
-
-    /// Like [`Material::load_or_create`], and replaces certificates that are older than the file [`ROTATE`].
-    pub fn renew(directory: &Path, identity: &Identity, now: Timestamp) -> Result<Material, PkiError> {
-        forget_rotated(directory, &LEAVES)?;
-        Material::load_or_create(directory, identity, now)
     }
 
     /// When the first certificate has to be renewed.
@@ -135,7 +128,7 @@ impl Material {
         let name = format!("system:node:{node}");
         let authority = self.authority.certificate();
         let wanted = Wanted { file: NODE, authority, name: &name, group: Some(groups::NODES), names };
-        if let Some(issued) = load(directory, NODE)?.filter(|issued| wanted.is_met_by(issued, now)) {
+        if let Some(issued) = wanted.stored(directory, now)? {
             return Ok(issued);
         }
         let issued = self.authority.node_server(node, names, now)?;
@@ -182,7 +175,18 @@ pub(super) struct Wanted<'a> {
 }
 
 impl Wanted<'_> {
-    pub(super) fn is_met_by(&self, issued: &Issued, now: Timestamp) -> bool {
+    /// Returns the certificate in `directory`, unless it has to be replaced. It stays there until its successor is written,
+    /// so other processes always find one.
+    pub(super) fn stored(&self, directory: &Path, now: Timestamp) -> Result<Option<Issued>, PkiError> {
+        if is_rotated(directory, &paths(directory, self.file).0) {
+            return Ok(None);
+        }
+        // After a crash between the two writes of a renewal, the key is that of the successor.
+        let is_pair = |issued: &Issued| Renewable::of(issued).is_ok();
+        Ok(load(directory, self.file)?.filter(|issued| self.is_met_by(issued, now) && is_pair(issued)))
+    }
+
+    fn is_met_by(&self, issued: &Issued, now: Timestamp) -> bool {
         let parsed = x509_parser::parse_x509_certificate(&issued.certificate);
         let authority = x509_parser::parse_x509_certificate(self.authority);
         let (Ok((_, certificate)), Ok((_, authority))) = (parsed, authority) else { return false };
@@ -267,17 +271,6 @@ pub(super) fn renewal_of(issued: &Issued) -> Timestamp {
 /// When a certificate of a server is renewed that expires at `until`.
 pub fn renewal(until: Timestamp) -> Timestamp {
     until - RENEW_BEFORE
-}
-
-/// Removes the certificates that are older than the file [`ROTATE`], so that new ones are issued.
-pub(super) fn forget_rotated(directory: &Path, names: &[&str]) -> Result<(), PkiError> {
-    for name in names {
-        let (certificate, _) = paths(directory, name);
-        if is_rotated(directory, &certificate) {
-            remove_certificate(directory, name)?;
-        }
-    }
-    Ok(())
 }
 
 /// Whether a certificate of a server is older than the file [`ROTATE`].

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ServerConfig};
 
-use super::material::{Wanted, forget_rotated, load, remove_certificate, renewal_of, save};
+use super::material::{Wanted, load, remove_certificate, renewal_of, save};
 use super::provider;
 use super::tls::{client_config, roots};
 use super::{Authority, PkiError, Purpose, Renewable, hex};
@@ -46,7 +46,7 @@ impl PeerMaterial {
             group: None,
             names: &names,
         };
-        let member = match load(directory, wanted.file)?.filter(|issued| wanted.is_met_by(issued, now)) {
+        let member = match wanted.stored(directory, now)? {
             Some(issued) => issued,
             None => {
                 let issued = authority.issue(Purpose::Peer, wanted.name, None, &names, now)?;
@@ -69,7 +69,6 @@ impl PeerMaterial {
     /// # Errors
     /// A file cannot be read or written.
     pub fn renew(&self, directory: &Path, name: &str, now: Timestamp) -> Result<Timestamp, PkiError> {
-        forget_rotated(directory, &["peer"])?;
         let next = PeerMaterial::load_or_create(directory, name, now)?;
         let issued = load(directory, "peer")?.ok_or(PkiError::Request)?;
         self.member.replace(&issued)?;

@@ -112,6 +112,39 @@ fn certificates_are_replaced_when_they_no_longer_match() {
 }
 
 #[test]
+fn a_renewal_that_was_interrupted_after_the_key_is_repeated() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let load = || Material::load_or_create(directory.path(), &Identity::privileged(names()), now());
+    let first = load().expect("material");
+    std::fs::write(directory.path().join("apiserver.key"), first.admin.key_pem()).expect("written");
+    let second = load().expect("material");
+    assert_ne!(second.serving.certificate, first.serving.certificate);
+    Renewable::of(&second.serving).expect("the key belongs to the certificate");
+}
+
+#[test]
+fn a_rotation_leaves_each_certificate_until_its_successor_is_written() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| directory.path().join(name);
+    let load = || Material::load_or_create(directory.path(), &Identity::privileged(names()), now());
+    let first = load().expect("material");
+    std::fs::write(path(ROTATE), "").expect("written");
+    for name in ["admin.crt", "scheduler.crt"] {
+        let file = std::fs::File::open(path(name)).expect("a certificate");
+        file.set_modified(std::time::SystemTime::UNIX_EPOCH).expect("dated back");
+    }
+    // The rotation stops at the first of the two.
+    std::fs::create_dir(path("admin.key.new")).expect("created");
+    assert!(matches!(load(), Err(PkiError::File { .. })));
+    for (name, issued) in [("admin.crt", &first.admin), ("scheduler.crt", &first.scheduler)] {
+        assert_eq!(std::fs::read_to_string(path(name)).expect("still there"), issued.certificate_pem());
+    }
+    std::fs::remove_dir(path("admin.key.new")).expect("removed");
+    assert_ne!(load().expect("material").scheduler.certificate, first.scheduler.certificate);
+    assert!(!any_rotated(directory.path()));
+}
+
+#[test]
 fn a_kubeconfig_contains_the_certificates() {
     let material = Material::in_memory(&Identity::privileged(names()), now()).expect("material");
     let text = kubeconfig(&Kubeconfig {
