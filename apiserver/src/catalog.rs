@@ -5,13 +5,14 @@
 //! was current when it came.
 
 mod scale;
+mod subresources;
 mod translation;
 
 use crate::status::GroupResource;
 use bytes::Bytes;
 use kinds::apiextensions::{Objects, Scale};
 use kinds::resource::version_rank;
-use kinds::{Resource, Strategy};
+use kinds::{Gates, Resource, Strategy};
 use schema::{Schema, Tree};
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -19,6 +20,7 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
+use subresources::{READ_WRITE, SUBRESOURCES};
 pub use translation::{Translated, Translation, Translator};
 
 /// Resources that are served in several groups or versions, with the version in which they are stored.
@@ -106,106 +108,6 @@ pub struct Sub {
     /// The verbs, sorted.
     pub verbs: &'static [&'static str],
 }
-
-/// A subresource of a built-in kind with the group and plural of its parent.
-struct Row {
-    group: &'static str,
-    plural: &'static str,
-    sub: Sub,
-}
-
-const fn sub(
-    group: &'static str,
-    plural: &'static str,
-    name: &'static str,
-    kind: (&'static str, &'static str, &'static str),
-    verbs: &'static [&'static str],
-) -> Row {
-    let sub = Sub { name, kind_group: kind.0, kind_version: kind.1, kind: Cow::Borrowed(kind.2), verbs };
-    Row { group, plural, sub }
-}
-
-const READ_WRITE: &[&str] = &["get", "patch", "update"];
-const CONNECT: &[&str] = &["create", "get"];
-const PROXY: &[&str] = &["create", "delete", "get", "patch", "update"];
-
-/// Every subresource of the built-in kinds, sorted by parent and name.
-static SUBRESOURCES: &[Row] = &[
-    sub("", "namespaces", "finalize", ("", "", "Namespace"), &["update"]),
-    sub("", "namespaces", "status", ("", "", "Namespace"), READ_WRITE),
-    sub("", "nodes", "proxy", ("", "", "NodeProxyOptions"), PROXY),
-    sub("", "nodes", "status", ("", "", "Node"), READ_WRITE),
-    sub("", "persistentvolumeclaims", "status", ("", "", "PersistentVolumeClaim"), READ_WRITE),
-    sub("", "persistentvolumes", "status", ("", "", "PersistentVolume"), READ_WRITE),
-    sub("", "pods", "attach", ("", "", "PodAttachOptions"), CONNECT),
-    sub("", "pods", "binding", ("", "", "Binding"), &["create"]),
-    sub("", "pods", "ephemeralcontainers", ("", "", "Pod"), READ_WRITE),
-    sub("", "pods", "eviction", ("policy", "v1", "Eviction"), &["create"]),
-    sub("", "pods", "exec", ("", "", "PodExecOptions"), CONNECT),
-    sub("", "pods", "log", ("", "", "Pod"), &["get"]),
-    sub("", "pods", "portforward", ("", "", "PodPortForwardOptions"), CONNECT),
-    sub("", "pods", "proxy", ("", "", "PodProxyOptions"), PROXY),
-    sub("", "pods", "resize", ("", "", "Pod"), READ_WRITE),
-    sub("", "pods", "status", ("", "", "Pod"), READ_WRITE),
-    sub("", "replicationcontrollers", "scale", ("autoscaling", "v1", "Scale"), READ_WRITE),
-    sub("", "replicationcontrollers", "status", ("", "", "ReplicationController"), READ_WRITE),
-    sub("", "resourcequotas", "status", ("", "", "ResourceQuota"), READ_WRITE),
-    sub("", "serviceaccounts", "token", ("authentication.k8s.io", "v1", "TokenRequest"), &["create"]),
-    sub("", "services", "proxy", ("", "", "ServiceProxyOptions"), PROXY),
-    sub("", "services", "status", ("", "", "Service"), READ_WRITE),
-    sub(
-        "admissionregistration.k8s.io",
-        "validatingadmissionpolicies",
-        "status",
-        ("", "", "ValidatingAdmissionPolicy"),
-        READ_WRITE,
-    ),
-    sub(
-        "apiextensions.k8s.io",
-        "customresourcedefinitions",
-        "status",
-        ("", "", "CustomResourceDefinition"),
-        READ_WRITE,
-    ),
-    sub("apiregistration.k8s.io", "apiservices", "status", ("", "", "APIService"), READ_WRITE),
-    sub("apps", "daemonsets", "status", ("", "", "DaemonSet"), READ_WRITE),
-    sub("apps", "deployments", "scale", ("autoscaling", "v1", "Scale"), READ_WRITE),
-    sub("apps", "deployments", "status", ("", "", "Deployment"), READ_WRITE),
-    sub("apps", "replicasets", "scale", ("autoscaling", "v1", "Scale"), READ_WRITE),
-    sub("apps", "replicasets", "status", ("", "", "ReplicaSet"), READ_WRITE),
-    sub("apps", "statefulsets", "scale", ("autoscaling", "v1", "Scale"), READ_WRITE),
-    sub("apps", "statefulsets", "status", ("", "", "StatefulSet"), READ_WRITE),
-    sub("autoscaling", "horizontalpodautoscalers", "status", ("", "", "HorizontalPodAutoscaler"), READ_WRITE),
-    sub("batch", "cronjobs", "status", ("", "", "CronJob"), READ_WRITE),
-    sub("batch", "jobs", "status", ("", "", "Job"), READ_WRITE),
-    sub(
-        "certificates.k8s.io",
-        "certificatesigningrequests",
-        "approval",
-        ("", "", "CertificateSigningRequest"),
-        READ_WRITE,
-    ),
-    sub(
-        "certificates.k8s.io",
-        "certificatesigningrequests",
-        "status",
-        ("", "", "CertificateSigningRequest"),
-        READ_WRITE,
-    ),
-    sub("flowcontrol.apiserver.k8s.io", "flowschemas", "status", ("", "", "FlowSchema"), READ_WRITE),
-    sub(
-        "flowcontrol.apiserver.k8s.io",
-        "prioritylevelconfigurations",
-        "status",
-        ("", "", "PriorityLevelConfiguration"),
-        READ_WRITE,
-    ),
-    sub("networking.k8s.io", "ingresses", "status", ("", "", "Ingress"), READ_WRITE),
-    sub("networking.k8s.io", "servicecidrs", "status", ("", "", "ServiceCIDR"), READ_WRITE),
-    sub("policy", "poddisruptionbudgets", "status", ("", "", "PodDisruptionBudget"), READ_WRITE),
-    sub("resource.k8s.io", "resourceclaims", "status", ("", "", "ResourceClaim"), READ_WRITE),
-    sub("storage.k8s.io", "volumeattachments", "status", ("", "", "VolumeAttachment"), READ_WRITE),
-];
 
 impl Kind {
     /// A built-in kind; `None` if the tables have no schema for it.
@@ -371,6 +273,8 @@ impl Strategy for Bindings {
 
 /// Everything that is served.
 pub struct Catalog {
+    /// The feature gates, which decide about some kinds and fields.
+    pub gates: Gates,
     kinds: Vec<Arc<Kind>>,
     /// Indexes of kinds, sorted by [`path`].
     index: Vec<usize>,
@@ -380,13 +284,30 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// The built-in kinds.
+    /// The built-in kinds that need no feature gate.
     pub fn built_in() -> Self {
-        let strategies = kinds::all().iter().copied().chain([&Bindings as &dyn Strategy]);
-        Self::new(strategies.filter_map(Kind::built_in).map(Arc::new).collect())
+        Self::new(Vec::new(), Gates::default()).with_gates(Gates::default())
     }
 
-    fn new(kinds: Vec<Arc<Kind>>) -> Self {
+    /// The same catalogue with the built-in kinds of these gates.
+    pub fn with_gates(&self, gates: Gates) -> Self {
+        let strategies = kinds::all().iter().copied().chain([&Bindings as &dyn Strategy]);
+        let served = |strategy: &'static dyn Strategy| {
+            let Resource { group, version, plural, .. } = strategy.resource();
+            let known = self.find(group, version, plural).filter(|known| known.custom.is_none()).cloned();
+            gates.serves(group, version).then(|| known.or_else(|| Kind::built_in(strategy).map(Arc::new)))?
+        };
+        let mut kinds: Vec<Arc<Kind>> = strategies.filter_map(served).collect();
+        let built_in = kinds.len();
+        for kind in self.kinds.iter().filter(|kind| kind.custom.is_some()) {
+            if kinds[..built_in].iter().all(|other| path(&other.resource) != path(&kind.resource)) {
+                kinds.push(kind.clone());
+            }
+        }
+        Self::new(kinds, gates)
+    }
+
+    fn new(kinds: Vec<Arc<Kind>>, gates: Gates) -> Self {
         let mut index: Vec<usize> = (0..kinds.len()).collect();
         index.sort_by_key(|&at| path(&kinds[at].resource));
         let groups: HashSet<(&str, &str)> =
@@ -401,7 +322,7 @@ impl Catalog {
                 version.clone(),
             )
         });
-        Self { kinds, index, groups, documents: Mutex::default() }
+        Self { gates, kinds, index, groups, documents: Mutex::default() }
     }
 
     /// The same catalogue with other custom resources. `changes` contains the new versions of each changed resource by its
@@ -429,7 +350,7 @@ impl Catalog {
             self.find(group, version, plural).is_none_or(|known| known.custom.is_some())
         };
         kinds.extend(changes.into_values().flatten().filter(is_free));
-        Self { documents: Mutex::new(documents), ..Self::new(kinds) }
+        Self { documents: Mutex::new(documents), ..Self::new(kinds, self.gates) }
     }
 
     /// The served resource at a path.
@@ -540,11 +461,14 @@ pub fn priorities(group: &str, version: &str) -> Option<(i64, i64)> {
         "node.k8s.io" => 16300,
         "discovery.k8s.io" | "resource.k8s.io" => 16200,
         "flowcontrol.apiserver.k8s.io" => 16100,
+        "storagemigration.k8s.io" if version == "v1beta1" => 15800,
         _ => return None,
     };
     let of_version = match (group, version) {
         ("", _) => 1,
         ("autoscaling", "v2") => 30,
+        ("scheduling.k8s.io", "v1alpha2") => 2,
+        ("storagemigration.k8s.io", _) => 9,
         ("resource.k8s.io" | "flowcontrol.apiserver.k8s.io", _) => 21,
         _ => 15,
     };

@@ -12,9 +12,10 @@ use schema::Tree;
 pub const NAME: &str = "kontiki-settings";
 
 /// Each setting with its default.
-pub const DEFAULTS: [(&str, &str); 5] = [
+pub const DEFAULTS: [(&str, &str); 6] = [
     ("encrypt-resources", ""),
     ("extend-token-expiration", "true"),
+    ("feature-gates", ""),
     ("history-age", "7d"),
     ("history-size", "1Gi"),
     ("memory-limit", "8Gi"),
@@ -31,6 +32,7 @@ pub(crate) struct Settings {
     pub(crate) encrypted: BTreeSet<String>,
     /// Whether the tokens of pods are valid for a year, for clients that never read them again.
     pub(crate) extends_tokens: bool,
+    pub(crate) gates: kinds::Gates,
     pub(crate) history: Retention,
     /// The size of all objects from which growth is refused.
     pub(crate) memory_bytes_max: usize,
@@ -53,6 +55,7 @@ impl Settings {
         let mut settings = Self {
             encrypted: BTreeSet::new(),
             extends_tokens: false,
+            gates: kinds::Gates::default(),
             history: Retention { age: Duration::ZERO, bytes: 0 },
             memory_bytes_max: 0,
         };
@@ -73,6 +76,7 @@ impl Settings {
             "extend-token-expiration" => {
                 self.extends_tokens = value.parse().map_err(|_| "must be true or false")?
             }
+            "feature-gates" => self.gates = kinds::Gates::parse(value)?,
             "history-age" => {
                 let age = value
                     .parse::<Span>()

@@ -27,7 +27,7 @@ use mvcc::{Revision, View};
 use raft_store::{Seams, Store};
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
@@ -52,6 +52,8 @@ pub(crate) struct State {
     pub(crate) store: Store,
     /// What is served now. A request takes one snapshot with [`State::catalog`] and uses it to its end.
     pub(crate) catalog: ArcSwap<Catalog>,
+    /// Held while the catalogue is replaced.
+    changing_catalog: Mutex<()>,
     /// The revision up to which the catalogue contains the CustomResourceDefinitions.
     pub(crate) defined: watch::Sender<Revision>,
     pub(crate) seams: Seams,
@@ -121,6 +123,7 @@ impl State {
             stopping: CancellationToken::new(),
             bootstrapped: AtomicBool::new(false),
             catalog: ArcSwap::from_pointee(catalog),
+            changing_catalog: Mutex::default(),
             defined: watch::Sender::new(Revision::ZERO),
             answer,
             config,
@@ -136,7 +139,16 @@ impl State {
         let settings = Settings::of(view);
         self.codec.encrypt(settings.encrypted.clone());
         self.store.past().retain(settings.history);
+        if settings.gates != self.catalog().gates {
+            self.change_catalog(|catalog| catalog.with_gates(settings.gates));
+        }
         self.settings.store(Arc::new(settings));
+    }
+
+    /// Replaces the catalogue by one that is derived from it.
+    pub(crate) fn change_catalog(&self, change: impl FnOnce(&Catalog) -> Catalog) {
+        let _one = self.changing_catalog.lock().expect("no panic while the lock is held");
+        self.catalog.store(Arc::new(change(&self.catalog())));
     }
 
     /// Whether objects of this size are close to the memory limit.

@@ -389,13 +389,46 @@ async fn settle(specimen: &Specimen<'_>, namespace: &str) {
     specimen.ask("POST", &path, (JSON, JSON), encoded(&account)).await;
 }
 
+/// Enables all feature gates, and returns an object of each kind behind them. The recordings have none.
+async fn gated(client: &Local) -> [(Collection, Vec<Created>); 3] {
+    let send = async |request: http::request::Builder, body: Body| {
+        let request = request.header("content-type", JSON).body(body).expect("a request");
+        client.clone().oneshot(request).await.expect("never fails").status()
+    };
+    let gates = "GenericWorkload=true,GangScheduling=true,StorageVersionMigrator=true";
+    let settings = json!({"metadata": {"name": "kontiki-settings"}, "data": {"feature-gates": gates}});
+    let path = "/api/v1/namespaces/kube-system/configmaps";
+    assert_eq!(send(Request::post(path), settings.to_string().into()).await, 201);
+    while send(Request::get("/apis/storagemigration.k8s.io/v1beta1"), Body::empty()).await != 200 {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    let policy = json!({"gang": {"minCount": 2}});
+    let templates = json!({"podGroupTemplates": [{"name": "t", "schedulingPolicy": policy}]});
+    [
+        ("scheduling.k8s.io", "v1alpha2", "podgroups", json!({"schedulingPolicy": policy})),
+        ("scheduling.k8s.io", "v1alpha2", "workloads", templates),
+        (
+            "storagemigration.k8s.io",
+            "v1beta1",
+            "storageversionmigrations",
+            json!({"resource": {"resource": "pods"}}),
+        ),
+    ]
+    .map(|(group, version, plural, spec)| {
+        let body = json!({"metadata": {"name": "gated"}, "spec": spec});
+        let collection = Collection { group: group.into(), version: version.into(), plural: plural.into() };
+        (collection, vec![Created { namespace: "default".into(), body }])
+    })
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_supports_every_operation_in_every_encoding() {
     let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
     let api = ApiServer::new(Config::new(Signer::generate()), store.clone());
     api.bootstrap().await;
     let client = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "life/1");
-    let corpus = recorded::created();
+    let mut corpus = recorded::created();
+    corpus.extend(gated(&client).await);
     let mut faults = Vec::new();
     let mut lived = 0;
     let has = |kind: &&dyn Strategy, verb: &str| kind.resource().verbs.iter().any(|known| known == verb);

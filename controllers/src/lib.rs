@@ -23,11 +23,13 @@ mod election;
 mod endpoints;
 mod ephemeral;
 mod garbage;
+mod gated;
 mod hash;
 mod history;
 mod job;
 mod lease;
 mod metrics;
+mod migration;
 mod namespace;
 mod node;
 mod ownership;
@@ -124,11 +126,15 @@ pub enum Controller {
     BootstrapSigner,
     /// Deletes expired bootstrap tokens.
     TokenCleaner,
+    /// Protects PodGroups that have pods, if the server has them.
+    PodGroupProtection,
+    /// Executes StorageVersionMigrations, if the server has them.
+    StorageVersionMigrator,
 }
 
 impl Controller {
     /// All controllers.
-    pub const ALL: [Controller; 29] = [
+    pub const ALL: [Controller; 31] = [
         Controller::Namespace,
         Controller::ServiceAccount,
         Controller::ServiceAccountToken,
@@ -158,6 +164,8 @@ impl Controller {
         Controller::HorizontalPodAutoscaler,
         Controller::BootstrapSigner,
         Controller::TokenCleaner,
+        Controller::PodGroupProtection,
+        Controller::StorageVersionMigrator,
     ];
 }
 
@@ -292,6 +300,7 @@ fn start(
     if wanted(Controller::HorizontalPodAutoscaler) {
         autoscaler::start(&mut starter);
     }
+    start_gated(&mut starter, &pods, &wanted);
     if !options.is_elected {
         let (client, cancel) = (starter.reader.clone(), starter.cancel.clone());
         starter.spawn(Box::pin(lease::keep(client, "kube-controller-manager", options.term, cancel)));
@@ -317,6 +326,17 @@ fn start_accounts(
     if wanted(Controller::RootCa) {
         rootca::start(starter, namespaces, options.root_ca_pem.clone());
     }
+}
+
+fn start_gated(starter: &mut Starter<'_>, pods: &Cache<views::Pod>, wanted: &dyn Fn(Controller) -> bool) {
+    let gated = gated::Gated::default();
+    if wanted(Controller::PodGroupProtection) {
+        protection::start_groups(starter, &gated, pods);
+    }
+    if wanted(Controller::StorageVersionMigrator) {
+        migration::start(starter, &gated);
+    }
+    gated.start(starter);
 }
 
 fn start_nodes(

@@ -64,3 +64,15 @@ pub(crate) static RESOURCE_CLAIMS: Resource =
     Resource::namespaced("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim");
 pub(crate) static CLAIM_TEMPLATES: Resource =
     Resource::namespaced("resource.k8s.io", "v1", "resourceclaimtemplates", "ResourceClaimTemplate");
+pub(crate) static POD_GROUPS: Resource =
+    Resource::namespaced("scheduling.k8s.io", "v1alpha2", "podgroups", "PodGroup");
+pub(crate) static MIGRATIONS: Resource = Resource::cluster(
+    "storagemigration.k8s.io",
+    "v1beta1",
+    "storageversionmigrations",
+    "StorageVersionMigration",
+);
+pub(crate) static API_SERVICES: Resource =
+    Resource::cluster("apiregistration.k8s.io", "v1", "apiservices", "APIService");
+pub(crate) static DEFINITIONS: Resource =
+    Resource::cluster("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition");

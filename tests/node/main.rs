@@ -22,15 +22,20 @@ fn play_projects(name: &str, agents: u8) -> Result<()> {
 }
 
 fn play_in(family: &str, name: &str, hosts: (u8, u8)) -> Result<()> {
+    play_with(name, hosts, std::env::var("PATH")?, family)
+}
+
+fn play_with(name: &str, hosts: (u8, u8), path: String, family: &str) -> Result<()> {
     if let Some(reason) = Local::unfit() {
         eprintln!("SKIPPED: {reason}");
         return Ok(());
     }
     let (here, work) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("node"), tempfile::tempdir()?);
-    let local = Local::create_hosts_with(name, hosts, vec![("KONTIKI_IP_FAMILY", family.to_owned())])?;
+    let environment = vec![("KONTIKI_IP_FAMILY", family.to_owned()), ("PATH", path.clone())];
+    let local = Local::create_hosts_with(name, hosts, environment)?;
     let status = Command::new("bash")
         .args(["-c", r#". "$HERE/prelude.sh"; . "$HERE/$0.sh""#, name])
-        .env("PATH", format!("{}:{}", kubectl("1.36", work.path())?.display(), std::env::var("PATH")?))
+        .env("PATH", format!("{}:{path}", kubectl("1.36", work.path())?.display()))
         .envs([
             ("HERE", here),
             ("CACHE", cache()?),
@@ -48,6 +53,15 @@ fn play_in(family: &str, name: &str, hosts: (u8, u8)) -> Result<()> {
 #[test]
 fn volumes_of_a_driver_are_attached_staged_published_expanded_and_released() -> Result<()> {
     play("storage", 1)
+}
+
+#[test]
+fn pods_have_their_own_users_on_containerd_2() -> Result<()> {
+    let Ok(folder) = std::env::var("CONTAINERD") else {
+        eprintln!("SKIPPED: CONTAINERD is not set");
+        return Ok(());
+    };
+    play_with("users", (1, 0), format!("{folder}:{}", std::env::var("PATH")?), "ipv4")
 }
 
 #[test]

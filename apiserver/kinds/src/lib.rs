@@ -10,6 +10,7 @@ pub(crate) mod conditions;
 pub mod deletion;
 mod domain_path;
 pub mod field;
+pub mod gates;
 pub mod meta;
 pub mod names;
 pub mod network;
@@ -47,6 +48,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 pub use columns::Column;
+pub use gates::Gates;
 pub use resource::{Resource, Subresource};
 
 /// An object, from decode to encode.

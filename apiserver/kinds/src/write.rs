@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::field::Error;
 use crate::names::path_segment_rule;
 use crate::tree::{at, carry_over, remove, set, str_at};
-use crate::{Strategy, Subresource, meta};
+use crate::{Gates, Strategy, Subresource, meta};
 
 /// Sets the object's namespace to that of the request's URL (`""` for none), or returns the error text when
 /// the object names a different one.
@@ -29,10 +29,11 @@ pub fn match_namespace(obj: &mut Value, requested: &str) -> Result<(), String> {
 }
 
 /// Prepares a decoded object for validation as a new object.
-pub fn prepare_create(strategy: &dyn Strategy, obj: &mut Value) {
+pub fn prepare_create(strategy: &dyn Strategy, gates: Gates, obj: &mut Value) {
     for name in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
         remove(obj, &format!("metadata.{name}"));
     }
+    gates.apply(strategy.resource(), obj, None);
     strategy.prepare_create(obj);
 }
 
@@ -50,8 +51,9 @@ pub fn validate_create(strategy: &dyn Strategy, obj: &Value) -> Vec<Error> {
 /// may set is taken from `old`.
 ///
 /// A resourceVersion or uid in `new` is kept; a missing one is taken from `old`.
-pub fn prepare_update(strategy: &dyn Strategy, sub: Subresource, new: &mut Value, old: &Value) {
+pub fn prepare_update(strategy: &dyn Strategy, gates: Gates, sub: Subresource, new: &mut Value, old: &Value) {
     carry_over(new, old, "metadata.generation");
+    gates.apply(strategy.resource(), new, Some(old));
     strategy.prepare_update(sub, new, old);
 
     for name in ["uid", "resourceVersion"] {

@@ -81,12 +81,12 @@ fn run(
     }
     let errors = match old {
         None => {
-            write::prepare_create(strategy, object);
+            write::prepare_create(strategy, kinds::Gates::default(), object);
             strategy.stamp(sub, object, None, NOW);
             write::validate_create(strategy, object)
         }
         Some(old) => {
-            write::prepare_update(strategy, sub, object, old);
+            write::prepare_update(strategy, kinds::Gates::default(), sub, object, old);
             strategy.stamp(sub, object, Some(old), NOW);
             write::validate_update(strategy, sub, object, old)
         }

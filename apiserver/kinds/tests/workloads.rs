@@ -98,11 +98,11 @@ fn run(
             for (name, value) in [("uid", UID), ("creationTimestamp", NOW), ("resourceVersion", "7")] {
                 tree::set(object, &format!("metadata.{name}"), value);
             }
-            write::prepare_create(strategy, object);
+            write::prepare_create(strategy, kinds::Gates::default(), object);
             write::validate_create(strategy, object)
         }
         Some(old) => {
-            write::prepare_update(strategy, sub, object, old);
+            write::prepare_update(strategy, kinds::Gates::default(), sub, object, old);
             write::validate_update(strategy, sub, object, old)
         }
     };

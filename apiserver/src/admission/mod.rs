@@ -34,6 +34,7 @@ mod limit_ranger;
 mod namespace_lifecycle;
 mod node_restriction;
 mod options;
+mod pod_group;
 mod pod_resize;
 mod pod_security;
 mod policy;
@@ -323,6 +324,7 @@ pub(crate) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
     priority::validate(review, object)?;
     claim_resize::validate(review, object, old)?;
     runtime_class::validate(review, object)?;
+    pod_group::validate(review, object)?;
     pod_resize::validate(review, object, old)?;
     certificates::validate(review, object, old)?;
     role_escalation::validate(review, object, old)?;

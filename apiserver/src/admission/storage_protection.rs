@@ -1,4 +1,4 @@
-//! Adds a finalizer to volumes, claims and attributes classes. A controller
+//! Adds a finalizer to volumes, claims, attributes classes and pod groups. A controller
 //! removes it when they are not in use.
 
 use super::{Operation, Review};
@@ -15,6 +15,7 @@ pub(super) fn mutate(review: &Review<'_>, object: &mut Tree) {
         ("", "persistentvolumes") => "kubernetes.io/pv-protection",
         ("", "persistentvolumeclaims") => "kubernetes.io/pvc-protection",
         ("storage.k8s.io", "volumeattributesclasses") => "kubernetes.io/vac-protection",
+        ("scheduling.k8s.io", "podgroups") => kinds::scheduling::pod_group::FINALIZER,
         _ => return,
     };
     let mut finalizers = tree::list_at(object, "metadata.finalizers").to_vec();

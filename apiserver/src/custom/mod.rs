@@ -64,7 +64,7 @@ fn load(server: &Arc<State>, mut definitions: Definitions) -> Definitions {
 fn publish(server: &State, definitions: &mut Definitions, revision: Revision) {
     let changes = definitions.take_changes();
     if !changes.is_empty() {
-        server.catalog.store(Arc::new(server.catalog().with_custom(changes)));
+        server.change_catalog(|catalog| catalog.with_custom(changes));
     }
     server.defined.send_replace(revision);
 }

@@ -287,3 +287,24 @@ async fn validation_rules_apply_to_writes_and_spare_what_an_update_keeps() {
     assert_eq!(server.patch(&name, json!({"spec": {"size": 3}})).await.0, 422);
     assert_eq!(server.patch(&name, json!({"spec": {"size": 2}})).await.0, 200);
 }
+
+#[tokio::test]
+async fn an_update_without_a_change_stores_an_object_in_a_new_storage_version() {
+    let server = Server::start().await;
+    server.define(widgets()).await;
+    let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {"size": 3}});
+    let created = server.ask("POST", WIDGETS, widget).await.1["metadata"].take();
+    let touch = async || server.patch(&format!("{WIDGETS}/a"), json!({})).await.1["metadata"].take();
+    assert_eq!(touch().await, created);
+
+    let old = widgets()["spec"]["versions"][0].take();
+    let mut versions = json!([old, old]);
+    (versions[0]["storage"], versions[1]["name"]) = (json!(false), json!("v2"));
+    server
+        .patch(&format!("{DEFINITIONS}/widgets.example.com"), json!({"spec": {"versions": versions}}))
+        .await;
+    let migrated = touch().await;
+    assert_ne!(migrated["resourceVersion"], created["resourceVersion"]);
+    assert_eq!(migrated["generation"], 1);
+    assert_eq!(touch().await, migrated);
+}

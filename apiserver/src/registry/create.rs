@@ -142,7 +142,7 @@ async fn attempt(
     let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
     admission::mutate(&mut review, &mut tree, None)?;
     identity.give(context, &mut tree);
-    write::prepare_create(&*kind.strategy, &mut tree);
+    write::prepare_create(&*kind.strategy, context.catalog.gates, &mut tree);
     if !context.empties.had_labels() {
         kind.strategy.inherit_labels(&mut tree);
     }

@@ -35,7 +35,7 @@ pub(crate) async fn serve(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> 
     if !is_new_object {
         registry::record_creator(context, kind, &options, &mut review);
     }
-    write::prepare_create(&*kind.strategy, &mut review);
+    write::prepare_create(&*kind.strategy, context.catalog.gates, &mut review);
     let errors = kind.strategy.validate(&review);
     if !errors.is_empty() {
         let (word, group) = kind.strategy.error_kind();

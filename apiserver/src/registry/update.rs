@@ -242,7 +242,7 @@ impl Update<'_> {
         let (operation, dry_run) = (Operation::Update, self.options.dry_run);
         let mut review = Review::new(context, kind, self.sub, operation, view, dry_run, effects);
         admission::mutate(&mut review, &mut wanted, Some(&self.old))?;
-        write::prepare_update(&*kind.strategy, self.sub, &mut wanted, &self.old);
+        write::prepare_update(&*kind.strategy, context.catalog.gates, self.sub, &mut wanted, &self.old);
         let now = crate::clock::seconds(context.now);
         kind.strategy.stamp(self.sub, &mut wanted, Some(&self.old), &now);
         admission::allocate(&mut review, &mut wanted, Some(&self.old))?;
@@ -309,7 +309,10 @@ impl Update<'_> {
         if self.finishes(&wanted) {
             return self.finish(key, wanted, effects).await;
         }
-        if wanted == self.old {
+        // Clients migrate objects to a new storage version with updates that change nothing.
+        let is_outdated =
+            self.kind.custom.is_some() && self.entry.object.version != self.kind.stored.api_version;
+        if wanted == self.old && !is_outdated {
             return Ok(Outcome::Written(Written::Updated(self.entry.clone())));
         }
         let object = conversion::object(&self.context.server, self.kind, key.clone(), &wanted).await?;

@@ -1,7 +1,7 @@
 //! Objects of one pinned view of the store, as trees. Implements the lookups
 //! that the rules of the access crate need.
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Kind};
 use crate::storage::codec::Codec;
 use access::tokens::kept::SecretObjects;
 use access::tokens::{BoundObjects, Stored, request::Bindable};
@@ -25,7 +25,11 @@ impl Objects<'_> {
 
     /// An object of any group with its resourceVersion.
     pub(crate) fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Tree> {
-        let kind = self.catalog.find(group, "v1", plural)?;
+        self.of_kind(self.catalog.find(group, "v1", plural)?, namespace, name)
+    }
+
+    /// An object of any version with its resourceVersion.
+    pub(crate) fn of_kind(&self, kind: &Kind, namespace: &str, name: &str) -> Option<Tree> {
         let entry = self.view.find(&kind.stored_as, namespace, name)?;
         self.codec.tree(kind, entry, entry.revision).ok()
     }

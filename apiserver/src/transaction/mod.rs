@@ -50,6 +50,8 @@ enum Item {
     Create(Tree),
     Update(Tree),
     Delete(Tree),
+    /// The Binding of a pod.
+    Bind(Tree),
 }
 
 /// An item with its place in the API.
@@ -138,7 +140,11 @@ fn report(steps: &[Step<'_>], staging: &Staging, written: &[Arc<Entry>], last: O
 
 impl Item {
     fn object(&self) -> &Tree {
-        let (Self::Apply(object) | Self::Create(object) | Self::Update(object) | Self::Delete(object)) = self;
+        let (Self::Apply(object)
+        | Self::Create(object)
+        | Self::Update(object)
+        | Self::Delete(object)
+        | Self::Bind(object)) = self;
         object
     }
 }
@@ -150,6 +156,11 @@ impl<'a> Step<'a> {
         if [version, word, name].contains(&"") {
             return Err("needs apiVersion, kind and metadata.name".to_owned());
         }
+        let word = match item {
+            Item::Bind(_) if word != "Binding" => return Err(format!("is a {word}, but must be a Binding")),
+            Item::Bind(_) => "Pod",
+            _ => word,
+        };
         let kind = context.catalog.of_object(version, word).filter(|kind| kind.is_stored()).ok_or_else(|| {
             format!("is a {word} of {version}, which this cluster does not store; its definition has to exist before")
         })?;
@@ -218,6 +229,7 @@ impl<'a> Step<'a> {
             }
             Item::Create(_) => (Method::POST, format!("{path}?{options}"), object.to_string()),
             Item::Update(_) => (Method::PUT, format!("{one}?{options}"), object.to_string()),
+            Item::Bind(_) => (Method::POST, format!("{one}/binding?{options}"), object.to_string()),
             Item::Delete(_) => {
                 let (uid, version) = (&object["metadata"]["uid"], &object["metadata"]["resourceVersion"]);
                 let preconditions = json!({"uid": uid, "resourceVersion": version});

@@ -2,17 +2,24 @@
 
 use crate::settings;
 use crate::state::State;
+use crate::upkeep::bootstrap::ensure;
+use kinds::Gates;
 use mvcc::Interest;
 use raft_store::WatchEnd;
 use std::sync::Arc;
 
 /// Runs until the server stops.
 pub(crate) async fn run(server: Arc<State>) {
+    let mut prepared = Gates::default();
     loop {
         let view = server.store.view();
         server.apply_settings(&view);
         let watcher = server.store.watch(Interest::Object(settings::key()), view.revision());
         drop(view);
+        let gates = server.catalog().gates;
+        if std::mem::replace(&mut prepared, gates) != gates {
+            tokio::spawn(prepare(server.clone(), gates));
+        }
         let Ok(mut watcher) = watcher else { continue };
         if matches!(
             server.stopping.run_until_cancelled(watcher.next()).await,
@@ -21,4 +28,14 @@ pub(crate) async fn run(server: Arc<State>) {
             return;
         }
     }
+}
+
+/// Creates the roles of the enabled gates, and has the APIServices follow the catalogue. Controllers wait for the latter.
+async fn prepare(server: Arc<State>, gates: Gates) {
+    let groups = gates.pod_groups.then(access::bootstrap::pod_group_objects);
+    let migrations = gates.migrations.then(access::bootstrap::migration_objects);
+    for object in groups.into_iter().chain(migrations).flatten() {
+        ensure(&server, object).await;
+    }
+    server.defined.send_modify(|_| {});
 }

@@ -1,5 +1,6 @@
-//! What this server offers beyond upstream's API: transactions, the history, the memory limit and traces.
+//! What this server offers beyond upstream's API: transactions, gates that change at run time, the history, the memory limit and traces.
 
+mod gates;
 mod history;
 mod limit;
 #[allow(dead_code, reason = "these tests call no webhook over TLS")]

@@ -148,3 +148,34 @@ async fn concurrent_transactions_are_serializable() {
     let accounts = must(&admin, 200, "GET", MAPS, NONE).await;
     assert_eq!(column(&accounts["items"], "/data/value"), json!(["130", "90", "90", "90"]));
 }
+
+#[tokio::test]
+async fn pods_are_bound_together_by_a_user_who_may_bind_them() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    let (api, admin) = server().await;
+    must(
+        &admin,
+        201,
+        "POST",
+        "/api/v1/namespaces/default/serviceaccounts",
+        &object("ServiceAccount", "default"),
+    )
+    .await;
+    for name in ["a", "b"] {
+        let pod = json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+        must(&admin, 201, "POST", PODS, &pod).await;
+    }
+    let bind = |names: [&str; 2]| {
+        let binding = |name| json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": name}, "target": {"name": "n"}});
+        json!({"items": names.map(|name| json!({"bind": binding(name)}))})
+    };
+    let nodes = async || column(&must(&admin, 200, "GET", PODS, NONE).await["items"], "/spec/nodeName");
+    let other = limited(&api, &admin, &["get"]).await;
+    assert_says(&must(&other, 403, "POST", TRANSACTIONS, &bind(["a", "b"])).await, "pods/binding");
+    must(&admin, 404, "POST", TRANSACTIONS, &bind(["a", "absent"])).await;
+    let wrong = json!({"items": [{"bind": object("Pod", "a")}]});
+    assert_says(&must(&admin, 400, "POST", TRANSACTIONS, &wrong).await, "is a Pod, but must be a Binding");
+    assert_eq!(nodes().await, json!([null, null]));
+    must(&admin, 200, "POST", TRANSACTIONS, &bind(["a", "b"])).await;
+    assert_eq!(nodes().await, json!(["n", "n"]));
+}

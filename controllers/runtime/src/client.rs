@@ -125,6 +125,11 @@ impl Client {
         decode(&self.text(request("GET", path, None, Vec::new())).await?)
     }
 
+    /// Sends a document to a path that is no resource.
+    pub fn post_path(&self, path: &str, document: &Value) -> Answer<'_, ()> {
+        self.done(request("POST", path, None, encode(document)))
+    }
+
     /// Lists a collection.
     pub async fn list<T: DeserializeOwned>(
         &self,

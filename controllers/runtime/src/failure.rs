@@ -50,6 +50,11 @@ pub fn is_invalid(error: &Error) -> bool {
     has_reason(error, "Invalid")
 }
 
+/// The server refused the content of a request, and would do so again.
+pub fn is_refusal(error: &Error) -> bool {
+    status(error).is_some_and(|status| matches!(status.code, 400 | 403 | 422))
+}
+
 /// The server no longer has the history from the requested position on.
 pub fn is_expired(error: &Error) -> bool {
     status(error).is_some_and(|status| status.code == 410)

@@ -1,4 +1,4 @@
-//! Protects volumes, claims and volume attributes classes in use from deletion. Each has a finalizer, which
+//! Protects volumes, claims, volume attributes classes and pod groups in use from deletion. Each has a finalizer, which
 //! is removed when the object is being deleted and no longer used.
 
 mod plan;
@@ -10,6 +10,7 @@ use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Resource, Source, View
 use serde_json::Value;
 
 use self::plan::Need;
+use crate::gated::Gated;
 use crate::views::{Named, Pod, Whole};
 use crate::{Starter, resources};
 
@@ -80,6 +81,23 @@ fn start_classes(starter: &mut Starter<'_>, storage: &Storage) {
     starter.work(Arc::new(Classes { protection, storage: storage.clone() }), queue, 1, ready);
 }
 
+pub(crate) fn start_groups(starter: &mut Starter<'_>, gated: &Gated, pods: &Cache<Pod>) {
+    let (queue, groups) = (Queue::new(), Cache::<Object>::new());
+    let finalizer = kinds::scheduling::pod_group::FINALIZER;
+    queue_on_change(&groups, &queue, finalizer);
+    let touched = queue.clone();
+    pods.on_change(move |change| {
+        let (pod, has_ended) = (change.latest(), change.new.is_none_or(|new| new.terminal()));
+        if let Some(group) = pod.spec.scheduling_group.as_ref().filter(|_| has_ended) {
+            touched.add(group.key(&pod.metadata));
+        }
+    });
+    gated.follow(starter, &groups, &resources::POD_GROUPS);
+    let client = starter.client("podgroup-protection-controller");
+    let protection = Protection { client, resource: &resources::POD_GROUPS, finalizer, objects: groups };
+    starter.work(Arc::new(Groups(protection)), queue, 1, Vec::new());
+}
+
 fn queue_on_change(objects: &Cache<Object>, queue: &Queue, finalizer: &'static str) {
     let queue = queue.clone();
     objects.on_change(move |change| {
@@ -140,6 +158,25 @@ impl Reconcile for Claims {
             return Ok(Next::Change);
         }
         self.0.release(key, &claim).await
+    }
+}
+
+struct Groups(Protection);
+
+impl Reconcile for Groups {
+    fn name(&self) -> &'static str {
+        "podgroup-protection"
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        let Some(group) = self.0.candidate(key).await? else { return Ok(Next::Change) };
+        let pods: List<Pod> = self.0.client.list(&resources::PODS, &key.namespace, &[]).await?;
+        let is_member =
+            |pod: &Pod| pod.spec.scheduling_group.as_ref().is_some_and(|own| own.key(&pod.metadata) == *key);
+        if pods.items.iter().any(|pod| is_member(pod) && !pod.terminal()) {
+            return Ok(Next::Change);
+        }
+        self.0.release(key, &group).await
     }
 }
 

@@ -14,11 +14,13 @@ use crate::resources;
 
 impl Scheduler {
     pub(super) async fn evict_all(&self, preemptor: &Pod, victims: &Victims) -> Result<(), kube::Error> {
-        // Pods of a lower priority that were nominated for the node look for another one.
+        // Pods of a lower priority that were nominated for the node look for another one, unless they belong to the same gang.
         let displaced: Vec<Arc<Pod>> = {
             let mut state = self.lock();
             let nominated = state.snapshot.nominated(&victims.node);
             let lower = nominated.filter(|other| other.pod.spec.priority < preemptor.spec.priority);
+            let group = preemptor.group();
+            let lower = lower.filter(|other| group.is_none() || other.pod.group() != group);
             let displaced: Vec<Arc<Pod>> = lower.map(|other| Arc::clone(&other.pod)).collect();
             displaced.iter().for_each(|pod| state.snapshot.nominate(pod, ""));
             displaced

@@ -147,8 +147,7 @@ impl Scheduler {
             "metadata": { "name": name, "namespace": namespace, "uid": pod.metadata.uid },
             "target": { "kind": "Node", "name": node },
         });
-        let bound = self.client.create(&resources::PODS, (namespace, name, "binding"), &binding).await;
-        bound.map(drop).map_err(|error| {
+        self.batches.bind(binding).await.map_err(|error| {
             (!failure::is_not_found(&error))
                 .then(|| format!("running Bind plugin \"DefaultBinder\": {}", failure::message(&error)))
         })

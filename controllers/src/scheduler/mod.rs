@@ -6,6 +6,7 @@
 
 mod affinity;
 mod attempt;
+mod batch;
 mod binding;
 mod config;
 mod cycle;
@@ -14,6 +15,8 @@ mod evict;
 mod execute;
 mod extender;
 mod filter;
+mod gang;
+mod groups;
 mod memo;
 mod plugin;
 mod preempt;
@@ -72,6 +75,7 @@ struct State {
     pending: Pending,
     /// Uids of pods that have been assigned, while the cache still has them without a node.
     assumed: BTreeSet<String>,
+    groups: groups::Groups,
     decisions: u64,
     memo: Memo,
     /// The snapshot has the ResourceClaims up to this position in the history of the server.
@@ -87,7 +91,10 @@ struct Scheduler {
     changed: Notify,
     /// Changed with each claim.
     claims_changed: watch::Sender<()>,
+    /// Notified when a pod names a PodGroup. Only then the server must have them.
+    has_groups: Arc<Notify>,
     bindings: Arc<Semaphore>,
+    batches: batch::Batches,
     metrics: Metrics,
 }
 
@@ -143,6 +150,9 @@ fn start(
         changed: Notify::new(),
         claims_changed: watch::Sender::new(()),
         bindings: Arc::new(Semaphore::new(BINDINGS_MAX)),
+        has_groups: Arc::default(),
+        // A scheduler in a process of its own may have any API server.
+        batches: batch::Batches::start(client.clone(), !config.is_elected),
         metrics,
     });
     let (mut tasks, synced) = watches::start(&scheduler, &client, &cancel);
@@ -191,10 +201,15 @@ impl Scheduler {
                 state.assumed.remove(uid);
                 state.snapshot.nominate(old, "");
                 state.remove_placed(uid, now);
+                old.group().inspect(|group| state.groups.remove(group, old));
             }
         }
         if let Some(new) = change.new.filter(|new| !new.terminal()) {
             let uid = &new.metadata.uid;
+            if let Some(group) = new.group() {
+                state.groups.add(group, new);
+                self.has_groups.notify_one();
+            }
             if !new.spec.node_name.is_empty() {
                 state.pending.remove(uid);
                 state.assumed.remove(uid);
@@ -238,6 +253,10 @@ impl Scheduler {
         loop {
             match self.next() {
                 Some((pod, attempt)) => {
+                    if let Some(group) = pod.group() {
+                        Box::pin(self.schedule_group(group, (pod, attempt))).await;
+                        continue;
+                    }
                     let advice = self.advice(&pod, &attempt).await;
                     if let Some(decision) = self.decide(&pod, &attempt, advice) {
                         self.execute(pod, decision, attempt).await;
@@ -252,7 +271,10 @@ impl Scheduler {
         let mut state = self.lock();
         let next = state.pending.next(runtime::clock::now());
         self.metrics.scheduling().set_waiting(state.pending.waiting());
-        let pod = next?;
+        self.attempt(&mut state, next?)
+    }
+
+    fn attempt(&self, state: &mut State, pod: Arc<Pod>) -> Option<(Arc<Pod>, Try)> {
         let (queued, attempts) = state.pending.history(&pod.metadata.uid)?;
         state.decisions = state.decisions.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let tie = usize::try_from(state.decisions >> 33).expect("31 bits fit");
@@ -282,13 +304,24 @@ impl Scheduler {
         advice: Result<Option<Advice>, String>,
     ) -> Option<Decision> {
         let state = &mut *self.lock();
+        let decision = self.choose(state, pod, attempt, advice)?;
+        state.assume(pod, &decision, runtime::clock::now());
+        Some(decision)
+    }
+
+    fn choose(
+        &self,
+        state: &mut State,
+        pod: &Arc<Pod>,
+        attempt: &Try,
+        advice: Result<Option<Advice>, String>,
+    ) -> Option<Decision> {
         state.pending.history(&pod.metadata.uid)?;
         let decision = advice.map_or_else(Decision::Failed, |advice| {
             let class = state.memo.class(pod, &attempt.profile, &state.snapshot);
             schedule(pod, class, &state.snapshot, advice.as_ref(), attempt.tie)
         });
         self.metrics.scheduling().decided(attempt.began.elapsed());
-        state.assume(pod, &decision, runtime::clock::now());
         Some(decision)
     }
 
@@ -320,14 +353,19 @@ impl State {
         }
     }
 
+    /// Counts a pod on its node, with its volumes and devices.
+    fn place(&mut self, pod: &Arc<Pod>, Assignment { node, volumes, devices }: &Assignment) {
+        self.snapshot.nominate(pod, "");
+        self.snapshot.place(Arc::clone(pod), node);
+        self.snapshot.storage.reserve(volumes);
+        devices.iter().for_each(|reservation| reservation.hold(&mut self.snapshot.devices));
+    }
+
     /// Acts on a decision before the server knows about it.
     fn assume(&mut self, pod: &Arc<Pod>, decision: &Decision, now: Timestamp) {
         match decision {
-            Decision::Node(Assignment { node, volumes, devices }) => {
-                self.snapshot.nominate(pod, "");
-                self.snapshot.place(Arc::clone(pod), node);
-                self.snapshot.storage.reserve(volumes);
-                devices.iter().for_each(|reservation| reservation.hold(&mut self.snapshot.devices));
+            Decision::Node(assignment) => {
+                self.place(pod, assignment);
                 self.assumed.insert(pod.metadata.uid.clone());
                 // Affinity to this pod may help others before the cache has its binding.
                 self.pending.on_event(ClusterEvent::PodPlaced, now);

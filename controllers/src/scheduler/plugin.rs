@@ -25,6 +25,7 @@ pub(crate) enum Plugin {
     DefaultPreemption,
     NodeDeclaredFeatures,
     SchedulingGates,
+    GangScheduling,
     PrioritySort,
     DefaultBinder,
     /// Stands for all extenders.

@@ -221,14 +221,24 @@ impl Pending {
         {
             self.change(&uid, |entry| entry.place = Place::Active);
         }
-        let Backoff { first, max } = self.backoff;
         let (_, _, uid) = self.active.first().cloned()?;
-        self.change(&uid, |entry| {
+        self.begin(&uid, now)
+    }
+
+    /// Takes a pod to schedule it, wherever it is.
+    pub(crate) fn begin(&mut self, uid: &str, now: Timestamp) -> Option<Arc<Pod>> {
+        let Backoff { first, max } = self.backoff;
+        self.change(uid, |entry| {
             entry.place = Place::Trying { changed: false };
             entry.attempts += 1;
             entry.rested = now + (first * (1 << (entry.attempts - 1).min(20))).min(max);
         });
-        self.entries.get(&uid).map(|entry| Arc::clone(&entry.pod))
+        self.entries.get(uid).map(|entry| Arc::clone(&entry.pod))
+    }
+
+    /// Retries one pod.
+    pub(crate) fn retry(&mut self, uid: &str, now: Timestamp) {
+        self.change(uid, |entry| entry.retry(now));
     }
 
     /// Returns a pod for which no node is suitable.

@@ -375,6 +375,11 @@ impl Snapshot {
         true
     }
 
+    /// A pod that is counted on a node.
+    pub(crate) fn placed(&self, uid: &str) -> Option<&Placed> {
+        self.states[self.slots[self.placed.get(uid)?]].pods.get(uid)
+    }
+
     /// Stops counting a pod, and returns the name of its node.
     pub(crate) fn unplace(&mut self, uid: &str) -> Option<String> {
         let node = self.placed.remove(uid)?;

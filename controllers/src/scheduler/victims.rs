@@ -17,6 +17,11 @@ pub(crate) struct Victims {
 }
 
 impl Victims {
+    /// For a pod that fits a node as it is, and is nominated for it while others of its gang make room.
+    pub(crate) fn none(node: &str) -> Victims {
+        Victims { node: node.to_owned(), pods: Vec::new(), violations: 0 }
+    }
+
     /// Order of the candidates. The best one is the smallest.
     pub(crate) fn cost(&self) -> (usize, i32, i64, usize, Reverse<Option<Timestamp>>) {
         let highest = self.pods.first().map_or(0, |pod| pod.spec.priority);

@@ -42,6 +42,7 @@ pub(crate) struct PodSpec {
     #[serde(deserialize_with = "runtime::exact")]
     pub(crate) volumes: Vec<Volume>,
     pub(crate) resource_claims: Vec<DeviceClaim>,
+    pub(crate) scheduling_group: Option<Box<pod::SchedulingGroup>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
@@ -204,6 +205,11 @@ impl SpreadConstraint {
 }
 
 impl Pod {
+    /// The key of the pod's PodGroup.
+    pub(crate) fn group(&self) -> Option<Key> {
+        self.spec.scheduling_group.as_ref().map(|group| group.key(&self.metadata))
+    }
+
     /// Whether filters and scores treat two waiting pods equally, apart from their volumes and devices.
     pub(crate) fn is_like(&self, other: &Pod) -> bool {
         // A new field does not compile until it is compared or left out here.
@@ -222,6 +228,7 @@ impl Pod {
                 node_name,
                 preemption_policy: _,
                 scheduling_gates: _,
+                scheduling_group: _,
                 volumes: _,
                 resource_claims: _,
             } = &pod.spec;

@@ -63,6 +63,7 @@ pub(super) fn start(scheduler: &Arc<Scheduler>, client: &Client, cancel: &Cancel
             .set_service(key, service.map(|service| service.spec.selector.clone()).unwrap_or_default());
     });
     all.devices();
+    all.groups();
     all.follow(&scheduler.pods, &resources::PODS);
     all.follow(&nodes, &resources::NODES);
     all.started
@@ -82,6 +83,13 @@ impl Watches<'_> {
         resource: &'static Resource,
         put: impl Fn(&mut State, Key, Option<Arc<T>>) + Send + Sync + 'static,
     ) {
+        self.follow(&self.cache(put), resource);
+    }
+
+    fn cache<T: Object>(
+        &self,
+        put: impl Fn(&mut State, Key, Option<Arc<T>>) + Send + Sync + 'static,
+    ) -> Cache<T> {
         let cache = Cache::<T>::new();
         let scheduler = Arc::downgrade(self.scheduler);
         cache.on_change(move |change| {
@@ -91,7 +99,25 @@ impl Watches<'_> {
                 scheduler.changed.notify_one();
             }
         });
-        self.follow(&cache, resource);
+        cache
+    }
+
+    /// PodGroups need a feature gate, so they are followed from the first pod on that names one.
+    fn groups(&mut self) {
+        let cache = self.cache::<storage::Object>(|state, key, group| {
+            let Some(group) = group else { return drop(state.groups.objects.remove(&key)) };
+            let uid = group.metadata.uid.clone();
+            if state.groups.objects.insert(key.clone(), group).is_none_or(|old| old.metadata.uid != uid) {
+                state.groups.members(&key).for_each(|uid| state.pending.retry(uid, runtime::clock::now()));
+            }
+        });
+        let (wanted, cancel) = (Arc::clone(&self.scheduler.has_groups), self.cancel.clone());
+        let follow = cache.follow(self.client.clone(), Source::all(&resources::POD_GROUPS), cancel.clone());
+        self.started.0.push(tokio::spawn(async move {
+            if cancel.run_until_cancelled(wanted.notified()).await.is_some() {
+                follow.await;
+            }
+        }));
     }
 
     fn devices(&mut self) {

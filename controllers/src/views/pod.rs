@@ -40,6 +40,20 @@ pub(crate) struct PodSpec {
     #[serde(deserialize_with = "claimed")]
     pub(crate) volumes: Box<[Claimed]>,
     pub(crate) resource_claims: Box<[DeviceClaim]>,
+    pub(crate) scheduling_group: Option<Box<SchedulingGroup>>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct SchedulingGroup {
+    pod_group_name: String,
+}
+
+impl SchedulingGroup {
+    /// The key of the PodGroup of a pod.
+    pub(crate) fn key(&self, pod: &Metadata) -> runtime::Key {
+        runtime::Key::new(pod.namespace.clone(), self.pod_group_name.clone())
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -63,7 +63,7 @@ fn replace(kind: Kind, stored: &Tree, mut new: Tree) {
     complete(kind, &mut new);
     for sub in [kinds::Subresource::None, kinds::Subresource::Status] {
         let mut new = new.clone();
-        kinds::write::prepare_update(kind.strategy, sub, &mut new, stored);
+        kinds::write::prepare_update(kind.strategy, kinds::Gates::default(), sub, &mut new, stored);
         kinds::write::validate_update(kind.strategy, sub, &new, stored);
         kind.strategy.warnings(&new, Some(stored));
         write(kind, &new);

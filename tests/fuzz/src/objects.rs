@@ -81,7 +81,13 @@ pub fn update(data: &[u8]) {
     let Some(old) = object(kind, old).and_then(|old| create(kind, old)) else { return };
     unchanged(kind, &old);
     if let Some(mut new) = object(kind, new) {
-        kinds::write::prepare_update(kind.strategy, kinds::Subresource::None, &mut new, &old);
+        kinds::write::prepare_update(
+            kind.strategy,
+            kinds::Gates::default(),
+            kinds::Subresource::None,
+            &mut new,
+            &old,
+        );
         let errors = kinds::write::validate_update(kind.strategy, kinds::Subresource::None, &new, &old);
         kind.strategy.warnings(&new, Some(&old));
         if errors.is_empty() {
@@ -93,7 +99,13 @@ pub fn update(data: &[u8]) {
 /// Checks that an object can be replaced by itself.
 fn unchanged(kind: Kind, tree: &Tree) {
     let mut new = tree.clone();
-    kinds::write::prepare_update(kind.strategy, kinds::Subresource::None, &mut new, tree);
+    kinds::write::prepare_update(
+        kind.strategy,
+        kinds::Gates::default(),
+        kinds::Subresource::None,
+        &mut new,
+        tree,
+    );
     assert_eq!(&new, tree, "an update that changes nothing");
     let errors = kinds::write::validate_update(kind.strategy, kinds::Subresource::None, &new, tree);
     // A kind that is not stored cannot be updated. The name of an object requires a resourceVersion.
@@ -147,7 +159,7 @@ pub(crate) fn create(kind: Kind, mut tree: Tree) -> Option<Tree> {
     if strategy.bad_request(&tree).is_some() {
         return None;
     }
-    kinds::write::prepare_create(strategy, &mut tree);
+    kinds::write::prepare_create(strategy, kinds::Gates::default(), &mut tree);
     let errors = kinds::write::validate_create(strategy, &tree);
     strategy.warnings(&tree, None);
     if !errors.is_empty() {

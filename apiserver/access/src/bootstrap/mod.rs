@@ -25,7 +25,21 @@ pub const NAMESPACES: [&str; 4] = ["default", "kube-node-lease", "kube-public", 
 /// Returns all ClusterRoles, Roles, ClusterRoleBindings and RoleBindings, in this order. Aggregated roles already
 /// contain the rules that they aggregate.
 pub fn objects() -> Vec<Tree> {
-    let entries = table::entries();
+    objects_of(table::TABLE)
+}
+
+/// Returns the roles and bindings for PodGroups. Roles that every cluster has contain only their additional rules.
+pub fn pod_group_objects() -> Vec<Tree> {
+    objects_of(include_str!("pod_groups.txt"))
+}
+
+/// Returns the roles and bindings for StorageVersionMigrations.
+pub fn migration_objects() -> Vec<Tree> {
+    objects_of(include_str!("migrations.txt"))
+}
+
+fn objects_of(table: &str) -> Vec<Tree> {
+    let entries = table::entries(table);
     let mut roles: Vec<Tree> = Vec::new();
     let mut bindings: Vec<Tree> = Vec::new();
     for entry in entries {
@@ -117,7 +131,7 @@ pub(crate) fn node_rules() -> &'static [Rule] {
     static RULES: OnceLock<Vec<Rule>> = OnceLock::new();
     RULES.get_or_init(|| {
         let is_node = |role: &Role| role.namespace.is_none() && role.name == "system:node";
-        let found = table::entries().into_iter().find_map(|entry| match entry {
+        let found = table::entries(table::TABLE).into_iter().find_map(|entry| match entry {
             Entry::Role(role) if is_node(&role) => Some(role.rules),
             _ => None,
         });

@@ -3,7 +3,7 @@
 
 use crate::rbac::Rule;
 
-const TABLE: &str = include_str!("policy.txt");
+pub(super) const TABLE: &str = include_str!("policy.txt");
 
 /// A role or a binding.
 pub(super) enum Entry {
@@ -38,9 +38,9 @@ pub(super) enum SubjectRef {
 }
 
 /// Returns the entries in the order of the table.
-pub(super) fn entries() -> Vec<Entry> {
+pub(super) fn entries(table: &str) -> Vec<Entry> {
     let mut entries = Vec::new();
-    for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+    for line in table.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         if let Some(rule) = line.strip_prefix("  ") {
             role_above(&mut entries).rules.push(read_rule(rule));
             continue;

@@ -79,7 +79,7 @@ impl Strategy for StatefulSets {
     fn prepare_create(&self, obj: &mut Tree) {
         set(obj, "status", json!({"replicas": 0, "availableReplicas": 0}));
         meta::start_generation(obj);
-        drop_disabled(obj, None);
+        template::drop_disabled(obj, None);
     }
 
     fn prepare_update(&self, sub: Subresource, new: &mut Tree, old: &Tree) {
@@ -88,7 +88,7 @@ impl Strategy for StatefulSets {
             return;
         }
         carry_over(new, old, "status");
-        drop_disabled(new, Some(old));
+        template::drop_disabled(new, Some(old));
         meta::count_generation(new, old, &["spec"]);
     }
 
@@ -154,15 +154,6 @@ fn default_claim(claim: &mut Value) {
     if str_at(claim, "status.phase").is_empty() {
         set(claim, "status.phase", "Pending");
     }
-}
-
-/// Removes `maxUnavailable`, which is behind a disabled feature gate, unless the stored object has it.
-fn drop_disabled(obj: &mut Value, old: Option<&Value>) {
-    const FIELD: &str = "spec.updateStrategy.rollingUpdate.maxUnavailable";
-    if old.is_none_or(|old| at(old, FIELD).is_none()) {
-        remove(obj, FIELD);
-    }
-    template::drop_disabled(obj, old);
 }
 
 /// Rules that an update skips, because the fields that they check cannot change.

@@ -72,7 +72,7 @@ fn change(sub: Subresource, before: Value, after: Value) -> (Value, String) {
     old["status"] = before;
     let mut new = old.clone();
     new["status"] = after;
-    write::prepare_update(strategy(), sub, &mut new, &old);
+    write::prepare_update(strategy(), crate::Gates::default(), sub, &mut new, &old);
     let errors = strategy().validate_update(sub, &new, &old);
     (new["status"].clone(), field::summary(&errors))
 }

@@ -1,9 +1,12 @@
 //! Kinds of the scheduling.k8s.io group.
 
+mod group_fields;
+pub mod pod_group;
 pub mod priorityclass;
+mod workload;
 
 use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&priorityclass::PriorityClasses]
+    vec![&priorityclass::PriorityClasses, &pod_group::PodGroups, &workload::Workloads]
 }

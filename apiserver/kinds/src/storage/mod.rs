@@ -1,8 +1,9 @@
-//! Kinds of the storage.k8s.io group, one per file. Shared code is in [`parameters`].
+//! Kinds of the groups storage.k8s.io and storagemigration.k8s.io, one per file. Shared code is in [`parameters`].
 
 mod csidriver;
 mod csinode;
 mod csistoragecapacity;
+pub mod migration;
 mod parameters;
 pub mod storageclass;
 mod volumeattachment;
@@ -17,6 +18,7 @@ pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
         &csidriver::CsiDrivers,
         &csinode::CsiNodes,
         &csistoragecapacity::CsiStorageCapacities,
+        &migration::Migrations,
         &storageclass::StorageClasses,
         &volumeattachment::VolumeAttachments,
         &volumeattributesclass::VolumeAttributesClasses,

@@ -1,5 +1,5 @@
 //! Creates the APIServices of the group versions that the cluster serves itself. Those of built-in groups are created when a
-//! server starts to lead, and users can then change or delete them. Those of definitions always exist.
+//! server starts to lead, and users can then change or delete them. Those of definitions and of feature gates always exist.
 
 use super::RESOURCE;
 use crate::catalog::{CUSTOM, Catalog, REGISTRATION, priorities};
@@ -51,15 +51,19 @@ async fn create(server: &Arc<State>, objects: Vec<Tree>) {
     creating.for_each_concurrent(CONCURRENT_MAX, |object| ensure(server, object)).await;
 }
 
-/// The group versions of definitions.
+/// The group versions that can come and go.
 fn custom(catalog: &Catalog) -> impl Iterator<Item = (&str, &str)> {
     let groups = catalog.groups().iter().map(|(group, version)| (group.as_str(), version.as_str()));
-    groups.filter(|(group, version)| priorities(group, version).is_none())
+    groups.filter(|(group, version)| !is_permanent(group, version))
+}
+
+fn is_permanent(group: &str, version: &str) -> bool {
+    priorities(group, version).is_some() && kinds::Gates::default().serves(group, version)
 }
 
 fn built_in(catalog: &Catalog) -> Vec<Tree> {
     let groups = catalog.groups().iter().filter(|(group, _)| !group.is_empty() && group != REGISTRATION);
-    let known = groups.filter(|(group, version)| priorities(group, version).is_some());
+    let known = groups.filter(|(group, version)| is_permanent(group, version));
     known.map(|(group, version)| object(group, version, "onstart")).collect()
 }
 

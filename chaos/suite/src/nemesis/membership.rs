@@ -22,11 +22,19 @@ pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
 
     let rules = [(alone, sent_by(others.iter().copied().chain([spare])))];
     let effect = strike.dropping(&rules, |_| {
-        let mut server = Running::start(&mut command, &kontiki.file(spare, "kontiki.log"))?;
+        let mut start = || Running::start(&mut command, &kontiki.file(spare, "kontiki.log"));
+        let mut server = start()?;
         let votes =
             || kontiki.role(asked, spare).is_ok_and(|role| role.is_some_and(|role| role != "learner"));
-        // It exits if the clock of the other server is wrong.
-        wait("the new server votes", || votes() || !matches!(server.0.try_wait(), Ok(None)))?;
+        wait("the new server votes", || {
+            // It exits while the clock of the other server is wrong.
+            if !matches!(server.0.try_wait(), Ok(None))
+                && let Ok(again) = start()
+            {
+                server = again;
+            }
+            votes()
+        })?;
         Ok(if remove() { Effect::Installed } else { Effect::Indeterminate })
     })?;
     wait("the new server is removed", || matches!(kontiki.role(asked, spare), Ok(None)) || remove())?;

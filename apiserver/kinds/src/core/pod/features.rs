@@ -15,9 +15,6 @@ pub(crate) fn drop_disabled(owner: &mut Value, old: Option<&Value>) {
             drop_projection(spec, source);
         }
     }
-    if at(old_spec, "schedulingGroup").is_none() {
-        remove(spec, "schedulingGroup");
-    }
     if !each(old_spec).any(|container| at(container, "lifecycle.stopSignal").is_some()) {
         change_each(spec, drop_stop_signal);
     }

@@ -1,0 +1,84 @@
+//! Workloads: the templates from which a controller creates PodGroups.
+
+use serde_json::Value;
+
+use super::group_fields::{drop_disabled, immutable, named, policy};
+use crate::columns::{self, Column};
+use crate::field::{self, Error, Path};
+use crate::names::{dns_label, dns_subdomain, path_segment_rule, subdomain_rule};
+use crate::tree::{at, list_at, list_at_mut, set, str_at};
+use crate::{Resource, Strategy, Subresource, meta};
+
+const TEMPLATES: &str = "spec.podGroupTemplates";
+const TEMPLATES_MAX: usize = 8;
+
+pub(super) struct Workloads;
+
+impl Strategy for Workloads {
+    fn resource(&self) -> &'static Resource {
+        crate::resource!("scheduling.k8s.io", "v1alpha2", "workloads")
+    }
+
+    fn prepare_create(&self, obj: &mut Value) {
+        for template in list_at_mut(obj, TEMPLATES) {
+            drop_disabled(template);
+            set(template, "schedulingConstraints", Value::Null);
+        }
+    }
+
+    fn prepare_update(&self, _sub: Subresource, new: &mut Value, _old: &Value) {
+        self.prepare_create(new);
+    }
+
+    fn validate(&self, obj: &Value) -> Vec<Error> {
+        let mut errors = meta::validate(obj, true, subdomain_rule);
+        if let Some(controller) = at(obj, "spec.controllerRef") {
+            let path = Path::new("spec.controllerRef");
+            if !str_at(controller, "apiGroup").is_empty() {
+                errors.extend(named(controller, "apiGroup", &path, dns_subdomain));
+            }
+            for name in ["kind", "name"] {
+                errors.extend(named(controller, name, &path, |text| path_segment_rule(text, false)));
+            }
+        }
+        errors.extend(templates(list_at(obj, TEMPLATES)));
+        errors
+    }
+
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+        let mut errors = meta::validate_update(new, old);
+        errors.extend(immutable(new, old, ["spec.controllerRef", TEMPLATES]));
+        errors
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        &[Column::NAME, Column::AGE]
+    }
+
+    fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
+        vec![columns::name(obj), columns::age(obj, now)]
+    }
+}
+
+fn templates(all: &[Value]) -> Vec<Error> {
+    let path = Path::new(TEMPLATES);
+    if all.is_empty() {
+        return vec![field::required(&path, "")];
+    }
+    if all.len() > TEMPLATES_MAX {
+        return vec![field::too_many(&path, all.len(), TEMPLATES_MAX)];
+    }
+    let mut errors = Vec::new();
+    for (index, template) in all.iter().enumerate() {
+        let path = path.index(index);
+        if all[..index].iter().any(|earlier| earlier["name"] == template["name"]) {
+            let (name, policy) = (&template["name"], &template["schedulingPolicy"]);
+            let text =
+                format!(r#"{{"name":{name},"schedulingPolicy":{policy},"schedulingConstraints":null}}"#);
+            errors.push(field::duplicate(&path, field::BadValue::Printed(text)));
+        }
+        errors.extend(named(template, "name", &path, dns_label));
+        errors.extend(policy(template, &path));
+    }
+    errors
+}

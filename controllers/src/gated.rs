@@ -1,0 +1,44 @@
+//! Follows resources that the server has only with a feature gate, which can be enabled at any time.
+
+use std::sync::Arc;
+
+use runtime::{Cache, Object, Resource, Source};
+use serde::de::DeserializeOwned;
+use tokio::sync::Notify;
+
+use crate::views::Named;
+use crate::{Starter, resources};
+
+/// The APIServices, which show the served group versions.
+#[derive(Default)]
+pub(crate) struct Gated(Cache<Named>);
+
+impl Gated {
+    /// Fills a cache from the moment at which its resource is served.
+    pub(crate) fn follow<T: Object + DeserializeOwned>(
+        &self,
+        starter: &mut Starter<'_>,
+        cache: &Cache<T>,
+        resource: &Resource,
+    ) {
+        let (served, name) = (Arc::new(Notify::new()), format!("{}.{}", resource.version, resource.group));
+        let seen = Arc::clone(&served);
+        self.0.on_change(move |change| {
+            if change.latest().metadata.name == name {
+                seen.notify_one();
+            }
+        });
+        let cancel = starter.cancel.clone();
+        let follow = cache.follow(starter.reader.clone(), Source::all(resource), cancel.clone());
+        starter.spawn(Box::pin(async move {
+            if cancel.run_until_cancelled(served.notified()).await.is_some() {
+                follow.await;
+            }
+        }));
+    }
+
+    /// Starts to watch, after all calls of [`Gated::follow`].
+    pub(crate) fn start(self, starter: &mut Starter<'_>) {
+        starter.follow(&self.0, Source::metadata(&resources::API_SERVICES));
+    }
+}

@@ -1,0 +1,141 @@
+//! Executes StorageVersionMigrations, one after the other. Each object gets an empty patch, which the server stores if the
+//! object has another version than new ones.
+
+mod plan;
+
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use jiff::SignedDuration;
+use kinds::storage::migration::{is, resource_of};
+use kinds::tree::str_at;
+use runtime::client::PartialObject;
+use runtime::{Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Resource, View as _, clock, failure};
+use serde_json::{Value, json};
+
+use crate::catalog::Catalog;
+use crate::gated::Gated;
+use crate::views::{Named, Whole};
+use crate::{Starter, resources};
+
+/// Number of patches at the same time.
+const PATCHES_MAX: usize = 8;
+/// How long a migration waits for its resource, whose definition may be created with it.
+const UNKNOWN_MAX: SignedDuration = SignedDuration::from_mins(1);
+
+pub(crate) fn start(starter: &mut Starter<'_>, gated: &Gated) {
+    let (queue, migrations) = (Queue::new(), Cache::<Whole<Named>>::new());
+    let touched = queue.clone();
+    migrations.on_change(move |change| {
+        if let Some(new) = change.new.filter(|new| !plan::has_ended(&new.tree)) {
+            touched.add(new.metadata().key());
+        }
+    });
+    gated.follow(starter, &migrations, &resources::MIGRATIONS);
+    let client = starter.client("storage-version-migrator-controller");
+    starter.work(Arc::new(Migrator { client, migrations }), queue, 1, Vec::new());
+}
+
+struct Migrator {
+    client: Client,
+    migrations: Cache<Whole<Named>>,
+}
+
+impl Reconcile for Migrator {
+    fn name(&self) -> &'static str {
+        "storage-version-migrator"
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        let Some(known) = self.migrations.get(key).filter(|known| !plan::has_ended(&known.tree)) else {
+            return Ok(Next::Change);
+        };
+        let mut migration = known.tree.clone();
+        let name = resource_of(&migration);
+        let catalog = Catalog::read(&self.client).await?;
+        let (group, plural) =
+            (str_at(&known.tree, "spec.resource.group"), &known.tree["spec"]["resource"]["resource"]);
+        let served =
+            catalog.served.iter().find(|one| one.resource.group == group && *plural == *one.resource.plural);
+        let created = known.metadata().creation_timestamp;
+        if served.is_none() && created.is_some_and(|created| clock::now() < created + UNKNOWN_MAX) {
+            return Ok(Next::Retry);
+        }
+        if !is(&migration, "Running") {
+            self.change_definition(&name, &|one| plan::begin_definition(one, &key.name, clock::now()))
+                .await?;
+            plan::begin(&mut migration, clock::now());
+            migration = self.write(key, &migration).await?;
+        }
+        let failure = match served {
+            None => Some("resource does not exist in discovery".to_owned()),
+            Some(served) if ["update", "patch", "list"].iter().all(|verb| served.can(verb)) => {
+                self.migrate(&served.resource, &mut migration).await?
+            }
+            Some(served) => Some(format!(
+                "resource \"{group}/{}, Resource={}\" does not support discovery operations: [update patch list]",
+                served.resource.version, served.resource.plural
+            )),
+        };
+        self.change_definition(&name, &|one| plan::end_definition(one, failure.is_some(), clock::now()))
+            .await?;
+        plan::end(&mut migration, failure.as_deref(), clock::now());
+        self.write(key, &migration).await.map(|_| Next::Change)
+    }
+}
+
+impl Migrator {
+    async fn write(&self, key: &Key, migration: &Value) -> Result<Value, kube::Error> {
+        self.client.update_whole(&resources::MIGRATIONS, ("", &key.name, "status"), migration).await
+    }
+
+    /// Writes all objects. Returns why that cannot succeed, or an error if it may at another attempt.
+    async fn migrate(
+        &self,
+        resource: &Resource,
+        migration: &mut Value,
+    ) -> Result<Option<String>, kube::Error> {
+        let list = self.client.list_metadata(resource, "").await?;
+        if str_at(migration, "status.resourceVersion").is_empty() {
+            migration["status"]["resourceVersion"] = list.metadata.resource_version.into();
+        }
+        let patch = |object: PartialObject| {
+            let metadata = object.metadata;
+            let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
+            self.client.patch(resource, place, PatchKind::Merge, &json!({}))
+        };
+        let mut answers = futures::stream::iter(list.items).map(patch).buffer_unordered(PATCHES_MAX);
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Err(error) if failure::is_not_found(&error) => {}
+                Err(error) if failure::is_refusal(&error) => {
+                    return Ok(Some(format!(
+                        "migration encountered unhandled error: {}",
+                        failure::message(&error)
+                    )));
+                }
+                answer => drop(answer?),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Changes the status of a CustomResourceDefinition, if there is one with this name.
+    async fn change_definition(
+        &self,
+        name: &str,
+        change: &(dyn Fn(&mut Value) + Sync),
+    ) -> Result<(), kube::Error> {
+        let mut definition: Value = match self.client.get(&resources::DEFINITIONS, "", name).await {
+            Err(error) if failure::is_not_found(&error) => return Ok(()),
+            definition => definition?,
+        };
+        change(&mut definition);
+        let version = &definition["metadata"]["resourceVersion"];
+        let patch = json!({"metadata": {"resourceVersion": version}, "status": definition["status"]});
+        self.client
+            .patch(&resources::DEFINITIONS, ("", name, "status"), PatchKind::Merge, &patch)
+            .await
+            .map(drop)
+    }
+}

@@ -1,0 +1,65 @@
+//! Sends the bindings that become ready while earlier ones are under way as one transaction.
+
+use kinds::tree::str_at;
+use runtime::Client;
+use serde_json::{Value, json};
+use tokio::sync::{mpsc, oneshot};
+
+use super::BINDINGS_MAX;
+use crate::resources;
+
+const TRANSACTIONS: &str = "/kontiki/v1/transactions";
+
+/// A binding and the receiver of its result. The binding is returned if its transaction has failed.
+type Waiting = (Value, oneshot::Sender<Result<Result<(), kube::Error>, Value>>);
+
+pub(super) struct Batches {
+    client: Client,
+    waiting: Option<mpsc::Sender<Waiting>>,
+}
+
+impl Batches {
+    /// Without `has_transactions`, each binding is a request of its own. The task ends when this value is dropped.
+    pub(super) fn start(client: Client, has_transactions: bool) -> Batches {
+        let waiting = has_transactions.then(|| {
+            let (sender, receiver) = mpsc::channel(BINDINGS_MAX);
+            tokio::spawn(run(client.clone(), receiver));
+            sender
+        });
+        Batches { client, waiting }
+    }
+
+    pub(super) async fn bind(&self, binding: Value) -> Result<(), kube::Error> {
+        let Some(waiting) = &self.waiting else { return single(&self.client, &binding).await };
+        let (sender, answer) = oneshot::channel();
+        // Both fail only if the task was cancelled with the runtime.
+        let _ = waiting.send((binding, sender)).await;
+        match answer.await.map_err(|error| kube::Error::Service(error.into()))? {
+            Ok(result) => result,
+            // One pod that was deleted or refused must not fail the others.
+            Err(binding) => single(&self.client, &binding).await,
+        }
+    }
+}
+
+async fn run(client: Client, mut receiver: mpsc::Receiver<Waiting>) {
+    let mut batch = Vec::new();
+    while receiver.recv_many(&mut batch, BINDINGS_MAX).await > 0 {
+        if batch.len() == 1
+            && let Some((binding, sender)) = batch.pop()
+        {
+            let _ = sender.send(Ok(single(&client, &binding).await));
+            continue;
+        }
+        let items: Vec<Value> = batch.iter().map(|(binding, _)| json!({ "bind": binding })).collect();
+        let is_bound = client.post_path(TRANSACTIONS, &json!({ "items": items })).await.is_ok();
+        for (binding, sender) in batch.drain(..) {
+            let _ = sender.send(if is_bound { Ok(Ok(())) } else { Err(binding) });
+        }
+    }
+}
+
+async fn single(client: &Client, binding: &Value) -> Result<(), kube::Error> {
+    let place = (str_at(binding, "metadata.namespace"), str_at(binding, "metadata.name"), "binding");
+    client.create(&resources::PODS, place, binding).await.map(drop)
+}

@@ -1,0 +1,129 @@
+//! Schedules the pods of a PodGroup. Those of a gang are placed in the snapshot one after the other, and taken out again
+//! before it is known whether enough of them fit.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use kinds::tree::list_at;
+use runtime::{Key, PatchKind, failure};
+use serde_json::json;
+use values::time;
+
+use super::cycle::Decision;
+use super::groups::{UNSCHEDULABLE, settle};
+use super::plugin::Plugin;
+use super::preempt::Preemption;
+use super::view::Pod;
+use super::{Scheduler, State, Try};
+use crate::resources;
+
+impl Scheduler {
+    /// Schedules a pod that was taken from the queue, with the other pods of its group if they need each other.
+    pub(super) async fn schedule_group(self: &Arc<Self>, group: Key, first: (Arc<Pod>, Try)) {
+        let Some((missing, pods)) = self.gather(&group, first) else { return };
+        let mut tried = Vec::new();
+        for (pod, attempt) in pods {
+            let advice = self.advice(&pod, &attempt).await;
+            let state = &mut *self.lock();
+            if let Some(decision) = self.choose(state, &pod, &attempt, advice) {
+                state.hold(&pod, &decision);
+                tried.push((pod, decision, attempt));
+            }
+        }
+        let refusal = {
+            let (state, now) = (&mut *self.lock(), runtime::clock::now());
+            // A pod may have been deleted or bound while an extender was asked.
+            tried.retain(|(pod, decision, _)| state.let_go(pod, decision));
+            let mut decisions: Vec<_> = tried.iter_mut().map(|(_, decision, _)| decision).collect();
+            let refusal = settle(&mut decisions, missing);
+            tried.iter().for_each(|(pod, decision, _)| state.assume(pod, decision, now));
+            refusal
+        };
+        let is_placed = tried.iter().any(|(_, decision, _)| matches!(decision, Decision::Node(_)));
+        for (pod, decision, attempt) in tried {
+            self.execute(pod, decision, attempt).await;
+        }
+        self.report_group(&group, refusal.or_else(|| (!is_placed).then(|| UNSCHEDULABLE.to_owned()))).await;
+    }
+
+    /// Returns the number of pods that must get a node in this cycle, and the pods to try. `None` if the group waits.
+    fn gather(&self, group: &Key, first: (Arc<Pod>, Try)) -> Option<(usize, Vec<(Arc<Pod>, Try)>)> {
+        let (state, now) = (&mut *self.lock(), runtime::clock::now());
+        let Some(quorum) = state.groups.quorum(group) else {
+            state.pending.unschedulable(&first.0.metadata.uid, [Plugin::GangScheduling].into(), now);
+            return None;
+        };
+        let placed = state.groups.members(group).filter(|uid| state.snapshot.placed(uid).is_some());
+        let missing = quorum - placed.take(quorum).count();
+        if missing <= 1 {
+            return Some((0, vec![first]));
+        }
+        let others = state.groups.members(group).filter(|uid| **uid != first.0.metadata.uid);
+        let others: Vec<Arc<Pod>> = others.filter_map(|uid| state.pending.begin(uid, now)).collect();
+        let mut pods = vec![first];
+        pods.extend(others.into_iter().filter_map(|pod| self.attempt(state, pod)));
+        pods.sort_by_key(|(pod, attempt)| (Reverse(pod.spec.priority), attempt.queued));
+        Some((missing, pods))
+    }
+
+    /// Writes the condition `PodGroupScheduled`, which stays true once it is.
+    async fn report_group(&self, group: &Key, refusal: Option<String>) {
+        let Some(object) = self.lock().groups.objects.get(group).cloned() else { return };
+        let old =
+            list_at(&object.tree, "status.conditions").iter().find(|one| one["type"] == "PodGroupScheduled");
+        if old.is_some_and(|old| old["status"] == "True" || old["message"].as_str() == refusal.as_deref()) {
+            return;
+        }
+        let (status, reason) =
+            if refusal.is_some() { ("False", "Unschedulable") } else { ("True", "Scheduled") };
+        let condition = json!({
+            "type": "PodGroupScheduled", "status": status, "reason": reason, "message": refusal.unwrap_or_default(),
+            "lastTransitionTime": time::format(runtime::clock::now()),
+        });
+        let mut patch =
+            json!({"metadata": {"uid": object.metadata.uid}, "status": {"conditions": [condition]}});
+        if status == "False" {
+            // The cache may not have an earlier success yet.
+            patch["metadata"]["resourceVersion"] = object.metadata.resource_version.as_str().into();
+        }
+        let permit = Arc::clone(&self.bindings).acquire_owned().await.expect("never closed");
+        let (client, group) = (self.client.clone(), group.clone());
+        tokio::spawn(async move {
+            let status = (group.namespace.as_str(), group.name.as_str(), "status");
+            let written = client.patch(&resources::POD_GROUPS, status, PatchKind::Strategic, &patch).await;
+            if let Some(error) =
+                written.err().filter(|error| !failure::is_not_found(error) && !failure::is_conflict(error))
+            {
+                tracing::warn!(%group, error = %failure::message(&error), "failed to write the status of a pod group");
+            }
+            drop(permit);
+        });
+    }
+}
+
+impl State {
+    /// Keeps the room of a decision from the other pods of the gang. No waiting pod is woken.
+    fn hold(&mut self, pod: &Arc<Pod>, decision: &Decision) {
+        match decision {
+            Decision::Node(assignment) => self.place(pod, assignment),
+            Decision::Unschedulable { preemption: Preemption::Evict(victims), .. } => {
+                self.snapshot.nominate(pod, &victims.node);
+            }
+            _ => {}
+        }
+    }
+
+    /// Undoes [`State::hold`]. Returns whether the pod still needs a node.
+    fn let_go(&mut self, pod: &Pod, decision: &Decision) -> bool {
+        let is_pending = self.pending.history(&pod.metadata.uid).is_some();
+        if let Decision::Node(assignment) = decision {
+            self.snapshot.storage.release(&assignment.volumes);
+            assignment.devices.iter().for_each(|reservation| reservation.release(&mut self.snapshot.devices));
+            let placed = self.snapshot.placed(&pod.metadata.uid);
+            if placed.is_some_and(|placed| placed.pod.spec.node_name.is_empty()) {
+                self.snapshot.unplace(&pod.metadata.uid);
+            }
+        }
+        is_pending
+    }
+}
