@@ -389,8 +389,8 @@ async fn settle(specimen: &Specimen<'_>, namespace: &str) {
     specimen.ask("POST", &path, (JSON, JSON), encoded(&account)).await;
 }
 
-/// Enables all feature gates, and returns an object of each kind behind them. The recordings have none.
-async fn gated(client: &Local) -> [(Collection, Vec<Created>); 3] {
+/// Enables the feature gates that add kinds.
+async fn enable_gates(client: &Local) {
     let send = async |request: http::request::Builder, body: Body| {
         let request = request.header("content-type", JSON).body(body).expect("a request");
         client.clone().oneshot(request).await.expect("never fails").status()
@@ -402,23 +402,6 @@ async fn gated(client: &Local) -> [(Collection, Vec<Created>); 3] {
     while send(Request::get("/apis/storagemigration.k8s.io/v1beta1"), Body::empty()).await != 200 {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
-    let policy = json!({"gang": {"minCount": 2}});
-    let templates = json!({"podGroupTemplates": [{"name": "t", "schedulingPolicy": policy}]});
-    [
-        ("scheduling.k8s.io", "v1alpha2", "podgroups", json!({"schedulingPolicy": policy})),
-        ("scheduling.k8s.io", "v1alpha2", "workloads", templates),
-        (
-            "storagemigration.k8s.io",
-            "v1beta1",
-            "storageversionmigrations",
-            json!({"resource": {"resource": "pods"}}),
-        ),
-    ]
-    .map(|(group, version, plural, spec)| {
-        let body = json!({"metadata": {"name": "gated"}, "spec": spec});
-        let collection = Collection { group: group.into(), version: version.into(), plural: plural.into() };
-        (collection, vec![Created { namespace: "default".into(), body }])
-    })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -428,7 +411,8 @@ async fn every_kind_supports_every_operation_in_every_encoding() {
     api.bootstrap().await;
     let client = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "life/1");
     let mut corpus = recorded::created();
-    corpus.extend(gated(&client).await);
+    corpus.extend(recorded::gated());
+    enable_gates(&client).await;
     let mut faults = Vec::new();
     let mut lived = 0;
     let has = |kind: &&dyn Strategy, verb: &str| kind.resource().verbs.iter().any(|known| known == verb);

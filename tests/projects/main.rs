@@ -22,6 +22,7 @@ mod prometheus_operator;
 mod same;
 mod stage;
 mod suites;
+mod virtual_kubelet;
 
 use anyhow::Result;
 
@@ -62,6 +63,11 @@ fn manifests_have_the_same_results_as_upstream() -> Result<()> {
         return Ok(());
     };
     with_stage(|stage| same::results(stage, &projects.join("manifests"), &binaries))
+}
+
+#[test]
+fn virtual_kubelet_is_a_node_that_runs_pods() -> Result<()> {
+    with_stage(virtual_kubelet::runs_pods)
 }
 
 #[test]
