@@ -88,9 +88,21 @@ fn is_v2() -> bool {
 fn expected((cpu, memory): Size) -> String {
     let (shares, quota, bytes) = (cpu * 1024 / 1000, cpu * 100, u64::from(memory) << 20);
     match is_v2() {
-        true => format!("{}\n{quota} 100000\n{bytes}\n", 1 + (shares - 2) * 9999 / 262_142),
+        true => format!("{}\n{quota} 100000\n{bytes}\n", weight(shares)),
         false => format!("{shares}\n{quota}\n{bytes}\n"),
     }
+}
+
+/// The weight that runc gives a container on cgroup v2. Since version 1.3.2, it maps 1024 shares to 100.
+fn weight(shares: u32) -> f64 {
+    let printed = std::process::Command::new("runc").arg("--version").output().expect("runc runs").stdout;
+    let printed = String::from_utf8_lossy(&printed);
+    let numbers = printed.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse::<u32>().ok());
+    if numbers.take(3).lt([1, 3, 2]) {
+        return f64::from(1 + (shares - 2) * 9999 / 262_142);
+    }
+    let log = f64::from(shares).log2();
+    10_f64.powf((log * log + 125.0 * log) / 612.0 - 7.0 / 34.0).ceil()
 }
 
 async fn cgroup(api: &Api, dir: &Path, index: usize) -> String {
