@@ -4,6 +4,7 @@
 //! The result to compare is the CPU time of the server process per operation, because it depends little on other load
 //! on the machine. Rates and delays are printed for orientation. No result makes the program fail.
 
+mod builds;
 mod cases;
 mod client;
 mod kubeconfig;
@@ -39,6 +40,9 @@ pub(crate) struct Options {
     /// load in the same run, and their results replace the recorded ones.
     #[arg(long, env = "UPSTREAM", conflicts_with = "kubeconfig")]
     upstream: Option<PathBuf>,
+    /// An older build of kontiki. Both builds run five times in turn, and their medians are printed.
+    #[arg(long, conflicts_with = "kubeconfig")]
+    old: Option<PathBuf>,
 }
 
 impl Options {
@@ -55,6 +59,9 @@ impl Options {
 fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    if let Some(old) = &options.old {
+        return runtime.block_on(builds::compare(&options, old));
+    }
     let peer = match &options.upstream {
         None => table::Table::silent(),
         Some(folder) => runtime.block_on(cases::run_upstream(&options, folder))?,

@@ -53,6 +53,11 @@ impl Table {
         Self { peer: Some(peer.measured), ..Self::silent() }
     }
 
+    /// The values of a silent table, by case and number of clients.
+    pub fn values(self) -> impl Iterator<Item = ((String, usize), f64)> {
+        self.measured.into_iter().filter_map(|(row, shown)| Some((row, shown.value.parse().ok()?)))
+    }
+
     /// Adds a single value.
     pub fn value(&mut self, case: &str, value: f64, unit: &str) {
         self.row(case, 0, value, unit, Shown::default());
@@ -95,7 +100,7 @@ impl Table {
     /// Reports a case that failed.
     pub fn failed(&mut self, case: &str, error: &anyhow::Error) {
         self.failed += 1;
-        let whose = if self.peer.is_none() { "upstream: " } else { "" };
+        let whose = if self.peer.is_none() { "beside: " } else { "" };
         line(format_args!("{whose}{case:<26} FAILED: {error:#}"));
     }
 
@@ -147,7 +152,7 @@ fn better(upstream: &str, value: f64) -> String {
 }
 
 /// Rounds to three significant digits.
-fn rounded(value: f64) -> String {
+pub fn rounded(value: f64) -> String {
     match value {
         value if value < 1.0 => format!("{value:.3}"),
         value if value < 10.0 => format!("{value:.2}"),
@@ -156,7 +161,8 @@ fn rounded(value: f64) -> String {
     }
 }
 
-fn line(text: std::fmt::Arguments<'_>) {
+/// Prints a line.
+pub fn line(text: std::fmt::Arguments<'_>) {
     // A closed stdout does not stop a measurement.
     let _ = writeln!(std::io::stdout(), "{text}");
 }

@@ -97,7 +97,8 @@ fn expected((cpu, memory): Size) -> String {
 fn weight(shares: u32) -> f64 {
     let printed = std::process::Command::new("runc").arg("--version").output().expect("runc runs").stdout;
     let printed = String::from_utf8_lossy(&printed);
-    let numbers = printed.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse::<u32>().ok());
+    let numbers =
+        printed.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse::<u32>().ok());
     if numbers.take(3).lt([1, 3, 2]) {
         return f64::from(1 + (shares - 2) * 9999 / 262_142);
     }
