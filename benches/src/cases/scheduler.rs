@@ -4,9 +4,9 @@
 mod workloads;
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use http_body_util::BodyExt as _;
 use tests::meter::Meter;
 use tests::upstream::Upstream;
@@ -61,17 +61,15 @@ async fn measure(subject: &Subject, workload: &Workload, name: &str, table: &mut
     let watch = Call::get(format!(
         "{pods}?watch=true&resourceVersion=0&labelSelector=measured&fieldSelector=spec.nodeName!%3D"
     ));
-    let mut connection = subject.target.connect().await?;
-    let answer = connection.open(&watch).await?;
-    ensure!(answer.status().is_success(), "the watch of pods was answered with {}", answer.status());
     let bound = async {
-        let (mut body, mut text, mut added) = (answer.into_body(), String::new(), 0);
-        while added < count {
-            let frame = tokio::time::timeout(STALL_MAX, body.frame()).await.ok().flatten();
-            let frame = frame.with_context(|| format!("only {added} of {count} pods were bound"))??;
-            text.push_str(std::str::from_utf8(&frame.into_data().unwrap_or_default())?);
-            let lines = text.drain(..text.rfind('\n').map_or(0, |end| end + 1));
-            added += lines.as_str().lines().filter(|line| line.starts_with(r#"{"type":"ADDED""#)).count();
+        // Upstream ends a watch that falls behind. A new one begins with the pods that are bound already.
+        let (mut seen, mut progressed) = (0, Instant::now());
+        while seen < count {
+            let now_seen = added(subject, &watch, count).await?;
+            if now_seen > seen {
+                (seen, progressed) = (now_seen, Instant::now());
+            }
+            ensure!(progressed.elapsed() < STALL_MAX, "only {seen} of {count} pods were bound");
         }
         anyhow::Ok(())
     };
@@ -81,4 +79,20 @@ async fn measure(subject: &Subject, workload: &Workload, name: &str, table: &mut
     outcome.reading = meter.read()?;
     table.load(name, CLIENTS, &outcome, count);
     Ok(())
+}
+
+/// Counts the objects that a watch adds, until there are `count`, or the watch ends or stalls.
+async fn added(subject: &Subject, watch: &Call, count: usize) -> Result<usize> {
+    let mut connection = subject.target.connect().await?;
+    let answer = connection.open(watch).await?;
+    ensure!(answer.status().is_success(), "the watch of pods was answered with {}", answer.status());
+    let (mut body, mut text, mut added) = (answer.into_body(), String::new(), 0);
+    while added < count
+        && let Ok(Some(frame)) = tokio::time::timeout(STALL_MAX, body.frame()).await
+    {
+        text.push_str(std::str::from_utf8(&frame?.into_data().unwrap_or_default())?);
+        let lines = text.drain(..text.rfind('\n').map_or(0, |end| end + 1));
+        added += lines.as_str().lines().filter(|line| line.starts_with(r#"{"type":"ADDED""#)).count();
+    }
+    Ok(added)
 }
