@@ -56,6 +56,11 @@ fn volumes_of_a_driver_are_attached_staged_published_expanded_and_released() -> 
 }
 
 #[test]
+fn disks_of_storage_networks_are_mounted_on_one_node_and_programs_mount_flex_volumes() -> Result<()> {
+    play("disks", 1)
+}
+
+#[test]
 fn pods_have_their_own_users_on_containerd_2() -> Result<()> {
     let Ok(folder) = std::env::var("CONTAINERD") else {
         eprintln!("SKIPPED: CONTAINERD is not set");

@@ -1,5 +1,5 @@
 //! Attaches CSI volumes to the nodes of their pods, and detaches them. It creates and deletes VolumeAttachments, on which
-//! the drivers act.
+//! the drivers act. Disks of the types iscsi and fc need no driver, and count as attached at once.
 
 mod plan;
 
@@ -87,8 +87,7 @@ impl Reconcile for Attacher {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(volume) =
-            self.storage.volumes.get(key).filter(|volume| volume.tree["spec"]["csi"].is_object())
+        let Some(volume) = self.storage.volumes.get(key).filter(|volume| !ends(&volume.tree).0.is_empty())
         else {
             self.created.forget(key);
             return Ok(Next::Change);
@@ -200,7 +199,12 @@ impl Attacher {
             attachment: match place.attachment {
                 None => Attachment::Missing,
                 Some(one) if one.metadata.deleting() => Attachment::Deleting,
-                Some(one) if one.tree["status"]["attached"] == true => Attachment::Attached,
+                Some(one)
+                    if one.tree["status"]["attached"] == true
+                        || one.tree["spec"]["attacher"] == csi::DISKS =>
+                {
+                    Attachment::Attached
+                }
                 Some(_) => Attachment::Requested,
             },
             unneeded: place.pods.is_empty().then(|| now.duration_since(since)),
@@ -220,7 +224,7 @@ impl Attacher {
                     "apiVersion": ATTACHMENTS.api_version(),
                     "kind": "VolumeAttachment",
                     "metadata": { "name": attachment_name(volume, place.name) },
-                    "spec": { "attacher": volume["spec"]["csi"]["driver"], "nodeName": place.name, "source": { "persistentVolumeName": name } },
+                    "spec": { "attacher": ends(volume).0, "nodeName": place.name, "source": { "persistentVolumeName": name } },
                 });
                 let created = self.client.create(&ATTACHMENTS, ("", "", ""), &attachment).await?;
                 self.created.wrote(
@@ -281,10 +285,20 @@ impl Attacher {
     }
 }
 
+/// The driver and the handle of a volume. Both are empty if it is never attached.
+fn ends(volume: &Value) -> (&str, &str) {
+    if ["iscsi", "fc"].iter().any(|kind| volume["spec"][kind].is_object()) {
+        return (csi::DISKS, str_at(volume, "metadata.name"));
+    }
+    (str_at(volume, "spec.csi.driver"), str_at(volume, "spec.csi.volumeHandle"))
+}
+
 fn unique_name(volume: &Value) -> String {
-    csi::unique_name(str_at(volume, "spec.csi.driver"), str_at(volume, "spec.csi.volumeHandle"))
+    let (driver, handle) = ends(volume);
+    csi::unique_name(driver, handle)
 }
 
 fn attachment_name(volume: &Value, node: &str) -> String {
-    csi::attachment_name(str_at(volume, "spec.csi.driver"), str_at(volume, "spec.csi.volumeHandle"), node)
+    let (driver, handle) = ends(volume);
+    csi::attachment_name(driver, handle, node)
 }

@@ -14,7 +14,9 @@ use k8s_openapi::api::core::v1::{
 use kinds::tree::{list_at, str_at, strings_at};
 use serde_json::Value;
 
-use super::{Request, Volume, VolumeError, csi, empty_dir, host_path, mounts, nfs, ownership, volumes_dir};
+use super::{
+    Request, Volume, VolumeError, csi, disk, empty_dir, flex, host_path, mounts, nfs, ownership, volumes_dir,
+};
 use crate::pod::spec;
 
 /// The objects in the specification of a persistent volume that are not its source.
@@ -64,6 +66,17 @@ async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
     }
     if spec["nfs"].is_object() {
         return nfs::mount(&spec["nfs"], strings_at(spec, "mountOptions"), path).await;
+    }
+    let (own, name) = (Request { path, ..request }, str_at(&volume, "metadata.name"));
+    if spec["flexVolume"].is_object() {
+        return flex::mount(own, &spec["flexVolume"], name).await;
+    }
+    if disk::source(spec).is_some() {
+        csi::acquire(request.context.shared, pod, name).await?;
+        return match spec["volumeMode"].as_str() {
+            Some("Block") => link(&disk::connect(own, spec).await?, path),
+            _ => disk::mount(own, spec, Claim.is_read_only(request.volume)).await,
+        };
     }
     let source = source(spec)?;
     host_path::check(&source)?;
@@ -210,8 +223,8 @@ mod tests {
         check(json!({ "local": { "path": "/a" }, "volumeMode": "Block" }), "/a BlockDevice");
         check(json!({ "hostPath": { "path": "/b", "type": "File" } }), "/b File");
         check(
-            json!({ "fc": { "lun": 0 }, "nodeAffinity": {} }),
-            "persistent volumes of type fc are not supported by this node",
+            json!({ "glusterfs": { "path": "b" }, "nodeAffinity": {} }),
+            "persistent volumes of type glusterfs are not supported by this node",
         );
     }
 }

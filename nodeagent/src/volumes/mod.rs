@@ -9,13 +9,16 @@ mod claim;
 mod config_map;
 mod content;
 mod csi;
+mod disk;
 mod downward_api;
 mod empty_dir;
+mod flex;
 mod host_path;
 pub mod image;
 mod mounts;
 mod nfs;
 mod ownership;
+mod program;
 mod projected;
 pub mod reclaim;
 mod secret;
@@ -25,16 +28,18 @@ use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Pod, Volume as Spec};
+use k8s_openapi::api::core::v1::{Pod, Secret, Volume as Spec};
 
 use crate::container::downward::Place;
 use crate::pod::spec;
 use crate::shared::Shared;
 
 /// The supported volume types. A volume has exactly one source, so the order does not matter.
-const TYPES: [&dyn Volume; 10] = [
+const TYPES: [&dyn Volume; 12] = [
     &csi::Inline,
     &nfs::Nfs,
+    &disk::Disk,
+    &flex::Flex,
     &empty_dir::EmptyDir,
     &host_path::HostPath,
     &config_map::ConfigMapVolume,
@@ -111,6 +116,12 @@ pub enum VolumeError {
     Io { operation: &'static str, path: PathBuf, error: std::io::Error },
 }
 
+impl From<String> for VolumeError {
+    fn from(text: String) -> Self {
+        Self::Source(text)
+    }
+}
+
 impl VolumeError {
     /// Returns a function that adds operation and path to an I/O error.
     fn io<E: Into<std::io::Error>>(operation: &'static str, path: &Path) -> impl FnOnce(E) -> Self {
@@ -161,7 +172,13 @@ pub async fn tear_down(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError
     let pod_dir = &shared.options.pod_dir(pod_uid);
     // Mounts of subPaths hold files of the volumes open, so they are removed first.
     unmount_below(&subpath::directory(pod_dir))?;
-    csi::release(shared, pod_uid).await.map_err(VolumeError::Source)?;
+    flex::release(shared, pod_uid).await?;
+    // A disk is unmounted before another node may have it, and before its session ends.
+    for kind in [disk::Disk.directory(), claim::Claim.directory()] {
+        unmount_below(&volumes_dir(pod_dir, kind))?;
+    }
+    disk::release(shared, pod_uid).await?;
+    csi::release(shared, pod_uid).await?;
     for kind in TYPES {
         let volumes = std::fs::read_dir(volumes_dir(pod_dir, kind.directory()));
         for volume in volumes.into_iter().flatten().flatten() {
@@ -184,6 +201,19 @@ pub fn remove(pod_dir: &Path) -> Result<(), VolumeError> {
         }
         _ => Ok(()),
     }
+}
+
+/// The Secret that a source names, if it names one. Only a persistent volume can name another namespace.
+async fn referenced_secret(
+    shared: &Shared,
+    pod: &Pod,
+    reference: &serde_json::Value,
+) -> Result<Option<Secret>, String> {
+    let Some(name) = reference["name"].as_str() else { return Ok(None) };
+    let namespace = reference["namespace"].as_str().unwrap_or(spec::namespace(pod));
+    let secret =
+        shared.objects.secret(namespace, name).await.map_err(|error| ::runtime::failure::message(&error))?;
+    secret.map(Some).ok_or_else(|| format!("the Secret {namespace}/{name} does not exist"))
 }
 
 fn type_of(volume: &Spec) -> Option<&'static dyn Volume> {
@@ -258,8 +288,8 @@ mod tests {
 
     #[test]
     fn unsupported_types_are_named() {
-        let volume = volume(json!({"fc": {"lun": 0}}));
+        let volume = volume(json!({"glusterfs": {"endpoints": "a", "path": "b"}}));
         assert_eq!(path(Path::new("/pod"), &volume), None);
-        assert_eq!(unsupported(&volume), "volumes of type fc are not supported by this node");
+        assert_eq!(unsupported(&volume), "volumes of type glusterfs are not supported by this node");
     }
 }

@@ -2,6 +2,10 @@
 
 use sha2::{Digest as _, Sha256};
 
+/// The attacher of the persistent volumes of the types iscsi and fc, whose handle is their name. No program acts on their
+/// VolumeAttachments, which only keep a disk from being mounted on two nodes.
+pub const DISKS: &str = "disks.kontiki.local";
+
 /// The name in `volumesInUse` and `volumesAttached` of a Node.
 pub fn unique_name(driver: &str, handle: &str) -> String {
     format!("kubernetes.io/csi/{driver}^{handle}")

@@ -16,6 +16,7 @@ use k8s_openapi::api::core::v1::Volume as Spec;
 use serde_json::Value;
 
 use self::describe::Source;
+pub(super) use self::mount::acquire;
 pub use self::record::release;
 use super::{Request, Volume, VolumeError};
 

@@ -140,16 +140,28 @@ pub(super) async fn secrets(
     source: &Source,
     field: &str,
 ) -> Result<HashMap<String, String>, String> {
-    let reference = &source.spec["csi"][field];
-    let Some(name) = reference["name"].as_str() else { return Ok(HashMap::new()) };
-    let namespace = reference["namespace"].as_str().unwrap_or(spec::namespace(pod));
-    let secret = shared.objects.secret(namespace, name).await.map_err(|error| failure::message(&error))?;
-    let data = secret.ok_or_else(|| format!("the Secret {namespace}/{name} of {field} does not exist"))?.data;
+    let secret = crate::volumes::referenced_secret(shared, pod, &source.spec["csi"][field]).await;
+    let data = secret.map_err(|why| format!("{field}: {why}"))?.and_then(|secret| secret.data);
     Ok(data
         .into_iter()
         .flatten()
         .map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()))
         .collect())
+}
+
+/// Waits until this node may use the disk of a persistent volume that has no driver.
+pub(in crate::volumes) async fn acquire(shared: &Shared, pod: &Pod, volume: &str) -> Result<(), String> {
+    let mounted = Mounted {
+        driver: values::csi::DISKS.to_owned(),
+        handle: volume.to_owned(),
+        target: String::new(),
+        staging: String::new(),
+        is_attached: true,
+        repeats: false,
+        step: Step::Attaching,
+    };
+    shared.state.put(&format!("{}/{}", spec::uid(pod), mounted.unique_name()), Some(&mounted)).await?;
+    attachment(shared, &mounted).await.map(drop)
 }
 
 /// Waits until the volume is attached, and returns what the driver has noted about that. The volume is reported as in use

@@ -1,0 +1,93 @@
+//! Finds, formats, mounts and removes the block device of a disk.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::io::AsyncReadExt as _;
+
+use crate::volumes::program;
+
+/// How often the links are read, once in 100 ms, until udev has created one.
+const LOOKS_MAX: usize = 100;
+
+/// The devices whose links have one of these names, possibly after the address of an adapter.
+fn find(links: &[String]) -> Vec<PathBuf> {
+    let folders = ["/dev/disk/by-path", "/dev/disk/by-id"].into_iter().flat_map(std::fs::read_dir);
+    let is_wanted = |name: &str| {
+        links
+            .iter()
+            .filter_map(|link| name.strip_suffix(link))
+            .any(|rest| rest.is_empty() || rest.ends_with('-'))
+    };
+    let found = folders.flatten().flatten().filter(|link| is_wanted(&link.file_name().to_string_lossy()));
+    found.filter_map(|link| link.path().canonicalize().ok()).collect()
+}
+
+fn in_sysfs(device: &Path) -> PathBuf {
+    Path::new("/sys/block").join(device.file_name().unwrap_or_default())
+}
+
+/// The device of multipathd that contains this one.
+fn multipath(device: &Path) -> Option<PathBuf> {
+    let mut holders = std::fs::read_dir(in_sysfs(device).join("holders")).ok()?.flatten();
+    let is_multipath = |holder: &std::fs::DirEntry| {
+        std::fs::read_to_string(holder.path().join("dm/uuid")).is_ok_and(|uuid| uuid.starts_with("mpath-"))
+    };
+    holders.find(is_multipath).map(|holder| Path::new("/dev").join(holder.file_name()))
+}
+
+/// Waits for a disk. With `scans`, the adapters look for it if it is not there.
+pub(super) async fn wait(links: &[String], scans: bool) -> Result<PathBuf, String> {
+    if scans && find(links).is_empty() {
+        for adapter in std::fs::read_dir("/sys/class/scsi_host").into_iter().flatten().flatten() {
+            // The disk may be at another adapter.
+            let _ = tokio::fs::write(adapter.path().join("scan"), "- - -").await;
+        }
+    }
+    for _ in 0..LOOKS_MAX {
+        let devices = find(links);
+        if let Some(device) = devices.iter().find_map(|one| multipath(one)).or(devices.first().cloned()) {
+            return Ok(device);
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Err(format!("no disk was found; /dev/disk has no link {}", links.join(" or ")))
+}
+
+/// Mounts a device. It is formatted first if it is writable and has no signature of any kind.
+pub(super) async fn mount(device: &Path, system: &str, options: &[&str], path: &Path) -> Result<(), String> {
+    if !system.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        return Err(format!("{system:?} is not the name of a file system"));
+    }
+    // blkid answers the same for an empty device and for one that it cannot read.
+    let read = async { tokio::fs::File::open(device).await?.read_exact(&mut [0; 4096]).await };
+    read.await.map_err(|error| format!("cannot read {}: {error}", device.display()))?;
+    let device = &*device.to_string_lossy();
+    if program::run("blkid", &["-p", "-o", "export", device], &[2]).await?.trim().is_empty() {
+        if options.contains(&"ro") {
+            return Err(format!("{device} has no file system, and a read-only volume is not formatted"));
+        }
+        let flags: &[&str] = if system.starts_with("ext") { &["-F", "-m0"] } else { &[] };
+        program::run(&format!("mkfs.{system}"), &[flags, &[device]].concat(), &[]).await?;
+    }
+    let options = [&["defaults"], options].concat().join(",");
+    program::run("mount", &["-t", system, "-o", &options, device, &path.to_string_lossy()], &[])
+        .await
+        .map(drop)
+}
+
+/// Has the kernel forget a disk, whose number the storage system may give to another one.
+pub(super) async fn remove(links: &[String]) -> Result<(), String> {
+    let devices = find(links);
+    if let Some(whole) = devices.iter().find_map(|device| multipath(device)) {
+        program::run("multipath", &["-f", &whole.to_string_lossy()], &[]).await?;
+    }
+    for switch in
+        devices.iter().map(|device| in_sysfs(device).join("device/delete")).filter(|file| file.exists())
+    {
+        tokio::fs::write(&switch, "1")
+            .await
+            .map_err(|error| format!("cannot write {}: {error}", switch.display()))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,139 @@
+//! iscsi and fc: a disk of a storage network. `iscsi` opens the session, and `device` finds and mounts the disk.
+
+mod device;
+mod iscsi;
+
+use std::path::PathBuf;
+
+use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::Volume as Spec;
+use kinds::tree::{int_at, str_at, strings_at};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use self::iscsi::Target;
+use super::{Request, Volume, VolumeError, empty_dir, mounts, ownership};
+use crate::pod::spec;
+use crate::shared::Shared;
+use crate::state::Record;
+
+pub struct Disk;
+
+impl Volume for Disk {
+    fn matches(&self, volume: &Spec) -> bool {
+        volume.iscsi.is_some() || volume.fc.is_some()
+    }
+
+    fn directory(&self) -> &'static str {
+        "kubernetes.io~disk"
+    }
+
+    fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+        Box::pin(
+            async move { mount(request, &json!(request.volume), self.is_read_only(request.volume)).await },
+        )
+    }
+
+    fn is_read_only(&self, volume: &Spec) -> bool {
+        let iscsi = volume.iscsi.as_ref().and_then(|source| source.read_only);
+        iscsi.or(volume.fc.as_ref().and_then(|source| source.read_only)) == Some(true)
+    }
+}
+
+/// A disk that a pod has asked for. The key is `POD-UID/VOLUME`.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Used {
+    target: Option<Target>,
+    /// The names of its links in /dev/disk.
+    links: Vec<String>,
+}
+
+impl Record for Used {
+    const KIND: &'static str = "disk";
+}
+
+impl Used {
+    fn of(volume: &Value) -> Used {
+        if let Some(source) = volume.get("iscsi") {
+            let target = Target::of(source);
+            return Used { links: target.links(source), target: Some(target) };
+        }
+        let lun = int_at(volume, "fc.lun").unwrap_or(0);
+        let ports = strings_at(volume, "fc.targetWWNs").into_iter();
+        let ports = ports.map(|port| format!("fc-0x{}-lun-{lun}", port.to_lowercase()));
+        let ids =
+            strings_at(volume, "fc.wwids").into_iter().map(|id| format!("scsi-{}", id.replace(' ', "_")));
+        Used { target: None, links: ports.chain(ids).collect() }
+    }
+
+    /// What only one task at a time works on.
+    fn turn(&self) -> &str {
+        self.target.as_ref().map_or("fc", |target| &target.name)
+    }
+}
+
+/// The field `iscsi` or `fc` of a volume, or of the specification of a persistent one.
+pub(super) fn source(volume: &Value) -> Option<&Value> {
+    volume.get("iscsi").or(volume.get("fc"))
+}
+
+/// Makes the disk of a volume available, and returns its device.
+pub(super) async fn connect(request: Request<'_>, volume: &Value) -> Result<PathBuf, String> {
+    let (shared, used) = (request.context.shared, Used::of(volume));
+    let _turn = shared.turns.take(used.turn()).await;
+    shared.state.put(&format!("{}/{}", spec::uid(request.pod), request.volume.name), Some(&used)).await?;
+    if let Some(target) = &used.target {
+        let secret = super::referenced_secret(shared, request.pod, &volume["iscsi"]["secretRef"]).await?;
+        let entries = secret.and_then(|secret| secret.data).into_iter().flatten();
+        let entries = entries.map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()));
+        target.log_in(&volume["iscsi"], &entries.collect()).await?;
+    }
+    device::wait(&used.links, used.target.is_none()).await
+}
+
+/// Mounts the disk of a volume, unless something is mounted at the path.
+pub(super) async fn mount(
+    request: Request<'_>,
+    volume: &Value,
+    is_read_only: bool,
+) -> Result<(), VolumeError> {
+    let (path, source) = (request.path, source(volume).unwrap_or(volume));
+    if mounts::is_mounted(path).map_err(VolumeError::io("read the mounts of", path))? {
+        return Ok(());
+    }
+    let device = connect(request, volume).await?;
+    let is_read_only = is_read_only || source["readOnly"] == true;
+    let mut options = strings_at(volume, "mountOptions");
+    options.extend(is_read_only.then_some("ro"));
+    let system = Some(str_at(source, "fsType")).filter(|name| !name.is_empty()).unwrap_or("ext4");
+    empty_dir::directory(path)?;
+    // Two pods must not both find the disk empty.
+    let _turn = request.context.shared.turns.take(&device.to_string_lossy()).await;
+    device::mount(&device, system, &options, path).await?;
+    if !is_read_only {
+        ownership::give_to_pod(path, request.pod)
+            .await
+            .map_err(VolumeError::io("change the group of", path))?;
+    }
+    Ok(())
+}
+
+/// Removes the disks and ends the sessions that only this pod has used. Its volumes must be unmounted.
+pub(super) async fn release(shared: &Shared, pod_uid: &str) -> Result<(), String> {
+    for (key, used) in shared.state.all::<Used>(&format!("{pod_uid}/"))? {
+        let _turn = shared.turns.take(used.turn()).await;
+        let mut others = shared.state.all::<Used>("")?;
+        others.retain(|(other_key, other)| *other_key != key && other.turn() == used.turn());
+        if !others.iter().any(|(_, other)| other.links.iter().any(|link| used.links.contains(link))) {
+            device::remove(&used.links).await?;
+        }
+        if let Some(target) = used.target.as_ref().filter(|_| others.is_empty()) {
+            // A session that stays open is no reason to keep the pod, for example on a node without iscsiadm.
+            if let Err(error) = target.log_out().await {
+                tracing::warn!(target = target.name, error, "failed to end the sessions of an iSCSI target");
+            }
+        }
+        shared.state.put::<Used>(&key, None).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,73 @@
+#!/bin/bash
+# Volumes of the types iscsi, fc and flexVolume. A loop device is the disk, and scripts stand in for iscsiadm and a driver.
+
+truncate -s 16M disk
+loop=$(losetup --find --show disk)
+# The device goes when it is closed.
+exec 9<"$loop"
+losetup -d "$loop"
+link=/dev/disk/by-path/ip-storage.example:3260-iscsi-iqn.2001-04.com.example:a-lun-3
+cat >iscsiadm <<END
+#!/bin/sh
+echo "\$*" >>$FOLDER/\$(hostname).calls
+case \$* in *--login) ln -sf $loop $link ;; *--logout) rm -f $link ;; esac
+END
+for host in server-0 agent-0; do
+    on "$host" install "$FOLDER/iscsiadm" /usr/sbin/iscsiadm
+    on "$host" sh -c 'mkdir -p /dev/disk && mount -t tmpfs tmpfs /dev/disk && mkdir /dev/disk/by-path /dev/disk/by-id'
+done
+# user NAME NODE SOURCE
+user() {
+    pod "$1" 'volumeMounts: [{name: data, mountPath: /data}]' \
+        "nodeName: $2, securityContext: {runAsUser: 5, fsGroup: 42}, volumes: [{name: data, $3}]"
+}
+
+# An empty disk is formatted, unless it is read-only.
+target='targetPortal: storage.example, iqn: "iqn.2001-04.com.example:a", lun: 3'
+user reader server-0 "iscsi: {$target, readOnly: true}"
+shows '*has no file system, and a read-only volume is not formatted*' kubectl events --for pod/reader
+remove pod reader
+apply v1 Secret chap 'stringData: {node.session.auth.username: shop, node.session.auth.password: sesame}'
+apply v1 PersistentVolume disk "spec: {capacity: {storage: 16Mi}, accessModes: [ReadWriteOnce], mountOptions: [noatime],
+  iscsi: {$target, chapAuthSession: true, secretRef: {namespace: default, name: chap}}}"
+apply v1 PersistentVolumeClaim disk "spec: {volumeName: disk, storageClassName: '', accessModes: [ReadWriteOnce],
+  resources: {requests: {storage: 1Mi}}}"
+for name in first second; do user "$name" server-0 'persistentVolumeClaim: {claimName: disk}'; done
+shows '' kubectl exec first -- sh -c 'echo kept >/data/file'
+shows 'kept' kubectl exec second -- cat /data/file
+shows '*ext4 rw,noatime*' kubectl exec first -- grep /data /proc/mounts
+grep -q 'node.session.auth.password -v sesame' server-0.calls
+
+# Another node gets the disk when the last pod has ended, also after a crash of the agent.
+user third agent-0 'persistentVolumeClaim: {claimName: disk}'
+shows '*Multi-Attach error*' kubectl events --for pod/third
+remove pod first
+on server-0 test -e "$link"
+test ! -e agent-0.calls
+crash server-0
+remove pod second
+on server-0 test ! -e "$link"
+shows 'kept' kubectl exec third -- cat /data/file
+remove pod third
+shows '' kubectl get volumeattachments -o name
+
+# The same disk through Fibre Channel.
+on agent-0 ln -s "$loop" /dev/disk/by-path/pci-0000:41:00.0-fc-0x500a0982991b8dc5-lun-1
+user fibre agent-0 'fc: {targetWWNs: [500A0982991B8DC5], lun: 1, readOnly: true}'
+shows 'kept' kubectl exec fibre -- cat /data/file
+remove pod fibre
+
+mkdir flex
+cat >driver <<END
+#!/bin/sh
+case \$1 in mount) echo "\$3" >$FOLDER/flex/options; mount --bind $FOLDER/flex "\$2" ;; unmount) umount "\$2"; touch $FOLDER/unmounted ;; esac
+echo '{"status": "Success", "capabilities": {"attach": false}}'
+END
+on server-0 install -D "$FOLDER/driver" /usr/libexec/kubernetes/kubelet-plugins/volume/exec/example.com~own/own
+apply v1 Secret own 'type: example.com/own, stringData: {key: sesame}'
+user flex server-0 'flexVolume: {driver: example.com/own, options: {size: small}, secretRef: {name: own}}'
+user foreign server-0 'flexVolume: {driver: example.com/own, secretRef: {name: chap}}'
+shows '*"kubernetes.io/pod.name":"flex"*"kubernetes.io/secret/key":"c2VzYW1l"*"size":"small"*' kubectl exec flex -- cat /data/options
+shows '*must have the type "example.com/own"*' kubectl events --for pod/foreign
+remove pod flex foreign
+test -e unmounted
