@@ -57,7 +57,7 @@ async fn measure(subject: &Subject, workload: &Workload, name: &str, table: &mut
         closed_loop(&subject.target, &subject.pids, CLIENTS, calls).await?;
     }
     subject.settle().await?;
-    let (pods, count) = (objects::collection(objects::NAMESPACE, "pods"), workload.measured);
+    let (pods, count) = (objects::collection(objects::NAMESPACE, "pods"), workload.awaited());
     let watch = Call::get(format!(
         "{pods}?watch=true&resourceVersion=0&labelSelector=measured&fieldSelector=spec.nodeName!%3D"
     ));

@@ -30,7 +30,7 @@ pub(super) struct Workload {
     kind: Kind,
     nodes: usize,
     present: usize,
-    pub(super) measured: usize,
+    measured: usize,
 }
 
 pub(super) fn all() -> impl Iterator<Item = Workload> {
@@ -61,6 +61,11 @@ fn post(path: impl Into<String>, object: &Value) -> Call {
 impl Workload {
     pub(super) fn name(&self) -> String {
         format!("schedule_{}_{:?}", self.nodes, self.kind).to_lowercase()
+    }
+
+    /// The number of bound pods that ends the measurement. With preemption, upstream leaves single pods waiting for minutes.
+    pub(super) fn awaited(&self) -> usize {
+        self.measured - if self.kind == Kind::Preemption { self.measured / 100 } else { 0 }
     }
 
     pub(super) fn tenth(self) -> Workload {
