@@ -34,9 +34,13 @@ fn start_claims(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<Pod>)
     queue_on_change(&storage.claims, &queue, plan::CLAIM_FINALIZER);
     let (touched, claims) = (queue.clone(), storage.claims.clone());
     pods.on_change(move |change| {
-        let namespace = &change.latest().metadata.namespace;
-        let deleting = claims.in_namespace(namespace).into_iter().filter(|claim| claim.metadata().deleting());
-        deleting.for_each(|claim| touched.add(claim.metadata().key()));
+        // The old pod is another one if a new list has replaced it.
+        for pod in change.old.iter().chain(&change.new) {
+            let used = pod.claims().map(|name| Key::new(pod.metadata.namespace.as_str(), name));
+            let deleting =
+                used.filter(|key| claims.get(key).is_some_and(|claim| claim.metadata().deleting()));
+            deleting.for_each(|key| touched.add(key));
+        }
     });
     let protection = Protection {
         client: starter.client("pvc-protection-controller"),
