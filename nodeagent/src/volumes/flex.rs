@@ -67,7 +67,11 @@ pub(super) async fn mount(request: Request<'_>, source: &Value, name: &str) -> R
     let options = options(request, source, name).await?.to_string();
     empty_dir::directory(path)?;
     let mounted = Mounted { driver, path: path.to_string_lossy().into_owned() };
-    shared.state.put(&format!("{}/{}", spec::uid(request.pod), request.volume.name), Some(&mounted)).await?;
+    shared
+        .state
+        .put(&format!("{}/{}", spec::uid(request.pod), request.volume.name), Some(&mounted))
+        .await
+        .map_err(String::from)?;
     call(&mounted.driver, &["mount", &mounted.path, &options]).await?;
     if source["readOnly"] != true && capabilities["fsGroup"] != false {
         ownership::give_to_pod(path, request.pod)
