@@ -43,9 +43,9 @@ impl Waiting {
         held
     }
 
-    /// Whether the pod wants other resources than it has.
-    pub fn contains(&self, uid: &str) -> bool {
-        self.pods.contains_key(uid)
+    /// Returns the pod with its allocated resources, if it wants others.
+    pub fn held(&self, uid: &str) -> Option<&Pod> {
+        self.pods.get(uid).map(|wanted| &wanted.allocated)
     }
 
     /// Removes and returns the pod with the resources that it wants.

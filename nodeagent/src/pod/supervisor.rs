@@ -187,7 +187,12 @@ impl Supervisor {
         if let Some(handle) = self.handles.get(&uid) {
             let allocated = Arc::clone(&handle.target.borrow().pod);
             let pod = Arc::new(self.resizes.hold(pod, &allocated));
-            let waits = self.resizes.contains(&uid);
+            let waits = self.resizes.held(&uid).is_some();
+            // A new resize reaches the worker with the decision about it. Before that, the worker would report the new
+            // generation with the old resources and without a condition, which clients take for a complete resize.
+            if waits && handle.target.borrow().deferred.is_none() {
+                return;
+            }
             handle.target.send_modify(|target| {
                 target.pod = pod;
                 target.deferred = target.deferred.take().filter(|_| waits);
@@ -240,7 +245,10 @@ impl Supervisor {
                         let message = format!("Pod resize Deferred: {summary}");
                         recorder.pod(&wanted, Severity::Warning, "ResizeDeferred", message);
                     }
-                    handle.target.send_modify(|target| target.deferred = Some(refusal.message));
+                    let held = Arc::new(self.resizes.held(&uid).expect("the resize waits").clone());
+                    handle
+                        .target
+                        .send_modify(|target| (target.pod, target.deferred) = (held, Some(refusal.message)));
                 }
                 Err(_) => {}
             }
