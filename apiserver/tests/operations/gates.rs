@@ -27,11 +27,9 @@ async fn a_gate_is_enabled_at_run_time_and_disabled_when_its_objects_are_gone() 
     must(&admin, 201, "POST", SETTINGS, &settings("GenericWorkload=true,GangScheduling=true")).await;
     until(async || send(&admin, "GET", SERVICE, NONE).await.0 == 200).await;
     assert!(has_field().await);
-    let group = must(&admin, 200, "GET", "/apis/scheduling.k8s.io", NONE).await;
-    assert_eq!(
-        (&group["preferredVersion"]["version"], &group["versions"][1]["version"]),
-        (&json!("v1"), &json!("v1alpha2"))
-    );
+    let group = async || must(&admin, 200, "GET", "/apis/scheduling.k8s.io", NONE).await;
+    until(async || group().await["versions"][1]["version"] == "v1alpha2").await;
+    assert_eq!(group().await["preferredVersion"]["version"], "v1");
     let templates = json!([{"name": "t", "schedulingPolicy": {"basic": {}}}]);
     must(
         &admin,

@@ -17,9 +17,12 @@ use super::view::Pod;
 use super::{Scheduler, State, Try};
 use crate::resources;
 
+/// A pod of a group with its attempt.
+type Member = (Arc<Pod>, Try);
+
 impl Scheduler {
     /// Schedules a pod that was taken from the queue, with the other pods of its group if they need each other.
-    pub(super) async fn schedule_group(self: &Arc<Self>, group: Key, first: (Arc<Pod>, Try)) {
+    pub(super) async fn schedule_group(self: &Arc<Self>, group: Key, first: Member) {
         let Some((missing, pods)) = self.gather(&group, first) else { return };
         let mut tried = Vec::new();
         for (pod, attempt) in pods {
@@ -47,7 +50,7 @@ impl Scheduler {
     }
 
     /// Returns the number of pods that must get a node in this cycle, and the pods to try. `None` if the group waits.
-    fn gather(&self, group: &Key, first: (Arc<Pod>, Try)) -> Option<(usize, Vec<(Arc<Pod>, Try)>)> {
+    fn gather(&self, group: &Key, first: Member) -> Option<(usize, Vec<Member>)> {
         let (state, now) = (&mut *self.lock(), runtime::clock::now());
         let Some(quorum) = state.groups.quorum(group) else {
             state.pending.unschedulable(&first.0.metadata.uid, [Plugin::GangScheduling].into(), now);
