@@ -21,6 +21,6 @@ overrides:
   deb:
     depends: ["libc6 (>= 2.34)"]
     # For worker nodes. A server with --no-agent needs none of them.
-    recommends: [containerd, runc, containernetworking-plugins, nftables, conntrack, iptables]
+    recommends: [containerd, runc, containernetworking-plugins, nftables, iptables]
   rpm:
-    recommends: [containerd, runc, containernetworking-plugins, nftables, conntrack-tools, iptables]
+    recommends: [containerd, runc, containernetworking-plugins, nftables, iptables]

@@ -1,6 +1,7 @@
 //! Communicates with the kernel.
 
 pub(crate) mod addresses;
+mod flows;
 mod ipvs;
 pub(crate) mod netlink;
 mod nft;
@@ -8,6 +9,7 @@ pub(crate) mod settings;
 mod tables;
 
 pub use addresses::{Device, Watch};
+pub(crate) use flows::delete_flows;
 pub use ipvs::Ipvs;
 pub use nft::Nft;
 pub(crate) use nft::tool;

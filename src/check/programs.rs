@@ -8,11 +8,8 @@ use crate::install::Role;
 use crate::local::shell;
 
 /// Programs with the Debian package that contains them, and what needs them.
-const PROGRAMS: [(&str, &str, &str); 3] = [
-    ("nft", "nftables", "Services"),
-    ("conntrack", "conntrack", "Services"),
-    ("iptables", "iptables", "the network of pods"),
-];
+const PROGRAMS: [(&str, &str, &str); 2] =
+    [("nft", "nftables", "Services"), ("iptables", "iptables", "the network of pods")];
 /// Where distributions install the plugins for the network of pods.
 const PLUGIN_DIRS: [&str; 2] = ["/opt/cni/bin", "/usr/lib/cni"];
 
@@ -23,7 +20,7 @@ pub(super) fn check(wanted: &Wanted) -> Vec<Finding> {
         missing.push(("bridge", "containernetworking-plugins", "the network of pods"));
     }
     let programs = if missing.is_empty() {
-        Finding::ok("programs", "nft, conntrack, iptables and the CNI plugins are installed")
+        Finding::ok("programs", "nft, iptables and the CNI plugins are installed")
     } else {
         let names: Vec<String> =
             missing.iter().map(|(program, _, purpose)| format!("{program} (for {purpose})")).collect();

@@ -1,4 +1,4 @@
-//! Programs the kernel with `nft` and `conntrack`, in the network namespace of this process.
+//! Programs the kernel with `nft`, in the network namespace of this process.
 
 use std::io;
 use std::process::Stdio;
@@ -7,10 +7,9 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 use crate::compile::nftables::{TABLE, TableObjects, syntax};
-use crate::diff::StaleFlow;
 use crate::model::Family;
 
-/// Runs `nft` and `conntrack`.
+/// Runs `nft`.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Nft;
 
@@ -67,23 +66,6 @@ impl Nft {
         }
         let why: String = String::from_utf8_lossy(&output.stderr).chars().take(2000).collect();
         Err(io::Error::other(format!("nft rejected the rules: {}", why.trim())))
-    }
-
-    /// Deletes the connection tracking entries that match `flow`.
-    pub(crate) async fn delete_flow(self, flow: &StaleFlow) -> io::Result<()> {
-        let mut arguments = vec!["-D".to_owned(), "-p".to_owned(), "udp".to_owned()];
-        if let Some(frontend) = flow.frontend {
-            arguments.extend(["--orig-dst".to_owned(), frontend.ip().to_string()]);
-            arguments.extend(["--orig-port-dst".to_owned(), frontend.port().to_string()]);
-        }
-        if let Some(port) = flow.node_port {
-            arguments.extend(["--orig-port-dst".to_owned(), port.to_string()]);
-        }
-        if let Some(backend) = flow.backend {
-            arguments.extend(["--dst-nat".to_owned(), backend.ip().to_string()]);
-        }
-        // conntrack exits with status 1 if no entry matches, which is not an error here.
-        tool("conntrack").args(&arguments).output().await.map(drop)
     }
 }
 

@@ -11,7 +11,7 @@ use super::{InSync, Plane};
 use crate::compile::ipvs::{Command, Ledger, Objects, base, objects};
 use crate::compile::nftables::{Networks, TABLE, TableObjects, Transaction, ipvs_exceptions};
 use crate::diff::{Change, stale_flows};
-use crate::kernel::{Ipvs, Nft, Watch};
+use crate::kernel::{Ipvs, Nft, Watch, delete_flows};
 use crate::model::{Frontend, ServiceId};
 
 /// Interval at which drained backends are checked for remaining connections. Removing them is not urgent, because they
@@ -189,15 +189,10 @@ impl Plane for IpvsPlane {
         let rules = self.rules(changes);
         self.kernel.commit(&rules).await?;
         self.execute(&commands)?;
-        for change in changes {
-            if change.old.iter().any(|frontend| frontend.hosted.is_some() || frontend.external_local) {
-                for flow in stale_flows(change) {
-                    if let Err(error) = Nft.delete_flow(&flow).await {
-                        tracing::warn!(%error, "cannot run conntrack: UDP flows keep a removed backend");
-                    }
-                }
-            }
-        }
+        let translated = changes.iter().filter(|change| {
+            change.old.iter().any(|frontend| frontend.hosted.is_some() || frontend.external_local)
+        });
+        delete_flows(translated.flat_map(stale_flows).collect()).await;
         self.in_sync.confirm();
         Ok(())
     }

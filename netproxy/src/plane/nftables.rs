@@ -8,7 +8,7 @@ use crate::compile::nftables::{
     Element, Field, LOOPS, Networks, TABLE, TableObjects, Transaction, base, table_objects,
 };
 use crate::diff::{Change, stale_flows};
-use crate::kernel::{Nft, Tables};
+use crate::kernel::{Nft, Tables, delete_flows};
 use crate::model::Frontend;
 
 /// Implements Services with nftables rules.
@@ -72,9 +72,7 @@ impl NftablesPlane {
             transaction.change(networks.family, &old, &new);
         }
         self.tables.commit(&transaction).await?;
-        for flow in changes.iter().flat_map(stale_flows) {
-            Nft.delete_flow(&flow).await?;
-        }
+        delete_flows(changes.iter().flat_map(stale_flows).collect()).await;
         self.in_sync.confirm();
         Ok(())
     }

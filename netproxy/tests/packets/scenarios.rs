@@ -22,6 +22,7 @@ pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<Strin
                 a_removed_backend_keeps_connections(net, proxied, family),
             ),
             ("datagrams reach new backends", datagrams_reach_new_backends(net, proxied, family)),
+            ("datagrams keep a backend", datagrams_keep_a_remaining_backend(net, proxied, family)),
             ("two Services want one address", one_service_gets_an_address(net, proxied, family)),
             ("affinity ends", affinity_ends(net, proxied, family)),
             ("a restart interrupts nothing", a_restart_interrupts_nothing(net, proxied, family)),
@@ -84,6 +85,25 @@ fn datagrams_reach_new_backends<P: TestedPlane>(
                 }
             }
             expect(&seen, answer).map_err(|why| format!("{to}, {service:?}: {why}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// A UDP flow stays with its backend while the other backends of the Service come and go.
+fn datagrams_keep_a_remaining_backend<P: TestedPlane>(
+    net: &Net,
+    proxied: &mut Proxied<'_, P>,
+    family: Family,
+) -> Result<(), String> {
+    for to in ["cluster", "nodeport"] {
+        let to = net.destination(to, family);
+        proxied.set("a");
+        let flow = net.inside("client", || Datagrams::open(to)).map_err(|error| outcome(&error))?;
+        for service in ["a"].into_iter().chain(["ab", "ac"].repeat(4)) {
+            proxied.set(service);
+            let seen = flow.exchange().map_or_else(|error| outcome(&error), |seen| seen.letter);
+            expect(&seen, "a").map_err(|why| format!("{to}, {service:?}: {why}"))?;
         }
     }
     Ok(())

@@ -1,0 +1,87 @@
+//! Deletes UDP flows from the kernel's connection tracking table. Listing flows scans the whole table, so it is done once for
+//! all changes of a batch.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use netlink_sys::protocols::NETLINK_NETFILTER;
+
+use super::netlink::{Body, Netlink, Request, attribute};
+use crate::diff::StaleFlow;
+
+const GET: u16 = 1 << 8 | 1;
+const DELETE: u16 = 1 << 8 | 2;
+/// The numbers of IPv4 and IPv6.
+const FAMILIES: [u8; 2] = [2, 10];
+const UDP: u8 = 17;
+const HEADER_BYTES: usize = 4;
+
+// Attributes of a flow.
+const ORIGINAL: u16 = 1;
+const REPLY: u16 = 2;
+const FILTER: u16 = 25;
+// Attributes of one direction.
+const ADDRESSES: u16 = 1;
+const TRANSPORT: u16 = 2;
+const PROTOCOL: u16 = 1;
+/// The attributes of an end of a flow: its address in IPv4 and in IPv6, and its port.
+const SOURCE: [u16; 3] = [1, 3, 2];
+const DESTINATION: [u16; 3] = [2, 4, 3];
+// A filter that compares the protocol. Kernels before 5.8 ignore it.
+const ORIGINAL_FLAGS: u16 = 1;
+const BY_PROTOCOL: u32 = 1 << 3;
+
+/// Deletes the flows that any of `stale` selects, in the network namespace of the calling thread. A failure is only logged,
+/// because the rules are right for new flows.
+pub(crate) async fn delete_flows(stale: BTreeSet<StaleFlow>) {
+    if stale.is_empty() {
+        return;
+    }
+    let deleting = async {
+        let mut netfilter = Netlink::open(NETLINK_NETFILTER)?;
+        tokio::task::spawn_blocking(move || delete(&mut netfilter, &stale)).await?
+    };
+    if let Err(error) = deleting.await {
+        tracing::warn!(%error, "failed to delete UDP flows, which keep their removed backends");
+    }
+}
+
+fn delete(netfilter: &mut Netlink, stale: &BTreeSet<StaleFlow>) -> io::Result<()> {
+    for family in FAMILIES {
+        let udp = Body::default().nested(TRANSPORT, &Body::default().with(PROTOCOL, &[UDP]));
+        let filter = Body::default().number(ORIGINAL_FLAGS, BY_PROTOCOL);
+        let Body(body) = Body::new(&[family, 0, 0, 0]).nested(ORIGINAL, &udp).nested(FILTER, &filter);
+        let flows = netfilter.query(&Request { kind: GET, flags: 0, body }, true)?;
+        let selected = flows.into_iter().filter(|flow| is_selected(flow, stale).unwrap_or(false));
+        let requests: Vec<Request> = selected.map(|body| Request { kind: DELETE, flags: 0, body }).collect();
+        let mut errors = netfilter.send_requests(&requests)?.into_iter().filter_map(Result::err);
+        // A flow may have ended since it was listed.
+        errors.find(|error| error.kind() != io::ErrorKind::NotFound).map_or(Ok(()), Err)?;
+    }
+    Ok(())
+}
+
+/// `None` if the flow is not one of UDP.
+fn is_selected(flow: &[u8], stale: &BTreeSet<StaleFlow>) -> Option<bool> {
+    let attributes = flow.get(HEADER_BYTES..)?;
+    let frontend = udp_end(attribute(attributes, ORIGINAL)?, DESTINATION)?;
+    let backend = udp_end(attribute(attributes, REPLY)?, SOURCE)?;
+    let targets = [(Some(frontend), None), (None, Some(frontend.port()))];
+    Some(targets.into_iter().any(|(frontend, node_port)| {
+        [Some(backend), None]
+            .into_iter()
+            .any(|backend| stale.contains(&StaleFlow { frontend, node_port, backend }))
+    }))
+}
+
+fn udp_end(direction: &[u8], [v4, v6, port]: [u16; 3]) -> Option<SocketAddr> {
+    let transport =
+        attribute(direction, TRANSPORT).filter(|found| attribute(found, PROTOCOL) == Some(&[UDP]))?;
+    let addresses = attribute(direction, ADDRESSES)?;
+    let address = match attribute(addresses, v4) {
+        Some(bytes) => IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?),
+        None => IpAddr::from(<[u8; 16]>::try_from(attribute(addresses, v6)?).ok()?),
+    };
+    Some(SocketAddr::new(address, u16::from_be_bytes(attribute(transport, port)?.try_into().ok()?)))
+}
