@@ -11,6 +11,7 @@ use crate::report::{Outcome, Outcomes};
 
 pub struct Row {
     /// The requirements for the cluster: `api` only, existing `nodes`, running `pods`, or pods with `dual` stack.
+    /// A test that needs `ipv4` cannot write or read an address of IPv6 with a port.
     pub needs: String,
     pub verdict: Verdict,
     /// The full name that the suite prints.

@@ -134,6 +134,7 @@ fn run_name(number: usize) -> String {
 fn is_chosen(options: &Options, row: &Row) -> bool {
     options.needs.as_ref().is_none_or(|needs| *needs == row.needs)
         && (row.needs != "dual" || options.network.as_deref() == Some("dual"))
+        && (row.needs != "ipv4" || options.network.as_deref() != Some("ipv6"))
         && row.verdict.is_run(options.all)
         && options.only.as_ref().is_none_or(|name| name.is_match(&row.name))
         && !options.skip.as_ref().is_some_and(|name| name.is_match(&row.name))
