@@ -5,6 +5,8 @@
 //! keys were created for this purpose. `N.objects.jsonl.gz` contains the objects as `kubectl get -o json` showed them,
 //! one in each line. A field may be added by a later version, but none may change or disappear.
 //!
+//! `1-history` has the history on disk without compression, with seven versions of one ConfigMap.
+//!
 //! A release that writes another format adds a pair of files. The existing ones are never changed.
 
 use std::collections::BTreeMap;
@@ -49,6 +51,22 @@ async fn every_format_can_be_opened() {
             opens(&archive).await.unwrap_or_else(|error| panic!("{}: {error:?}", archive.display()));
         eprintln!("{}: {compared} objects are unchanged ({:?})", archive.display(), began.elapsed());
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_history_of_format_1_is_read() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    unpack(&Path::new(env!("CARGO_MANIFEST_DIR")).join("formats/1-history.tar.gz"), folder.path())?;
+    let path = "/api/v1/namespaces/default/configmaps/versions";
+    let server = Server::start(folder.path())?;
+    let mut api = server.ready().await?;
+    let report = get(&mut api, &format!("{path}?history=versions")).await?;
+    let versions = report["versions"].as_array().context("a list of versions")?;
+    let revisions: Vec<&Value> = versions.iter().map(|version| &version["revision"]).collect();
+    assert_eq!(revisions, [237, 236, 235, 234, 231, 230, 229], "{report}");
+    let first = get(&mut api, &format!("{path}?at=rev:229")).await?;
+    assert_eq!(first["data"]["version"], "1");
+    Ok(())
 }
 
 async fn opens(archive: &Path) -> Result<usize> {

@@ -7,14 +7,19 @@
 //! o <resource> 0 <namespace> 0 <name> 0 <revision u64>  this and further revisions of the object, 8 bytes each
 //! ```
 //!
-//! The file `extent` says which revisions the database has. It is replaced after the data is synced, and everything beyond it
-//! is ignored. There are no batches: sled holds a lock of the whole process during one, which the log would wait for.
+//! A chunk is a zero byte followed by its records compressed with LZ4. In format 1, it is the records themselves, which never
+//! begin with zero.
+//!
+//! The file `extent` names the format and the revisions that the database has. It is replaced after the data is synced, and
+//! everything beyond it is ignored. There are no batches: sled holds a lock of the whole process during one, which the log
+//! would wait for.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use mvcc::{Key, Revision};
 
@@ -25,8 +30,16 @@ use crate::log::Database;
 /// parts, which stay below that.
 const SEGMENT_BYTES: usize = 2 << 20;
 const PART_BYTES: usize = 24 << 10;
-/// A chunk ends with the record that exceeds this, so that most chunks are one part.
-const CHUNK_BYTES: usize = 18 << 10;
+/// Whatever its limit, each of the 256 shards of sled's cache keeps the pages of its last 64 accesses. Closing the database
+/// frees them, which is done after this many bytes of pages may have been cached.
+const CACHED_BYTES_MAX: usize = 8 << 20;
+/// The memory that a page of the index takes.
+const INDEX_PAGE_BYTES: usize = 1 << 10;
+/// A chunk ends with the record that exceeds this size before compression.
+const CHUNK_BYTES: usize = 32 << 10;
+const COMPRESSED: u8 = 0;
+/// LZ4 cannot shrink data by more than this factor.
+const RATIO_MAX: usize = 255;
 /// Number of revisions in one value of the index.
 const REVISIONS_MAX: usize = 512;
 const EXTENT: &str = "extent";
@@ -50,11 +63,13 @@ pub(super) struct Extent {
 pub(super) struct Generation {
     dir: PathBuf,
     handle: Mutex<Handle>,
+    /// An estimate of the cache that the writes since the database was opened have filled.
+    cached_bytes: AtomicUsize,
 }
 
 enum Handle {
     Closed,
-    Open(Database),
+    Open(Arc<Database>),
     Removed,
 }
 
@@ -80,12 +95,12 @@ fn number(bytes: &[u8], at: usize) -> io::Result<u64> {
 impl Generation {
     /// A generation in a directory, which is created and opened with its first use.
     pub(super) fn at(dir: PathBuf) -> Self {
-        Self { dir, handle: Mutex::new(Handle::Closed) }
+        Self { dir, handle: Mutex::new(Handle::Closed), cached_bytes: AtomicUsize::new(0) }
     }
 
     pub(super) fn read_extent(dir: &Path) -> Option<Extent> {
         let text = fs::read_to_string(dir.join(EXTENT)).ok()?;
-        let mut numbers = text.strip_prefix("1 ")?.split_whitespace();
+        let mut numbers = text.strip_prefix("2 ").or_else(|| text.strip_prefix("1 "))?.split_whitespace();
         let mut mark = || {
             Some(Mark {
                 revision: Revision(numbers.next()?.parse().ok()?),
@@ -112,14 +127,16 @@ impl Generation {
             record.encode(&mut chunk);
             if chunk.len() >= CHUNK_BYTES || at + 1 == records.len() {
                 let Record { revision, time_us, .. } = records[first];
-                for (part, bytes) in (0_u32..).zip(chunk.chunks(PART_BYTES)) {
+                for (part, bytes) in (0_u32..).zip(compress(&chunk).chunks(PART_BYTES)) {
                     tree.insert(numbered(b'c', revision.0, &part.to_be_bytes()), bytes)?;
+                    self.cached_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
                 }
                 tree.insert(numbered(b't', time_us.cast_unsigned(), &revision.0.to_be_bytes()), &[])?;
                 chunk.clear();
                 first = at + 1;
             }
         }
+        self.cached_bytes.fetch_add(index.len() * INDEX_PAGE_BYTES, Ordering::Relaxed);
         for (key, revisions) in index {
             let object = prefix(&[&key.resource, &key.namespace, &key.name]);
             for revisions in revisions.chunks(8 * REVISIONS_MAX) {
@@ -129,13 +146,18 @@ impl Generation {
         tree.flush()?;
         // sled's flush is not durable.
         File::open(self.dir.join("db"))?.sync_data()?;
-        self.write_extent(extent)
+        self.write_extent(extent)?;
+        drop(tree);
+        if self.cached_bytes.load(Ordering::Relaxed) >= CACHED_BYTES_MAX {
+            self.close();
+        }
+        Ok(())
     }
 
     fn write_extent(&self, Extent { from, until }: Extent) -> io::Result<()> {
         let unfinished = self.dir.join("extent.new");
         let mut file = File::create(&unfinished)?;
-        let text = format!("1 {} {} {} {}\n", from.revision, from.time_us, until.revision, until.time_us);
+        let text = format!("2 {} {} {} {}\n", from.revision, from.time_us, until.revision, until.time_us);
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(unfinished, self.dir.join(EXTENT))
@@ -150,7 +172,7 @@ impl Generation {
         for part in tree.scan_prefix(numbered(b'c', number(&key, 1)?, &[])).values() {
             chunk.extend_from_slice(&part?);
         }
-        Record::decode_all(chunk.into())
+        Record::decode_all(decompress(chunk)?.into())
     }
 
     /// The first revision of the last chunk that begins at or before a time.
@@ -174,12 +196,18 @@ impl Generation {
         Ok(())
     }
 
-    /// Closes the database. It is opened again when it is read.
+    /// Closes the database, unless it is being read: opening it again would have to wait for the reader.
     pub(super) fn close(&self) {
         let mut handle = self.handle();
-        if matches!(*handle, Handle::Open(_)) {
+        if matches!(&*handle, Handle::Open(database) if Arc::strong_count(database) == 1) {
+            self.cached_bytes.store(0, Ordering::Relaxed);
             *handle = Handle::Closed;
         }
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_open(&self) -> bool {
+        matches!(*self.handle(), Handle::Open(_))
     }
 
     pub(super) fn remove(&self) {
@@ -191,17 +219,17 @@ impl Generation {
         }
     }
 
-    fn tree(&self) -> io::Result<sled::Tree> {
+    fn tree(&self) -> io::Result<Arc<Database>> {
         let mut handle = self.handle();
         if matches!(*handle, Handle::Closed) {
             fs::create_dir_all(&self.dir)?;
-            *handle = Handle::Open(Database::open(&self.dir, SEGMENT_BYTES)?);
+            *handle = Handle::Open(Arc::new(Database::open(&self.dir, SEGMENT_BYTES)?));
             for file in ["conf", "db", "."] {
                 File::open(self.dir.join(file))?.sync_all()?;
             }
         }
         match &*handle {
-            Handle::Open(database) => Ok(sled::Tree::clone(database)),
+            Handle::Open(database) => Ok(database.clone()),
             _ => {
                 Err(io::Error::new(io::ErrorKind::NotFound, "this part of the history was removed just now"))
             }
@@ -212,6 +240,19 @@ impl Generation {
     fn handle(&self) -> std::sync::MutexGuard<'_, Handle> {
         self.handle.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
+}
+
+fn compress(records: &[u8]) -> Vec<u8> {
+    [&[COMPRESSED][..], &lz4_flex::block::compress_prepend_size(records)].concat()
+}
+
+fn decompress(chunk: Vec<u8>) -> io::Result<Vec<u8>> {
+    let [COMPRESSED, block @ ..] = &chunk[..] else { return Ok(chunk) };
+    let (bytes, block) = lz4_flex::block::uncompressed_size(block).map_err(damaged)?;
+    if bytes > block.len() * RATIO_MAX {
+        return Err(damaged("a chunk has an impossible size"));
+    }
+    lz4_flex::block::decompress(block, bytes).map_err(damaged)
 }
 
 /// Removes the chunks that an interrupted write has left. Its entries in the index stay true, because the same changes follow.

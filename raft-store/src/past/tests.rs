@@ -87,6 +87,34 @@ impl Rig {
     }
 }
 
+/// A text that cannot be compressed by finding repetitions.
+fn noise(seed: u64, bytes: usize) -> String {
+    let random = Seams::seeded(seed).random;
+    (0..bytes).map(|_| char::from(b'0' + (random.next() % 64) as u8)).collect()
+}
+
+#[test]
+fn similar_versions_take_little_space() {
+    let mut rig = Rig::new(Retention { age: DAY, bytes: 1 << 30 });
+    let content = noise(1, 4096);
+    (0..4096).for_each(|round| rig.put("a", &format!("{content}{round}")));
+    rig.past.write();
+    assert!(rig.past.bytes() < 8 << 20, "{} bytes for 16 MiB of versions", rig.past.bytes());
+}
+
+#[test]
+fn the_cache_is_freed_after_many_writes_and_nothing_is_lost() {
+    let mut rig = Rig::new(Retention { age: DAY, bytes: 1 << 30 });
+    let mut closings = 0;
+    for round in 0..40 {
+        rig.put("a", &noise(round, 1 << 19));
+        rig.past.write();
+        rig.compact();
+        closings += usize::from(!rig.past.known().generations[0].1.is_open());
+    }
+    assert_eq!((closings, rig.check()), (2, 40));
+}
+
 #[test]
 fn every_state_is_readable_after_it_has_left_the_memory_and_after_restarts() {
     let mut rig = Rig::new(Retention { age: DAY / 64, bytes: 1 << 30 });
@@ -96,6 +124,9 @@ fn every_state_is_readable_after_it_has_left_the_memory_and_after_restarts() {
         let operation = |name: u64| match rig.machine.state().view().entry(&key(&name.to_string())) {
             Some(entry) if random.next().is_multiple_of(3) => Operation::Delete(entry.object.key.clone()),
             // Some versions are larger than a part of a chunk.
+            _ if random.next().is_multiple_of(2) => {
+                Operation::Put(object(&name.to_string(), &noise(round, 16 << (random.next() % 13))))
+            }
             _ => Operation::Put(object(
                 &name.to_string(),
                 &format!("{round} ").repeat(1 << (random.next() % 15)),
@@ -151,7 +182,7 @@ fn the_changes_of_an_object_have_their_origin_and_the_replaced_version() {
 fn the_oldest_changes_go_when_they_exceed_the_size_or_the_age() {
     let mut rig = Rig::new(Retention { age: DAY, bytes: 32 << 20 });
     for round in 0..100 {
-        rig.put("a", &format!("{round:4}").repeat(1 << 17));
+        rig.put("a", &noise(round, 1 << 19));
         rig.past.write();
         rig.compact();
         assert!(rig.past.bytes() <= rig.retention.bytes, "{} bytes", rig.past.bytes());
