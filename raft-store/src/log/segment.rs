@@ -17,6 +17,9 @@ use super::places::{Span, Spot};
 use super::{Op, Record, damaged};
 
 const PREFIX: &str = "segment-";
+/// The size of the writes that fill a new file. The kernel caches a file in units up to the size of its writes, and visits
+/// every block of a unit when a frame changes one.
+const ZEROS_BYTES: usize = 32 << 10;
 
 /// An open segment.
 pub(super) struct Segment {
@@ -78,7 +81,10 @@ impl Segment {
             }
             None => {
                 let file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
-                file.write_all_at(&vec![0; bytes], 0)?;
+                let zeros = vec![0; ZEROS_BYTES];
+                for at in (0..bytes).step_by(ZEROS_BYTES) {
+                    file.write_all_at(&zeros[..ZEROS_BYTES.min(bytes - at)], at as u64)?;
+                }
                 file.sync_all()?;
                 file
             }
