@@ -1,11 +1,12 @@
-//! The network between pods as the flags of a server choose it: encrypted, or left to another CNI plugin.
+//! The network between pods as the flags of a server choose it: encrypted, or left to another CNI plugin or a cloud.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use serde_json::Value;
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
 
 use crate::late::{Disk, Runtime, own_folders, remove_cgroups, runtime};
 use crate::machine::{Machine, Server};
@@ -68,6 +69,47 @@ async fn another_plugin_connects_the_pods() -> Result<()> {
     let output = machine.command(Path::new("nft")).args(["list", "tables"]).output()?;
     let tables = String::from_utf8_lossy(&output.stdout);
     assert!(!tables.contains("kontiki-masquerade"), "{tables}");
+    server.stop().await?;
+    remove_cgroups();
+    Ok(())
+}
+
+/// The program is upstream's cloud-controller-manager with the provider `k8s.io/cloud-provider/fake`. It gives a node the
+/// provider ID `fake://NAME` and the external address 198.51.100.1, and a load balancer the address 198.51.100.7.
+#[tokio::test]
+async fn a_cloud_controller_manager_initializes_nodes_and_load_balancers() -> Result<()> {
+    let program = std::env::var("PROJECTS").unwrap_or_default() + "/bin/cloud-controller-manager";
+    let Some(machine) = machine("a cloud takes over", &["containerd", &program])? else { return Ok(()) };
+    let folder = machine.folder.path().join("machine");
+    std::fs::create_dir(&folder)?;
+    let _disk = Disk::mount(&folder)?;
+    let (mut server, _runtime) = start(&machine, &folder, &["--cloud-provider", "external"]).await?;
+    let waits = |node: &Value| node["spec"]["taints"].to_string().contains("/uninitialized");
+    node(&machine, &mut server, waits).await?;
+    let services = "/api/v1/namespaces/default/services";
+    let web = json!({"metadata": {"name": "web"}, "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]}});
+    let (status, _) = machine.api(&mut server).await?.send(Method::POST, services, Some(&web)).await?;
+    assert_eq!(status, StatusCode::CREATED);
+
+    let mut command = machine.command(Path::new(&program));
+    command.args(["--cloud-provider=fake", "--secure-port=0", "--use-service-account-credentials"]);
+    command.arg("--kubeconfig").arg(machine.folder.path().join("own-kubeconfig")).stderr(Stdio::null());
+    let _cloud = tokio::process::Command::from(command).kill_on_drop(true).spawn()?;
+    let is_initialized = |node: &Value| {
+        let has_address = node["status"]["addresses"].to_string().contains("198.51.100.1");
+        has_address && node["spec"]["providerID"] == "fake://own" && node["spec"]["taints"].is_null()
+    };
+    node(&machine, &mut server, is_initialized).await?;
+    let has_rules = |_: &Server| {
+        let listed = machine.command(Path::new("nft")).args(["list", "ruleset"]).output();
+        listed.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("198.51.100.7"))
+    };
+    server.until("the address of the cloud has rules", has_rules).await?;
+    let web = machine.get(&mut server, &format!("{services}/web")).await?;
+    assert_eq!(
+        web["status"],
+        json!({"loadBalancer": {"ingress": [{"ip": "198.51.100.7", "ipMode": "VIP"}]}})
+    );
     server.stop().await?;
     remove_cgroups();
     Ok(())
