@@ -98,7 +98,8 @@ impl Plan {
         Plan { actions: vec![action], ..Plan::default() }
     }
 
-    fn wake(&mut self, at: Timestamp) {
+    /// Plans again at this time at the latest.
+    pub fn wake(&mut self, at: Timestamp) {
         self.wake_at = Some(self.wake_at.map_or(at, |other| other.min(at)));
     }
 }

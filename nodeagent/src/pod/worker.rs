@@ -36,6 +36,9 @@ use crate::shared::Shared;
 const RESYNC: Duration = Duration::from_secs(60);
 /// Pause after a failed observation or round.
 const PAUSE: SignedDuration = SignedDuration::from_secs(2);
+/// How long the status stays as it was while a container is replaced by one with a new image. Upstream reports nothing in
+/// between either, and clients rely on a pod without readiness probes staying ready.
+const REPLACEMENT_MAX: SignedDuration = SignedDuration::from_secs(15);
 
 /// The desired state of the pod.
 #[derive(Debug, Clone)]
@@ -105,6 +108,8 @@ struct Running {
     grace: i64,
     work: Work,
     began: Instant,
+    /// See [`REPLACEMENT_MAX`].
+    silent_until: Option<Timestamp>,
 }
 
 /// No round outlives its worker, so that two rounds never act on one pod.
@@ -184,6 +189,17 @@ fn seed(pod: &Pod, stored: &PodStatus) -> Memory {
         }
     }
     memory
+}
+
+/// Whether a running container has a new image, and no probe decides about the readiness of the pod.
+fn replaces_unprobed(pod: &Pod, observed: &Observed) -> bool {
+    let containers = || spec::main_containers(pod).iter().chain(spec::init_containers(pod));
+    containers().all(|container| container.readiness_probe.is_none())
+        && spec::main_containers(pod).iter().any(|container| {
+            observed
+                .latest(&container.name)
+                .is_some_and(|latest| latest.is_running() && latest.is_outdated(container))
+        })
 }
 
 /// The reason why the worker continues.
@@ -286,11 +302,18 @@ impl Worker {
         let view = plan::View { pod: &target.pod, observed: &self.observed, memory: &self.memory, goal, now };
         let mut plan = plan::plan(&view);
         if let Some(deadline) = deadline(&target.pod, &first).filter(|_| goal == Goal::Run) {
-            plan.wake_at = Some(plan.wake_at.map_or(deadline, |at| at.min(deadline)));
+            plan.wake(deadline);
         }
         self.note_held_back(&target.pod, &plan);
         let ending = ending || goal != Goal::Run;
-        let status = self.status_now(&target, forced.as_ref(), ending, plan.stopped, now);
+        let silent_until = self.round.as_ref().and_then(|round| round.silent_until);
+        let status = match silent_until.filter(|until| now < *until && !ending) {
+            Some(until) => {
+                plan.wake(until);
+                self.status.clone()
+            }
+            None => self.status_now(&target, forced.as_ref(), ending, plan.stopped, now),
+        };
         self.sync_probes(&target.pod, goal);
         self.report(&target, status, plan.stopped && deleting);
         plan.actions = self.without_what_runs(plan.actions, goal, &target.pod);
@@ -409,6 +432,7 @@ impl Worker {
             cancelled: cancelled.clone(),
         };
         let goal = self.goal;
+        let silent_until = replaces_unprobed(&pod, &self.observed).then(|| now + REPLACEMENT_MAX);
         let handle = tokio::spawn(round.run(plan.actions));
         let work = match goal {
             Goal::Run if self.observed.sandboxes.is_empty() => Work::Create,
@@ -416,7 +440,7 @@ impl Worker {
             Goal::Stop | Goal::Forget => Work::Kill,
         };
         let (grace, began) = (spec::grace_seconds(&pod), Instant::now());
-        self.round = Some(Running { handle, cancelled, goal, grace, work, began });
+        self.round = Some(Running { handle, cancelled, goal, grace, work, began, silent_until });
         plan.wake_at
     }
 

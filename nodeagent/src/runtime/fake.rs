@@ -27,6 +27,7 @@ pub struct Fake {
     panics: AtomicBool,
     /// Whether lists have to wait.
     is_held: watch::Sender<bool>,
+    are_starts_held: watch::Sender<bool>,
 }
 
 #[derive(Default)]
@@ -89,6 +90,11 @@ impl Fake {
     /// Makes lists of sandboxes and containers wait until this is called with `false`, like a busy runtime.
     pub fn hold_lists(&self, hold: bool) {
         self.is_held.send_replace(hold);
+    }
+
+    /// Makes the start of containers wait until this is called with `false`.
+    pub fn hold_starts(&self, hold: bool) {
+        self.are_starts_held.send_replace(hold);
     }
 
     /// Whether the panic of [`Fake::panic_once`] is still to come.
@@ -324,7 +330,7 @@ impl Runtime for Fake {
     }
 
     fn start_container(&self, id: String) -> Answer<'_, ()> {
-        self.apply(|state| {
+        let start = move |state: &mut State| {
             let now = state.tick();
             let held = state.container(&id)?;
             held.state = api::ContainerState::ContainerRunning;
@@ -332,6 +338,10 @@ impl Runtime for Fake {
             let call = format!("start {}", held.name());
             state.calls.push(call);
             Ok(())
+        };
+        Box::pin(async move {
+            let _ = self.are_starts_held.subscribe().wait_for(|held| !held).await;
+            self.apply(start).await
         })
     }
 

@@ -8,6 +8,7 @@ mod isolation;
 mod network;
 #[path = "../rig/pki.rs"]
 mod pki;
+mod replace;
 mod server;
 mod statics;
 
