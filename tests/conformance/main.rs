@@ -61,7 +61,7 @@ struct Options {
     #[arg(long)]
     all: bool,
     /// Number of parallel tests. Serial tests run alone afterwards.
-    #[arg(long, default_value_t = 20)]
+    #[arg(long, default_value_t = 30)]
     procs: usize,
     /// Number of runs on the same cluster.
     #[arg(long, default_value_t = 1)]

@@ -106,10 +106,8 @@ async fn a_cloud_controller_manager_initializes_nodes_and_load_balancers() -> Re
     };
     server.until("the address of the cloud has rules", has_rules).await?;
     let web = machine.get(&mut server, &format!("{services}/web")).await?;
-    assert_eq!(
-        web["status"],
-        json!({"loadBalancer": {"ingress": [{"ip": "198.51.100.7", "ipMode": "VIP"}]}})
-    );
+    let ingress = json!({"ip": "198.51.100.7", "ipMode": "VIP", "ports": [{"port": 80, "protocol": "TCP"}]});
+    assert_eq!(web["status"], json!({"loadBalancer": {"ingress": [ingress]}}));
     server.stop().await?;
     remove_cgroups();
     Ok(())
