@@ -229,6 +229,7 @@ fn limits(draw: &mut Stream) -> Limits {
         history_changes_max: index(draw.pick(&[30, 100, 1_000, 10_000])),
         history_age_max: Duration::from_secs(draw.pick(&[60, 600])),
         log_bytes_max: index(draw.pick(&[2_000, 20_000, 1_000_000])),
+        snapshot_pause: Duration::ZERO,
         log_keep_bytes: 1 << 20,
         log_keep_entries: index(draw.pick(&[0, 5, 2_000])),
         log_held_bytes_max: index(draw.pick(&[0, 0, 4_000, 1 << 20])),

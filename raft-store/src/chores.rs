@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mvcc::{Command, CommandBody};
+use tokio::time::Instant;
 
 use crate::housekeeping::{Limits, MARK_INTERVAL, Retention};
 use crate::machine::Shared;
@@ -15,7 +16,7 @@ use crate::seams::Seams;
 use crate::space::Space;
 
 /// How long housekeeping waits after a write, so that it handles many writes at once.
-const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How often a full disk is checked for free space.
 const SPACE_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,7 +34,7 @@ impl House {
     pub(crate) async fn keep(self, seams: Seams, limits: Limits) {
         let Self { replica, shared, space } = self;
         let mut retention = Retention::default();
-        let mut applied = shared.applied();
+        let (mut applied, mut snapshot) = (shared.applied(), None::<Instant>);
         loop {
             // Without writes nothing grows. The history still gets older, so it is checked at intervals.
             let _ = tokio::time::timeout(MARK_INTERVAL, applied.changed()).await;
@@ -41,18 +42,19 @@ impl House {
             let due = retention.plan(seams.clock.now(), shared.state().history(), &limits);
             if let Some(at) = due.filter(|_| replica.leads().is_some()) {
                 let command = Command::new(proposal_id(&seams), CommandBody::Compact(at));
-                if let Err(error) = replica.write(command).await {
+                if let Err(error) = replica.write(Arc::new(command)).await {
                     tracing::warn!(%error, %at, "failed to compact history");
                 }
             }
             // A snapshot that does not fit on the disk would stop the engine.
             let has_room =
                 || space.as_ref().is_none_or(|space| space.make_room(replica.snapshot_bytes_max()));
-            if replica.wants_snapshot(&limits)
-                && has_room()
-                && let Err(error) = replica.snapshot(&limits).await
-            {
-                tracing::warn!(%error, "failed to take a snapshot");
+            let now = snapshot.map_or(limits, |taken| limits.after_snapshot(taken.elapsed()));
+            if replica.wants_snapshot(&now) && has_room() {
+                if let Err(error) = replica.snapshot(&limits).await {
+                    tracing::warn!(%error, "failed to take a snapshot");
+                }
+                snapshot = Some(Instant::now());
             }
         }
     }

@@ -20,6 +20,9 @@ pub struct Limits {
     /// Size of the log at which a snapshot is taken. If the last snapshot is larger than this, its size is the limit,
     /// so that a large state is not written again after a few changes.
     pub log_bytes_max: usize,
+    /// For this long after a snapshot, the log may grow to eight times `log_bytes_max`. Under heavy load, snapshots would
+    /// otherwise write every change a second time, because they contain the history.
+    pub snapshot_pause: Duration,
     /// Size of the log that is kept after a snapshot, for members that are slightly behind.
     pub log_keep_bytes: usize,
     /// Number of log entries that are kept after a snapshot.
@@ -35,6 +38,7 @@ impl Default for Limits {
             history_changes_max: 1 << 16,
             history_age_max: Duration::from_secs(600),
             log_bytes_max: 32 << 20,
+            snapshot_pause: Duration::from_secs(10),
             log_keep_bytes: 8 << 20,
             log_keep_entries: 2000,
             log_held_bytes_max: 2 << 20,
@@ -43,6 +47,12 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// The limits at this time after a snapshot.
+    pub(crate) fn after_snapshot(self, since: Duration) -> Self {
+        let factor = if since < self.snapshot_pause { 8 } else { 1 };
+        Self { log_bytes_max: self.log_bytes_max.saturating_mul(factor), ..self }
+    }
+
     /// Whether the log is long enough for a snapshot. This is checked after every write, so `snapshot_bytes`, which
     /// reads the disk, is only called if the result depends on it.
     pub(crate) fn wants_snapshot(&self, log_bytes: usize, snapshot_bytes: impl FnOnce() -> u64) -> bool {
@@ -119,6 +129,7 @@ mod tests {
         history_changes_max: 320,
         history_age_max: Duration::from_secs(600),
         log_bytes_max: 64 << 20,
+        snapshot_pause: Duration::from_secs(10),
         log_keep_bytes: 8 << 20,
         log_keep_entries: 2000,
         log_held_bytes_max: 2 << 20,
@@ -167,5 +178,11 @@ mod tests {
         assert!(!LIMITS.wants_snapshot(64 << 20, || panic!("the disk is not read for a short log")));
         assert!(LIMITS.wants_snapshot((64 << 20) + 1, || 0));
         assert!(!LIMITS.wants_snapshot(100 << 20, || 100 << 20));
+    }
+
+    #[test]
+    fn the_log_grows_further_shortly_after_a_snapshot() {
+        let wants = |seconds, mib: usize| LIMITS.after_snapshot(Duration::from_secs(seconds)).wants_snapshot(mib << 20, || 0);
+        assert_eq!([wants(9, 512), wants(9, 513), wants(10, 65)], [false, true, true]);
     }
 }

@@ -16,7 +16,8 @@ use mvcc::{
     Command, CommandBody, Compacted, FEATURE_LEVEL_MAX, Feature, Interest, Outcome, Revision, StateHash,
     Term, Transaction, View,
 };
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::alarm::{Alarm, Failed, Guard};
@@ -75,13 +76,6 @@ impl Options {
     }
 }
 
-/// Maximum size of all proposals that are not applied yet, in bytes. It limits every queue in between: those of the
-/// engine, of the log thread and of the apply task. Four of the largest transactions fit.
-const IN_FLIGHT_BYTES_MAX: usize = 4 * TRANSACTION_BYTES_MAX;
-
-/// The unit in which the size of proposals in flight is counted.
-const IN_FLIGHT_UNIT: usize = 1024;
-
 /// How long this member may take to apply an entry that the leader has applied.
 const OUTCOME_WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -99,7 +93,6 @@ struct Inner {
     shared: Arc<Shared>,
     replica: Replica,
     seams: Seams,
-    in_flight: Arc<Semaphore>,
     leadership: Arc<watch::Sender<Option<Term>>>,
     membership: Arc<watch::Sender<Vec<MemberInfo>>>,
     stopped: AtomicBool,
@@ -171,14 +164,12 @@ impl Store {
             if space.is_some() {
                 guarded("the history on disk", past.clone().keep().boxed());
             }
-            let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX / IN_FLIGHT_UNIT));
             let stopped = AtomicBool::new(false);
             Ok(Self {
                 inner: Arc::new(Inner {
                     shared,
                     replica,
                     seams,
-                    in_flight,
                     leadership,
                     membership,
                     stopped,
@@ -312,21 +303,11 @@ impl Store {
     }
 
     async fn submit(&self, body: CommandBody, bytes: usize) -> Result<Outcome, ProposeError> {
-        let units = u32::try_from(bytes.div_ceil(IN_FLIGHT_UNIT).max(1)).expect("bounded above");
-        let permit = self.inner.in_flight.clone().acquire_many_owned(units).await;
-        let permit = permit.map_err(|_| ProposeError::Stopped)?;
+        let submitter = self.inner.replica.submitter();
+        let room = submitter.room(bytes).await?;
         let proposal = proposal_id(&self.inner.seams);
-        let outcome = self.inner.shared.expect_outcome(proposal);
-        let command = Command::new(proposal, body);
-        let replica = self.inner.replica.clone();
-        // A separate task, so that the proposal is not cancelled with its caller.
-        let written = tokio::spawn(async move {
-            let began = std::time::Instant::now();
-            let written = replica.write(command).await;
-            replica.vitals().replicate.observe(began.elapsed());
-            drop(permit);
-            written
-        });
+        let mut outcome = self.inner.shared.expect_outcome(proposal);
+        let written = submitter.submit(Command::new(proposal, body), room);
         let wait_max = match written.await.unwrap_or(Err(ProposeError::Unknown)) {
             Ok(()) => OUTCOME_WAIT_MAX,
             // The command may still be applied. Then its outcome is known after all.
@@ -336,6 +317,10 @@ impl Store {
                 return Err(error);
             }
         };
+        match outcome.try_recv() {
+            Err(TryRecvError::Empty) => {}
+            known => return known.map_err(|_| ProposeError::Unknown),
+        }
         let outcome = tokio::time::timeout(wait_max, outcome).await;
         self.inner.shared.forget_outcome(proposal);
         outcome.ok().and_then(Result::ok).ok_or(ProposeError::Unknown)
@@ -498,7 +483,7 @@ impl Store {
         Box::pin(async move {
             self.inner.replica.hand_over().await;
             self.inner.stopped.store(true, Ordering::Release);
-            self.inner.in_flight.close();
+            self.inner.replica.submitter().close();
             // The tasks end first, so that the supervisor does not start another engine.
             self.inner.tasks.cancel();
             self.inner.replica.stop().await;

@@ -9,7 +9,7 @@ pub struct Envelope {
     #[prost(uint64, tag = "3")]
     pub to: u64,
 }
-#[derive(Clone, PartialEq, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendRequest {
     #[prost(message, optional, tag = "1")]
     pub envelope: ::core::option::Option<Envelope>,
@@ -19,8 +19,10 @@ pub struct AppendRequest {
     pub previous: ::core::option::Option<super::super::store::v1::LogPosition>,
     #[prost(message, optional, tag = "4")]
     pub committed: ::core::option::Option<super::super::store::v1::LogPosition>,
-    #[prost(message, repeated, tag = "5")]
-    pub entries: ::prost::alloc::vec::Vec<super::super::store::v1::LogEntry>,
+    /// Each is an encoded kontiki.store.v1.LogEntry, which is the same on the wire as
+    /// a field of that type. An entry is encoded once, for all logs.
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub entries: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     /// In a heartbeat: the newest mark on which most voters agree. A member that has
     /// a different mark for the same index has a wrong state.
     #[prost(message, optional, tag = "6")]
@@ -398,6 +400,32 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("kontiki.peer.v1.Peer", "Append"));
             self.inner.unary(req, path, codec).await
         }
+        /// As Append, with one reply to each request. Older members do not have this
+        /// method, and get Append instead.
+        pub async fn append_stream(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::AppendRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::AppendReply>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kontiki.peer.v1.Peer/AppendStream",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kontiki.peer.v1.Peer", "AppendStream"));
+            self.inner.streaming(req, path, codec).await
+        }
         pub async fn vote(
             &mut self,
             request: impl tonic::IntoRequest<super::VoteRequest>,
@@ -619,6 +647,21 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::AppendRequest>,
         ) -> std::result::Result<tonic::Response<super::AppendReply>, tonic::Status>;
+        /// Server streaming response type for the AppendStream method.
+        type AppendStreamStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::AppendReply, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// As Append, with one reply to each request. Older members do not have this
+        /// method, and get Append instead.
+        async fn append_stream(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::AppendRequest>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::AppendStreamStream>,
+            tonic::Status,
+        >;
         async fn vote(
             &self,
             request: tonic::Request<super::VoteRequest>,
@@ -789,6 +832,52 @@ pub mod peer_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kontiki.peer.v1.Peer/AppendStream" => {
+                    #[allow(non_camel_case_types)]
+                    struct AppendStreamSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::StreamingService<super::AppendRequest>
+                    for AppendStreamSvc<T> {
+                        type Response = super::AppendReply;
+                        type ResponseStream = T::AppendStreamStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::AppendRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::append_stream(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AppendStreamSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -212,6 +212,7 @@ fn refused(precondition: usize, current: Option<Arc<Entry>>) -> Applied {
 fn put(object: &Object, previous: Option<Arc<Entry>>, revision: Revision, visible: Revision) -> Change {
     let kind = if previous.is_some() { ChangeKind::Updated } else { ChangeKind::Created };
     let created = previous.as_ref().map_or(revision, |previous| previous.created);
-    let entry = Arc::new(Entry::new(object.clone(), revision, created));
+    let object = previous.as_ref().map_or_else(|| object.clone(), |previous| object.sharing(&previous.object));
+    let entry = Arc::new(Entry::new(object, revision, created));
     Change { revision, visible, kind, entry, previous, origin: None }
 }

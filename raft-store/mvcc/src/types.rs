@@ -107,6 +107,25 @@ impl Object {
         Some(&self.labels[position].1)
     }
 
+    /// A copy that uses the strings of an earlier version where they are equal, so that the history has them once.
+    pub(crate) fn sharing(&self, earlier: &Self) -> Self {
+        fn shared<T: PartialEq + Clone>(own: &T, earlier: &T) -> T {
+            if own == earlier { earlier.clone() } else { own.clone() }
+        }
+        Self {
+            key: shared(&self.key, &earlier.key),
+            uid: shared(&self.uid, &earlier.uid),
+            version: shared(&self.version, &earlier.version),
+            sealing: shared(&self.sealing, &earlier.sealing),
+            labels: shared(&self.labels, &earlier.labels),
+            attributes: shared(&self.attributes, &earlier.attributes),
+            owners: shared(&self.owners, &earlier.owners),
+            metadata: self.metadata.clone(),
+            revision_at: self.revision_at,
+            bytes: self.bytes.clone(),
+        }
+    }
+
     /// The memory that this object is counted with, in bytes: its content and the overhead of one entry.
     pub fn cost(&self) -> usize {
         /// Keys, pointers and tree nodes of one entry: measured at about 171 bytes, rounded up.

@@ -26,6 +26,11 @@ fn need<T>(value: Option<T>, what: &'static str) -> Result<T, Malformed> {
     value.ok_or(Malformed { what })
 }
 
+/// As `to_string`, which takes the slower way through a formatter.
+fn text(shared: &Arc<str>) -> String {
+    String::from(&**shared)
+}
+
 /// Converts a command to its message.
 pub fn command(command: &Command) -> wire::Command {
     let body = match &command.body {
@@ -100,16 +105,16 @@ fn precondition(condition: &Precondition) -> wire::Precondition {
         Precondition::AtRevision(at, revision) => {
             Wire::AtRevision(wire::AtRevision { key: Some(key(at)), revision: revision.0 })
         }
-        Precondition::Uid(of, uid) => Wire::Uid(wire::Uid { key: Some(key(of)), uid: uid.to_string() }),
+        Precondition::Uid(of, uid) => Wire::Uid(wire::Uid { key: Some(key(of)), uid: text(uid) }),
         Precondition::Attribute { key: of, name, value } => Wire::Attribute(wire::Attribute {
             key: Some(key(of)),
-            name: name.to_string(),
-            value: value.to_string(),
+            name: text(name),
+            value: text(value),
         }),
-        Precondition::NamespaceEmpty { namespace } => Wire::NamespaceEmpty(namespace.to_string()),
+        Precondition::NamespaceEmpty { namespace } => Wire::NamespaceEmpty(text(namespace)),
         Precondition::RangeEmpty { resource, namespace } => Wire::RangeEmpty(wire::RangeEmpty {
-            resource: resource.to_string(),
-            namespace: namespace.as_ref().map(|namespace| namespace.to_string()),
+            resource: text(resource),
+            namespace: namespace.as_ref().map(text),
         }),
         Precondition::Unchanged { range, since } => {
             Wire::Unchanged(wire::Unchanged { range: Some(interest(range)), since: since.0 })
@@ -145,18 +150,18 @@ fn read_precondition(message: wire::Precondition) -> Result<Precondition, Malfor
 fn interest(range: &Interest) -> wire::Interest {
     use interest::Interest as Wire;
     let interest = match range {
-        Interest::Resource(resource) => Wire::Resource(resource.to_string()),
+        Interest::Resource(resource) => Wire::Resource(text(resource)),
         Interest::Namespace { resource, namespace } => Wire::Namespace(wire::NamespaceRange {
-            resource: resource.to_string(),
-            namespace: namespace.to_string(),
+            resource: text(resource),
+            namespace: text(namespace),
         }),
         Interest::Object(object) => Wire::Object(key(object)),
         Interest::Attribute { resource, name, value } => Wire::Attribute(wire::AttributeRange {
-            resource: resource.to_string(),
-            name: name.to_string(),
-            value: value.to_string(),
+            resource: text(resource),
+            name: text(name),
+            value: text(value),
         }),
-        Interest::Owner(uid) => Wire::Owner(uid.to_string()),
+        Interest::Owner(uid) => Wire::Owner(text(uid)),
     };
     wire::Interest { interest: Some(interest) }
 }
@@ -181,9 +186,9 @@ fn read_interest(message: wire::Interest) -> Result<Interest, Malformed> {
 /// Converts a key to its message.
 pub fn key(key: &Key) -> wire::Key {
     wire::Key {
-        resource: key.resource.to_string(),
-        namespace: key.namespace.to_string(),
-        name: key.name.to_string(),
+        resource: text(&key.resource),
+        namespace: text(&key.namespace),
+        name: text(&key.name),
     }
 }
 
@@ -195,8 +200,8 @@ pub fn read_key(message: Option<wire::Key>) -> Result<Key, Malformed> {
 
 fn pairs(pairs: &[(Arc<str>, Arc<str>)]) -> Vec<wire::Pair> {
     let pair = |(name, value): &(Arc<str>, Arc<str>)| wire::Pair {
-        name: name.to_string(),
-        value: value.to_string(),
+        name: text(name),
+        value: text(value),
     };
     pairs.iter().map(pair).collect()
 }
@@ -205,25 +210,20 @@ fn read_pairs(pairs: Vec<wire::Pair>) -> Vec<(Arc<str>, Arc<str>)> {
     pairs.into_iter().map(|pair| (pair.name.into(), pair.value.into())).collect()
 }
 
-/// The message of an object without its bytes.
-fn header(object: &Object) -> wire::Object {
+fn object(object: &Object) -> wire::Object {
     wire::Object {
         key: Some(key(&object.key)),
-        uid: object.uid.to_string(),
-        version: object.version.to_string(),
-        sealing: object.sealing.as_ref().map(|sealing| sealing.to_string()),
+        uid: text(&object.uid),
+        version: text(&object.version),
+        sealing: object.sealing.as_ref().map(text),
         labels: pairs(&object.labels),
         attributes: pairs(&object.attributes),
-        owners: object.owners.iter().map(|owner| owner.to_string()).collect(),
+        owners: object.owners.iter().map(text).collect(),
         metadata_start: object.metadata.start,
         metadata_end: object.metadata.end,
         revision_at: object.revision_at,
-        bytes: Bytes::new(),
+        bytes: object.bytes.clone(),
     }
-}
-
-fn object(object: &Object) -> wire::Object {
-    wire::Object { bytes: object.bytes.clone(), ..header(object) }
 }
 
 fn read_object(message: wire::Object) -> Result<Object, Malformed> {
@@ -239,11 +239,6 @@ fn read_object(message: wire::Object) -> Result<Object, Malformed> {
         revision_at: message.revision_at,
         bytes: message.bytes,
     })
-}
-
-/// The canonical form of a stored version that is hashed: its message without the object's bytes.
-pub(crate) fn entry_header(of: &Object, revision: Revision, created: Revision) -> wire::Entry {
-    wire::Entry { object: Some(header(of)), revision: revision.0, created: created.0 }
 }
 
 /// Converts a stored version to its message.

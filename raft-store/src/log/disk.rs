@@ -25,10 +25,17 @@ use super::segment::{self, Segment};
 use super::sled::{self, Contents, Extent, Marks};
 use super::{LogBackend, LogStats, MemBackend, Op, Record, Recovered, damaged, lock, rebuild};
 use crate::space::Space;
+use crate::volume::Volume;
 
 /// Size of a segment. It contains about two thousand writes. Starting one takes about twenty milliseconds, mostly in
 /// sled.
 const SEGMENT_BYTES: usize = 4 << 20;
+
+/// After frames of this average size, the next segment is this many times as large and is not filled with zeros first. That
+/// would write as many bytes again, while the metadata that each sync then writes is shared by many entries.
+const LARGE_FRAME_BYTES: usize = 16 << 10;
+const LARGE_SEGMENT_FACTOR: usize = 4;
+const LARGE_FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// Space that starting a segment needs besides its file, mostly for sled.
 const BESIDE_BYTES: u64 = 4 << 20;
@@ -172,8 +179,10 @@ impl DiskLog {
         let number = self.known.contents().segments.keys().next_back().map_or(0, |last| last + 1);
         let spare = if frame_bytes <= self.segment_bytes { self.spares.pop() } else { None };
         let bytes = self.segment_bytes.max(frame_bytes);
-        let next =
-            Segment::create(&self.dir, number, bytes, spare).map_err(|error| self.unless_full(error))?;
+        let next = match spare.is_none().then(|| self.large_segment(number, bytes)).flatten() {
+            Some(large) => large,
+            None => Segment::create(&self.dir, number, bytes, spare).map_err(|error| self.unless_full(error))?,
+        };
         let mut contents = self.known.contents().clone();
         contents.marks = self.marks.clone();
         if let Some(extent) = contents.segments.get_mut(&self.active.number) {
@@ -183,6 +192,17 @@ impl DiskLog {
         self.store(contents)?;
         self.active = next;
         Ok(())
+    }
+
+    /// A segment for large batches, if the last one had such and the disk has plenty of space.
+    fn large_segment(&self, number: u64, bytes: usize) -> Option<Segment> {
+        let begin = self.known.contents().segments.get(&self.active.number)?.begin;
+        let frames = usize::try_from(self.place.sequence - begin.sequence).ok()?;
+        let bytes = bytes.max(LARGE_SEGMENT_FACTOR * self.segment_bytes);
+        let has_space = || Volume::free_bytes(&self.dir).is_ok_and(|free| free >= LARGE_FREE_BYTES_MIN);
+        let is_busy = frames > 0 && self.active.offset() / frames >= LARGE_FRAME_BYTES;
+        // If this fails, the usual way either works or reports the error.
+        (is_busy && has_space()).then(|| Segment::allocate(&self.dir, number, bytes).ok()).flatten()
     }
 
     /// Removes the segments that contain no remaining records.
@@ -329,7 +349,7 @@ impl LogBackend for DiskLog {
 }
 
 /// Maximum size of the frame buffer that is kept for the next frame.
-const FRAME_BYTES_KEPT: usize = 256 << 10;
+const FRAME_BYTES_KEPT: usize = 1 << 20;
 
 /// The log that results from reading frames in order.
 struct Replay {

@@ -55,6 +55,7 @@ impl Place {
 pub(super) fn write(frame: &mut Vec<u8>, before: Place, ops: &[Op]) -> Place {
     let sequence = before.sequence + 1;
     frame.clear();
+    frame.reserve_exact(bytes(ops));
     frame.put_bytes(0, CRC_BYTES + 4);
     frame.put_u64(sequence);
     frame.put_u8(FORMAT_VERSION);

@@ -93,6 +93,15 @@ impl Segment {
         Ok(Self { number, file, bytes, offset: 0 })
     }
 
+    /// As [`Segment::create`], but only reserves the blocks, which read as zeros.
+    pub(super) fn allocate(dir: &Path, number: u64, bytes: usize) -> io::Result<Self> {
+        let file = File::options().read(true).write(true).create(true).truncate(true).open(path(dir, number))?;
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes as u64)?;
+        file.sync_all()?;
+        File::open(dir)?.sync_all()?;
+        Ok(Self { number, file, bytes, offset: 0 })
+    }
+
     /// Opens a file of the log and syncs it, because the previous owner may have been killed before it could do that.
     pub(super) fn open(dir: &Path, number: u64) -> io::Result<Self> {
         let file = File::options().read(true).write(true).open(path(dir, number))?;
@@ -140,7 +149,6 @@ impl Segment {
     }
 
     /// The position of the next frame.
-    #[cfg(test)]
     pub(super) fn offset(&self) -> usize {
         self.offset
     }

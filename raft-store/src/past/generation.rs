@@ -4,7 +4,7 @@
 //! ```text
 //! c <first revision u64> <part u32>                     a part of a chunk of consecutive records
 //! t <time of its first record i64> <first revision u64> empty; finds the chunk of a time
-//! o <resource> 0 <namespace> 0 <name> 0 <revision u64>  this and further revisions of the object, 8 bytes each
+//! n, o                                                  the index of objects, see `index`
 //! ```
 //!
 //! A chunk is a zero byte followed by its records compressed with LZ4. In format 1, it is the records themselves, which never
@@ -14,15 +14,15 @@
 //! everything beyond it is ignored. There are no batches: sled holds a lock of the whole process during one, which the log
 //! would wait for.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use mvcc::{Key, Revision};
+use mvcc::Revision;
 
+use super::index;
 use super::record::{Record, damaged};
 use crate::log::Database;
 
@@ -33,15 +33,11 @@ const PART_BYTES: usize = 24 << 10;
 /// Whatever its limit, each of the 256 shards of sled's cache keeps the pages of its last 64 accesses. Closing the database
 /// frees them, which is done after this many bytes of pages may have been cached.
 const CACHED_BYTES_MAX: usize = 8 << 20;
-/// The memory that a page of the index takes.
-const INDEX_PAGE_BYTES: usize = 1 << 10;
 /// A chunk ends with the record that exceeds this size before compression.
-const CHUNK_BYTES: usize = 32 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
 const COMPRESSED: u8 = 0;
 /// LZ4 cannot shrink data by more than this factor.
 const RATIO_MAX: usize = 255;
-/// Number of revisions in one value of the index.
-const REVISIONS_MAX: usize = 512;
 const EXTENT: &str = "extent";
 
 /// A revision, and the time from which it was the newest.
@@ -73,16 +69,6 @@ enum Handle {
     Removed,
 }
 
-/// The beginning of the keys in the index: a resource, optionally followed by a namespace and a name.
-pub(super) fn prefix(parts: &[&str]) -> Vec<u8> {
-    let mut prefix = vec![b'o'];
-    for part in parts {
-        prefix.extend_from_slice(part.as_bytes());
-        prefix.push(0);
-    }
-    prefix
-}
-
 fn numbered(tag: u8, first: u64, rest: &[u8]) -> Vec<u8> {
     [&[tag][..], &first.to_be_bytes(), rest].concat()
 }
@@ -100,7 +86,7 @@ impl Generation {
 
     pub(super) fn read_extent(dir: &Path) -> Option<Extent> {
         let text = fs::read_to_string(dir.join(EXTENT)).ok()?;
-        let mut numbers = text.strip_prefix("2 ").or_else(|| text.strip_prefix("1 "))?.split_whitespace();
+        let mut numbers = ["3 ", "2 ", "1 "].iter().find_map(|format| text.strip_prefix(format))?.split_whitespace();
         let mut mark = || {
             Some(Mark {
                 revision: Revision(numbers.next()?.parse().ok()?),
@@ -117,17 +103,16 @@ impl Generation {
     }
 
     /// Adds the records after `known`, which is the end of the extent so far, and makes them durable.
-    pub(super) fn append(&self, known: Revision, records: &[Record], extent: Extent) -> io::Result<()> {
+    pub(super) fn append(&self, known: Revision, records: &[Arc<Record>], extent: Extent) -> io::Result<()> {
         let tree = self.tree()?;
         remove_after(&tree, known)?;
         let (mut chunk, mut first) = (Vec::with_capacity(2 * CHUNK_BYTES), 0);
-        let mut index: BTreeMap<&Key, Vec<u8>> = BTreeMap::new();
+        let mut compressed = Vec::new();
         for (at, record) in records.iter().enumerate() {
-            index.entry(&record.key).or_default().extend(record.revision.0.to_be_bytes());
             record.encode(&mut chunk);
             if chunk.len() >= CHUNK_BYTES || at + 1 == records.len() {
-                let Record { revision, time_us, .. } = records[first];
-                for (part, bytes) in (0_u32..).zip(compress(&chunk).chunks(PART_BYTES)) {
+                let Record { revision, time_us, .. } = *records[first];
+                for (part, bytes) in (0_u32..).zip(compress(&chunk, &mut compressed).chunks(PART_BYTES)) {
                     tree.insert(numbered(b'c', revision.0, &part.to_be_bytes()), bytes)?;
                     self.cached_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
                 }
@@ -136,13 +121,8 @@ impl Generation {
                 first = at + 1;
             }
         }
-        self.cached_bytes.fetch_add(index.len() * INDEX_PAGE_BYTES, Ordering::Relaxed);
-        for (key, revisions) in index {
-            let object = prefix(&[&key.resource, &key.namespace, &key.name]);
-            for revisions in revisions.chunks(8 * REVISIONS_MAX) {
-                tree.insert([&object, &revisions[..8]].concat(), revisions)?;
-            }
-        }
+        let cached = index::add(&tree, records.iter().map(Arc::as_ref))?;
+        self.cached_bytes.fetch_add(cached, Ordering::Relaxed);
         tree.flush()?;
         // sled's flush is not durable.
         File::open(self.dir.join("db"))?.sync_data()?;
@@ -157,7 +137,7 @@ impl Generation {
     fn write_extent(&self, Extent { from, until }: Extent) -> io::Result<()> {
         let unfinished = self.dir.join("extent.new");
         let mut file = File::create(&unfinished)?;
-        let text = format!("2 {} {} {} {}\n", from.revision, from.time_us, until.revision, until.time_us);
+        let text = format!("3 {} {} {} {}\n", from.revision, from.time_us, until.revision, until.time_us);
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(unfinished, self.dir.join(EXTENT))
@@ -182,18 +162,9 @@ impl Generation {
         last.map(|(key, _)| number(&key, 9).map(Revision)).transpose()
     }
 
-    /// Visits each change of the objects below a prefix, with a value that identifies its object.
-    pub(super) fn revisions(&self, prefix: &[u8], visit: &mut dyn FnMut(&[u8], Revision)) -> io::Result<()> {
-        for found in self.tree()?.scan_prefix(prefix) {
-            let (key, revisions) = found?;
-            let object = &key[..key.len().saturating_sub(8)];
-            revisions
-                .as_chunks()
-                .0
-                .iter()
-                .for_each(|bytes| visit(object, Revision(u64::from_be_bytes(*bytes))));
-        }
-        Ok(())
+    /// Visits each change of a resource, optionally followed by a namespace and a name.
+    pub(super) fn revisions(&self, parts: &[&str], visit: index::Visit<'_>) -> io::Result<()> {
+        index::find(&*self.tree()?, parts, visit)
     }
 
     /// Closes the database, unless it is being read: opening it again would have to wait for the reader.
@@ -242,8 +213,14 @@ impl Generation {
     }
 }
 
-fn compress(records: &[u8]) -> Vec<u8> {
-    [&[COMPRESSED][..], &lz4_flex::block::compress_prepend_size(records)].concat()
+/// Compresses into a buffer that is used for one chunk after the other.
+fn compress<'a>(records: &[u8], buffer: &'a mut Vec<u8>) -> &'a [u8] {
+    const HEAD: usize = 5;
+    buffer.resize(buffer.len().max(HEAD + lz4_flex::block::get_maximum_output_size(records.len())), 0);
+    buffer[0] = COMPRESSED;
+    buffer[1..HEAD].copy_from_slice(&u32::try_from(records.len()).expect("a chunk is small").to_le_bytes());
+    let bytes = lz4_flex::block::compress_into(records, &mut buffer[HEAD..]).expect("it has the maximum size");
+    &buffer[..HEAD + bytes]
 }
 
 fn decompress(chunk: Vec<u8>) -> io::Result<Vec<u8>> {

@@ -11,6 +11,7 @@
 //! ```
 
 mod generation;
+mod index;
 mod reader;
 mod record;
 #[cfg(test)]
@@ -75,7 +76,7 @@ struct Known {
     generations: Vec<(Extent, Arc<Generation>)>,
     /// Generations whose files are still to be removed.
     dropped: Vec<Arc<Generation>>,
-    recent: VecDeque<Record>,
+    recent: VecDeque<Arc<Record>>,
     recent_from: Mark,
     recent_bytes: usize,
     /// The size of all changes since the last attempt to write.
@@ -121,7 +122,8 @@ impl Past {
     /// The history up to the published state. Its methods block on the disk.
     pub fn reader(&self) -> Reader {
         let (known, state) = self.look();
-        let (generations, recent) = (known.generations.clone(), known.recent.iter().cloned().collect());
+        let recent = known.recent.iter().map(|record| Record::clone(record)).collect();
+        let generations = known.generations.clone();
         Reader { oldest: known.oldest(), state, generations, recent, chunk: Vec::new() }
     }
 
@@ -211,7 +213,7 @@ impl Past {
     fn append(&self, dir: &Path, retention: Retention) -> io::Result<()> {
         let (records, from, until, last) = {
             let (known, _) = self.look();
-            let records: Vec<Record> = known.recent.iter().cloned().collect();
+            let records: Vec<Arc<Record>> = known.recent.iter().cloned().collect();
             (records, known.recent_from, known.seen.unwrap_or_default(), known.generations.last().cloned())
         };
         // Without records, the extent still has to follow, or the next start would find a gap.
@@ -309,7 +311,7 @@ impl Known {
         if !FLEETING.contains(&&*change.key().resource) {
             let record = Record::of(change, seen.time_us);
             self.recent_bytes += record.cost();
-            self.recent.push_back(record);
+            self.recent.push_back(Arc::new(record));
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use mvcc::{Key, Revision, State, View};
 
 use super::FLEETING;
-use super::generation::{Extent, Generation, Mark, prefix};
+use super::generation::{Extent, Generation, Mark};
 use super::record::{Record, damaged};
 
 /// The history up to one state.
@@ -222,7 +222,7 @@ impl Reader {
             self.generations.iter().filter(|(extent, _)| extent.until.revision > after)
         {
             let wanted = after.next()..=extent.until.revision.min(self.state.revision());
-            generation.revisions(&prefix(parts), &mut |object, changed| {
+            generation.revisions(parts, &mut |object, changed| {
                 if wanted.contains(&changed) {
                     visit(object, changed);
                 }

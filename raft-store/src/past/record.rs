@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mvcc::{Change, ChangeKind, Entry, Key, Origin, Revision, wire};
+use mvcc::{Change, ChangeKind, Entry, Key, Origin, Revision, encode, wire};
 use prost::Message as _;
 use proto::store::PastChange;
 
@@ -72,21 +72,19 @@ impl Record {
 
     /// Appends the record to a chunk.
     pub(super) fn encode(&self, chunk: &mut Vec<u8>) {
-        let previous = match &self.previous {
-            Previous::Shared(None) => Bytes::new(),
-            Previous::Shared(Some(entry)) => wire::entry(entry).encode_to_vec().into(),
-            Previous::Encoded(bytes) => bytes.clone(),
-        };
-        let message = PastChange {
-            revision: self.revision.0,
-            visible: self.visible.0,
-            kind: wire::kind(self.kind).into(),
-            key: Some(wire::key(&self.key)),
-            time_us: self.time_us,
-            origin: self.origin.as_deref().map(wire::origin),
-            previous,
-        };
-        message.encode_length_delimited(chunk).expect("a vector grows");
+        // The fields of `PastChange`.
+        encode::delimited(chunk, |fields| {
+            fields.number(1, self.revision.0);
+            fields.number(2, wire::kind(self.kind) as u64);
+            fields.key(3, &self.key);
+            fields.number(4, self.time_us.cast_unsigned());
+            self.origin.iter().for_each(|origin| fields.origin(5, origin));
+            match &self.previous {
+                Previous::Shared(entry) => entry.iter().for_each(|entry| fields.entry(6, entry)),
+                Previous::Encoded(bytes) => fields.bytes(6, bytes),
+            }
+            fields.number(7, self.visible.0);
+        });
     }
 
     /// Reads all records of a chunk.

@@ -7,6 +7,7 @@
 mod chunks;
 mod client;
 mod server;
+mod streams;
 #[cfg(test)]
 mod tests;
 

@@ -1,7 +1,8 @@
 //! Handles the requests of other members.
 
+use bytes::Bytes;
 use futures::future::join_all;
-use mvcc::{Command, FEATURE_LEVEL_MAX};
+use mvcc::{Command, CommandBody, FEATURE_LEVEL_MAX, Operation};
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, ReadPolicy, TransferLeaderRequest, VoteRequest, VoteResponse,
@@ -52,12 +53,12 @@ impl Member {
                 Ok(PeerReply::Transfer(wire::TransferReply { accepted: answer.is_ok() }))
             }
             PeerRequest::ReadIndex(request) => {
-                let position = match self.raft().get_read_log_id(ReadPolicy::ReadIndex).await {
+                let from = request.envelope.map_or(0, |envelope| envelope.from);
+                let position = match self.urged(from, self.raft().get_read_log_id(ReadPolicy::ReadIndex)).await {
                     Ok((read, _)) => Some(convert::position(read.log_id())),
                     Err(RaftError::APIError(_)) => None,
                     Err(RaftError::Fatal(fatal)) => return Err(stopped(fatal)),
                 };
-                let from = request.envelope.map_or(0, |envelope| envelope.from);
                 Ok(PeerReply::ReadIndex(wire::ReadIndexReply {
                     position,
                     feature_level: FEATURE_LEVEL_MAX,
@@ -67,11 +68,22 @@ impl Member {
                     version: env!("CARGO_PKG_VERSION").to_owned(),
                 }))
             }
-            PeerRequest::Propose(request) => self.take(request).await.map(PeerReply::Propose),
+            PeerRequest::Propose(request) => {
+                let from = request.envelope.as_ref().map_or(0, |envelope| envelope.from);
+                self.urged(from, self.take(request)).await.map(PeerReply::Propose)
+            }
             PeerRequest::Admit(request) => self.answer_admission(request).await.map(PeerReply::Admit),
             PeerRequest::Remove(request) => Ok(PeerReply::Remove(self.answer_removal(request).await)),
             PeerRequest::Fetch(request, _) => self.answer_fetch(request).await.map(PeerReply::Fetch),
         }
+    }
+
+    /// Answers a member that is going to wait until it has applied the log, and sends it the log without delay.
+    async fn urged<T>(&self, member: u64, answering: impl Future<Output = T>) -> T {
+        self.peers().pace().urge(member);
+        let answer = answering.await;
+        self.peers().pace().urge(member);
+        answer
     }
 
     async fn append(&self, request: wire::AppendRequest) -> Result<wire::AppendReply, Refused> {
@@ -152,7 +164,7 @@ fn not_leader(leader: Option<u64>) -> wire::ProposeOutcome {
 }
 
 pub(super) fn read_append(request: wire::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Refused> {
-    let entries = request.entries.into_iter().map(convert::read_entry).collect::<Result<_, _>>();
+    let entries = request.entries.iter().map(|entry| convert::read_sent_entry(entry)).collect::<Result<_, _>>();
     Ok(AppendEntriesRequest {
         vote: convert::read_vote(request.vote.ok_or_else(|| malformed("`vote` is missing"))?),
         prev_log_id: request.previous.map(convert::read_position),
@@ -177,7 +189,19 @@ pub(super) fn read_transfer(
 }
 
 pub(super) fn read_commands(commands: Vec<stored::Command>) -> Result<Vec<Command>, Refused> {
-    commands.into_iter().map(convert::read_command).collect::<Result<_, _>>().map_err(malformed)
+    commands.into_iter().map(|command| convert::read_command(command).map(detached).map_err(malformed)).collect()
+}
+
+/// Copies the objects of a command, so that they do not keep the whole message in memory.
+fn detached(mut command: Command) -> Command {
+    if let CommandBody::Transact(transaction) = &mut command.body {
+        for operation in &mut transaction.operations {
+            if let Operation::Put(object) = operation {
+                object.bytes = Bytes::copy_from_slice(&object.bytes);
+            }
+        }
+    }
+    command
 }
 
 pub(super) fn read_vote_request(request: wire::VoteRequest) -> Result<VoteRequest<TypeConfig>, Refused> {

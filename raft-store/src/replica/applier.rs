@@ -55,7 +55,7 @@ impl Core {
             EntryPayload::Blank => {}
             EntryPayload::Normal(proposal) => {
                 let term = Term(entry.log_id.committed_leader_id().term);
-                self.apply_command(&proposal.0, term);
+                self.apply_command(proposal.command(), term);
             }
             EntryPayload::Membership(_) => {
                 let membership = entry.payload.get_membership().expect("matched above");

@@ -95,15 +95,41 @@ pub(super) fn entry(entry: &Entry) -> wire::LogEntry {
     use wire::log_entry::Payload;
     let payload = match &entry.payload {
         EntryPayload::Blank => Payload::Blank(true),
-        EntryPayload::Normal(proposal) => Payload::Command(mvcc::wire::command(&proposal.0)),
+        EntryPayload::Normal(proposal) => Payload::Command(mvcc::wire::command(proposal.command())),
         EntryPayload::Membership(changed) => Payload::Membership(membership(changed)),
     };
     wire::LogEntry { position: Some(position(&entry.log_id())), payload: Some(payload) }
 }
 
+/// The stored record of an entry.
+pub(super) fn entry_record(of: &Entry) -> Bytes {
+    match &of.payload {
+        EntryPayload::Normal(proposal) => proposal.record(|| record(&entry(of))).clone(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => record(&entry(of)),
+    }
+}
+
+/// An entry as it is sent to other members: its record without the format version.
+pub(super) fn sent_entry(entry: &Entry) -> Bytes {
+    entry_record(entry).slice(1..)
+}
+
+/// Decodes an entry that another member has sent. It is copied, so that its objects do not keep the whole message in memory.
+pub(super) fn read_sent_entry(sent: &[u8]) -> io::Result<Entry> {
+    read_entry_record([&[FORMAT_VERSION], sent].concat().into())
+}
+
+fn read_entry_record(stored: Bytes) -> io::Result<Entry> {
+    let entry = read_entry(read_record(stored.clone())?)?;
+    if let EntryPayload::Normal(proposal) = &entry.payload {
+        proposal.record(|| stored);
+    }
+    Ok(entry)
+}
+
 /// Decodes a log entry and checks that it is stored at its own index.
 pub(super) fn read_log_record(stored: Record) -> io::Result<Entry> {
-    let entry = read_entry(read_record(stored.bytes)?)?;
+    let entry = read_entry_record(stored.bytes)?;
     if entry.log_id.index() != stored.index {
         return Err(damaged("a log entry is stored at the index of another one"));
     }
@@ -115,7 +141,7 @@ pub(super) fn read_entry(message: wire::LogEntry) -> io::Result<Entry> {
     let log_id = read_position(message.position.ok_or_else(|| damaged("a log entry has no position"))?);
     let payload = match message.payload.ok_or_else(|| damaged("a log entry has no payload"))? {
         Payload::Blank(_) => EntryPayload::Blank,
-        Payload::Command(command) => EntryPayload::Normal(Proposal(Arc::new(read_command(command)?))),
+        Payload::Command(command) => EntryPayload::Normal(Proposal::new(Arc::new(read_command(command)?))),
         Payload::Membership(changed) => EntryPayload::Membership(read_membership(changed)?),
     };
     Ok(Entry::new(log_id, payload))

@@ -202,5 +202,5 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 }
 
 fn record(entry: &Entry) -> Record {
-    Record { index: entry.log_id.index(), bytes: convert::record(&convert::entry(entry)) }
+    Record { index: entry.log_id.index(), bytes: convert::entry_record(entry) }
 }

@@ -22,6 +22,7 @@ use super::convert;
 use super::forward::Arrivals;
 use super::network::PeerClient;
 use super::soundness::Soundness;
+use super::submit::BATCH_MAX;
 use super::types::{LogId, Peer, Proposal, Raft, Runtime, TypeConfig};
 use super::{Applier, LogStore, Peers, Snapshots};
 use crate::alarm::Alarm;
@@ -319,7 +320,7 @@ impl Member {
             if !self.runs() {
                 return Err(ProposeError::Stopped);
             }
-            let error = match self.raft.client_write(Proposal(command.clone())).await {
+            let error = match self.raft.client_write(Proposal::new(command.clone())).await {
                 Ok(_) => return Ok(()),
                 Err(error) => error,
             };
@@ -346,7 +347,7 @@ impl Member {
 
     /// Appends a follower's command, and returns its log position once it is applied here.
     pub(super) async fn append_command(&self, command: Command) -> Result<stored::LogPosition, WriteError> {
-        let written = self.raft.client_write(Proposal(Arc::new(command))).await?;
+        let written = self.raft.client_write(Proposal::new(Arc::new(command))).await?;
         Ok(convert::position(&written.log_id))
     }
 
@@ -484,6 +485,7 @@ fn config() -> Config {
         // between 100 bytes and 17 MiB.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
+        max_payload_entries: 2 * BATCH_MAX as u64,
         ..Config::default()
     }
 }

@@ -3,6 +3,7 @@
 //! Invariant: no module outside this folder uses openraft.
 
 mod answer;
+mod appends;
 mod applier;
 pub mod backup;
 mod convert;
@@ -14,12 +15,14 @@ mod log_store;
 mod member;
 mod membership;
 mod network;
+mod pace;
 mod progress;
 mod reads;
 mod reinstall;
 mod shelf;
 mod snapshot;
 mod soundness;
+mod submit;
 mod supervisor;
 mod survivor;
 mod tail;

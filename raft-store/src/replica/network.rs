@@ -1,10 +1,14 @@
 //! Implements openraft's network interface: converts its requests to messages of the peer protocol, and replies back.
+//!
+//! Import circle with `replica::appends`: a client starts the appends, which are sent with it.
 
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use openraft::OptionalSend;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -14,7 +18,9 @@ use openraft::raft::{
 };
 use proto::peer as wire;
 
+use super::appends::{self, Reply};
 use super::convert;
+use super::pace::Pace;
 use super::snapshot::{Image, Snapshot};
 use super::soundness::Soundness;
 use super::types::{Peer, TypeConfig, Vote};
@@ -36,6 +42,7 @@ pub(crate) struct Peers {
     me: MemberId,
     peering: Option<Arc<Peering>>,
     soundness: Arc<Soundness>,
+    pace: Arc<Pace>,
 }
 
 /// The client for one member.
@@ -46,11 +53,16 @@ pub(crate) struct PeerClient {
     address: String,
     peering: Option<Arc<Peering>>,
     soundness: Arc<Soundness>,
+    pace: Arc<Pace>,
 }
 
 impl Peers {
     pub(crate) fn new(me: MemberId, peering: Option<Arc<Peering>>, soundness: Arc<Soundness>) -> Self {
-        Self { me, peering, soundness }
+        Self { me, peering, soundness, pace: Arc::default() }
+    }
+
+    pub(super) fn pace(&self) -> &Pace {
+        &self.pace
     }
 
     pub(crate) fn own_address(&self) -> Option<Arc<str>> {
@@ -63,8 +75,8 @@ impl Peers {
     }
 
     pub(crate) fn client(&self, member: MemberId, address: &str) -> PeerClient {
-        let (peering, soundness) = (self.peering.clone(), self.soundness.clone());
-        PeerClient { me: self.me, member, address: address.to_owned(), peering, soundness }
+        let Self { me, peering, soundness, pace } = self.clone();
+        PeerClient { me, member, address: address.to_owned(), peering, soundness, pace }
     }
 }
 
@@ -136,7 +148,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         // `limited_get_log_entries` limits the entries to the size of a message.
-        let entries: Vec<_> = rpc.entries.iter().map(convert::entry).collect();
+        let entries: Vec<_> = rpc.entries.iter().map(convert::sent_entry).collect();
         // Only heartbeats carry the mark. They are sent under load too, and the other appends stay small.
         let agreed = if entries.is_empty() { self.soundness.agreed() } else { None };
         let message = wire::AppendRequest {
@@ -165,6 +177,18 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             Ok(_) => Err(self.unreachable(OTHER_REPLY).into()),
             Err(error) => Err(self.unreachable(error).into()),
         }
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Reply>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let (member, pace) = (self.member.0, self.pace.clone());
+        std::future::ready(Ok(appends::replies(self, member, pace, input.boxed(), option))).boxed()
     }
 
     async fn vote(

@@ -47,6 +47,9 @@ const FORMAT_LEVELED: u8 = 2;
 /// The extension of an incomplete file.
 pub(super) const UNFINISHED: &str = "tmp";
 
+/// The size of the writes to a file.
+const WRITE_BYTES: usize = 64 << 10;
+
 /// Length of the checksum in bytes.
 pub(super) const CHECKSUM: usize = 32;
 
@@ -262,7 +265,7 @@ impl Snapshots {
             Self::Dir(dir) => {
                 let path = dir.join(file_name(last_applied));
                 let unfinished = path.with_extension(UNFINISHED);
-                let mut writer = BufWriter::new(File::create(&unfinished)?);
+                let mut writer = BufWriter::with_capacity(WRITE_BYTES, File::create(&unfinished)?);
                 write(&mut writer)?;
                 writer.into_inner()?.sync_all()?;
                 fs::rename(&unfinished, &path)?;

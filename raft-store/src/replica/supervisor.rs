@@ -22,6 +22,7 @@ use super::membership::{CHANGE_MAX, HANDOVER_MAX, MemberInfo, MembershipError};
 use super::network::{OTHER_REPLY, PeerClient, Peers};
 use super::reads::{Keeper, ReadGate};
 use super::soundness::Soundness;
+use super::submit::{Batcher, Submitter};
 use super::types::TypeConfig;
 use crate::alarm::Alarm;
 use crate::error::{OpenError, ProposeError, ReadError};
@@ -59,12 +60,14 @@ pub(crate) struct Replica {
     start: Arc<Start>,
     forwarder: Forwarder,
     gate: ReadGate,
+    submitter: Submitter,
 }
 
 /// The background work of a replica. It ends with the last handle to the store.
 pub(crate) struct Chores {
     walk: Walk,
     keeper: Keeper,
+    batcher: Batcher,
 }
 
 /// Everything that is needed to start an engine.
@@ -123,13 +126,14 @@ impl Replica {
         let running = Arc::new(ArcSwap::from_pointee(start.member().await?));
         let ((forwarder, walk), (gate, keeper)) =
             (Forwarder::new(start.seams.random.next()), ReadGate::new());
-        Ok((Self { running, start, forwarder, gate }, Chores { walk, keeper }, shared))
+        let (submitter, batcher) = Submitter::new();
+        Ok((Self { running, start, forwarder, gate, submitter }, Chores { walk, keeper, batcher }, shared))
     }
 
-    /// Forwards proposals, confirms reads and completes membership changes. Never returns.
+    /// Writes and forwards proposals, confirms reads and completes membership changes. Never returns.
     pub(crate) async fn work(self, chores: Chores) {
-        let Chores { walk, keeper } = chores;
-        tokio::join!(walk.run(self.clone()), keeper.run(self.clone()), self.settle());
+        let Chores { walk, keeper, batcher } = chores;
+        tokio::join!(batcher.run(self.clone()), walk.run(self.clone()), keeper.run(self.clone()), self.settle());
     }
 
     /// Completes membership changes that a previous leader has left incomplete. Never returns if there are peers.
@@ -165,7 +169,12 @@ impl Replica {
         self.member().is_settled()
     }
 
-    fn member(&self) -> Arc<Member> {
+    /// The queue for the proposals of clients.
+    pub(crate) fn submitter(&self) -> &Submitter {
+        &self.submitter
+    }
+
+    pub(super) fn member(&self) -> Arc<Member> {
         self.running.load_full()
     }
 
@@ -200,8 +209,7 @@ impl Replica {
     }
 
     /// Writes a command here or through the leader, and returns once the leader has applied it.
-    pub(crate) async fn write(&self, command: Command) -> Result<(), ProposeError> {
-        let command = Arc::new(command);
+    pub(crate) async fn write(&self, command: Arc<Command>) -> Result<(), ProposeError> {
         let deadline = Instant::now() + LEADER_WAIT_MAX;
         loop {
             let member = self.member();
@@ -399,10 +407,13 @@ impl Replica {
             let changed = || {
                 member.note_leader(&mut noted);
                 publish(&leadership, member.leads());
-                publish(&self.start.half_changed, member.leads().is_some() && !member.is_settled());
-                let position = member.membership_position();
-                if seen.replace(position) != Some(position) {
-                    publish(&membership, member.members());
+                let (position, is_settled) = (member.membership_position(), member.is_settled());
+                publish(&self.start.half_changed, member.leads().is_some() && !is_settled);
+                if seen.replace((position, is_settled)) != Some((position, is_settled)) {
+                    let members = member.members();
+                    let voters = members.iter().filter(|member| member.is_voter && is_settled);
+                    member.peers().pace().set_voters(voters.map(|voter| voter.id.0).collect());
+                    publish(&membership, members);
                 }
             };
             let ended = tokio::select! {

@@ -188,7 +188,7 @@ fn weight(entry: &Entry) -> u32 {
     /// Position, checksum and key of an entry.
     const OVERHEAD: usize = 64;
     let payload = match &entry.payload {
-        openraft::EntryPayload::Normal(proposal) => crate::proposal::cost(&proposal.0),
+        openraft::EntryPayload::Normal(proposal) => crate::proposal::cost(proposal.command()),
         openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => 0,
     };
     u32::try_from(payload + OVERHEAD).expect("a transaction is far below 4 GiB")

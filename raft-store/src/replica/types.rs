@@ -3,18 +3,43 @@
 //! Import circle with `replica::applier`: openraft's type parameters include the state machine, which uses them.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use mvcc::Command;
 
 /// A command in the log. Cloning only increments a reference count: the caller, the log entries in memory and the state
 /// share the bytes of an object.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Proposal(pub(crate) Arc<Command>);
+#[derive(Debug, Clone)]
+pub(crate) struct Proposal(Arc<(Arc<Command>, OnceLock<Bytes>)>);
+
+impl Proposal {
+    /// A proposal for one entry of the log.
+    pub(crate) fn new(command: Arc<Command>) -> Self {
+        Self(Arc::new((command, OnceLock::new())))
+    }
+
+    pub(crate) fn command(&self) -> &Command {
+        &self.0.0
+    }
+
+    /// The stored record of its entry. The log and the messages to all members share it.
+    pub(crate) fn record(&self, encode: impl FnOnce() -> Bytes) -> &Bytes {
+        self.0.1.get_or_init(encode)
+    }
+}
+
+impl PartialEq for Proposal {
+    fn eq(&self, other: &Self) -> bool {
+        self.command() == other.command()
+    }
+}
+
+impl Eq for Proposal {}
 
 impl fmt::Display for Proposal {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "proposal {:032x}", self.0.proposal.0)
+        write!(formatter, "proposal {:032x}", self.command().proposal.0)
     }
 }
 

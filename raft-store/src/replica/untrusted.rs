@@ -98,7 +98,7 @@ fn append(request: wire::AppendRequest) -> Result<wire::AppendRequest, Refused> 
         vote: Some(convert::vote(&read.vote)),
         previous: read.prev_log_id.as_ref().map(convert::position),
         committed: read.leader_commit.as_ref().map(convert::position),
-        entries: read.entries.iter().map(convert::entry).collect(),
+        entries: read.entries.iter().map(|entry| convert::entry(entry).encode_to_vec().into()).collect(),
     })
 }
 

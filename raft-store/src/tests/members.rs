@@ -198,7 +198,7 @@ async fn a_snapshot_that_is_older_than_the_log_is_not_installed() {
     };
     let envelope = append.envelope.clone().map(|envelope| message::Envelope { to: 5, ..envelope });
     let append = message::AppendRequest { envelope: envelope.clone(), ..append };
-    let end = append.entries.last().expect("there was a write").position;
+    let end = super::wires::position(append.entries.last().expect("there was a write"));
     assert!(offer.last.map(|last| last.index) < end.map(|end| end.index), "{:?} {end:?}", offer.last);
 
     // A follower that has the whole log and does not know how much of it is committed.

@@ -46,14 +46,18 @@ pub(super) struct Sent {
     pub(super) snapshot: Option<(message::SnapshotOffer, SnapshotBody)>,
 }
 
+/// The position of an entry in an append.
+pub(super) fn position(entry: &[u8]) -> Option<proto::store::LogPosition> {
+    <proto::store::LogEntry as prost::Message>::decode(entry).expect("a log entry").position
+}
+
 impl Sent {
     fn note(&mut self, request: &PeerRequest) {
         match request {
             PeerRequest::Append(append) => {
                 let mut entries = std::mem::take(&mut self.append.entries);
                 for entry in &append.entries {
-                    let index =
-                        |entry: &proto::store::LogEntry| entry.position.map(|position| position.index);
+                    let index = |entry: &bytes::Bytes| position(entry).map(|position| position.index);
                     entries.retain(|known| index(known) < index(entry));
                     entries.push(entry.clone());
                 }

@@ -14,6 +14,7 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
 use super::chunks::{sent, spool};
+use super::streams::Streams;
 use super::{CONNECT_MAX, KEEP_ALIVE, MESSAGE_BYTES_MAX, PEER_NAME};
 use crate::peers::{PeerReply, PeerRequest, Transport, Unreached};
 use crate::store::MemberId;
@@ -21,9 +22,20 @@ use crate::store::MemberId;
 /// Sends requests to members over gRPC.
 pub struct Grpc {
     tls: TlsConnector,
-    connections: Arc<Mutex<HashMap<String, Channel>>>,
+    connections: Arc<Mutex<HashMap<String, Arc<Connection>>>>,
     /// The addresses at which servers of other clusters answered. Each is logged once.
     strangers: Arc<Mutex<HashSet<String>>>,
+}
+
+struct Connection {
+    channel: Channel,
+    streams: Streams,
+}
+
+impl Connection {
+    fn client(&self) -> PeerClient<Channel> {
+        PeerClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
 }
 
 impl Grpc {
@@ -49,20 +61,26 @@ impl Transport for Grpc {
         let strangers = self.strangers.clone();
         async move {
             let known = lock(&connections).get(&address).cloned();
-            let channel = match known {
-                Some(channel) => channel,
+            let connection = match known {
+                Some(connection) => connection,
                 None => {
-                    let channel = connected(tls, &address).await.inspect_err(|error| {
+                    let channel = Box::pin(connected(tls, &address)).await.inspect_err(|error| {
                         if error.reason == STRANGER && lock(&strangers).insert(address.clone()) {
                             tracing::error!(server = address, "{STRANGER}");
                         }
                     })?;
                     lock(&strangers).remove(&address);
-                    lock(&connections).insert(address.clone(), channel.clone());
-                    channel
+                    let connection = Arc::new(Connection { channel, streams: Streams::default() });
+                    lock(&connections).insert(address.clone(), connection.clone());
+                    connection
                 }
             };
-            let reply = send(channel, request).await;
+            let reply = match request {
+                PeerRequest::Append(request) => {
+                    connection.streams.append(|| connection.client(), request).await.map(PeerReply::Append)
+                }
+                request => Box::pin(send(connection.client(), request)).await,
+            };
             reply.map_err(|status| {
                 // The next request opens a new connection. If that fails, the request has certainly not arrived.
                 lock(&connections).remove(&address);
@@ -135,8 +153,7 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-async fn send(channel: Channel, request: PeerRequest) -> Result<PeerReply, tonic::Status> {
-    let mut client = PeerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+async fn send(mut client: PeerClient<Channel>, request: PeerRequest) -> Result<PeerReply, tonic::Status> {
     Ok(match request {
         PeerRequest::Append(request) => PeerReply::Append(client.append(request).await?.into_inner()),
         PeerRequest::Vote(request) => PeerReply::Vote(client.vote(request).await?.into_inner()),

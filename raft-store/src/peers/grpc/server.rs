@@ -30,6 +30,9 @@ use crate::store::Store;
 /// Maximum number of accepted connections that wait for the gRPC server. There are only a few members.
 const OPENING_MAX: usize = 16;
 
+/// The largest frame of HTTP/2. With the default of 16 KiB, a batch of entries takes many writes to the socket.
+const FRAME_BYTES_MAX: u32 = 64 << 10;
+
 /// Answers members on a listener until `stop` is cancelled. Clients without a certificate of the authority in `tls` are
 /// refused.
 ///
@@ -46,12 +49,13 @@ pub fn serve(
         let (sender, opened) = mpsc::channel(OPENING_MAX);
         let accepting = accept(listener, TlsAcceptor::from(Arc::new(tls)), sender);
         tokio::spawn(stop.clone().run_until_cancelled_owned(accepting));
-        let service = PeerServer::new(Answering { store }).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let service = PeerServer::new(Answering { store, stop: stop.clone() }).max_decoding_message_size(MESSAGE_BYTES_MAX);
         Server::builder()
             .http2_keepalive_interval(Some(KEEP_ALIVE))
             .http2_keepalive_timeout(Some(KEEP_ALIVE))
             .initial_stream_window_size(Some(1 << 20))
             .initial_connection_window_size(Some(4 << 20))
+            .max_frame_size(Some(FRAME_BYTES_MAX))
             .add_service(service)
             .serve_with_incoming_shutdown(ReceiverStream::new(opened), stop.cancelled_owned())
             .await
@@ -119,8 +123,10 @@ impl AsyncWrite for Connection {
     }
 }
 
+#[derive(Clone)]
 struct Answering {
     store: Store,
+    stop: CancellationToken,
 }
 
 impl Answering {
@@ -162,6 +168,24 @@ impl Peer for Answering {
         request: Request<wire::AppendRequest>,
     ) -> Result<Response<wire::AppendReply>, Status> {
         answered!(self, Append(request.into_inner()))
+    }
+
+    type AppendStreamStream = BoxStream<'static, Result<wire::AppendReply, Status>>;
+
+    async fn append_stream(
+        &self,
+        request: Request<Streaming<wire::AppendRequest>>,
+    ) -> Result<Response<Self::AppendStreamStream>, Status> {
+        let step = |(answering, mut requests): (Self, Streaming<wire::AppendRequest>)| async move {
+            let Some(request) = requests.message().await? else { return Ok(None) };
+            match answering.answer(PeerRequest::Append(request)).await? {
+                PeerReply::Append(reply) => Ok(Some((reply, (answering, requests)))),
+                _ => Err(Status::internal(OTHER_REPLY)),
+            }
+        };
+        let replies = futures::stream::try_unfold((self.clone(), request.into_inner()), step);
+        // The server waits for its streams when it stops.
+        Ok(Response::new(replies.take_until(self.stop.clone().cancelled_owned()).boxed()))
     }
 
     async fn vote(&self, request: Request<wire::VoteRequest>) -> Result<Response<wire::VoteReply>, Status> {

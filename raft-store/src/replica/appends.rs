@@ -1,0 +1,120 @@
+//! Sends the engine's appends to one member, one at a time and at the times that [`Pace`] allows.
+//!
+//! Import circle with `replica::network`: its client starts these appends, which are sent with it.
+
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+
+use futures::stream::{BoxStream, Fuse};
+use futures::StreamExt as _;
+use openraft::errors::RPCError;
+use openraft::network::{RPCOption, RaftNetworkV2 as _};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use tokio::sync::Notify;
+use tokio::time::{Instant, Sleep};
+
+use super::network::PeerClient;
+use super::pace::{COMMIT_HOLD, Pace, REST};
+use super::types::TypeConfig;
+
+type Request = AppendEntriesRequest<TypeConfig>;
+pub(super) type Reply = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+struct Appends<'a> {
+    client: &'a mut PeerClient,
+    /// The engine makes a request when it is asked for one, with the entries that it has then.
+    requests: Fuse<BoxStream<'static, Request>>,
+    option: RPCOption,
+    pace: Arc<Pace>,
+    member: u64,
+    wake: Arc<Notify>,
+    /// One timer for all waits: moving it to a later time does not wake the runtime, as starting a new one would.
+    timer: Pin<Box<Sleep>>,
+    rests_until: Option<Instant>,
+    /// Whether entries have been acknowledged. A heartbeat is a stream without any.
+    has_sent: bool,
+}
+
+/// The replies to a stream of requests. It ends after a request that was not accepted as a whole.
+pub(super) fn replies<'a>(
+    client: &'a mut PeerClient,
+    member: u64,
+    pace: Arc<Pace>,
+    requests: BoxStream<'static, Request>,
+    option: RPCOption,
+) -> BoxStream<'a, Reply> {
+    let (requests, wake, timer) = (requests.fuse(), pace.wake_of(member), Box::pin(tokio::time::sleep(REST)));
+    let appends =
+        Appends { client, requests, option, pace, member, wake, timer, rests_until: None, has_sent: false };
+    let step = |appends: Option<Box<Appends<'a>>>| async move {
+        let mut appends = appends?;
+        let request = appends.next().await?;
+        let (reply, is_whole) = appends.send(request).await;
+        Some((reply, is_whole.then_some(appends)))
+    };
+    futures::stream::unfold(Some(Box::new(appends)), step).boxed()
+}
+
+impl Appends<'_> {
+    async fn next(&mut self) -> Option<Request> {
+        if let Some(until) = self.rests_until.take() {
+            self.timer.as_mut().reset(until);
+            wait(&self.pace, self.member, &self.wake, self.timer.as_mut()).await;
+        }
+        let mut request = self.requests.next().await?;
+        if !request.entries.is_empty() || !self.has_sent {
+            return Some(request);
+        }
+        self.timer.as_mut().reset(Instant::now() + COMMIT_HOLD);
+        let mut waiting = pin!(wait(&self.pace, self.member, &self.wake, self.timer.as_mut()));
+        while request.entries.is_empty() {
+            tokio::select! {
+                biased;
+                next = self.requests.next() => match next {
+                    // It follows the same position and has a commit index that is at least as new, so its reply answers both.
+                    Some(next) => request = next,
+                    None => break,
+                },
+                () = &mut waiting => break,
+            }
+        }
+        Some(request)
+    }
+
+    /// Returns the reply, and whether the member has accepted the whole request.
+    async fn send(&mut self, request: Request) -> (Reply, bool) {
+        let (previous, newest) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
+        let began = Instant::now();
+        let response = match self.client.append_entries(request, self.option.clone()).await {
+            Ok(response) => response,
+            Err(error) => return (Err(error), false),
+        };
+        let is_whole = matches!(response, AppendEntriesResponse::Success);
+        if let Some(newest) = newest.filter(|_| is_whole) {
+            self.has_sent = true;
+            let rests = self.pace.acknowledge(self.member, newest.index());
+            self.rests_until = Some(began + REST).filter(|until| rests && *until > Instant::now());
+        }
+        (Ok(response.into_stream_result(previous, newest.or(previous))), is_whole)
+    }
+}
+
+impl Drop for Appends<'_> {
+    fn drop(&mut self) {
+        if self.has_sent {
+            self.pace.forget(self.member);
+        }
+    }
+}
+
+/// Waits for the timer, unless or until the member is urgent.
+async fn wait(pace: &Pace, member: u64, wake: &Notify, timer: Pin<&mut Sleep>) {
+    let woken = wake.notified();
+    if pace.may_wait(member) {
+        tokio::select! {
+            biased;
+            () = woken => {}
+            () = timer => {}
+        }
+    }
+}

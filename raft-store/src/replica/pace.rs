@@ -1,0 +1,146 @@
+//! Decides when the leader sends its next append to a member. A commit needs only the fastest followers, so:
+//!
+//! - A member that the quorum does not need gets the entries of [`REST`] in one append and with one sync.
+//! - A new commit index waits up to [`COMMIT_HOLD`] for entries with which it can travel.
+//!
+//! Neither applies to a member whose clients wait for it to apply the log, which it shows by forwarding a write or a read.
+//! Only the time of a message changes, so the safety of Raft does not depend on this module.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// The time between two appends to a member that the quorum does not need. If a faster follower fails, one commit takes this
+/// much longer.
+pub(super) const REST: Duration = Duration::from_millis(5);
+
+/// How long an append without entries is held back.
+pub(super) const COMMIT_HOLD: Duration = Duration::from_millis(2);
+
+/// How long a member gets everything at once after one of its requests.
+const URGENT: Duration = Duration::from_millis(100);
+
+/// What a leader knows about the speed of the other members.
+#[derive(Default)]
+pub(crate) struct Pace(Mutex<Members>);
+
+#[derive(Default)]
+struct Members {
+    /// Empty while the membership changes.
+    voters: Vec<u64>,
+    followers: BTreeMap<u64, Follower>,
+}
+
+#[derive(Default)]
+struct Follower {
+    /// The last index that it has acknowledged; `None` if it rests or does not answer.
+    acknowledged: Option<u64>,
+    urged: Option<Instant>,
+    wake: Arc<Notify>,
+}
+
+impl Follower {
+    fn is_urgent(&self) -> bool {
+        self.urged.is_some_and(|urged| urged.elapsed() < URGENT)
+    }
+}
+
+impl Pace {
+    /// Sets the voters, the leader included. Without any, nothing is delayed.
+    pub(super) fn set_voters(&self, voters: Vec<u64>) {
+        let mut members = self.members();
+        members.followers.values_mut().for_each(|follower| follower.acknowledged = None);
+        members.voters = voters;
+    }
+
+    /// Notified when the appends to a member must no longer wait.
+    pub(super) fn wake_of(&self, member: u64) -> Arc<Notify> {
+        self.members().followers.entry(member).or_default().wake.clone()
+    }
+
+    /// Records that clients of a member wait for it to apply the log.
+    pub(super) fn urge(&self, member: u64) {
+        if let Some(follower) = self.members().followers.get_mut(&member) {
+            follower.urged = Some(Instant::now());
+            follower.wake.notify_waiters();
+        }
+    }
+
+    /// Whether an append to a member may wait at all.
+    pub(super) fn may_wait(&self, member: u64) -> bool {
+        let members = self.members();
+        !members.voters.is_empty() && !members.followers.get(&member).is_some_and(Follower::is_urgent)
+    }
+
+    /// Records an acknowledgement, and returns whether the member may rest: the leader and followers that do not rest were a
+    /// quorum for this index without it.
+    pub(super) fn acknowledge(&self, member: u64, index: u64) -> bool {
+        let Members { voters, followers } = &mut *self.members();
+        let is_ahead = |voter: &&u64| {
+            **voter != member && followers.get(*voter).is_some_and(|other| other.acknowledged >= Some(index))
+        };
+        let is_spare = voters.iter().filter(is_ahead).count() >= voters.len() / 2;
+        let follower = followers.entry(member).or_default();
+        let rests = is_spare && !voters.is_empty() && !follower.is_urgent();
+        follower.acknowledged = (!rests).then_some(index);
+        rests
+    }
+
+    /// Records that the appends to a member have ended.
+    pub(super) fn forget(&self, member: u64) {
+        if let Some(follower) = self.members().followers.get_mut(&member) {
+            follower.acknowledged = None;
+        }
+    }
+
+    fn members(&self) -> MutexGuard<'_, Members> {
+        self.0.lock().expect("no panic while the lock is held")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Member 1 leads. Each step is `MEMBER:INDEX`, followed by `z` if the member may rest.
+    fn check(voters: u64, steps: &str) {
+        let pace = Pace::default();
+        pace.set_voters((1..=voters).collect());
+        for step in steps.split_whitespace() {
+            let (member, index) = step.trim_end_matches('z').split_once(':').expect("a colon");
+            let rests = pace.acknowledge(member.parse().expect("a member"), index.parse().expect("an index"));
+            assert_eq!(rests, step.ends_with('z'), "{step} in {steps}");
+        }
+    }
+
+    #[test]
+    fn only_members_that_the_quorum_does_not_need_rest() {
+        check(3, "2:1 3:1z 2:2 2:3 3:2z 3:4 2:4z 3:5");
+        check(5, "2:1 3:1 4:1z 5:1z 4:2 2:2 3:2z");
+        check(2, "2:1 2:2");
+    }
+
+    #[test]
+    fn a_learner_does_not_count_for_the_quorum() {
+        check(3, "4:1 2:1 3:1z 4:1z");
+    }
+
+    #[test]
+    fn no_member_rests_while_the_membership_changes() {
+        check(0, "2:1 3:1");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_with_waiting_clients_does_not_rest() {
+        let pace = Pace::default();
+        pace.set_voters(vec![1, 2, 3]);
+        assert!(!pace.acknowledge(2, 9) && pace.acknowledge(3, 1) && pace.may_wait(3));
+        pace.urge(3);
+        assert!(!pace.acknowledge(3, 2) && !pace.may_wait(3));
+        tokio::time::sleep(URGENT).await;
+        assert!(pace.acknowledge(3, 3) && pace.may_wait(3));
+    }
+}
