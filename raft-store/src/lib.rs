@@ -9,6 +9,7 @@
 mod alarm;
 mod chores;
 mod error;
+mod home;
 mod housekeeping;
 mod hub;
 pub mod log;

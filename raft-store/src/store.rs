@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use crate::alarm::{Alarm, Failed, Guard};
 use crate::chores::{House, watch_space};
 use crate::error::{OpenError, ProposeError, ReadError};
+use crate::home::Home;
 use crate::housekeeping::Limits;
 use crate::machine::Shared;
 use crate::medium::Medium;
@@ -76,6 +77,9 @@ impl Options {
     }
 }
 
+/// Longer than all waits of a write together. They do not end while the thread of the store waits for a disk that has stopped.
+const WRITE_WAIT_MAX: Duration = Duration::from_secs(30);
+
 /// How long this member may take to apply an entry that the leader has applied.
 const OUTCOME_WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -101,6 +105,8 @@ struct Inner {
     /// The space on the disk; `None` for a store in memory or on a medium of the caller.
     space: Option<Arc<Space>>,
     past: Arc<Past>,
+    /// `None` for a store that runs in the runtime of its caller.
+    _home: Option<Home>,
 }
 
 impl Drop for Inner {
@@ -119,7 +125,10 @@ impl Store {
                 let space = Arc::new(Space::of(&dir));
                 let (dir, within) = (Arc::<Path>::from(dir), space.clone());
                 let opener = Arc::new(move || opened_aside(dir.clone(), within.clone()));
-                Self::start(opener, Some(space), options, seams).await
+                let home = Home::start().await.map_err(OpenError::Medium)?;
+                let runtime = home.runtime().clone();
+                let starting = runtime.spawn(Self::start(opener, Some(space), Some(home), options, seams));
+                starting.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
             }
         }
     }
@@ -131,12 +140,13 @@ impl Store {
         options: Options,
         seams: Seams,
     ) -> Result<Self, OpenError> {
-        Self::start(Arc::new(move || std::future::ready(medium()).boxed()), None, options, seams).await
+        Self::start(Arc::new(move || std::future::ready(medium()).boxed()), None, None, options, seams).await
     }
 
     fn start(
         opener: Opener,
         space: Option<Arc<Space>>,
+        home: Option<Home>,
         options: Options,
         seams: Seams,
     ) -> BoxFuture<'static, Result<Self, OpenError>> {
@@ -144,7 +154,7 @@ impl Store {
             let peering = options.peering.map(Arc::new);
             let alarm = Alarm::default();
             let held = options.limits.log_held_bytes_max;
-            let starting = Replica::start(opener, options.member, peering, held, &seams, alarm.clone());
+            let starting = Replica::start(opener, options.member, peering, held, home.is_some(), &seams, alarm.clone());
             let (replica, chores, shared) = starting.await?;
             let tasks = CancellationToken::new();
             let guarded = |part, work| tokio::spawn(guarded(tasks.clone(), alarm.guard(part), work));
@@ -177,6 +187,7 @@ impl Store {
                     tasks,
                     space,
                     past,
+                    _home: home,
                 }),
             })
         })
@@ -308,7 +319,8 @@ impl Store {
         let proposal = proposal_id(&self.inner.seams);
         let mut outcome = self.inner.shared.expect_outcome(proposal);
         let written = submitter.submit(Command::new(proposal, body), room);
-        let wait_max = match written.await.unwrap_or(Err(ProposeError::Unknown)) {
+        let written = tokio::time::timeout(WRITE_WAIT_MAX, written).await.ok().and_then(Result::ok);
+        let wait_max = match written.unwrap_or(Err(ProposeError::Unknown)) {
             Ok(()) => OUTCOME_WAIT_MAX,
             // The command may still be applied. Then its outcome is known after all.
             Err(ProposeError::Unknown) if self.inner.replica.has_peers() => UNKNOWN_WAIT_MAX,
@@ -324,6 +336,11 @@ impl Store {
         let outcome = tokio::time::timeout(wait_max, outcome).await;
         self.inner.shared.forget_outcome(proposal);
         outcome.ok().and_then(Result::ok).ok_or(ProposeError::Unknown)
+    }
+
+    /// The runtime in which the connections to other members should run.
+    pub(crate) fn runtime(&self) -> &tokio::runtime::Handle {
+        self.inner.replica.runtime()
     }
 
     /// Handles a request of another member.

@@ -1,14 +1,11 @@
-//! Group commit: one thread, or one task in a simulation, owns the backend and writes all queued requests with one
-//! sync.
+//! Group commit: one task owns the backend and writes all queued requests with one sync.
 //!
 //! Callbacks run only after the sync. After the first error nothing more is acknowledged: the state of the disk is
 //! unknown, and the log has to be opened again.
 
 use std::io;
 use std::ops::Range;
-use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, oneshot};
@@ -20,7 +17,7 @@ use crate::vitals::Vitals;
 /// Called when a commit is durable, or when it has failed.
 type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Builds the operations on the log's thread, so that encoding does not block the engine.
+/// Builds the operations, unless the log is only in memory.
 type Build = Box<dyn FnOnce() -> Vec<Op> + Send>;
 
 /// Maximum size of the data that is written with one sync. Large enough to amortise the sync, and small enough that the
@@ -30,11 +27,17 @@ const GROUP_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of requests that are handled with one sync.
 const GROUP_MAX: usize = 4096;
 
+/// A group up to this size is written by the task itself if the last one took at most this long. Waking another thread and
+/// being woken by it would take about as long as the sync.
+const QUICK_BYTES_MAX: usize = 64 << 10;
+const QUICK_MAX: Duration = Duration::from_millis(1);
+
 /// The name of this part in an alarm.
 const PART: &str = "the log writer";
 
 enum Request {
-    Commit { build: Build, done: Done },
+    /// `bytes` is the size of an append; `None` for other operations, which may take long.
+    Commit { build: Build, bytes: Option<usize>, done: Done },
     Read { indexes: Range<u64>, done: oneshot::Sender<io::Result<Vec<Record>>> },
 }
 
@@ -42,16 +45,9 @@ enum Request {
 pub(crate) enum Writer {
     /// Runs commits in the calling task.
     Inline(Mutex<Owner>),
-    Thread(Mutex<Option<Thread>>),
-    /// Used for simulated disks, whose commits take virtual time.
     Task(Mutex<Option<Task>>),
     /// Used for logs that are only in memory.
     Nowhere,
-}
-
-pub(crate) struct Thread {
-    sender: Sender<Request>,
-    handle: JoinHandle<()>,
 }
 
 pub(crate) struct Task {
@@ -66,25 +62,21 @@ pub(crate) struct Owner {
 }
 
 impl Writer {
-    pub(crate) fn start(backend: Box<dyn LogBackend>, alarm: Alarm, vitals: Arc<Vitals>) -> io::Result<Self> {
+    /// `may_block` says whether the thread of the runtime belongs to the store, and may wait for a quick disk.
+    pub(crate) fn start(backend: Box<dyn LogBackend>, may_block: bool, alarm: Alarm, vitals: Arc<Vitals>) -> Self {
         let owner = Owner { backend, failed: None, vitals };
-        if owner.backend.pause().is_some() {
-            let (sender, receiver) = mpsc::unbounded_channel();
-            let handle = tokio::spawn(run_paused(owner, receiver, alarm));
-            return Ok(Self::Task(Mutex::new(Some(Task { sender, handle }))));
-        }
-        if owner.backend.is_inline() {
-            return Ok(Self::Inline(Mutex::new(owner)));
-        }
-        let (sender, receiver) = channel();
-        let handle =
-            std::thread::Builder::new().name("log".into()).spawn(move || run(owner, &receiver, &alarm))?;
-        Ok(Self::Thread(Mutex::new(Some(Thread { sender, handle }))))
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let handle = match owner.backend.pause() {
+            Some(_) => tokio::spawn(run_paused(owner, receiver, alarm)),
+            None if owner.backend.is_inline() => return Self::Inline(Mutex::new(owner)),
+            None => tokio::spawn(run(owner, receiver, may_block, alarm)),
+        };
+        Self::Task(Mutex::new(Some(Task { sender, handle })))
     }
 
     /// Queues operations. Commits happen in the order of submission.
-    pub(crate) fn submit(&self, build: impl FnOnce() -> Vec<Op> + Send + 'static, done: Done) {
-        self.send(Request::Commit { build: Box::new(build), done });
+    pub(crate) fn submit(&self, build: impl FnOnce() -> Vec<Op> + Send + 'static, bytes: Option<usize>, done: Done) {
+        self.send(Request::Commit { build: Box::new(build), bytes, done });
     }
 
     /// Reads the records of a range, after all requests that were submitted before.
@@ -98,15 +90,6 @@ impl Writer {
         match self {
             Self::Nowhere => request.pass(),
             Self::Inline(owner) => lock(owner).serve(vec![request]),
-            Self::Thread(thread) => {
-                let unsent = match &*lock(thread) {
-                    Some(thread) => thread.sender.send(request).err().map(|unsent| unsent.0),
-                    None => Some(request),
-                };
-                if let Some(request) = unsent {
-                    request.refuse();
-                }
-            }
             Self::Task(task) => {
                 let unsent = match &*lock(task) {
                     Some(task) => task.sender.send(request).err().map(|unsent| unsent.0),
@@ -123,7 +106,7 @@ impl Writer {
     pub(crate) async fn close(&self) {
         let task = match self {
             Self::Task(task) => lock(task).take(),
-            Self::Thread(_) | Self::Inline(_) | Self::Nowhere => None,
+            Self::Inline(_) | Self::Nowhere => None,
         };
         if let Some(Task { sender, handle }) = task {
             drop(sender);
@@ -131,37 +114,17 @@ impl Writer {
                 tracing::error!("log task panicked");
             }
         }
-        if let Some(thread) = self.take_thread()
-            && tokio::task::spawn_blocking(move || thread.join()).await.is_err()
-        {
-            tracing::error!("failed to close the log");
-        }
-    }
-
-    fn take_thread(&self) -> Option<Thread> {
-        let Self::Thread(thread) = self else { return None };
-        lock(thread).take()
-    }
-}
-
-impl Thread {
-    fn join(self) {
-        drop(self.sender);
-        if self.handle.join().is_err() {
-            tracing::error!("log thread panicked");
-        }
-    }
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        if let Some(thread) = self.take_thread() {
-            thread.join();
-        }
     }
 }
 
 impl Request {
+    fn bytes(&self) -> Option<usize> {
+        match self {
+            Self::Commit { bytes, .. } => *bytes,
+            Self::Read { .. } => None,
+        }
+    }
+
     /// Answers a request for a log that is only in memory.
     fn pass(self) {
         match self {
@@ -191,12 +154,30 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no panic while the lock is held")
 }
 
-fn run(mut owner: Owner, requests: &Receiver<Request>, alarm: &Alarm) {
+async fn run(mut owner: Owner, mut requests: mpsc::UnboundedReceiver<Request>, may_block: bool, alarm: Alarm) {
     let _guard = alarm.guard(PART);
-    while let Ok(first) = requests.recv() {
+    let mut took = Duration::MAX;
+    while let Some(first) = requests.recv().await {
+        let is_small = |bytes: Option<usize>| bytes.is_some_and(|bytes| bytes <= QUICK_BYTES_MAX);
+        let is_quick = may_block && took <= QUICK_MAX && is_small(first.bytes());
+        if is_quick {
+            // The appends to other members and the answers to earlier writes must not wait for this sync.
+            tokio::task::yield_now().await;
+        }
         let mut group = vec![first];
-        group.extend(requests.try_iter().take(GROUP_MAX - 1));
-        owner.serve(group);
+        group.extend(std::iter::from_fn(|| requests.try_recv().ok()).take(GROUP_MAX - 1));
+        let is_quick = is_quick && is_small(group.iter().map(Request::bytes).sum());
+        let serve = move || {
+            let began = Instant::now();
+            owner.serve(group);
+            (owner, began.elapsed())
+        };
+        (owner, took) = match if is_quick { Ok(serve()) } else { tokio::task::spawn_blocking(serve).await } {
+            Ok(served) => served,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The runtime is shutting down.
+            Err(_) => return,
+        };
     }
 }
 
@@ -217,7 +198,7 @@ impl Owner {
         let mut bytes = 0;
         for request in group {
             match request {
-                Request::Commit { build, done } => {
+                Request::Commit { build, done, .. } => {
                     let built = build();
                     bytes += built.iter().map(size).sum::<usize>();
                     built.into_iter().for_each(|op| join(&mut ops, op));

@@ -86,7 +86,7 @@ impl Member {
         answer
     }
 
-    async fn append(&self, request: wire::AppendRequest) -> Result<wire::AppendReply, Refused> {
+    pub(super) async fn append(&self, request: wire::AppendRequest) -> Result<wire::AppendReply, Refused> {
         use wire::append_reply::Reply;
         let (is_heartbeat, agreed) = (request.entries.is_empty(), request.agreed.clone());
         let answer = self.raft().append_entries(read_append(request)?).await.map_err(stopped)?;

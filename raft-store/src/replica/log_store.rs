@@ -44,15 +44,16 @@ impl LogStore {
         Self { shared: Arc::new(Shared { tail, writer, held_bytes_max, vitals: Arc::default() }) }
     }
 
-    /// Loads the log of a backend and starts the thread that writes to it.
+    /// Loads the log of a backend and starts the task that writes to it.
     pub(crate) fn open(
         mut backend: Box<dyn LogBackend>,
         held_bytes_max: usize,
+        may_block: bool,
         alarm: Alarm,
         vitals: Arc<Vitals>,
     ) -> io::Result<Self> {
         let tail = Mutex::new(Tail::recovered(backend.load()?)?);
-        let writer = Writer::start(backend, alarm, vitals.clone())?;
+        let writer = Writer::start(backend, may_block, alarm, vitals.clone());
         Ok(Self { shared: Arc::new(Shared { tail, writer, held_bytes_max, vitals }) })
     }
 
@@ -99,7 +100,7 @@ impl LogStore {
             // The receiver is dropped if the engine stops in the meantime.
             let _ = sender.send(result);
         });
-        self.shared.writer.submit(build, done);
+        self.shared.writer.submit(build, None, done);
         receiver.await.unwrap_or_else(|_| Err(io::Error::other("the log has been closed")))
     }
 }
@@ -168,10 +169,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        let committed = {
+        let (committed, bytes) = {
             let mut tail = self.tail();
+            let before = tail.bytes();
             entries.iter().for_each(|entry| tail.push(entry.clone()));
-            tail.committed
+            (tail.committed, tail.bytes() - before)
         };
         let build = move || {
             let committed =
@@ -184,7 +186,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             vitals.append.observe(began.elapsed());
             callback.io_completed(result);
         };
-        self.shared.writer.submit(build, Box::new(done));
+        self.shared.writer.submit(build, Some(bytes), Box::new(done));
         Ok(())
     }
 

@@ -69,6 +69,8 @@ pub(super) struct Lasting {
     pub(super) soundness: Arc<Soundness>,
     /// Maximum size of the applied entries that the log keeps in memory, in bytes.
     pub(super) log_held_bytes_max: usize,
+    /// Whether the store has a thread of its own.
+    pub(super) has_home: bool,
     pub(super) alarm: Alarm,
     pub(super) vitals: Arc<Vitals>,
     pub(super) clock: Arc<dyn Clock>,
@@ -298,16 +300,26 @@ impl Member {
         self.metrics().borrow_watched().running_state.is_ok()
     }
 
-    /// Calls `changed` on every change of the engine's metrics, and returns the reason when the engine stops.
+    /// Calls `changed` on every change of the vote, the leader or the members, and returns the reason when the engine stops.
     pub(super) async fn follow(&self, mut changed: impl FnMut()) -> Fatal<TypeConfig> {
-        let mut metrics = self.metrics();
+        // The whole metrics change several times for each write. They are published just after this part of them.
+        let (mut metrics, mut part) = (self.metrics(), self.raft.server_metrics());
+        let mut has_part = true;
         loop {
+            let is_current = {
+                let (part, now) = (part.borrow_and_update().clone(), metrics.borrow_and_update());
+                (part.vote, part.state, part.current_leader) == (now.vote, now.state, now.current_leader)
+                    && part.membership_config == now.membership_config
+                    && part.committed_membership_config == now.committed_membership_config
+            };
             changed();
             let failed = metrics.borrow_watched().running_state.clone().err();
             if let Some(error) = failed {
                 return error;
             }
-            if metrics.changed().await.is_err() {
+            if is_current && has_part {
+                has_part = part.changed().await.is_ok();
+            } else if metrics.changed().await.is_err() {
                 return Fatal::Stopped;
             }
         }
@@ -456,10 +468,11 @@ impl Member {
 async fn open_log(backend: Option<Box<dyn LogBackend>>, lasting: &Lasting) -> Result<LogStore, OpenError> {
     let Some(backend) = backend else { return Ok(LogStore::in_memory()) };
     let (held, alarm, vitals) = (lasting.log_held_bytes_max, lasting.alarm.clone(), lasting.vitals.clone());
+    let has_home = lasting.has_home;
     let opened = if backend.is_inline() {
-        LogStore::open(backend, held, alarm, vitals)
+        LogStore::open(backend, held, has_home, alarm, vitals)
     } else {
-        let opening = tokio::task::spawn_blocking(move || LogStore::open(backend, held, alarm, vitals));
+        let opening = tokio::task::spawn_blocking(move || LogStore::open(backend, held, has_home, alarm, vitals));
         opening.await.expect("loading does not panic and is not aborted")
     };
     opened.map_err(|error| match error.kind() {

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 /// The time between two appends to a member that the quorum does not need. If a faster follower fails, one commit takes this
 /// much longer.
-pub(super) const REST: Duration = Duration::from_millis(5);
+pub(super) const REST: Duration = Duration::from_millis(10);
 
 /// How long an append without entries is held back.
 pub(super) const COMMIT_HOLD: Duration = Duration::from_millis(2);

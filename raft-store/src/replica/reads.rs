@@ -42,8 +42,12 @@ impl ReadGate {
     pub(crate) async fn pass(&self) -> Result<(), ReadError> {
         let (answer, receiver) = oneshot::channel();
         let deadline = Instant::now() + LEADER_WAIT_MAX;
-        self.queue.send(Waiting { answer, deadline }).await.map_err(|_| ReadError::Stopped)?;
-        receiver.await.unwrap_or(Err(ReadError::Stopped))
+        let passing = async {
+            self.queue.send(Waiting { answer, deadline }).await.map_err(|_| ReadError::Stopped)?;
+            receiver.await.unwrap_or(Err(ReadError::Stopped))
+        };
+        // The keeper answers in time, unless its thread waits for a disk that has stopped.
+        tokio::time::timeout_at(deadline + LEADER_WAIT_MAX, passing).await.unwrap_or(Err(ReadError::NoLeader))
     }
 }
 

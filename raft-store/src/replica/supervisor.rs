@@ -6,10 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use mvcc::{Command, State, Term};
 use openraft::errors::Fatal;
 use proto::peer as wire;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -79,6 +81,9 @@ struct Start {
     arrivals: Arc<Mutex<Arrivals>>,
     soundness: Arc<Soundness>,
     log_held_bytes_max: usize,
+    /// The runtime of the engine, and whether it belongs to the store.
+    runtime: Handle,
+    has_home: bool,
     alarm: Alarm,
     vitals: Arc<Vitals>,
     seams: Seams,
@@ -101,6 +106,7 @@ impl Replica {
         id: MemberId,
         peering: Option<Arc<Peering>>,
         log_held_bytes_max: usize,
+        has_home: bool,
         seams: &Seams,
         alarm: Alarm,
     ) -> Result<(Self, Chores, Arc<Shared>), OpenError> {
@@ -118,6 +124,8 @@ impl Replica {
             arrivals,
             soundness,
             log_held_bytes_max,
+            runtime: Handle::current(),
+            has_home,
             alarm,
             vitals: Arc::default(),
             seams,
@@ -151,7 +159,7 @@ impl Replica {
             // Only if it was already there one interval ago: otherwise its initiator may be about to complete it.
             if half.is_some()
                 && half == found
-                && let Some(Err(error)) = unhurried(async move { member.settle().await }).await
+                && let Some(Err(error)) = self.unhurried(async move { member.settle().await }).await
             {
                 tracing::warn!(%error, "membership change incomplete, retrying");
             }
@@ -167,6 +175,17 @@ impl Replica {
     /// Whether no membership change is in progress, as far as this member knows.
     pub(crate) fn is_settled(&self) -> bool {
         self.member().is_settled()
+    }
+
+    /// The runtime in which the engine runs.
+    pub(crate) fn runtime(&self) -> &Handle {
+        &self.start.runtime
+    }
+
+    /// Runs a call to the engine in a separate task, so that it is not cancelled with its caller. If a call is cancelled
+    /// while the engine is stopping, the next call to the engine panics.
+    fn unhurried<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> impl Future<Output = Option<T>> {
+        self.runtime().spawn(work).map(Result::ok)
     }
 
     /// The queue for the proposals of clients.
@@ -213,8 +232,9 @@ impl Replica {
         let deadline = Instant::now() + LEADER_WAIT_MAX;
         loop {
             let member = self.member();
-            let writing = unhurried_write(member.clone(), command.clone());
-            let written = tokio::time::timeout(COMMIT_WAIT_MAX, writing).await;
+            let (own, proposed) = (member.clone(), command.clone());
+            let writing = self.unhurried(async move { own.write(proposed).await });
+            let written = tokio::time::timeout(COMMIT_WAIT_MAX, writing).await.ok().flatten();
             let refused = match written.unwrap_or(Err(ProposeError::Unknown)) {
                 Err(refused @ ProposeError::NotLeader { .. }) if self.has_peers() => refused,
                 result => return result,
@@ -248,7 +268,7 @@ impl Replica {
     /// One attempt at [`Replica::confirm`].
     pub(super) async fn confirm_once(&self, deadline: Instant) -> Result<(), ReadError> {
         let member = self.member();
-        unhurried(async move { member.confirm(deadline).await }).await.unwrap_or(Err(ReadError::Stopped))
+        self.unhurried(async move { member.confirm(deadline).await }).await.unwrap_or(Err(ReadError::Stopped))
     }
 
     /// Whether this member has had contact with a leader within that time, and its state is not known to be wrong.
@@ -295,7 +315,12 @@ impl Replica {
         if !member.runs() {
             return Err(Refused::Stopped);
         }
-        unhurried(async move { member.answer(request).await }).await.unwrap_or(Err(Refused::Stopped))
+        let answered = match request {
+            // The future of the other requests is many times as large.
+            PeerRequest::Append(request) => self.unhurried(async move { member.append(request).await.map(PeerReply::Append) }).await,
+            request => self.unhurried(Box::pin(async move { member.answer(request).await })).await,
+        };
+        answered.unwrap_or(Err(Refused::Stopped))
     }
 
     /// Starts to receive a snapshot from another member.
@@ -319,7 +344,7 @@ impl Replica {
     /// Admits a new member and makes it a voter.
     pub(crate) async fn admit(&self, id: MemberId, address: String) -> Result<(), MembershipError> {
         let member = self.member();
-        let admitting = unhurried(async move { member.admit(id, &address).await });
+        let admitting = self.unhurried(async move { member.admit(id, &address).await });
         admitting.await.unwrap_or_else(|| Err(unknown(ENGINE_STOPPED)))
     }
 
@@ -340,7 +365,7 @@ impl Replica {
         }
         let member = self.member();
         let Some((leader, _)) = member.leader() else {
-            let removing = unhurried(async move { member.remove(id).await });
+            let removing = self.unhurried(async move { member.remove(id).await });
             return removing.await.unwrap_or_else(|| Err(unknown(ENGINE_STOPPED)));
         };
         let request = wire::RemoveRequest { envelope: leader.envelope(), id: id.0 };
@@ -368,7 +393,7 @@ impl Replica {
             return false;
         }
         self.start.vitals.expect(Cause::Transfer);
-        unhurried(async move { member.hand_over(HANDOVER_MAX).await }).await.unwrap_or(false)
+        self.unhurried(async move { member.hand_over(HANDOVER_MAX).await }).await.unwrap_or(false)
     }
 
     /// Whether the log is long enough for a snapshot.
@@ -385,13 +410,13 @@ impl Replica {
     /// Takes a snapshot of the applied state and purges the log that it replaces.
     pub(crate) async fn snapshot(&self, limits: &Limits) -> Result<(), ReadError> {
         let (member, limits) = (self.member(), *limits);
-        unhurried(async move { member.snapshot(&limits).await }).await.unwrap_or(Err(ReadError::Stopped))
+        self.unhurried(async move { member.snapshot(&limits).await }).await.unwrap_or(Err(ReadError::Stopped))
     }
 
     /// Stops the engine and closes its log.
     pub(crate) async fn stop(&self) {
         let member = self.member();
-        unhurried(async move { member.stop().await }).await;
+        self.unhurried(async move { member.stop().await }).await;
     }
 
     /// Publishes changes of leadership and membership, and replaces the engine after a disk failure. Returns when the
@@ -457,6 +482,7 @@ impl Start {
             arrivals: self.arrivals.clone(),
             soundness: self.soundness.clone(),
             log_held_bytes_max: self.log_held_bytes_max,
+            has_home: self.has_home,
             alarm: self.alarm.clone(),
             vitals: self.vitals.clone(),
             clock: self.seams.clock.clone(),
@@ -491,22 +517,6 @@ impl Start {
             }
         }
     }
-}
-
-/// Writes a command in a separate task, see [`unhurried`]. An appended entry is not affected if the caller is
-/// cancelled.
-async fn unhurried_write(member: Arc<Member>, command: Arc<Command>) -> Result<(), ProposeError> {
-    if member.is_sole() {
-        // The caller is a task of the store, which is never cancelled.
-        return member.write(command).await;
-    }
-    unhurried(async move { member.write(command).await }).await.unwrap_or(Err(ProposeError::Unknown))
-}
-
-/// Runs a call to the engine in a separate task, so that it is not cancelled with its caller. If a call is cancelled
-/// while the engine is stopping, the next call to the engine panics.
-async fn unhurried<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Option<T> {
-    tokio::spawn(work).await.ok()
 }
 
 const ENGINE_STOPPED: &str = "the engine has stopped";

@@ -41,10 +41,25 @@ const FRAME_BYTES_MAX: u32 = 64 << 10;
 pub fn serve(
     store: Store,
     listener: TcpListener,
+    tls: rustls::ServerConfig,
+    stop: CancellationToken,
+) -> BoxFuture<'static, io::Result<()>> {
+    Box::pin(async move {
+        // The connections run beside the engine, and end if this future is dropped.
+        let stop = stop.child_token();
+        let (_ending, runtime) = (stop.clone().drop_guard(), store.runtime().clone());
+        runtime.spawn(serve_here(store.clone(), listener.into_std()?, tls, stop)).await?
+    })
+}
+
+fn serve_here(
+    store: Store,
+    listener: std::net::TcpListener,
     mut tls: rustls::ServerConfig,
     stop: CancellationToken,
-) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
+) -> BoxFuture<'static, io::Result<()>> {
     Box::pin(async move {
+        let listener = TcpListener::from_std(listener)?;
         tls.alpn_protocols = vec![b"h2".to_vec()];
         let (sender, opened) = mpsc::channel(OPENING_MAX);
         let accepting = accept(listener, TlsAcceptor::from(Arc::new(tls)), sender);
@@ -59,6 +74,7 @@ pub fn serve(
             .add_service(service)
             .serve_with_incoming_shutdown(ReceiverStream::new(opened), stop.cancelled_owned())
             .await
+            .map_err(io::Error::other)
     })
 }
 
