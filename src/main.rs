@@ -19,9 +19,8 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use failure::Failure;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+// Linking it replaces `malloc`.
+use mimalloc as _;
 
 fn main() -> ExitCode {
     // The programs of envtest are links to this one.

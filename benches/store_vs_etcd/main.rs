@@ -17,9 +17,8 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+// Linking it replaces `malloc`.
+use mimalloc as _;
 
 /// Size of a stored ConfigMap with 1 KiB of data.
 const VALUE_BYTES: usize = 1500;

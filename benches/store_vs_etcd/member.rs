@@ -90,12 +90,13 @@ async fn start(dir: &Path, own: &str, addresses: &[String]) -> Result<Store> {
 }
 
 async fn write(store: Store, client: usize, bytes: usize, end: Instant) -> Result<u64> {
-    let mut count = 0;
+    let (mut count, object) = (0, object(client, bytes));
     while Instant::now() < end {
         let time_us = i64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_micros())?;
         let origin =
             Origin { time_us, user: "bench".into(), client: "bench".into(), request: "update".into() };
-        let operations = vec![Operation::Put(object(client, bytes))];
+        let operations =
+            vec![Operation::Put(Object { bytes: object.bytes.to_vec().into(), ..object.clone() })];
         store
             .propose(Transaction { operations, origin: Some(Arc::new(origin)), ..Transaction::default() })
             .await?;

@@ -182,7 +182,9 @@ mod tests {
 
     #[test]
     fn the_log_grows_further_shortly_after_a_snapshot() {
-        let wants = |seconds, mib: usize| LIMITS.after_snapshot(Duration::from_secs(seconds)).wants_snapshot(mib << 20, || 0);
+        let wants = |seconds, mib: usize| {
+            LIMITS.after_snapshot(Duration::from_secs(seconds)).wants_snapshot(mib << 20, || 0)
+        };
         assert_eq!([wants(9, 512), wants(9, 513), wants(10, 65)], [false, true, true]);
     }
 }

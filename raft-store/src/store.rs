@@ -154,7 +154,8 @@ impl Store {
             let peering = options.peering.map(Arc::new);
             let alarm = Alarm::default();
             let held = options.limits.log_held_bytes_max;
-            let starting = Replica::start(opener, options.member, peering, held, home.is_some(), &seams, alarm.clone());
+            let starting =
+                Replica::start(opener, options.member, peering, held, home.is_some(), &seams, alarm.clone());
             let (replica, chores, shared) = starting.await?;
             let tasks = CancellationToken::new();
             let guarded = |part, work| tokio::spawn(guarded(tasks.clone(), alarm.guard(part), work));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use raft_store::backup::Frozen;
-use raft_store::{Revision, StateHash, Store, View};
+use raft_store::{Interest, Key, Revision, StateHash, Store, View};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -93,13 +93,18 @@ impl Backups {
         let (mut open, mut is_last) = (None, false);
         loop {
             let (began, state, server) = (Timestamp::now(), self.store.frozen(), self.server());
-            let stepped = match Schedule::of(state.view()) {
+            let (schedule, seen) = (Schedule::of(state.view()), state.view().revision());
+            let is_scheduled = !matches!(schedule, Ok(None));
+            let stepped = match schedule {
                 Ok(Some(schedule)) if self.store.is_sound() => {
                     let stepping =
                         tokio::task::spawn_blocking(move || step(&schedule, open, &state, &server).map(Some));
                     stepping.await.step("the backup was interrupted").and_then(|stepped| stepped)
                 }
-                other => other.map(|_| None),
+                other => {
+                    drop(state);
+                    other.map(|_| None)
+                }
             };
             let archives_to = stepped.iter().flatten().next().map(|open: &Open| open.directory.clone());
             let (before, failure) = (self.last_step(), stepped.as_ref().err().cloned());
@@ -121,8 +126,20 @@ impl Backups {
             if is_last {
                 return;
             }
-            is_last = stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none();
+            let waiting = async {
+                if is_scheduled || !self.has_changed(seen).await {
+                    tokio::time::sleep(pause).await;
+                }
+            };
+            is_last = stop.run_until_cancelled(waiting).await.is_none();
         }
+    }
+
+    /// Waits for a change of the schedule after a revision. Returns false if the watch has ended.
+    async fn has_changed(&self, after: Revision) -> bool {
+        let schedule = Interest::Object(Key::new("configmaps", "kube-system", CONFIG_MAP));
+        let Ok(mut watcher) = self.store.watch(schedule, after) else { return false };
+        watcher.next().await.is_ok()
     }
 }
 

@@ -105,7 +105,8 @@ impl Renewal {
     pub(super) async fn run(mut self) {
         let Some(dir) = self.dir.clone() else { return };
         loop {
-            tokio::time::sleep(CHECK_EVERY).await;
+            // At the times at which Leases are renewed, so that an idle server wakes up once for both.
+            tokio::time::sleep(apiserver::until_renewal(Timestamp::now(), CHECK_EVERY)).await;
             let now = Timestamp::now();
             if now < self.due && !any_rotated(&dir) {
                 continue;

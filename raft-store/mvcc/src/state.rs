@@ -180,7 +180,13 @@ impl State {
     fn change(&self, operation: &Operation, revision: Revision, visible: Revision) -> Change {
         let previous = self.view.get(operation.key());
         match operation {
-            Operation::Put(object) => put(object, previous, revision, visible),
+            Operation::Put(object) => {
+                let object = match &previous {
+                    Some(previous) => object.sharing(&previous.object),
+                    None => Object { key: self.view.shared_key(&object.key), ..object.clone() },
+                };
+                put(object, previous, revision, visible)
+            }
             Operation::Delete(_) => {
                 let entry = previous.expect("the preconditions found the object to delete");
                 let (kind, previous) = (ChangeKind::Deleted, Some(entry.clone()));
@@ -209,10 +215,9 @@ fn refused(precondition: usize, current: Option<Arc<Entry>>) -> Applied {
     Applied { outcome: Outcome::Refused { precondition, current }, changes: Vec::new() }
 }
 
-fn put(object: &Object, previous: Option<Arc<Entry>>, revision: Revision, visible: Revision) -> Change {
+fn put(object: Object, previous: Option<Arc<Entry>>, revision: Revision, visible: Revision) -> Change {
     let kind = if previous.is_some() { ChangeKind::Updated } else { ChangeKind::Created };
     let created = previous.as_ref().map_or(revision, |previous| previous.created);
-    let object = previous.as_ref().map_or_else(|| object.clone(), |previous| object.sharing(&previous.object));
     let entry = Arc::new(Entry::new(object, revision, created));
     Change { revision, visible, kind, entry, previous, origin: None }
 }

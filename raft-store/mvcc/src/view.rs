@@ -194,6 +194,14 @@ impl View {
         view
     }
 
+    /// A copy of a key that uses the resource and the namespace of the objects beside it.
+    pub(crate) fn shared_key(&self, key: &Key) -> Key {
+        let place = (key.namespace.clone(), key.resource.clone());
+        let (namespace, resource) =
+            self.counts.get_key_value(&place).map_or(&place, |(known, _)| known).clone();
+        Key { resource, namespace, name: key.name.clone() }
+    }
+
     /// Sets the revision at which all changes so far are visible.
     pub(crate) fn advance(&mut self, revision: Revision) {
         self.revision = revision;

@@ -106,11 +106,9 @@ fn precondition(condition: &Precondition) -> wire::Precondition {
             Wire::AtRevision(wire::AtRevision { key: Some(key(at)), revision: revision.0 })
         }
         Precondition::Uid(of, uid) => Wire::Uid(wire::Uid { key: Some(key(of)), uid: text(uid) }),
-        Precondition::Attribute { key: of, name, value } => Wire::Attribute(wire::Attribute {
-            key: Some(key(of)),
-            name: text(name),
-            value: text(value),
-        }),
+        Precondition::Attribute { key: of, name, value } => {
+            Wire::Attribute(wire::Attribute { key: Some(key(of)), name: text(name), value: text(value) })
+        }
         Precondition::NamespaceEmpty { namespace } => Wire::NamespaceEmpty(text(namespace)),
         Precondition::RangeEmpty { resource, namespace } => Wire::RangeEmpty(wire::RangeEmpty {
             resource: text(resource),
@@ -151,10 +149,9 @@ fn interest(range: &Interest) -> wire::Interest {
     use interest::Interest as Wire;
     let interest = match range {
         Interest::Resource(resource) => Wire::Resource(text(resource)),
-        Interest::Namespace { resource, namespace } => Wire::Namespace(wire::NamespaceRange {
-            resource: text(resource),
-            namespace: text(namespace),
-        }),
+        Interest::Namespace { resource, namespace } => {
+            Wire::Namespace(wire::NamespaceRange { resource: text(resource), namespace: text(namespace) })
+        }
         Interest::Object(object) => Wire::Object(key(object)),
         Interest::Attribute { resource, name, value } => Wire::Attribute(wire::AttributeRange {
             resource: text(resource),
@@ -185,11 +182,7 @@ fn read_interest(message: wire::Interest) -> Result<Interest, Malformed> {
 
 /// Converts a key to its message.
 pub fn key(key: &Key) -> wire::Key {
-    wire::Key {
-        resource: text(&key.resource),
-        namespace: text(&key.namespace),
-        name: text(&key.name),
-    }
+    wire::Key { resource: text(&key.resource), namespace: text(&key.namespace), name: text(&key.name) }
 }
 
 /// Reads a key from its message.
@@ -199,10 +192,7 @@ pub fn read_key(message: Option<wire::Key>) -> Result<Key, Malformed> {
 }
 
 fn pairs(pairs: &[(Arc<str>, Arc<str>)]) -> Vec<wire::Pair> {
-    let pair = |(name, value): &(Arc<str>, Arc<str>)| wire::Pair {
-        name: text(name),
-        value: text(value),
-    };
+    let pair = |(name, value): &(Arc<str>, Arc<str>)| wire::Pair { name: text(name), value: text(value) };
     pairs.iter().map(pair).collect()
 }
 

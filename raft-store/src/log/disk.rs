@@ -181,7 +181,9 @@ impl DiskLog {
         let bytes = self.segment_bytes.max(frame_bytes);
         let next = match spare.is_none().then(|| self.large_segment(number, bytes)).flatten() {
             Some(large) => large,
-            None => Segment::create(&self.dir, number, bytes, spare).map_err(|error| self.unless_full(error))?,
+            None => {
+                Segment::create(&self.dir, number, bytes, spare).map_err(|error| self.unless_full(error))?
+            }
         };
         let mut contents = self.known.contents().clone();
         contents.marks = self.marks.clone();

@@ -95,7 +95,8 @@ impl Segment {
 
     /// As [`Segment::create`], but only reserves the blocks, which read as zeros.
     pub(super) fn allocate(dir: &Path, number: u64, bytes: usize) -> io::Result<Self> {
-        let file = File::options().read(true).write(true).create(true).truncate(true).open(path(dir, number))?;
+        let file =
+            File::options().read(true).write(true).create(true).truncate(true).open(path(dir, number))?;
         rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes as u64)?;
         file.sync_all()?;
         File::open(dir)?.sync_all()?;

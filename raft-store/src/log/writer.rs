@@ -37,8 +37,15 @@ const PART: &str = "the log writer";
 
 enum Request {
     /// `bytes` is the size of an append; `None` for other operations, which may take long.
-    Commit { build: Build, bytes: Option<usize>, done: Done },
-    Read { indexes: Range<u64>, done: oneshot::Sender<io::Result<Vec<Record>>> },
+    Commit {
+        build: Build,
+        bytes: Option<usize>,
+        done: Done,
+    },
+    Read {
+        indexes: Range<u64>,
+        done: oneshot::Sender<io::Result<Vec<Record>>>,
+    },
 }
 
 /// Accepts commits and reads. The store limits the proposals in flight, and thereby the length of the queue.
@@ -63,7 +70,12 @@ pub(crate) struct Owner {
 
 impl Writer {
     /// `may_block` says whether the thread of the runtime belongs to the store, and may wait for a quick disk.
-    pub(crate) fn start(backend: Box<dyn LogBackend>, may_block: bool, alarm: Alarm, vitals: Arc<Vitals>) -> Self {
+    pub(crate) fn start(
+        backend: Box<dyn LogBackend>,
+        may_block: bool,
+        alarm: Alarm,
+        vitals: Arc<Vitals>,
+    ) -> Self {
         let owner = Owner { backend, failed: None, vitals };
         let (sender, receiver) = mpsc::unbounded_channel();
         let handle = match owner.backend.pause() {
@@ -75,7 +87,12 @@ impl Writer {
     }
 
     /// Queues operations. Commits happen in the order of submission.
-    pub(crate) fn submit(&self, build: impl FnOnce() -> Vec<Op> + Send + 'static, bytes: Option<usize>, done: Done) {
+    pub(crate) fn submit(
+        &self,
+        build: impl FnOnce() -> Vec<Op> + Send + 'static,
+        bytes: Option<usize>,
+        done: Done,
+    ) {
         self.send(Request::Commit { build: Box::new(build), bytes, done });
     }
 
@@ -154,7 +171,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no panic while the lock is held")
 }
 
-async fn run(mut owner: Owner, mut requests: mpsc::UnboundedReceiver<Request>, may_block: bool, alarm: Alarm) {
+async fn run(
+    mut owner: Owner,
+    mut requests: mpsc::UnboundedReceiver<Request>,
+    may_block: bool,
+    alarm: Alarm,
+) {
     let _guard = alarm.guard(PART);
     let mut took = Duration::MAX;
     while let Some(first) = requests.recv().await {

@@ -86,7 +86,8 @@ impl Generation {
 
     pub(super) fn read_extent(dir: &Path) -> Option<Extent> {
         let text = fs::read_to_string(dir.join(EXTENT)).ok()?;
-        let mut numbers = ["3 ", "2 ", "1 "].iter().find_map(|format| text.strip_prefix(format))?.split_whitespace();
+        let mut numbers =
+            ["3 ", "2 ", "1 "].iter().find_map(|format| text.strip_prefix(format))?.split_whitespace();
         let mut mark = || {
             Some(Mark {
                 revision: Revision(numbers.next()?.parse().ok()?),
@@ -219,7 +220,8 @@ fn compress<'a>(records: &[u8], buffer: &'a mut Vec<u8>) -> &'a [u8] {
     buffer.resize(buffer.len().max(HEAD + lz4_flex::block::get_maximum_output_size(records.len())), 0);
     buffer[0] = COMPRESSED;
     buffer[1..HEAD].copy_from_slice(&u32::try_from(records.len()).expect("a chunk is small").to_le_bytes());
-    let bytes = lz4_flex::block::compress_into(records, &mut buffer[HEAD..]).expect("it has the maximum size");
+    let bytes =
+        lz4_flex::block::compress_into(records, &mut buffer[HEAD..]).expect("it has the maximum size");
     &buffer[..HEAD + bytes]
 }
 

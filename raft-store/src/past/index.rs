@@ -46,7 +46,8 @@ fn prefix(tag: u8, parts: &[&str]) -> Vec<u8> {
 pub(super) fn add<'a>(tree: &sled::Tree, records: impl Iterator<Item = &'a Record>) -> io::Result<usize> {
     let mut places: BTreeMap<[&str; 2], [Vec<Value>; BUCKETS]> = BTreeMap::new();
     for Record { key, revision, .. } in records {
-        let values = &mut places.entry([&key.resource, &key.namespace]).or_default()[usize::from(bucket(&key.name))];
+        let values =
+            &mut places.entry([&key.resource, &key.namespace]).or_default()[usize::from(bucket(&key.name))];
         if values.last().is_none_or(|(_, value)| value.len() >= VALUE_BYTES) {
             values.push((revision.0, Vec::new()));
         }
@@ -86,7 +87,8 @@ pub(super) fn find(tree: &sled::Tree, parts: &[&str], visit: Visit<'_>) -> io::R
         while !rest.is_empty() {
             let length = usize::try_from(decode_varint(&mut rest).map_err(damaged)?).map_err(damaged)?;
             let name = rest.split_off(..length).ok_or_else(too_short)?;
-            let revision = u64::from_be_bytes(*first).saturating_add(decode_varint(&mut rest).map_err(damaged)?);
+            let revision =
+                u64::from_be_bytes(*first).saturating_add(decode_varint(&mut rest).map_err(damaged)?);
             if wanted.is_none_or(|wanted| wanted.as_bytes() == name) {
                 object.truncate(place.len());
                 object.extend_from_slice(name);

@@ -54,11 +54,12 @@ impl Member {
             }
             PeerRequest::ReadIndex(request) => {
                 let from = request.envelope.map_or(0, |envelope| envelope.from);
-                let position = match self.urged(from, self.raft().get_read_log_id(ReadPolicy::ReadIndex)).await {
-                    Ok((read, _)) => Some(convert::position(read.log_id())),
-                    Err(RaftError::APIError(_)) => None,
-                    Err(RaftError::Fatal(fatal)) => return Err(stopped(fatal)),
-                };
+                let position =
+                    match self.urged(from, self.raft().get_read_log_id(ReadPolicy::ReadIndex)).await {
+                        Ok((read, _)) => Some(convert::position(read.log_id())),
+                        Err(RaftError::APIError(_)) => None,
+                        Err(RaftError::Fatal(fatal)) => return Err(stopped(fatal)),
+                    };
                 Ok(PeerReply::ReadIndex(wire::ReadIndexReply {
                     position,
                     feature_level: FEATURE_LEVEL_MAX,
@@ -164,7 +165,8 @@ fn not_leader(leader: Option<u64>) -> wire::ProposeOutcome {
 }
 
 pub(super) fn read_append(request: wire::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Refused> {
-    let entries = request.entries.iter().map(|entry| convert::read_sent_entry(entry)).collect::<Result<_, _>>();
+    let entries =
+        request.entries.iter().map(|entry| convert::read_sent_entry(entry)).collect::<Result<_, _>>();
     Ok(AppendEntriesRequest {
         vote: convert::read_vote(request.vote.ok_or_else(|| malformed("`vote` is missing"))?),
         prev_log_id: request.previous.map(convert::read_position),
@@ -189,7 +191,10 @@ pub(super) fn read_transfer(
 }
 
 pub(super) fn read_commands(commands: Vec<stored::Command>) -> Result<Vec<Command>, Refused> {
-    commands.into_iter().map(|command| convert::read_command(command).map(detached).map_err(malformed)).collect()
+    commands
+        .into_iter()
+        .map(|command| convert::read_command(command).map(detached).map_err(malformed))
+        .collect()
 }
 
 /// Copies the objects of a command, so that they do not keep the whole message in memory.

@@ -5,8 +5,8 @@
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
-use futures::stream::{BoxStream, Fuse};
 use futures::StreamExt as _;
+use futures::stream::{BoxStream, Fuse};
 use openraft::errors::RPCError;
 use openraft::network::{RPCOption, RaftNetworkV2 as _};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};

@@ -472,7 +472,8 @@ async fn open_log(backend: Option<Box<dyn LogBackend>>, lasting: &Lasting) -> Re
     let opened = if backend.is_inline() {
         LogStore::open(backend, held, has_home, alarm, vitals)
     } else {
-        let opening = tokio::task::spawn_blocking(move || LogStore::open(backend, held, has_home, alarm, vitals));
+        let opening =
+            tokio::task::spawn_blocking(move || LogStore::open(backend, held, has_home, alarm, vitals));
         opening.await.expect("loading does not panic and is not aborted")
     };
     opened.map_err(|error| match error.kind() {

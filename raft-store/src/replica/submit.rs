@@ -61,14 +61,16 @@ impl Submitter {
 
     /// Waits until a proposal of this size fits.
     pub(crate) async fn room(&self, bytes: usize) -> Result<OwnedSemaphorePermit, ProposeError> {
-        let units = u32::try_from(bytes.div_ceil(UNIT_BYTES).max(1)).expect("a transaction has a limited size");
+        let units =
+            u32::try_from(bytes.div_ceil(UNIT_BYTES).max(1)).expect("a transaction has a limited size");
         self.room.clone().acquire_many_owned(units).await.map_err(|_| ProposeError::Stopped)
     }
 
     /// Queues a command. It is written even if the receiver is dropped.
     pub(crate) fn submit(&self, command: Command, room: OwnedSemaphorePermit) -> Written {
         let (answer, written) = oneshot::channel();
-        let submission = Submission { command: Arc::new(command), began: Instant::now(), answer, _room: room };
+        let submission =
+            Submission { command: Arc::new(command), began: Instant::now(), answer, _room: room };
         // The queue has a place for each unit of room, so it can only be closed.
         if let Err(unsent) = self.queue.try_send(submission) {
             let _ = unsent.into_inner().answer.send(Err(ProposeError::Stopped));
@@ -87,7 +89,7 @@ impl Batcher {
     pub(super) async fn run(mut self, replica: Replica) {
         let mut previous: Option<Committed> = None;
         while let Some(first) = self.waiting.recv().await {
-            if let Some(committed) = previous.take() {
+            if let Some(committed) = previous.take().filter(|_| self.waiting.len() < BATCH_MAX) {
                 let _ = tokio::time::timeout(TURN_WAIT_MAX, committed).await;
             }
             let mut batch = Vec::with_capacity(BATCH_MAX.min(1 + self.waiting.len()));
@@ -116,7 +118,8 @@ async fn write_batch(replica: Replica, batch: Vec<Submission>, last: Response) {
     let (member, mut results) = (replica.member(), Vec::with_capacity(batch.len()));
     for (submission, (responder, result)) in batch.iter().zip(responses) {
         // An engine that has stopped drops the responder.
-        let _ = member.raft().client_write_ff(Proposal::new(submission.command.clone()), Some(responder)).await;
+        let _ =
+            member.raft().client_write_ff(Proposal::new(submission.command.clone()), Some(responder)).await;
         results.push(result);
     }
     drop(member);

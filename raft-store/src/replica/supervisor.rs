@@ -141,7 +141,12 @@ impl Replica {
     /// Writes and forwards proposals, confirms reads and completes membership changes. Never returns.
     pub(crate) async fn work(self, chores: Chores) {
         let Chores { walk, keeper, batcher } = chores;
-        tokio::join!(batcher.run(self.clone()), walk.run(self.clone()), keeper.run(self.clone()), self.settle());
+        tokio::join!(
+            batcher.run(self.clone()),
+            walk.run(self.clone()),
+            keeper.run(self.clone()),
+            self.settle()
+        );
     }
 
     /// Completes membership changes that a previous leader has left incomplete. Never returns if there are peers.
@@ -184,7 +189,10 @@ impl Replica {
 
     /// Runs a call to the engine in a separate task, so that it is not cancelled with its caller. If a call is cancelled
     /// while the engine is stopping, the next call to the engine panics.
-    fn unhurried<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> impl Future<Output = Option<T>> {
+    fn unhurried<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> impl Future<Output = Option<T>> {
         self.runtime().spawn(work).map(Result::ok)
     }
 
@@ -317,7 +325,9 @@ impl Replica {
         }
         let answered = match request {
             // The future of the other requests is many times as large.
-            PeerRequest::Append(request) => self.unhurried(async move { member.append(request).await.map(PeerReply::Append) }).await,
+            PeerRequest::Append(request) => {
+                self.unhurried(async move { member.append(request).await.map(PeerReply::Append) }).await
+            }
             request => self.unhurried(Box::pin(async move { member.answer(request).await })).await,
         };
         answered.unwrap_or(Err(Refused::Stopped))

@@ -103,7 +103,7 @@ fn reads_do_not_depend_on_how_much_is_in_memory() {
             Box::new(DiskLog::open(dir.path()).expect("an empty directory")),
         ];
         for backend in backends {
-            let log = LogStore::open(backend, held, Alarm::default(), std::sync::Arc::default())
+            let log = LogStore::open(backend, held, false, Alarm::default(), std::sync::Arc::default())
                 .expect("a fresh log is readable");
             runtime.block_on(agrees_with_memory(log, &steps))?;
         }
@@ -120,7 +120,7 @@ struct Fresh<G>(fn() -> (G, Box<dyn LogBackend>));
 impl<G: Send + Sync + 'static> StoreBuilder<TypeConfig, LogStore, Applier, G> for Fresh<G> {
     async fn build(&self) -> Result<(G, LogStore, Applier), StorageError<TypeConfig>> {
         let (guard, backend) = (self.0)();
-        let log = LogStore::open(backend, 0, Alarm::default(), std::sync::Arc::default())
+        let log = LogStore::open(backend, 0, false, Alarm::default(), std::sync::Arc::default())
             .expect("a fresh log is readable");
         let machine = Machine::new(mvcc::State::default(), HashSeed(0));
         let core = Core::new(machine, Arc::new(Soundness::new(1)));

@@ -63,7 +63,12 @@ fn writer(dir: &Path) -> Child {
 
 #[tokio::main(flavor = "current_thread")]
 async fn write_forever(dir: &Path) {
-    let limits = Limits { log_bytes_max: 64 << 10, snapshot_pause: std::time::Duration::ZERO, log_keep_entries: 10, ..Limits::default() };
+    let limits = Limits {
+        log_bytes_max: 64 << 10,
+        snapshot_pause: std::time::Duration::ZERO,
+        log_keep_entries: 10,
+        ..Limits::default()
+    };
     let options = Options { limits, ..Options::in_dir(dir) };
     let store = Store::open(options, Seams::system()).await.expect("the directory is free and whole");
     let mut number = newest(&store).map_or(0, |newest| newest + 1);

@@ -275,7 +275,8 @@ pub fn renewal(until: Timestamp) -> Timestamp {
 
 /// Whether a certificate of a server is older than the file [`ROTATE`].
 pub fn any_rotated(directory: &Path) -> bool {
-    LEAVES.iter().chain(&["peer"]).any(|name| is_rotated(directory, &paths(directory, name).0))
+    directory.join(ROTATE).exists()
+        && LEAVES.iter().chain(&["peer"]).any(|name| is_rotated(directory, &paths(directory, name).0))
 }
 
 /// Whether a certificate is older than the file [`ROTATE`] in a directory.

@@ -64,7 +64,8 @@ fn serve_here(
         let (sender, opened) = mpsc::channel(OPENING_MAX);
         let accepting = accept(listener, TlsAcceptor::from(Arc::new(tls)), sender);
         tokio::spawn(stop.clone().run_until_cancelled_owned(accepting));
-        let service = PeerServer::new(Answering { store, stop: stop.clone() }).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let service = PeerServer::new(Answering { store, stop: stop.clone() })
+            .max_decoding_message_size(MESSAGE_BYTES_MAX);
         Server::builder()
             .http2_keepalive_interval(Some(KEEP_ALIVE))
             .http2_keepalive_timeout(Some(KEEP_ALIVE))
