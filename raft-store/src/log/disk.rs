@@ -33,7 +33,7 @@ const SEGMENT_BYTES: usize = 4 << 20;
 
 /// After frames of this average size, the next segment is this many times as large and is not filled with zeros first. That
 /// would write as many bytes again, while the metadata that each sync then writes is shared by many entries.
-const LARGE_FRAME_BYTES: usize = 64 << 10;
+const LARGE_FRAME_BYTES: usize = 32 << 10;
 const LARGE_SEGMENT_FACTOR: usize = 4;
 const LARGE_FREE_BYTES_MIN: u64 = 1 << 30;
 

@@ -29,7 +29,7 @@ const GROUP_MAX: usize = 4096;
 
 /// A group up to this size is written by the task itself if the last one took at most this long. Waking another thread and
 /// being woken by it would take about as long as the sync.
-const QUICK_BYTES_MAX: usize = 64 << 10;
+const QUICK_BYTES_MAX: usize = 16 << 10;
 const QUICK_MAX: Duration = Duration::from_millis(1);
 
 /// The name of this part in an alarm.

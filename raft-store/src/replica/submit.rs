@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use mvcc::Command;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
@@ -27,6 +28,9 @@ const IN_FLIGHT_UNITS_MAX: usize = 4 * TRANSACTION_BYTES_MAX / UNIT_BYTES;
 
 /// Maximum number of proposals in a batch.
 pub(super) const BATCH_MAX: usize = 256;
+
+/// Fewer proposals than this are never divided into two batches.
+const SPLIT_MIN: usize = 16;
 
 /// How long a batch waits for the commit of the previous one. Without a quorum, that never happens.
 const TURN_WAIT_MAX: Duration = Duration::from_millis(20);
@@ -87,20 +91,26 @@ impl Submitter {
 impl Batcher {
     /// Writes proposals until the queue is closed.
     pub(super) async fn run(mut self, replica: Replica) {
-        let mut previous: Option<Committed> = None;
+        let mut previous: Option<(Committed, usize)> = None;
         while let Some(first) = self.waiting.recv().await {
-            if let Some(committed) = previous.take().filter(|_| self.waiting.len() < BATCH_MAX) {
+            let mut size = BATCH_MAX;
+            if let Some((mut committed, before)) = previous.take()
+                && self.waiting.len() < BATCH_MAX
+                && (&mut committed).now_or_never().is_none()
+            {
                 let _ = tokio::time::timeout(TURN_WAIT_MAX, committed).await;
+                // With two batches of similar size, one is applied and answered while the other is written.
+                size = (before + 1 + self.waiting.len()).div_ceil(2).clamp(SPLIT_MIN, BATCH_MAX);
             }
-            let mut batch = Vec::with_capacity(BATCH_MAX.min(1 + self.waiting.len()));
+            let mut batch = Vec::with_capacity(size.min(1 + self.waiting.len()));
             batch.push(first);
-            batch.extend(std::iter::from_fn(|| self.waiting.try_recv().ok()).take(BATCH_MAX - 1));
+            batch.extend(std::iter::from_fn(|| self.waiting.try_recv().ok()).take(size - 1));
             if replica.leads().is_none() {
                 batch.into_iter().for_each(|submission| submission.write_alone(&replica));
                 continue;
             }
             let (responder, committed, result) = ProgressResponder::new();
-            previous = Some(committed);
+            previous = Some((committed, batch.len()));
             // In a task of its own, because a call to the engine must not be cancelled.
             let writing = write_batch(replica.clone(), batch, (responder, result));
             tokio::spawn(tokio::task::coop::unconstrained(writing));
