@@ -4,6 +4,7 @@
 //! [`LogBackend::commit`] has returned `Ok` survives any crash, and that an incomplete batch leaves at most a prefix.
 
 mod database;
+mod direct;
 mod disk;
 mod faulty;
 mod frame;

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+use super::direct::{BLOCK_BYTES, Direct};
 use super::frame::{self, Place};
 use super::places::{Span, Spot};
 use super::{Op, Record, damaged};
@@ -28,6 +29,7 @@ pub(super) struct Segment {
     bytes: usize,
     /// The position of the next frame.
     offset: usize,
+    direct: Option<Direct>,
 }
 
 pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
@@ -90,17 +92,19 @@ impl Segment {
             }
         };
         File::open(dir)?.sync_all()?;
-        Ok(Self { number, file, bytes, offset: 0 })
+        Ok(Self { number, file, bytes, offset: 0, direct: None })
     }
 
-    /// As [`Segment::create`], but only reserves the blocks, which read as zeros.
+    /// As [`Segment::create`], but only reserves the blocks, which read as zeros, and writes without the page cache.
     pub(super) fn allocate(dir: &Path, number: u64, bytes: usize) -> io::Result<Self> {
         let file =
             File::options().read(true).write(true).create(true).truncate(true).open(path(dir, number))?;
+        let bytes = bytes.next_multiple_of(BLOCK_BYTES);
         rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes as u64)?;
+        let direct = Direct::open(&path(dir, number));
         file.sync_all()?;
         File::open(dir)?.sync_all()?;
-        Ok(Self { number, file, bytes, offset: 0 })
+        Ok(Self { number, file, bytes, offset: 0, direct })
     }
 
     /// Opens a file of the log and syncs it, because the previous owner may have been killed before it could do that.
@@ -108,7 +112,7 @@ impl Segment {
         let file = File::options().read(true).write(true).open(path(dir, number))?;
         file.sync_all()?;
         let bytes = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
-        Ok(Self { number, file, bytes, offset: 0 })
+        Ok(Self { number, file, bytes, offset: 0, direct: None })
     }
 
     /// Reads the frames that follow `place`. The next frame will be written after the last one.
@@ -140,7 +144,10 @@ impl Segment {
 
     /// Writes a frame, which must fit. It is durable after [`Segment::sync`].
     pub(super) fn write(&mut self, frame: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(frame, self.offset as u64)?;
+        match &mut self.direct {
+            Some(direct) => direct.append(frame)?,
+            None => self.file.write_all_at(frame, self.offset as u64)?,
+        }
         self.offset += frame.len();
         Ok(())
     }

@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex};
 use mvcc::Revision;
 
 use super::index;
-use super::record::{Record, damaged};
+use super::record::{Recent, Record, damaged};
 use crate::log::Database;
 
 /// sled writes a page that is larger than a quarter of a segment to a file that it never syncs. A page has up to seventeen
@@ -104,15 +104,16 @@ impl Generation {
     }
 
     /// Adds the records after `known`, which is the end of the extent so far, and makes them durable.
-    pub(super) fn append(&self, known: Revision, records: &[Arc<Record>], extent: Extent) -> io::Result<()> {
+    pub(super) fn append(&self, known: Revision, records: &[Recent], extent: Extent) -> io::Result<()> {
         let tree = self.tree()?;
         remove_after(&tree, known)?;
         let (mut chunk, mut first) = (Vec::with_capacity(2 * CHUNK_BYTES), 0);
-        let mut compressed = Vec::new();
+        let (mut compressed, mut index) = (Vec::new(), index::Additions::default());
         for (at, record) in records.iter().enumerate() {
             record.encode(&mut chunk);
+            index.add(record.change.key(), record.change.revision);
             if chunk.len() >= CHUNK_BYTES || at + 1 == records.len() {
-                let Record { revision, time_us, .. } = *records[first];
+                let (revision, time_us) = (records[first].change.revision, records[first].time_us);
                 for (part, bytes) in (0_u32..).zip(compress(&chunk, &mut compressed).chunks(PART_BYTES)) {
                     tree.insert(numbered(b'c', revision.0, &part.to_be_bytes()), bytes)?;
                     self.cached_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
@@ -122,8 +123,7 @@ impl Generation {
                 first = at + 1;
             }
         }
-        let cached = index::add(&tree, records.iter().map(Arc::as_ref))?;
-        self.cached_bytes.fetch_add(cached, Ordering::Relaxed);
+        self.cached_bytes.fetch_add(index.write(&tree)?, Ordering::Relaxed);
         tree.flush()?;
         // sled's flush is not durable.
         File::open(self.dir.join("db"))?.sync_data()?;

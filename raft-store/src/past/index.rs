@@ -11,10 +11,10 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use mvcc::Revision;
+use mvcc::{Key, Revision};
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::record::{Record, damaged};
+use super::record::damaged;
 
 /// A question about one object reads this fraction of the index of its resource and namespace. It must never change.
 const BUCKETS: usize = 16;
@@ -42,12 +42,15 @@ fn prefix(tag: u8, parts: &[&str]) -> Vec<u8> {
     prefix
 }
 
-/// Adds changes in the order of their revisions. Returns an estimate of the cache that this has filled, in bytes.
-pub(super) fn add<'a>(tree: &sled::Tree, records: impl Iterator<Item = &'a Record>) -> io::Result<usize> {
-    let mut places: BTreeMap<[&str; 2], [Vec<Value>; BUCKETS]> = BTreeMap::new();
-    for Record { key, revision, .. } in records {
-        let values =
-            &mut places.entry([&key.resource, &key.namespace]).or_default()[usize::from(bucket(&key.name))];
+/// The values for new changes, by resource, namespace and bucket.
+#[derive(Default)]
+pub(super) struct Additions<'a>(BTreeMap<[&'a str; 2], [Vec<Value>; BUCKETS]>);
+
+impl<'a> Additions<'a> {
+    /// Adds the next change.
+    pub(super) fn add(&mut self, key: &'a Key, revision: Revision) {
+        let buckets = self.0.entry([&key.resource, &key.namespace]).or_default();
+        let values = &mut buckets[usize::from(bucket(&key.name))];
         if values.last().is_none_or(|(_, value)| value.len() >= VALUE_BYTES) {
             values.push((revision.0, Vec::new()));
         }
@@ -56,17 +59,21 @@ pub(super) fn add<'a>(tree: &sled::Tree, records: impl Iterator<Item = &'a Recor
         value.extend_from_slice(key.name.as_bytes());
         encode_varint(revision.0 - *first, value);
     }
-    let mut cached = 0;
-    for (place, buckets) in places {
-        let place = prefix(b'n', &place);
-        for (bucket, values) in (0_u8..).zip(buckets) {
-            for (first, value) in values {
-                cached += value.len() + OVERHEAD_BYTES;
-                tree.insert([&place[..], &[bucket], &first.to_be_bytes()].concat(), value)?;
+
+    /// Returns an estimate of the cache that the values have filled, in bytes.
+    pub(super) fn write(self, tree: &sled::Tree) -> io::Result<usize> {
+        let mut cached = 0;
+        for (place, buckets) in self.0 {
+            let place = prefix(b'n', &place);
+            for (bucket, values) in (0_u8..).zip(buckets) {
+                for (first, value) in values {
+                    cached += value.len() + OVERHEAD_BYTES;
+                    tree.insert([&place[..], &[bucket], &first.to_be_bytes()].concat(), value)?;
+                }
             }
         }
+        Ok(cached)
     }
-    Ok(cached)
 }
 
 /// Visits each change of a resource, optionally followed by a namespace and a name. A change may be visited twice.

@@ -32,6 +32,7 @@ use crate::volume::Volume;
 pub use generation::Mark;
 use generation::{Extent, Generation};
 pub use reader::{Reader, Scope};
+use record::Recent;
 pub use record::Record;
 
 /// Resources that change all the time and say little later. They are readable as long as they are in the memory.
@@ -76,7 +77,7 @@ struct Known {
     generations: Vec<(Extent, Arc<Generation>)>,
     /// Generations whose files are still to be removed.
     dropped: Vec<Arc<Generation>>,
-    recent: VecDeque<Arc<Record>>,
+    recent: VecDeque<Recent>,
     recent_from: Mark,
     recent_bytes: usize,
     /// The size of all changes since the last attempt to write.
@@ -122,7 +123,7 @@ impl Past {
     /// The history up to the published state. Its methods block on the disk.
     pub fn reader(&self) -> Reader {
         let (known, state) = self.look();
-        let recent = known.recent.iter().map(|record| Record::clone(record)).collect();
+        let recent = known.recent.iter().map(|recent| Record::of(&recent.change, recent.time_us)).collect();
         let generations = known.generations.clone();
         Reader { oldest: known.oldest(), state, generations, recent, chunk: Vec::new() }
     }
@@ -170,7 +171,7 @@ impl Past {
         let state = Arc::clone(&self.shared.state());
         let now_us = self.now_us();
         for change in self.shared.unread.take(state.revision()) {
-            known.add(&change, now_us);
+            known.add(change, now_us);
         }
         known.follow(&state, now_us);
         if self.dir.is_none() || known.is_failing || !known.retention.is_some_and(Retention::keeps_any) {
@@ -213,7 +214,7 @@ impl Past {
     fn append(&self, dir: &Path, retention: Retention) -> io::Result<()> {
         let (records, from, until, last) = {
             let (known, _) = self.look();
-            let records: Vec<Arc<Record>> = known.recent.iter().cloned().collect();
+            let records: Vec<Recent> = known.recent.iter().cloned().collect();
             (records, known.recent_from, known.seen.unwrap_or_default(), known.generations.last().cloned())
         };
         // Without records, the extent still has to follow, or the next start would find a gap.
@@ -298,35 +299,39 @@ impl Known {
             start
         });
         self.seen = Some(seen);
-        history.after(seen.revision).into_iter().flatten().for_each(|change| self.add(change, now_us));
+        history
+            .after(seen.revision)
+            .into_iter()
+            .flatten()
+            .for_each(|change| self.add(change.clone(), now_us));
     }
 
     /// Adds a change if it is the next one.
-    fn add(&mut self, change: &Change, now_us: i64) {
+    fn add(&mut self, change: Arc<Change>, now_us: i64) {
         let Some(seen) = self.seen.as_mut().filter(|seen| seen.revision.0 + 1 == change.revision.0) else {
             return;
         };
-        *seen = Mark { revision: change.revision, time_us: time_of(change, now_us).max(seen.time_us) };
+        *seen = Mark { revision: change.revision, time_us: time_of(&change, now_us).max(seen.time_us) };
         self.changed_bytes += change.cost();
         if !FLEETING.contains(&&*change.key().resource) {
-            let record = Record::of(change, seen.time_us);
-            self.recent_bytes += record.cost();
-            self.recent.push_back(Arc::new(record));
+            let recent = Recent::new(change, seen.time_us);
+            self.recent_bytes += recent.cost;
+            self.recent.push_back(recent);
         }
     }
 
     /// Keeps no more in memory than the state does.
     fn forget_before(&mut self, revision: Revision) {
         if self.generations.is_empty() && self.recent_from.revision < revision {
-            let forgotten = self.recent.iter().take_while(|record| record.revision <= revision).last();
+            let forgotten = self.recent.iter().take_while(|record| record.change.revision <= revision).last();
             let time_us = forgotten.map_or(self.recent_from.time_us, |record| record.time_us);
             self.take_recent(Mark { revision, time_us });
         }
     }
 
     fn take_recent(&mut self, until: Mark) {
-        while let Some(record) = self.recent.pop_front_if(|record| record.revision <= until.revision) {
-            self.recent_bytes -= record.cost();
+        while let Some(record) = self.recent.pop_front_if(|record| record.change.revision <= until.revision) {
+            self.recent_bytes -= record.cost;
         }
         self.recent.shrink_to(2 * self.recent.len());
         self.recent_from = until;

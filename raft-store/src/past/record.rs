@@ -8,6 +8,9 @@ use mvcc::{Change, ChangeKind, Entry, Key, Origin, Revision, encode, wire};
 use prost::Message as _;
 use proto::store::PastChange;
 
+/// The memory of a change itself and of its origin.
+const OVERHEAD_BYTES: usize = 256;
+
 /// A change with the version that it replaced. The version that it wrote is in the next change of the object, or in the state.
 #[derive(Debug, Clone)]
 pub struct Record {
@@ -26,6 +29,15 @@ pub struct Record {
     previous: Previous,
 }
 
+/// A change that is not on the disk yet, with its time.
+#[derive(Clone)]
+pub(super) struct Recent {
+    pub(super) change: Arc<Change>,
+    pub(super) time_us: i64,
+    /// The memory that it keeps alive, in bytes.
+    pub(super) cost: usize,
+}
+
 #[derive(Debug, Clone)]
 enum Previous {
     Shared(Option<Arc<Entry>>),
@@ -34,6 +46,28 @@ enum Previous {
 
 pub(super) fn damaged(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
+}
+
+impl Recent {
+    pub(super) fn new(change: Arc<Change>, time_us: i64) -> Self {
+        // The version that it wrote is in the state, or is counted with the next change of the object.
+        let cost = change.previous.as_ref().map_or(0, |previous| previous.object.cost());
+        Self { change, time_us, cost: cost + OVERHEAD_BYTES }
+    }
+
+    /// Appends the fields of its `PastChange` to a chunk.
+    pub(super) fn encode(&self, chunk: &mut Vec<u8>) {
+        let change = &*self.change;
+        encode::delimited(chunk, |fields| {
+            fields.number(1, change.revision.0);
+            fields.number(2, wire::kind(change.kind) as u64);
+            fields.key(3, change.key());
+            fields.number(4, self.time_us.cast_unsigned());
+            change.origin.iter().for_each(|origin| fields.origin(5, origin));
+            change.previous.iter().for_each(|entry| fields.entry(6, entry));
+            fields.number(7, change.visible.0);
+        });
+    }
 }
 
 impl Record {
@@ -57,34 +91,6 @@ impl Record {
                 Ok(Some(Arc::new(wire::read_entry(message).map_err(damaged)?)))
             }
         }
-    }
-
-    /// The memory that the record keeps alive, in bytes.
-    pub(super) fn cost(&self) -> usize {
-        /// The record itself and its origin.
-        const OVERHEAD: usize = 256;
-        OVERHEAD
-            + match &self.previous {
-                Previous::Shared(entry) => entry.as_ref().map_or(0, |entry| entry.object.cost()),
-                Previous::Encoded(bytes) => bytes.len(),
-            }
-    }
-
-    /// Appends the record to a chunk.
-    pub(super) fn encode(&self, chunk: &mut Vec<u8>) {
-        // The fields of `PastChange`.
-        encode::delimited(chunk, |fields| {
-            fields.number(1, self.revision.0);
-            fields.number(2, wire::kind(self.kind) as u64);
-            fields.key(3, &self.key);
-            fields.number(4, self.time_us.cast_unsigned());
-            self.origin.iter().for_each(|origin| fields.origin(5, origin));
-            match &self.previous {
-                Previous::Shared(entry) => entry.iter().for_each(|entry| fields.entry(6, entry)),
-                Previous::Encoded(bytes) => fields.bytes(6, bytes),
-            }
-            fields.number(7, self.visible.0);
-        });
     }
 
     /// Reads all records of a chunk.

@@ -84,7 +84,7 @@ impl Appends<'_> {
     /// Returns the reply, and whether the member has accepted the whole request.
     async fn send(&mut self, request: Request) -> (Reply, bool) {
         let (previous, newest) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
-        let began = Instant::now();
+        let (began, is_behind) = (Instant::now(), newest < request.leader_commit);
         let response = match self.client.append_entries(request, self.option.clone()).await {
             Ok(response) => response,
             Err(error) => return (Err(error), false),
@@ -92,7 +92,7 @@ impl Appends<'_> {
         let is_whole = matches!(response, AppendEntriesResponse::Success);
         if let Some(newest) = newest.filter(|_| is_whole) {
             self.has_sent = true;
-            let rests = self.pace.acknowledge(self.member, newest.index());
+            let rests = self.pace.acknowledge(self.member, newest.index()) && !is_behind;
             self.rests_until = Some(began + REST).filter(|until| rests && *until > Instant::now());
         }
         (Ok(response.into_stream_result(previous, newest.or(previous))), is_whole)
