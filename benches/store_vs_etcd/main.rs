@@ -22,7 +22,9 @@ use mimalloc as _;
 
 /// Size of a stored ConfigMap with 1 KiB of data.
 const VALUE_BYTES: usize = 1500;
-const PERIOD: Duration = Duration::from_secs(4);
+/// Both sides grow in memory during the first seconds. The period is long enough for a snapshot with many clients.
+const WARM_UP: Duration = Duration::from_secs(2);
+const PERIOD: Duration = Duration::from_secs(6);
 /// The sides take turns, and the round with the median throughput counts.
 const ROUNDS: usize = 3;
 /// Set for this program as a member of the store, to `on` or `off`.
@@ -93,7 +95,7 @@ impl Cluster {
 
     /// Writes per second, and microseconds of CPU time per write, after a warm-up.
     fn measure(mut self, clients: usize) -> Result<(f64, f64)> {
-        self.write(clients, PERIOD / 8)?;
+        self.write(clients, WARM_UP)?;
         let (began, before) = (Instant::now(), self.cpu_seconds()?);
         let count = self.write(clients, PERIOD)?;
         Ok((count / began.elapsed().as_secs_f64(), (self.cpu_seconds()? - before) * 1e6 / count))

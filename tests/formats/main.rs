@@ -5,7 +5,8 @@
 //! keys were created for this purpose. `N.objects.jsonl.gz` contains the objects as `kubectl get -o json` showed them,
 //! one in each line. A field may be added by a later version, but none may change or disappear.
 //!
-//! `1-history` has the history on disk without compression, with seven versions of one ConfigMap.
+//! `1-history` has the history on disk without compression, and `2-history` has it with an index value for each object. Both have
+//! seven versions of one ConfigMap.
 //!
 //! A release that writes another format adds a pair of files. The existing ones are never changed.
 
@@ -54,19 +55,46 @@ async fn every_format_can_be_opened() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_history_of_format_1_is_read() -> Result<()> {
+async fn the_history_of_format_1_is_read_and_continued() -> Result<()> {
+    history_is_continued("1-history.tar.gz", [237, 236, 235, 234, 231, 230, 229]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_history_of_format_2_is_read_and_continued() -> Result<()> {
+    history_is_continued("2-history.tar.gz", [241, 240, 233, 232, 231, 230, 229]).await
+}
+
+async fn history_is_continued(archive: &str, recorded: [u64; 7]) -> Result<()> {
     let folder = tempfile::tempdir()?;
-    unpack(&Path::new(env!("CARGO_MANIFEST_DIR")).join("formats/1-history.tar.gz"), folder.path())?;
+    unpack(&Path::new(env!("CARGO_MANIFEST_DIR")).join("formats").join(archive), folder.path())?;
     let path = "/api/v1/namespaces/default/configmaps/versions";
     let server = Server::start(folder.path())?;
     let mut api = server.ready().await?;
-    let report = get(&mut api, &format!("{path}?history=versions")).await?;
-    let versions = report["versions"].as_array().context("a list of versions")?;
-    let revisions: Vec<&Value> = versions.iter().map(|version| &version["revision"]).collect();
-    assert_eq!(revisions, [237, 236, 235, 234, 231, 230, 229], "{report}");
-    let first = get(&mut api, &format!("{path}?at=rev:229")).await?;
-    assert_eq!(first["data"]["version"], "1");
-    Ok(())
+    let check = async |api: &mut Api, added: usize| {
+        let report = get(api, &format!("{path}?history=versions")).await?;
+        let versions = report["versions"].as_array().context("a list of versions")?;
+        let revisions: Vec<&Value> = versions.iter().map(|version| &version["revision"]).collect();
+        assert_eq!(revisions[added..], recorded);
+        assert_eq!(get(api, &format!("{path}?at=rev:229")).await?["data"]["version"], "1");
+        anyhow::Ok(())
+    };
+    check(&mut api, 0).await?;
+    // Enough to be written to the disk at once.
+    for digit in ["1", "2", "3"] {
+        let object =
+            serde_json::json!({"metadata": {"name": "versions"}, "data": {"version": digit.repeat(900_000)}});
+        let (status, _) = api.send(Method::PUT, path, Some(&object)).await?;
+        assert_eq!(status, StatusCode::OK);
+    }
+    let is_current = |generation: std::fs::DirEntry| {
+        std::fs::read_to_string(generation.path().join("extent")).is_ok_and(|extent| extent.starts_with("3 "))
+    };
+    let began = Instant::now();
+    while !std::fs::read_dir(folder.path().join("server/history"))?.flatten().any(is_current) {
+        ensure!(began.elapsed() < READY_MAX, "the history was not written");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    check(&mut api, 3).await
 }
 
 async fn opens(archive: &Path) -> Result<usize> {

@@ -243,3 +243,26 @@ fn an_interrupted_replacement_is_completed() {
         assert_eq!(std::fs::read_dir(home.path()).expect("readable").count(), 1, "after {left:?}");
     }
 }
+
+#[test]
+fn large_batches_are_read_from_large_segments_and_small_ones_return_to_the_usual_size() {
+    let dir = tempfile::tempdir().expect("a writable temporary directory");
+    let open = || DiskLog::open_with(dir.path(), 256 << 10).expect("the directory is free and whole");
+    let size = |index| if index < 40 { 50_001 } else { 4001 };
+    let record = |index: u64| Record { index, bytes: vec![index.to_le_bytes()[0]; size(index)].into() };
+    let mut log = open();
+    for index in 0..400 {
+        log.commit(vec![Op::Append(vec![record(index)])]).expect("writable");
+        assert_eq!(log.read(index..index + 1).expect("readable"), [record(index)]);
+        if index % 30 == 29 {
+            drop(log);
+            log = open();
+        }
+    }
+    drop(log);
+    assert_eq!(open().load().expect("readable").records, (0..400).map(record).collect::<Vec<_>>());
+    let count = super::segment::all(dir.path()).expect("readable").len() as u64;
+    let kib =
+        |number| std::fs::metadata(super::segment::path(dir.path(), number)).expect("a segment").len() >> 10;
+    assert_eq!([kib(0), kib(1), kib(count - 1)], [256, 1024, 256], "this needs 1 GiB of free space");
+}

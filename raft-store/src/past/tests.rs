@@ -270,3 +270,22 @@ fn leases_are_only_in_the_memory() {
     rig.compact();
     assert!(first(&rig).is_none());
 }
+
+#[test]
+fn the_index_tells_objects_apart_that_share_its_values() {
+    let mut rig = Rig::new(Retention { age: DAY, bytes: 1 << 30 });
+    // So many that each bucket has several values.
+    let names: Vec<String> = (0..600).map(|number| format!("{number:0>250}")).collect();
+    for content in ["one", "two"] {
+        rig.commit(names.iter().map(|name| Operation::Put(object(name, content))).collect());
+    }
+    rig.past.write();
+    rig.compact();
+    let mut reader = rig.past.reader();
+    for (first, name) in (1..).zip(&names).step_by(7) {
+        let mut seen = Vec::new();
+        reader.changes_of(&key(name), &mut |record| Ok((seen.push(record.revision.0), true).1)).unwrap();
+        assert_eq!(seen, [first + 600, first]);
+    }
+    assert_eq!(rig.check(), 2);
+}

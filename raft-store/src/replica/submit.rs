@@ -23,7 +23,7 @@ use crate::proposal::TRANSACTION_BYTES_MAX;
 const UNIT_BYTES: usize = 1024;
 
 /// Maximum size of all proposals that are not applied yet. It limits every queue in between: this one, and those of the engine,
-/// of the log thread and of the apply task. Four of the largest transactions fit.
+/// of the log writer and of the apply task. Four of the largest transactions fit.
 const IN_FLIGHT_UNITS_MAX: usize = 4 * TRANSACTION_BYTES_MAX / UNIT_BYTES;
 
 /// Maximum number of proposals in a batch.

@@ -6,6 +6,7 @@ mod killed;
 mod levels;
 mod members;
 mod outcomes;
+mod pacing;
 mod recovery;
 mod sound;
 mod watching;

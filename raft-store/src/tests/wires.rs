@@ -15,7 +15,7 @@ use crate::peers::{Begin, PeerReply, PeerRequest, Peering, SnapshotBody, Transpo
 use crate::{Limits, Medium, MemberId, Options, Seams, Store};
 
 /// How long a message takes in one direction.
-const DELAY: Duration = Duration::from_millis(1);
+pub(super) const DELAY: Duration = Duration::from_millis(1);
 
 /// The simulated network. Clones share it.
 #[derive(Clone, Default)]
@@ -42,6 +42,8 @@ pub(super) struct Wires {
 pub(super) struct Sent {
     /// The last append, extended with the entries of all previous ones.
     pub(super) append: message::AppendRequest,
+    /// The number of appends to each member, heartbeats included.
+    pub(super) appends: std::collections::BTreeMap<u64, usize>,
     /// The last snapshot.
     pub(super) snapshot: Option<(message::SnapshotOffer, SnapshotBody)>,
 }
@@ -55,6 +57,10 @@ impl Sent {
     fn note(&mut self, request: &PeerRequest) {
         match request {
             PeerRequest::Append(append) => {
+                *self
+                    .appends
+                    .entry(append.envelope.as_ref().map_or(0, |envelope| envelope.to))
+                    .or_default() += 1;
                 let mut entries = std::mem::take(&mut self.append.entries);
                 for entry in &append.entries {
                     let index = |entry: &bytes::Bytes| position(entry).map(|position| position.index);

@@ -112,3 +112,46 @@ fn a_compaction() {
 fn a_raised_feature_level() {
     check("raise.hex", &command(CommandBody::RaiseFeatureLevel { level: 4, membership: 300 }));
 }
+
+/// The state hash covers these bytes, so members that differ here would find each other wrong.
+#[test]
+fn fields_are_written_as_the_generated_code_writes_them() {
+    let empty = Object {
+        key: Key::new("", "", ""),
+        uid: "".into(),
+        version: "".into(),
+        sealing: Some("".into()),
+        labels: vec![("".into(), "".into()), ("a".into(), "".into())],
+        attributes: Vec::new(),
+        owners: vec!["".into()],
+        metadata: 0..0,
+        revision_at: 0,
+        bytes: Bytes::new(),
+    };
+    // Around the sizes at which a length needs another byte.
+    let sized =
+        (0..140).chain(16_280..16_400).map(|bytes| Object { bytes: vec![7; bytes].into(), ..object() });
+    for (revision, object) in
+        (0_i64..).zip([empty, Object { sealing: None, ..object() }].into_iter().chain(sized))
+    {
+        let origin = mvcc::Origin { time_us: 1 - revision, user: "ann".into(), ..mvcc::Origin::default() };
+        let entry = mvcc::Entry::new(
+            object,
+            Revision(revision.cast_unsigned() << 20),
+            Revision(revision.cast_unsigned()),
+        );
+        let message = proto::store::PastChange {
+            key: Some(wire::key(&entry.object.key)),
+            origin: Some(wire::origin(&origin)),
+            previous: wire::entry(&entry).encode_to_vec().into(),
+            ..Default::default()
+        };
+        let mut written = Vec::new();
+        mvcc::encode::delimited(&mut written, |fields| {
+            fields.key(3, &entry.object.key);
+            fields.origin(5, &origin);
+            fields.entry(6, &entry);
+        });
+        assert_eq!(written, message.encode_length_delimited_to_vec(), "{revision}");
+    }
+}
