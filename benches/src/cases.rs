@@ -23,6 +23,8 @@ pub struct Subject {
     target: Target,
     pids: Vec<u32>,
     quick: bool,
+    /// Whether a row includes the work that the server does after the last answer. Upstream never finishes that.
+    includes_later_work: bool,
     /// Stops the server when the subject is dropped. `None` for a server that was already running.
     _process: Option<Kontiki>,
 }
@@ -58,6 +60,7 @@ pub async fn run_upstream(options: &Options, binaries: &Path) -> anyhow::Result<
         target: Target::new(&kubeconfig::read(&upstream.kubeconfig)?)?,
         pids: upstream.serving(),
         quick: options.quick,
+        includes_later_work: false,
         _process: None,
     };
     case(&mut table, options, &["idle_rss", "idle_cpu"], async |table| idle::idle(&subject, table).await)
@@ -146,7 +149,13 @@ impl Subject {
             }
         };
         let target = Target::new(&kubeconfig::read(&path)?)?;
-        Ok(Self { target, pids, quick: options.quick, _process: process })
+        Ok(Self {
+            target,
+            pids,
+            quick: options.quick,
+            includes_later_work: options.old.is_some(),
+            _process: process,
+        })
     }
 
     /// Returns `full`, or a tenth of it with `--quick`.

@@ -68,7 +68,14 @@ pub(super) async fn row(
     calls: Vec<Call>,
 ) -> anyhow::Result<()> {
     let operations = calls.len();
-    let outcome = closed_loop(&subject.target, &subject.pids, clients, calls).await?;
+    let mut outcome = closed_loop(&subject.target, &subject.pids, clients, calls).await?;
+    if subject.includes_later_work {
+        // Otherwise a build whose controllers fall behind would seem cheaper.
+        let meter = tests::meter::Meter::start(&subject.pids)?;
+        subject.settle().await?;
+        subject.settle().await?;
+        outcome.reading.cpu_ms += meter.read()?.cpu_ms;
+    }
     table.load(case, clients, &outcome, operations);
     Ok(())
 }
