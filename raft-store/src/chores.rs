@@ -63,16 +63,21 @@ impl House {
 /// Finds out whether the disk is full. Checks shortly after each write, at long intervals without writes, and at short
 /// ones while the disk is full. A leader whose disk becomes full transfers its leadership.
 pub(crate) async fn watch_space(space: Arc<Space>, replica: Replica, shared: Arc<Shared>) {
-    let (mut applied, mut was_full) = (shared.applied(), false);
+    let (mut applied, mut was_full, mut checked) = (shared.applied(), false, Instant::now());
     loop {
         if !was_full {
             let _ = tokio::time::timeout(MARK_INTERVAL, applied.changed()).await;
         }
-        tokio::time::sleep(SPACE_INTERVAL).await;
-        let checked = space.clone();
-        // On another thread, because reserving space blocks on the disk.
-        let checking = tokio::task::spawn_blocking(move || checked.check());
-        checking.await.expect("checking does not panic and is not aborted");
+        // After a single write, together with housekeeping, so that an idle server wakes up once.
+        tokio::time::sleep_until((checked + SPACE_INTERVAL).max(Instant::now() + HOUSEKEEPING_INTERVAL))
+            .await;
+        checked = Instant::now();
+        if !space.is_settled() {
+            let space = space.clone();
+            // On another thread, because reserving space blocks on the disk.
+            let checking = tokio::task::spawn_blocking(move || space.check());
+            checking.await.expect("checking does not panic and is not aborted");
+        }
         let is_full = space.shortage().is_some();
         if is_full && !was_full {
             replica.hand_over().await;

@@ -90,6 +90,12 @@ impl Space {
         Volume::free_bytes(&self.dir).ok()
     }
 
+    /// Whether [`Space::check`] would do nothing. Does not wait for a write.
+    pub(crate) fn is_settled(&self) -> bool {
+        let (Ok(whole), Some(free)) = (self.whole.try_lock(), self.free_bytes()) else { return false };
+        matches!(next_step(free, self.kept(), *whole, self.shortage().is_some()), Step::Nothing)
+    }
+
     /// Compares the free space with the limits, and allocates the reserve if it fits.
     pub(crate) fn check(&self) {
         let mut whole = self.whole();

@@ -137,11 +137,6 @@ impl Segment {
         self.offset + frame_bytes <= self.bytes
     }
 
-    /// The size of the file.
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
     /// Writes a frame, which must fit. It is durable after [`Segment::sync`].
     pub(super) fn write(&mut self, frame: &[u8]) -> io::Result<()> {
         match &mut self.direct {

@@ -102,6 +102,7 @@ fn reads_do_not_depend_on_how_much_is_in_memory() {
             Box::new(FaultyBackend::open(&FaultyDisk::default())),
             Box::new(DiskLog::open(dir.path()).expect("an empty directory")),
         ];
+        let _entered = runtime.enter();
         for backend in backends {
             let log = LogStore::open(backend, held, false, Alarm::default(), std::sync::Arc::default())
                 .expect("a fresh log is readable");
