@@ -1,6 +1,7 @@
 //! Entry point of the `kontiki` binary: parses the command line, runs the command and turns its result into an exit
 //! code.
 
+mod allocator;
 mod backup;
 mod certificates;
 mod check;
@@ -19,8 +20,6 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use failure::Failure;
-// Linking it replaces `malloc`.
-use mimalloc as _;
 
 fn main() -> ExitCode {
     // The programs of envtest are links to this one.

@@ -8,8 +8,10 @@ use chaos::sim::{self, Run, Seeds};
 use chaos::tally::Tally;
 use chaos::trace;
 use clap::{Parser, Subcommand};
-// Linking it replaces `malloc`. A run makes many small allocations, most of which are freed soon.
-use mimalloc as _;
+
+/// A run makes many small allocations, most of which are freed soon.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Number of events that are printed for a failed run.
 const TAIL: usize = 60;
