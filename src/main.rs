@@ -1,7 +1,6 @@
 //! Entry point of the `kontiki` binary: parses the command line, runs the command and turns its result into an exit
 //! code.
 
-mod allocator;
 mod backup;
 mod certificates;
 mod check;
@@ -20,6 +19,9 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use failure::Failure;
+
+#[global_allocator]
+static ALLOCATOR: allocator::Mimalloc = allocator::Mimalloc;
 
 fn main() -> ExitCode {
     // The programs of envtest are links to this one.

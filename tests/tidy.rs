@@ -25,8 +25,9 @@ const FUNCTION_LINES_MAX: usize = 70;
 
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log.
-const EDGES: [(&str, &[&str]); 24] = [
+const EDGES: [(&str, &[&str]); 25] = [
     ("proto", &[]),
+    ("proto/allocator", &[]),
     ("proto/cron", &["values"]),
     ("proto/k8s", &[]),
     ("proto/values", &[]),
@@ -45,7 +46,18 @@ const EDGES: [(&str, &[&str]); 24] = [
     ("netproxy/ingress", &["netproxy", "runtime", "values"]),
     (
         "chaos",
-        &["access", "apiserver", "controllers", "proto", "mvcc", "raft-store", "runtime", "suite", "tests"],
+        &[
+            "access",
+            "allocator",
+            "apiserver",
+            "controllers",
+            "proto",
+            "mvcc",
+            "raft-store",
+            "runtime",
+            "suite",
+            "tests",
+        ],
     ),
     ("chaos/suite", &["tests"]),
     ("tests", &[]),
@@ -71,6 +83,7 @@ const EDGES: [(&str, &[&str]); 24] = [
         ".",
         &[
             "access",
+            "allocator",
             "apiserver",
             "controllers",
             "ingress",

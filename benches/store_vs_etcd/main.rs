@@ -8,8 +8,6 @@
 
 #![expect(clippy::print_stdout, reason = "the report is the output of this program")]
 
-#[path = "../../src/allocator.rs"]
-mod allocator;
 mod member;
 
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -19,6 +17,9 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+
+#[global_allocator]
+static ALLOCATOR: allocator::Mimalloc = allocator::Mimalloc;
 
 /// Size of a stored ConfigMap with 1 KiB of data.
 const VALUE_BYTES: usize = 1500;

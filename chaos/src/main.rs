@@ -11,7 +11,7 @@ use clap::{Parser, Subcommand};
 
 /// A run makes many small allocations, most of which are freed soon.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::Mimalloc = allocator::Mimalloc;
 
 /// Number of events that are printed for a failed run.
 const TAIL: usize = 60;

@@ -22,7 +22,6 @@ use super::convert;
 use super::forward::Arrivals;
 use super::network::PeerClient;
 use super::soundness::Soundness;
-use super::submit::BATCH_MAX;
 use super::types::{LogId, Peer, Proposal, Raft, Runtime, TypeConfig};
 use super::{Applier, LogStore, Peers, Snapshots};
 use crate::alarm::Alarm;
@@ -55,6 +54,9 @@ type Metrics = openraft::type_config::alias::WatchReceiverOf<TypeConfig, openraf
 
 /// How long a leader may take to commit an appended entry before its outcome counts as unknown.
 pub(super) const COMMIT_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Maximum number of proposals in a batch. An append to another member has at most two batches.
+pub(super) const BATCH_MAX: usize = 256;
 
 /// How long a snapshot may take before it is requested again, and how often it is requested. The engine ignores a
 /// request while it is building a snapshot.

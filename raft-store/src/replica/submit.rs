@@ -13,7 +13,7 @@ use openraft::impls::ProgressResponder;
 use openraft::type_config::alias::OneshotReceiverOf;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use super::member::COMMIT_WAIT_MAX;
+use super::member::{BATCH_MAX, COMMIT_WAIT_MAX};
 use super::supervisor::Replica;
 use super::types::{LogId, Proposal, TypeConfig};
 use crate::error::ProposeError;
@@ -25,9 +25,6 @@ const UNIT_BYTES: usize = 1024;
 /// Maximum size of all proposals that are not applied yet. It limits every queue in between: this one, and those of the engine,
 /// of the log writer and of the apply task. Four of the largest transactions fit.
 const IN_FLIGHT_UNITS_MAX: usize = 4 * TRANSACTION_BYTES_MAX / UNIT_BYTES;
-
-/// Maximum number of proposals in a batch.
-pub(super) const BATCH_MAX: usize = 256;
 
 /// Fewer proposals than this are never divided into two batches.
 const SPLIT_MIN: usize = 16;
