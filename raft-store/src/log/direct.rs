@@ -14,7 +14,7 @@ pub(super) const BLOCK_BYTES: usize = 4096;
 /// Maximum size of one write.
 const BUFFER_BYTES: usize = 512 << 10;
 
-/// Appends to a file of zeros, from its beginning. The length of the file must be a multiple of [`BLOCK_BYTES`].
+/// Writes a file from its beginning. The length of the file must be a multiple of [`BLOCK_BYTES`].
 pub(super) struct Direct {
     file: File,
     /// Its aligned part begins with the bytes of the incomplete block.

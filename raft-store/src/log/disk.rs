@@ -17,6 +17,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use super::frame::{self, Place};
 use super::known::Known;
@@ -36,6 +37,11 @@ const SEGMENT_BYTES: usize = 4 << 20;
 const LARGE_FRAME_BYTES: usize = 32 << 10;
 const LARGE_SEGMENT_FACTOR: usize = 4;
 const LARGE_FREE_BYTES_MIN: u64 = 1 << 30;
+
+/// If a purge frees this many large segments, the load has lasted, and they are kept for reuse: removing one stops the log for
+/// tens of milliseconds. After a pause without large frames, each commit removes one.
+const LARGE_SPARES_MIN: usize = 8;
+const LARGE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Space that starting a segment needs besides its file, mostly for sled.
 const BESIDE_BYTES: u64 = 4 << 20;
@@ -65,6 +71,9 @@ pub struct DiskLog {
     end: u64,
     places: Places,
     spares: Vec<u64>,
+    large_spares: Vec<u64>,
+    /// When the last large frame was written.
+    busy_at: Instant,
     segment_bytes: usize,
     frame: Vec<u8>,
     /// The log as it was read at opening, until it is loaded.
@@ -127,6 +136,8 @@ impl DiskLog {
             end: replay.end,
             places: replay.places,
             spares: Vec::new(),
+            large_spares: Vec::new(),
+            busy_at: Instant::now(),
             segment_bytes,
             frame: Vec::new(),
             found: Some(replay.log),
@@ -197,14 +208,31 @@ impl DiskLog {
     }
 
     /// A segment for large batches, if the last one had such and the disk has plenty of space.
-    fn large_segment(&self, number: u64, bytes: usize) -> Option<Segment> {
+    fn large_segment(&mut self, number: u64, bytes: usize) -> Option<Segment> {
         let begin = self.known.contents().segments.get(&self.active.number)?.begin;
         let frames = usize::try_from(self.place.sequence - begin.sequence).ok()?;
-        let bytes = bytes.max(LARGE_SEGMENT_FACTOR * self.segment_bytes);
-        let has_space = || Volume::free_bytes(&self.dir).is_ok_and(|free| free >= LARGE_FREE_BYTES_MIN);
-        let is_busy = frames > 0 && self.active.offset() / frames >= LARGE_FRAME_BYTES;
+        if frames == 0 || self.active.offset() / frames < LARGE_FRAME_BYTES || !self.has_plenty() {
+            return None;
+        }
+        let large = LARGE_SEGMENT_FACTOR * self.segment_bytes;
+        let spare = if bytes <= large { self.large_spares.pop() } else { None };
         // If this fails, the usual way either works or reports the error.
-        (is_busy && has_space()).then(|| Segment::allocate(&self.dir, number, bytes).ok()).flatten()
+        Segment::allocate(&self.dir, number, bytes.max(large), spare).ok()
+    }
+
+    fn has_plenty(&self) -> bool {
+        Volume::free_bytes(&self.dir).is_ok_and(|free| free >= LARGE_FREE_BYTES_MIN)
+    }
+
+    /// Removes a large spare file if the load has ended or the disk fills up.
+    fn release_spare(&mut self, frame_bytes: usize) -> io::Result<()> {
+        if frame_bytes >= LARGE_FRAME_BYTES {
+            self.busy_at = Instant::now();
+        }
+        let is_over = || self.busy_at.elapsed() >= LARGE_PAUSE || !self.has_plenty();
+        let Some(&number) = self.large_spares.last().filter(|_| is_over()) else { return Ok(()) };
+        self.large_spares.pop();
+        fs::remove_file(segment::path(&self.dir, number))
     }
 
     /// Removes the segments that contain no remaining records.
@@ -221,11 +249,16 @@ impl DiskLog {
         contents.segments.retain(|number, _| !gone.contains(number));
         contents.marks = self.marks.clone();
         self.store(contents)?;
-        for number in gone {
+        let sizes = gone.iter().map(|number| Ok(fs::metadata(segment::path(&self.dir, *number))?.len()));
+        let sizes = sizes.collect::<io::Result<Vec<u64>>>()?;
+        let large = (LARGE_SEGMENT_FACTOR * self.segment_bytes) as u64;
+        let has_lasted = sizes.iter().filter(|bytes| **bytes == large).count() >= LARGE_SPARES_MIN;
+        for (number, bytes) in gone.into_iter().zip(sizes) {
             let path = segment::path(&self.dir, number);
-            let is_usual = fs::metadata(&path)?.len() == self.segment_bytes as u64;
-            if is_usual && self.spares.len() < SPARES_MAX {
+            if bytes == self.segment_bytes as u64 && self.spares.len() < SPARES_MAX {
                 self.spares.push(number);
+            } else if bytes == large && has_lasted {
+                self.large_spares.push(number);
             } else {
                 fs::remove_file(path)?;
             }
@@ -306,6 +339,7 @@ impl LogBackend for DiskLog {
             purges |= matches!(op, Op::Purge { .. });
             note(op, &mut self.marks, &mut self.end);
         }
+        self.release_spare(bytes)?;
         if purges { self.drop_purged() } else { Ok(()) }
     }
 
@@ -340,7 +374,7 @@ impl LogBackend for DiskLog {
     }
 
     fn stats(&self) -> LogStats {
-        let numbers = self.known.contents().segments.keys().chain(&self.spares);
+        let numbers = self.known.contents().segments.keys().chain(&self.spares).chain(&self.large_spares);
         let files = numbers.filter_map(|number| fs::metadata(segment::path(&self.dir, *number)).ok());
         let segments: u64 = files.map(|file| file.len()).sum();
         LogStats { disk_bytes: self.known.disk_bytes() + segments, stray_files: self.known.stray_files() }

@@ -95,10 +95,15 @@ impl Segment {
         Ok(Self { number, file, bytes, offset: 0, direct: None })
     }
 
-    /// As [`Segment::create`], but only reserves the blocks, which read as zeros, and writes without the page cache.
-    pub(super) fn allocate(dir: &Path, number: u64, bytes: usize) -> io::Result<Self> {
-        let file =
-            File::options().read(true).write(true).create(true).truncate(true).open(path(dir, number))?;
+    /// As [`Segment::create`], but only reserves the blocks of a new file, which read as zeros, and writes without the page cache.
+    pub(super) fn allocate(dir: &Path, number: u64, bytes: usize, spare: Option<u64>) -> io::Result<Self> {
+        spare.map_or(Ok(()), |spare| fs::rename(path(dir, spare), path(dir, number)))?;
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(spare.is_none())
+            .open(path(dir, number))?;
         let bytes = bytes.next_multiple_of(BLOCK_BYTES);
         rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes as u64)?;
         let direct = Direct::open(&path(dir, number));

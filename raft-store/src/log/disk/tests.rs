@@ -112,6 +112,29 @@ fn segments_without_records_are_reused() {
     assert_eq!(segments(&dir), known, "spare files were not removed");
 }
 
+#[test]
+fn large_segments_are_reused_while_the_load_lasts() {
+    const FRAME: usize = 2 * LARGE_FRAME_BYTES + 1;
+    let dir = tempfile::tempdir().expect("a writable temporary directory");
+    let open = || DiskLog::open_with(&raft(&dir), 2 * FRAME - 2).expect("the directory is free and whole");
+    let mut log = open();
+    (0..100).for_each(|index| log.commit(append_of(index, FRAME)).expect("writable"));
+    let before = segments(&dir).len();
+    log.commit([append_of(100, FRAME), purge(99)].concat()).expect("writable");
+    (101..150).for_each(|index| log.commit(append_of(index, FRAME)).expect("writable"));
+    assert!(
+        segments(&dir).len() <= before + 1 && !log.large_spares.is_empty(),
+        "this needs 1 GiB of free space"
+    );
+    log.busy_at -= LARGE_PAUSE;
+    (150..170).for_each(|index| log.commit(append(index)).expect("writable"));
+    assert!(log.large_spares.is_empty() && segments(&dir).len() < before);
+    drop(log);
+    let indexes: Vec<u64> =
+        open().load().expect("readable").records.iter().map(|record| record.index).collect();
+    assert_eq!(indexes, (100..170).collect::<Vec<_>>(), "no frame of an earlier use is read");
+}
+
 /// Crashes between the steps of starting a segment and of removing others.
 #[test]
 fn a_crash_between_two_files_loses_nothing() {
