@@ -8,9 +8,10 @@ use tracing_subscriber::EnvFilter;
 use crate::failure::{Code, Failure};
 
 /// The crates of this project, as targets of log messages.
-const OWN: [&str; 16] = [
+const OWN: [&str; 17] = [
     "kontiki",
     "access",
+    "allocator",
     "apiserver",
     "cel_k8s",
     "controllers",
