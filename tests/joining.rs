@@ -33,12 +33,16 @@ struct Cluster {
 
 impl Cluster {
     fn start() -> Result<Self> {
+        Self::start_with(&[])
+    }
+
+    fn start_with(variables: &[(&str, &Path)]) -> Result<Self> {
         let (hosts, folder) = (Hosts::make(2)?, tempfile::tempdir()?);
         let mut command = hosts.command(0, &kontiki()?);
         command
             .args(["server", "--no-agent", "--tls-san", "172.31.7.2", "--data-dir"])
             .arg(folder.path().join("data"));
-        command.arg("--kubeconfig").arg(folder.path().join("kubeconfig"));
+        command.arg("--kubeconfig").arg(folder.path().join("kubeconfig")).envs(variables.iter().copied());
         let log = std::fs::File::create(folder.path().join("log"))?;
         let server = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn()?;
         let cluster = Self { hosts, folder, server };
@@ -235,6 +239,33 @@ async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
         check("taken name", &output, 7, &["already has a node", "172.31.7.99", "--name"]);
     }
     expired_token(&cluster)
+}
+
+#[test]
+fn a_node_joins_as_soon_as_the_clock_of_the_server_is_set_back() -> Result<()> {
+    let Some(library) = faketime().filter(|_| Hosts::unfit().is_none()) else {
+        eprintln!("skipped: a server with a wrong clock (needs root and libfaketime)");
+        return Ok(());
+    };
+    let folder = tempfile::tempdir()?;
+    let (clock, new, on) = (folder.path().join("clock"), folder.path().join("new"), Path::new("1"));
+    let set = |offset| std::fs::write(&new, offset).and_then(|()| std::fs::rename(&new, &clock));
+    set("+0")?;
+    let cluster = Cluster::start_with(&[
+        ("LD_PRELOAD", &library.with_file_name("libfaketimeMT.so.1")),
+        ("FAKETIME_TIMESTAMP_FILE", &clock),
+        ("FAKETIME_NO_CACHE", on),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", on),
+        ("FAKETIME_DISABLE_SHM", on),
+    ])?;
+    let token = cluster.token("agent-token")?;
+    set("+1h")?;
+    // Several times, so that the threads of the server have seen the wrong time.
+    for _ in 0..4 {
+        check("wrong clock", &cluster.join("agent", &token, &[], &[])?, 4, &["1h behind the clock of"]);
+    }
+    set("+0")?;
+    cluster.joins("one", &token)
 }
 
 /// A token with a limit lets that number of nodes join, and a replaced token is refused.

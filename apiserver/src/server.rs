@@ -12,6 +12,7 @@ use crate::upkeep::bootstrap::{self, Endpoints};
 use access::UserInfo;
 use access::authn::expiry_of_certificate;
 use axum::body::Body;
+use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
@@ -178,6 +179,7 @@ impl ApiServer {
                     inner.metrics.certificate(Duration::try_from(left).unwrap_or_default());
                 }
                 chain::boxed(inner.clone(), origin.clone(), request.map(Body::new))
+                    .map_ok(|reply| values::http_date::dated(reply, jiff::Timestamp::now()))
             });
             let mut builder = auto::Builder::new(TokioExecutor::new());
             builder.http2().max_concurrent_streams(STREAMS_MAX);

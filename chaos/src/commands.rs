@@ -134,7 +134,8 @@ fn read(plan: &Path) -> Result<Plan> {
 impl Place {
     fn play(&self, plan: &Plan) -> Result<bool> {
         println!("seed {}", plan.seed);
-        let (verdicts, summary) = suite::run::run(plan, self.upstream.as_deref(), &self.out)?;
+        let run = suite::run::run(plan, self.upstream.as_deref(), &self.out);
+        let (verdicts, summary) = run.with_context(|| format!("seed {}", plan.seed))?;
         println!("{summary}\nseed {}; report: {}", plan.seed, self.out.join("report.html").display());
         Ok(check::broken(&verdicts).is_empty())
     }

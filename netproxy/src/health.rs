@@ -14,6 +14,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
+use values::http_date::dated;
 use values::metrics::Text;
 
 use crate::listen;
@@ -121,7 +122,7 @@ fn serve(port: u16, is_public: bool, pages: Pages) -> AbortOnDropHandle<()> {
         while let Ok(permit) = permits.clone().acquire_owned().await {
             let ((stream, _), pages) = (listen::accept(&listener).await, pages.clone());
             let answer = move |request: Request<_>| {
-                std::future::ready(Ok::<_, Infallible>(pages(request.uri().path())))
+                std::future::ready(Ok::<_, Infallible>(dated(pages(request.uri().path()), Timestamp::now())))
             };
             let connection = http1::Builder::new()
                 .keep_alive(false)

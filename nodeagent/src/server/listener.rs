@@ -168,7 +168,7 @@ async fn answer(
     if let Some(identity) = identity {
         request.extensions_mut().insert(identity);
     }
-    let mut response = router.call(request).await?;
+    let mut response = values::http_date::dated(router.call(request).await?, jiff::Timestamp::now());
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         // axum adds a length to every response. After an upgrade there is no body, and the header is not allowed.
         response.headers_mut().remove(header::CONTENT_LENGTH);

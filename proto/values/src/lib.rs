@@ -6,6 +6,7 @@
 pub mod csi;
 pub mod duration;
 pub mod go;
+pub mod http_date;
 pub mod metrics;
 pub mod quantity;
 pub mod time;

@@ -1,6 +1,8 @@
 //! A further server joins and is removed again, while one of the others is cut off.
 
-use anyhow::Result;
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
 
 use super::strike::{Strike, sent_by};
 use crate::history::Effect;
@@ -22,7 +24,8 @@ pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
 
     let rules = [(alone, sent_by(others.iter().copied().chain([spare])))];
     let effect = strike.dropping(&rules, |_| {
-        let mut start = || Running::start(&mut command, &kontiki.file(spare, "kontiki.log"));
+        let log = kontiki.file(spare, "kontiki.log");
+        let mut start = || Running::start(&mut command, &log);
         let mut server = start()?;
         let votes =
             || kontiki.role(asked, spare).is_ok_and(|role| role.is_some_and(|role| role != "learner"));
@@ -34,10 +37,15 @@ pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
                 server = again;
             }
             votes()
-        })?;
+        })
+        .with_context(|| format!("the new server's last error is {:?}", last_error(&log)))?;
         Ok(if remove() { Effect::Installed } else { Effect::Indeterminate })
     })?;
     wait("the new server is removed", || matches!(kontiki.role(asked, spare), Ok(None)) || remove())?;
     std::fs::remove_dir_all(data)?;
     Ok(effect)
+}
+
+fn last_error(log: &Path) -> Option<String> {
+    std::fs::read_to_string(log).ok()?.lines().rfind(|line| line.starts_with("error:")).map(str::to_owned)
 }

@@ -88,7 +88,12 @@ async fn connection(
     builder.http2().max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEADER_BYTES_MAX);
     let service = hyper::service::service_fn(move |request| {
         let session = session.clone();
-        async move { Ok::<_, Infallible>(session.answer(request).await) }
+        async move {
+            Ok::<_, Infallible>(values::http_date::dated(
+                session.answer(request).await,
+                jiff::Timestamp::now(),
+            ))
+        }
     });
     builder.serve_connection_with_upgrades(stream, service).await.map_err(io::Error::other)
 }
