@@ -39,6 +39,7 @@ impl House {
             // Without writes nothing grows. The history still gets older, so it is checked at intervals.
             let _ = tokio::time::timeout(MARK_INTERVAL, applied.changed()).await;
             tokio::time::sleep(HOUSEKEEPING_INTERVAL).await;
+            applied.mark_unchanged();
             let due = retention.plan(seams.clock.now(), shared.state().history(), &limits);
             if let Some(at) = due.filter(|_| replica.leads().is_some()) {
                 let command = Command::new(proposal_id(&seams), CommandBody::Compact(at));
@@ -71,6 +72,7 @@ pub(crate) async fn watch_space(space: Arc<Space>, replica: Replica, shared: Arc
         // After a single write, together with housekeeping, so that an idle server wakes up once.
         tokio::time::sleep_until((checked + SPACE_INTERVAL).max(Instant::now() + HOUSEKEEPING_INTERVAL))
             .await;
+        applied.mark_unchanged();
         checked = Instant::now();
         if !space.is_settled() {
             let space = space.clone();

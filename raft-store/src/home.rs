@@ -3,9 +3,13 @@
 //! the requests of the API.
 
 use std::io;
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
+
+/// How long an unused thread for the disk stays. An idle server writes every ten seconds, which is the default.
+const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// A running thread. When this is dropped, the thread drops its tasks and ends.
 pub(crate) struct Home {
@@ -17,7 +21,11 @@ impl Home {
     pub(crate) async fn start() -> io::Result<Self> {
         let ((stop, stopped), (started, runtime)) = (oneshot::channel(), oneshot::channel());
         std::thread::Builder::new().name("store".into()).spawn(move || {
-            let runtime = Builder::new_current_thread().enable_all().thread_name("store-disk").build();
+            let runtime = Builder::new_current_thread()
+                .enable_all()
+                .thread_name("store-disk")
+                .thread_keep_alive(KEEP_ALIVE)
+                .build();
             match runtime {
                 Ok(runtime) => {
                     let _ = started.send(Ok(runtime.handle().clone()));

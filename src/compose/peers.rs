@@ -202,7 +202,12 @@ impl Peers {
     /// Waits until it is certain that this server was removed, or that the cluster was recovered without it. The other
     /// servers are asked only while this one has no contact with the leader.
     pub(super) async fn excluded(&self, store: &Store) -> Failure {
+        let mut membership = store.membership();
         loop {
+            // No other server can exclude one that is alone. The sender lives as long as `store`.
+            let _ = membership
+                .wait_for(|members| !matches!(&members[..], [only] if only.id == self.member))
+                .await;
             tokio::time::sleep(ELECTION_MAX).await;
             if store.in_contact(ELECTION_MAX) {
                 continue;

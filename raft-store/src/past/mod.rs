@@ -135,6 +135,7 @@ impl Past {
         loop {
             let _ = tokio::time::timeout(WRITE_AGE, applied.changed()).await;
             tokio::time::sleep(LOOK_PAUSE).await;
+            applied.mark_unchanged();
             let is_full = self.look().0.changed_bytes >= WRITE_BYTES;
             if (is_full || tidied.elapsed() >= WRITE_AGE)
                 && writing.as_ref().is_none_or(|task| task.is_finished())
