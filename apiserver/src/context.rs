@@ -189,18 +189,18 @@ impl Context {
             true => &info.verb,
             false => info.path.rsplit('/').next().unwrap_or_default(),
         };
+        let clipped = |text: &str| {
+            let end = text.char_indices().nth(ORIGIN_CHARS_MAX).map_or(text.len(), |(end, _)| end);
+            Arc::from(&text[..end])
+        };
         mvcc::Origin {
             time_us: crate::clock::now(&self.server.seams).as_microsecond(),
-            user: self.user.name.chars().take(ORIGIN_CHARS_MAX).collect(),
-            client: if manager.is_empty() {
-                self.user_agent_manager()
-            } else {
-                manager.chars().take(ORIGIN_CHARS_MAX).collect()
-            },
+            user: clipped(&self.user.name),
+            client: if manager.is_empty() { self.user_agent_manager().into() } else { clipped(manager) },
             request: if info.subresource.is_empty() {
-                verb.to_owned()
+                verb.into()
             } else {
-                format!("{verb} {}", info.subresource)
+                format!("{verb} {}", info.subresource).into()
             },
         }
     }

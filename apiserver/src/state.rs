@@ -160,9 +160,9 @@ impl State {
     pub(crate) fn origin(&self, request: &str) -> Option<Arc<mvcc::Origin>> {
         Some(Arc::new(mvcc::Origin {
             time_us: crate::clock::now(&self.seams).as_microsecond(),
-            user: access::users::APISERVER.to_owned(),
-            client: "kube-apiserver".to_owned(),
-            request: request.to_owned(),
+            user: access::users::APISERVER.into(),
+            client: "kube-apiserver".into(),
+            request: request.into(),
         }))
     }
 

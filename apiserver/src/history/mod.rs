@@ -121,7 +121,7 @@ pub(crate) fn described(record: &Record) -> Tree {
     let mvcc::Origin { user, client, request, .. } = record.origin.as_deref().cloned().unwrap_or_default();
     json!({
         "revision": record.revision.0, "time": time(record.time_us), "change": change,
-        "user": user, "client": client, "request": request,
+        "user": *user, "client": *client, "request": *request,
     })
 }
 

@@ -1,5 +1,5 @@
-//! Writes stored versions in protobuf without building their messages first, which would copy every string. Each member does
-//! this for each write, once for the state hash and once for its history.
+//! Writes commands and stored versions in protobuf without building their messages first, which would copy every string. Each
+//! member does this for each write, once for the state hash and once for its history, and the leader also for the log.
 //!
 //! The bytes equal those of the messages of [`crate::wire`].
 //!
@@ -9,26 +9,53 @@ use std::sync::Arc;
 
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
-use crate::types::{Entry, Key, Object, Origin, Revision};
+use crate::state::{Command, CommandBody};
+use crate::types::{Entry, Key, Object, Operation, Origin, Revision, Transaction};
+use crate::wire;
 
 /// Appends the fields of a message to a buffer. As in proto3, a field with its default value is left out.
 pub struct Fields<'a>(&'a mut Vec<u8>);
 
 /// Appends a message, preceded by its length.
 pub fn delimited(buffer: &mut Vec<u8>, fields: impl FnOnce(&mut Fields<'_>)) {
+    // Right for most objects. Smaller messages are cheap to move.
+    const GUESS: usize = 2;
     let start = buffer.len();
-    buffer.push(0);
+    buffer.extend_from_slice(&[0; GUESS]);
     fields(&mut Fields(buffer));
-    let length = buffer.len() - start - 1;
+    let length = buffer.len() - start - GUESS;
     let width = encoded_len_varint(length as u64);
-    if width > 1 {
-        buffer.resize(start + width + length, 0);
-        buffer.copy_within(start + 1..start + 1 + length, start + width);
+    if width != GUESS {
+        buffer.resize(start + width.max(GUESS) + length, 0);
+        buffer.copy_within(start + GUESS..start + GUESS + length, start + width);
+        buffer.truncate(start + width + length);
     }
     encode_varint(length as u64, &mut &mut buffer[start..start + width]);
 }
 
-impl Fields<'_> {
+impl<'a> Fields<'a> {
+    /// Continues the message at the end of a buffer.
+    pub fn after(buffer: &'a mut Vec<u8>) -> Self {
+        Self(buffer)
+    }
+
+    /// A field of a message type with generated code.
+    pub fn generated(&mut self, field: u32, message: &impl prost::Message) {
+        prost::encoding::message::encode(field, message, self.0);
+    }
+
+    /// A field of the type `Command`.
+    pub fn command(&mut self, field: u32, command: &Command) {
+        let CommandBody::Transact(transaction) = &command.body else {
+            return self.generated(field, &wire::command(command));
+        };
+        self.message(field, |fields| {
+            fields.bytes(1, &command.proposal.0.to_be_bytes());
+            fields.number(2, command.feature_level.into());
+            fields.message(3, |fields| fields.transaction(transaction));
+        });
+    }
+
     /// A field of an integer or enum type.
     pub fn number(&mut self, field: u32, value: u64) {
         if value != 0 {
@@ -71,7 +98,25 @@ impl Fields<'_> {
 
     /// The fields of an `Entry` whose object has this content.
     pub(crate) fn version(&mut self, object: &Object, content: &[u8], revision: Revision, created: Revision) {
-        self.message(1, |fields| {
+        self.object(1, object, content);
+        self.number(2, revision.0);
+        self.number(3, created.0);
+    }
+
+    fn transaction(&mut self, Transaction { preconditions, operations, fence, origin }: &Transaction) {
+        preconditions.iter().for_each(|condition| self.generated(1, &wire::precondition(condition)));
+        for operation in operations {
+            self.message(2, |fields| match operation {
+                Operation::Put(object) => fields.object(1, object, &object.bytes),
+                Operation::Delete(key) => fields.key(2, key),
+            });
+        }
+        fence.iter().for_each(|term| prost::encoding::uint64::encode(3, &term.0, self.0));
+        origin.iter().for_each(|origin| self.origin(4, origin));
+    }
+
+    fn object(&mut self, field: u32, object: &Object, content: &[u8]) {
+        self.message(field, |fields| {
             fields.key(1, &object.key);
             fields.bytes(2, object.uid.as_bytes());
             fields.bytes(3, object.version.as_bytes());
@@ -84,8 +129,6 @@ impl Fields<'_> {
             fields.number(10, object.revision_at.into());
             fields.bytes(11, content);
         });
-        self.number(2, revision.0);
-        self.number(3, created.0);
     }
 
     fn pairs(&mut self, field: u32, pairs: &[(Arc<str>, Arc<str>)]) {

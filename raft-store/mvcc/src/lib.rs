@@ -14,6 +14,7 @@
 //! compact 2, view_at 1       ->  compacted: oldest is 2
 //! ```
 
+pub mod decode;
 pub mod encode;
 pub mod feature;
 mod hash;

@@ -194,11 +194,11 @@ pub struct Origin {
     /// The proposer's clock in microseconds since 1970.
     pub time_us: i64,
     /// The name of the user.
-    pub user: String,
+    pub user: Arc<str>,
     /// The field manager or the program.
-    pub client: String,
+    pub client: Arc<str>,
     /// The verb, followed by the subresource if there is one.
-    pub request: String,
+    pub request: Arc<str>,
 }
 
 impl Change {

@@ -97,7 +97,7 @@ fn read_operation(message: wire::Operation) -> Result<Operation, Malformed> {
     }
 }
 
-fn precondition(condition: &Precondition) -> wire::Precondition {
+pub(crate) fn precondition(condition: &Precondition) -> wire::Precondition {
     use precondition::Precondition as Wire;
     let precondition = match condition {
         Precondition::Absent(absent) => Wire::Absent(key(absent)),
@@ -121,7 +121,7 @@ fn precondition(condition: &Precondition) -> wire::Precondition {
     wire::Precondition { precondition: Some(precondition) }
 }
 
-fn read_precondition(message: wire::Precondition) -> Result<Precondition, Malformed> {
+pub(crate) fn read_precondition(message: wire::Precondition) -> Result<Precondition, Malformed> {
     use precondition::Precondition as Wire;
     Ok(match need(message.precondition, "a precondition is of an unknown kind")? {
         Wire::Absent(key) => Precondition::Absent(read_key(Some(key))?),
@@ -263,11 +263,11 @@ pub fn read_kind(kind: wire::ChangeKind) -> Result<ChangeKind, Malformed> {
 
 /// Converts an origin to its message.
 pub fn origin(origin: &Origin) -> wire::Origin {
-    let Origin { time_us, user, client, request } = origin.clone();
-    wire::Origin { time_us, user, client, request }
+    let Origin { time_us, user, client, request } = origin;
+    wire::Origin { time_us: *time_us, user: text(user), client: text(client), request: text(request) }
 }
 
 /// Reads an origin from its message.
 pub fn read_origin(wire::Origin { time_us, user, client, request }: wire::Origin) -> Arc<Origin> {
-    Arc::new(Origin { time_us, user, client, request })
+    Arc::new(Origin { time_us, user: user.into(), client: client.into(), request: request.into() })
 }

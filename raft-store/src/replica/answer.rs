@@ -165,8 +165,12 @@ fn not_leader(leader: Option<u64>) -> wire::ProposeOutcome {
 }
 
 pub(super) fn read_append(request: wire::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Refused> {
-    let entries =
-        request.entries.iter().map(|entry| convert::read_sent_entry(entry)).collect::<Result<_, _>>();
+    let mut reader = mvcc::decode::Transactions::default();
+    let entries = request
+        .entries
+        .iter()
+        .map(|entry| convert::read_sent_entry(entry, &mut reader))
+        .collect::<Result<_, _>>();
     Ok(AppendEntriesRequest {
         vote: convert::read_vote(request.vote.ok_or_else(|| malformed("`vote` is missing"))?),
         prev_log_id: request.previous.map(convert::read_position),

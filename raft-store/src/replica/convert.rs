@@ -5,7 +5,8 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use mvcc::Command;
+use mvcc::decode::Transactions;
+use mvcc::{Command, decode, encode};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry as _;
 use openraft::vote::RaftLeaderId as _;
@@ -17,6 +18,9 @@ use super::types::{Entry, LogId, Membership, Peer, Proposal, StoredMembership, T
 use crate::log::Record;
 
 type LeaderId = openraft::type_config::alias::LeaderIdOf<TypeConfig>;
+
+/// The usual size of a record besides its transaction.
+const HEAD_BYTES: usize = 128;
 
 /// Encodes a stored record: the format version, then the message.
 pub(super) fn record(message: &impl Message) -> Bytes {
@@ -104,9 +108,20 @@ pub(super) fn entry(entry: &Entry) -> wire::LogEntry {
 /// The stored record of an entry.
 pub(super) fn entry_record(of: &Entry) -> Bytes {
     match &of.payload {
-        EntryPayload::Normal(proposal) => proposal.record(|| record(&entry(of))).clone(),
+        EntryPayload::Normal(proposal) => {
+            proposal.record(|| command_record(&of.log_id, proposal.command())).clone()
+        }
         EntryPayload::Blank | EntryPayload::Membership(_) => record(&entry(of)),
     }
+}
+
+fn command_record(log_id: &LogId, command: &Command) -> Bytes {
+    let mut bytes = Vec::with_capacity(crate::proposal::cost(command) + HEAD_BYTES);
+    bytes.push(FORMAT_VERSION);
+    let mut fields = encode::Fields::after(&mut bytes);
+    fields.generated(1, &position(log_id));
+    fields.command(3, command);
+    bytes.into()
 }
 
 /// An entry as it is sent to other members: its record without the format version.
@@ -115,12 +130,25 @@ pub(super) fn sent_entry(entry: &Entry) -> Bytes {
 }
 
 /// Decodes an entry that another member has sent. It is copied, so that its objects do not keep the whole message in memory.
-pub(super) fn read_sent_entry(sent: &[u8]) -> io::Result<Entry> {
-    read_entry_record([&[FORMAT_VERSION], sent].concat().into())
+pub(super) fn read_sent_entry(sent: &[u8], reader: &mut Transactions) -> io::Result<Entry> {
+    read_entry_record([&[FORMAT_VERSION], sent].concat().into(), reader)
 }
 
-fn read_entry_record(stored: Bytes) -> io::Result<Entry> {
-    let entry = read_entry(read_record(stored.clone())?)?;
+/// `None` if the record has no valid transaction in the usual form.
+pub(super) fn read_transaction_record(stored: &Bytes, reader: &mut Transactions) -> Option<Entry> {
+    decode::Fields::of(stored.strip_prefix(&[FORMAT_VERSION])?, |fields| {
+        let log_id = read_position(wire::LogPosition::decode(fields.element(1)?).ok()?);
+        let command = reader.read(stored, fields.element(3)?)?;
+        check_supported(command.feature_level).ok()?;
+        Some(Entry::new(log_id, EntryPayload::Normal(Proposal::new(Arc::new(command)))))
+    })
+}
+
+fn read_entry_record(stored: Bytes, reader: &mut Transactions) -> io::Result<Entry> {
+    let entry = match read_transaction_record(&stored, reader) {
+        Some(entry) => entry,
+        None => read_entry(read_record(stored.clone())?)?,
+    };
     if let EntryPayload::Normal(proposal) = &entry.payload {
         proposal.record(|| stored);
     }
@@ -128,8 +156,8 @@ fn read_entry_record(stored: Bytes) -> io::Result<Entry> {
 }
 
 /// Decodes a log entry and checks that it is stored at its own index.
-pub(super) fn read_log_record(stored: Record) -> io::Result<Entry> {
-    let entry = read_entry_record(stored.bytes)?;
+pub(super) fn read_log_record(stored: Record, reader: &mut Transactions) -> io::Result<Entry> {
+    let entry = read_entry_record(stored.bytes, reader)?;
     if entry.log_id.index() != stored.index {
         return Err(damaged("a log entry is stored at the index of another one"));
     }

@@ -117,8 +117,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let records = self.shared.writer.read(older.clone()).await?;
         // Entries that were purged in the meantime are left out, as if the request had come later.
         let first = older.start.max(self.tail().first());
-        let found = records.into_iter().filter(|record| record.index >= first).map(convert::read_log_record);
-        let found = found.collect::<io::Result<Vec<Entry>>>()?;
+        let found = records.into_iter().filter(|record| record.index >= first);
+        let mut reader = mvcc::decode::Transactions::default();
+        let found = found
+            .map(|record| convert::read_log_record(record, &mut reader))
+            .collect::<io::Result<Vec<Entry>>>()?;
         if found.len() as u64 != older.end.saturating_sub(first) {
             return Err(convert::damaged("an entry of the log is missing on disk"));
         }

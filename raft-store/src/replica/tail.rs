@@ -37,8 +37,9 @@ impl Tail {
             first: purged.map_or(0, |purged| purged.index() + 1),
             ..Self::default()
         };
+        let mut reader = mvcc::decode::Transactions::default();
         for record in recovered.records {
-            tail.push(convert::read_log_record(record)?);
+            tail.push(convert::read_log_record(record, &mut reader)?);
         }
         Ok(tail)
     }

@@ -33,7 +33,10 @@ pub fn framed(batches: &[Vec<Op>]) -> Bytes {
 /// # Errors
 /// The bytes are not a valid log entry.
 pub fn log_entry(stored: Bytes) -> io::Result<Bytes> {
-    Ok(convert::record(&convert::entry(&convert::read_entry(convert::read_record(stored)?)?)))
+    let direct = convert::read_transaction_record(&stored, &mut mvcc::decode::Transactions::default());
+    let read = convert::read_record(stored).and_then(convert::read_entry);
+    assert!(direct.is_none() || direct.as_ref() == read.as_ref().ok(), "both decoders read the same entry");
+    Ok(convert::entry_record(&read?))
 }
 
 /// Decodes a stored vote. Members exchange the same message.

@@ -8,6 +8,8 @@ use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
+use mvcc::decode::Transactions;
+use mvcc::encode::Fields;
 use mvcc::{
     Command, CommandBody, Interest, Key, Object, Operation, Precondition, ProposalId, Revision, Term,
     Transaction, wire,
@@ -68,6 +70,27 @@ fn check(name: &str, command: &Command) {
     let bytes = Bytes::from(unhex(&golden));
     let read = wire::read_command(proto::store::Command::decode(bytes).expect("valid")).expect("valid");
     assert_eq!(read, *command, "{name}");
+    check_direct(command, &mut Transactions::default());
+}
+
+/// A command is written and read without its message exactly as with it.
+pub fn check_direct(command: &Command, reader: &mut Transactions) {
+    let (message, mut direct, mut generated) = (wire::command(command), Vec::new(), Vec::new());
+    Fields::after(&mut direct).command(3, command);
+    Fields::after(&mut generated).generated(3, &message);
+    assert_eq!(direct, generated);
+    let bytes = Bytes::from(message.encode_to_vec());
+    let expected = matches!(command.body, CommandBody::Transact(_)).then_some(command);
+    assert_eq!(reader.read(&bytes, &bytes).as_ref(), expected);
+}
+
+fn everything() -> Transaction {
+    Transaction {
+        preconditions: every_precondition(),
+        operations: vec![Operation::Put(object()), Operation::Delete(key())],
+        fence: Some(Term(7)),
+        origin: None,
+    }
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -86,13 +109,7 @@ fn unhex(text: &str) -> Vec<u8> {
 
 #[test]
 fn a_transaction_with_everything() {
-    let transaction = Transaction {
-        preconditions: every_precondition(),
-        operations: vec![Operation::Put(object()), Operation::Delete(key())],
-        fence: Some(Term(7)),
-        origin: None,
-    };
-    check("transaction.hex", &command(CommandBody::Transact(transaction)));
+    check("transaction.hex", &command(CommandBody::Transact(everything())));
 }
 
 #[test]
@@ -131,10 +148,15 @@ fn fields_are_written_as_the_generated_code_writes_them() {
     // Around the sizes at which a length needs another byte.
     let sized =
         (0..140).chain(16_280..16_400).map(|bytes| Object { bytes: vec![7; bytes].into(), ..object() });
+    let mut reader = Transactions::default();
     for (revision, object) in
         (0_i64..).zip([empty, Object { sealing: None, ..object() }].into_iter().chain(sized))
     {
         let origin = mvcc::Origin { time_us: 1 - revision, user: "ann".into(), ..mvcc::Origin::default() };
+        let operations = vec![Operation::Put(object.clone())];
+        let (fence, shared) = (Some(Term(revision.cast_unsigned())), Some(origin.clone().into()));
+        let transaction = Transaction { operations, fence, origin: shared, ..Transaction::default() };
+        check_direct(&command(CommandBody::Transact(transaction)), &mut reader);
         let entry = mvcc::Entry::new(
             object,
             Revision(revision.cast_unsigned() << 20),
@@ -154,4 +176,39 @@ fn fields_are_written_as_the_generated_code_writes_them() {
         });
         assert_eq!(written, message.encode_length_delimited_to_vec(), "{revision}");
     }
+}
+
+#[test]
+fn a_changed_message_is_read_as_the_generated_code_reads_it_or_not_at_all() {
+    let origin = Some(mvcc::Origin { time_us: 5, user: "ann".into(), ..mvcc::Origin::default() }.into());
+    let valid = wire::command(&command(CommandBody::Transact(Transaction { origin, ..everything() })));
+    let (valid, mut reader, mut understood) = (valid.encode_to_vec(), Transactions::default(), 0);
+    for at in 0..valid.len() {
+        let replaced = (0..=255).map(|byte| [&valid[..at], &[byte], &valid[at + 1..]].concat());
+        for changed in replaced.chain([valid[..at].to_vec(), [&valid[..], &valid[at..]].concat()]) {
+            let changed = Bytes::from(changed);
+            let Some(read) = reader.read(&changed, &changed) else { continue };
+            let message = proto::store::Command::decode(changed).expect("valid");
+            assert_eq!(wire::read_command(message), Ok(read), "byte {at}");
+            understood += 1;
+        }
+    }
+    assert!(understood > valid.len(), "most letters can be replaced");
+}
+
+#[test]
+fn consecutive_transactions_share_equal_strings() {
+    let mut reader = Transactions::default();
+    let [first, second] = ["web-0", "web-1"].map(|name| {
+        let operations = vec![Operation::Put(Object { key: Key::new("pods", "default", name), ..object() })];
+        let written = command(CommandBody::Transact(Transaction { operations, ..Transaction::default() }));
+        let bytes = Bytes::from(wire::command(&written).encode_to_vec());
+        let CommandBody::Transact(mut read) = reader.read(&bytes, &bytes).expect("valid").body else {
+            panic!()
+        };
+        let Some(Operation::Put(object)) = read.operations.pop() else { panic!() };
+        assert_eq!(&*object.key.name, name);
+        object
+    });
+    assert!(std::sync::Arc::ptr_eq(&first.labels[0].1, &second.labels[0].1));
 }

@@ -1,0 +1,159 @@
+//! Reads a transaction without building its messages first, which would allocate every string twice. Each follower does this for
+//! each write.
+//!
+//! Only the form that [`crate::encode`] writes is understood: known fields in the order of their numbers. For anything else the
+//! result is `None`, and [`crate::wire`] has to read the message or say what is wrong with it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+use prost::encoding::{WireType, decode_varint};
+
+use crate::state::{Command, CommandBody, ProposalId};
+use crate::types::{Key, Object, Operation, Origin, Term, Transaction};
+use crate::wire;
+
+/// The fields of a message that have not been read yet.
+pub struct Fields<'a> {
+    rest: &'a [u8],
+}
+
+impl<'a> Fields<'a> {
+    /// Reads a message. `None` if `read` leaves a field.
+    pub fn of<T>(message: &'a [u8], read: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+        let mut fields = Self { rest: message };
+        read(&mut fields).filter(|_| fields.rest.is_empty())
+    }
+
+    /// The next field, if it has this number and an integer type.
+    pub fn number(&mut self, field: u8) -> Option<u64> {
+        let (value, rest) = self.varint(field, WireType::Varint)?;
+        self.rest = rest;
+        Some(value)
+    }
+
+    /// The next field, if it has this number and is a message, a string or bytes.
+    pub fn element(&mut self, field: u8) -> Option<&'a [u8]> {
+        let (length, rest) = self.varint(field, WireType::LengthDelimited)?;
+        let (value, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
+        self.rest = rest;
+        Some(value)
+    }
+
+    fn varint(&self, field: u8, kind: WireType) -> Option<(u64, &'a [u8])> {
+        let mut rest = self.rest.strip_prefix(&[field << 3 | kind as u8])?;
+        Some((decode_varint(&mut rest).ok()?, rest))
+    }
+
+    fn small(&mut self, field: u8) -> Option<u32> {
+        self.number(field).unwrap_or(0).try_into().ok()
+    }
+
+    fn bytes(&mut self, field: u8) -> &'a [u8] {
+        self.element(field).unwrap_or_default()
+    }
+
+    fn repeated<T>(&mut self, field: u8, mut read: impl FnMut(&'a [u8]) -> Option<T>) -> Option<Vec<T>> {
+        let mut ahead = Self { rest: self.rest };
+        let mut all = Vec::with_capacity(std::iter::from_fn(|| ahead.element(field)).count());
+        while let Some(element) = self.element(field) {
+            all.push(read(element)?);
+        }
+        Some(all)
+    }
+}
+
+/// Reads one transaction after the other. They share the strings that equal those at the same place in the previous one, such as
+/// the resource, the labels and the user.
+#[derive(Default)]
+pub struct Transactions {
+    strings: Vec<Arc<str>>,
+    place: usize,
+}
+
+impl Transactions {
+    /// Reads a `Command` message, which must be a part of `buffer`. The bytes of objects are slices of that buffer.
+    pub fn read(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Command> {
+        self.place = 0;
+        Fields::of(message, |fields| {
+            let proposal = ProposalId(u128::from_be_bytes(fields.bytes(1).try_into().ok()?));
+            let feature_level = fields.small(2)?;
+            let body = CommandBody::Transact(self.transaction(buffer, fields.element(3)?)?);
+            Some(Command { proposal, feature_level, body })
+        })
+    }
+
+    fn transaction(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Transaction> {
+        let condition =
+            |message| wire::read_precondition(proto::store::Precondition::decode(message).ok()?).ok();
+        Fields::of(message, |fields| {
+            Some(Transaction {
+                preconditions: fields.repeated(1, condition)?,
+                operations: fields.repeated(2, |message| self.operation(buffer, message))?,
+                fence: fields.number(3).map(Term),
+                origin: optional(fields.element(4), |message| self.origin(message))?,
+            })
+        })
+    }
+
+    fn operation(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Operation> {
+        Fields::of(message, |fields| match fields.element(1) {
+            Some(object) => self.object(buffer, object).map(Operation::Put),
+            None => self.key(fields.element(2)?).map(Operation::Delete),
+        })
+    }
+
+    fn object(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Object> {
+        Fields::of(message, |fields| {
+            Some(Object {
+                key: self.key(fields.element(1)?)?,
+                uid: self.text(fields.bytes(2))?,
+                version: self.text(fields.bytes(3))?,
+                sealing: optional(fields.element(4), |sealing| self.text(sealing))?,
+                labels: fields.repeated(5, |pair| self.pair(pair))?,
+                attributes: fields.repeated(6, |pair| self.pair(pair))?,
+                owners: fields.repeated(7, |owner| self.text(owner))?,
+                metadata: fields.small(8)?..fields.small(9)?,
+                revision_at: fields.small(10)?,
+                bytes: buffer.slice_ref(fields.bytes(11)),
+            })
+        })
+    }
+
+    fn key(&mut self, message: &[u8]) -> Option<Key> {
+        Fields::of(message, |fields| {
+            let mut text = |field| self.text(fields.bytes(field));
+            Some(Key { resource: text(1)?, namespace: text(2)?, name: text(3)? })
+        })
+    }
+
+    fn pair(&mut self, message: &[u8]) -> Option<(Arc<str>, Arc<str>)> {
+        Fields::of(message, |fields| Some((self.text(fields.bytes(1))?, self.text(fields.bytes(2))?)))
+    }
+
+    fn origin(&mut self, message: &[u8]) -> Option<Arc<Origin>> {
+        Fields::of(message, |fields| {
+            let time_us = fields.number(1).unwrap_or(0).cast_signed();
+            let mut text = |field| self.text(fields.bytes(field));
+            Some(Arc::new(Origin { time_us, user: text(2)?, client: text(3)?, request: text(4)? }))
+        })
+    }
+
+    fn text(&mut self, bytes: &[u8]) -> Option<Arc<str>> {
+        let place = self.place;
+        self.place += 1;
+        match self.strings.get_mut(place) {
+            Some(known) if known.as_bytes() == bytes => {}
+            Some(known) => *known = str::from_utf8(bytes).ok()?.into(),
+            None => self.strings.push(str::from_utf8(bytes).ok()?.into()),
+        }
+        Some(self.strings[place].clone())
+    }
+}
+
+/// `Some(None)` for a field that is absent.
+#[expect(clippy::option_option, reason = "the outer one is the failure, as everywhere in this module")]
+fn optional<T>(element: Option<&[u8]>, read: impl FnOnce(&[u8]) -> Option<T>) -> Option<Option<T>> {
+    element.map_or(Some(None), |element| read(element).map(Some))
+}
