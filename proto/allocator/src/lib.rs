@@ -1,9 +1,12 @@
-//! The global allocator: mimalloc, without a request for alignment where every block has it anyway.
+//! The global allocator: mimalloc, without a request for alignment where every block has it anyway, and with the blocks that the
+//! thread has just freed in front of it.
 //!
 //! The allocator of the crate `mimalloc` always asks for alignment, and mimalloc 3 then pads most sizes on a slow path. Replacing
 //! `malloc` would avoid that too, but crashes with preloaded libraries such as libfaketime.
 
 #![expect(unsafe_code, reason = "an allocator has no safe interface")]
+
+mod recent;
 
 use std::alloc::{GlobalAlloc, Layout};
 
@@ -15,36 +18,58 @@ const ALIGNED: usize = size_of::<usize>();
 /// To be declared as `#[global_allocator]`.
 pub struct Mimalloc;
 
-// SAFETY: each function returns null or a block of the size that is aligned to `ALIGNED` or as requested. The callers pass only
-// blocks of this allocator, and mimalloc frees and resizes those of both kinds with the same functions.
+/// The size of the block for a request without special alignment.
+#[inline]
+fn rounded(bytes: usize) -> usize {
+    if bytes <= recent::BYTES_MAX { bytes.next_multiple_of(recent::STEP) } else { bytes }
+}
+
+// SAFETY: each function returns null or a block of mimalloc. It is aligned as requested, or it is aligned to `ALIGNED` and has
+// the rounded size. The callers pass only blocks of this allocator, with their layout, and mimalloc frees and resizes those of
+// both kinds with the same functions, in any thread.
+//
+// Inlined, the functions would add 5 MB to the program, and would not be optimized in every profile.
 unsafe impl GlobalAlloc for Mimalloc {
-    #[inline]
+    #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         match layout.align() {
-            ..=ALIGNED => unsafe { mi::mi_malloc(layout.size()) }.cast(),
+            ..=ALIGNED => match recent::take(layout.size()) {
+                Some(block) => block.as_ptr(),
+                None => unsafe { mi::mi_malloc(rounded(layout.size())) }.cast(),
+            },
             align => unsafe { mi::mi_malloc_aligned(layout.size(), align) }.cast(),
         }
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         match layout.align() {
-            ..=ALIGNED => unsafe { mi::mi_zalloc(layout.size()) }.cast(),
+            ..=ALIGNED => unsafe { mi::mi_zalloc(rounded(layout.size())) }.cast(),
             align => unsafe { mi::mi_zalloc_aligned(layout.size(), align) }.cast(),
         }
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         match layout.align() {
-            ..=ALIGNED => unsafe { mi::mi_realloc(block.cast(), size) }.cast(),
+            ..=ALIGNED if rounded(size) == rounded(layout.size()) => block,
+            ..=ALIGNED => match recent::take(size) {
+                Some(moved) => unsafe {
+                    moved.as_ptr().copy_from_nonoverlapping(block, size.min(layout.size()));
+                    self.dealloc(block, layout);
+                    moved.as_ptr()
+                },
+                None => unsafe { mi::mi_realloc(block.cast(), rounded(size)) }.cast(),
+            },
             align => unsafe { mi::mi_realloc_aligned(block.cast(), size, align) }.cast(),
         }
     }
 
-    #[inline]
-    unsafe fn dealloc(&self, block: *mut u8, _layout: Layout) {
-        unsafe { mi::mi_free(block.cast()) }
+    #[inline(never)]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        if layout.align() > ALIGNED || !unsafe { recent::keep(block, layout.size()) } {
+            unsafe { mi::mi_free(block.cast()) }
+        }
     }
 }
 
@@ -74,5 +99,26 @@ mod tests {
         check(7_u64);
         check(7_u128);
         check(Wide(7));
+    }
+
+    #[test]
+    fn blocks_do_not_overlap_when_threads_resize_and_free_those_of_others() {
+        let mut blocks = vec![Vec::<u8>::new(); 251];
+        for round in 1..200 {
+            let work = move || {
+                for (mark, block) in (0_u8..).zip(&mut blocks) {
+                    assert!(block.iter().all(|byte| *byte == mark));
+                    let length = (usize::from(mark) * 37 + round * round) % 1100;
+                    if length % 3 == 0 {
+                        *block = Vec::new();
+                    }
+                    block.reserve_exact(length.saturating_sub(block.len()));
+                    block.resize(length, mark);
+                    block.shrink_to_fit();
+                }
+                blocks
+            };
+            blocks = std::thread::spawn(work).join().expect("no panic");
+        }
     }
 }
