@@ -12,12 +12,17 @@ const WORSE_MAX: f64 = 1.1;
 
 /// Prints the medians of the rows that both builds have.
 pub async fn compare(options: &Options, old: &Path) -> anyhow::Result<()> {
-    let builds = [Options { kontiki: old.to_owned(), ..options.clone() }, options.clone()];
+    let old = Options { kontiki: old.to_owned(), turn: options.turn.other(), ..options.clone() };
+    let run = async |build: &Options| {
+        let mut table = Table::silent();
+        let ended = cases::run(build, &mut table).await;
+        build.turn.leave();
+        ended.map(|()| table)
+    };
     let mut rows = BTreeMap::<(String, usize), [Vec<f64>; 2]>::new();
     for _ in 0..RUNS {
-        for (index, build) in builds.iter().enumerate() {
-            let mut table = Table::silent();
-            cases::run(build, &mut table).await?;
+        let tables = tokio::try_join!(run(&old), run(options))?;
+        for (index, table) in <[Table; 2]>::from(tables).into_iter().enumerate() {
             table.values().for_each(|(row, value)| rows.entry(row).or_default()[index].push(value));
         }
     }

@@ -16,6 +16,7 @@ use std::path::Path;
 use crate::client::{Call, Connection, Target};
 use crate::process::Kontiki;
 use crate::table::Table;
+use crate::turn::Turn;
 use crate::{Options, kubeconfig, objects};
 
 /// The server under load, which may be any API server, and the amount of load.
@@ -25,6 +26,7 @@ pub struct Subject {
     quick: bool,
     /// Whether a row includes the work that the server does after the last answer. Upstream never finishes that.
     includes_later_work: bool,
+    turn: Turn,
     /// Stops the server when the subject is dropped. `None` for a server that was already running.
     _process: Option<Kontiki>,
 }
@@ -41,6 +43,7 @@ pub async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
         })
         .await;
         case(table, options, &network::CASES, async |table| network::run(options, table).await).await;
+        options.turn.pass().await;
         scheduler::run(options, None, table).await;
     }
     if !LOADS.iter().any(|name| options.wants(name)) {
@@ -61,6 +64,7 @@ pub async fn run_upstream(options: &Options, binaries: &Path) -> anyhow::Result<
         pids: upstream.serving(),
         quick: options.quick,
         includes_later_work: false,
+        turn: options.turn.clone(),
         _process: None,
     };
     case(&mut table, options, &["idle_rss", "idle_cpu"], async |table| idle::idle(&subject, table).await)
@@ -131,9 +135,11 @@ async fn case(
     names: &[&str],
     run: impl AsyncFnOnce(&mut Table) -> anyhow::Result<()>,
 ) {
-    if names.iter().any(|name| options.wants(name))
-        && let Err(error) = run(table).await
-    {
+    if !names.iter().any(|name| options.wants(name)) {
+        return;
+    }
+    options.turn.pass().await;
+    if let Err(error) = run(table).await {
         table.failed(names.first().copied().unwrap_or_default(), &error);
     }
 }
@@ -154,6 +160,7 @@ impl Subject {
             pids,
             quick: options.quick,
             includes_later_work: options.old.is_some(),
+            turn: options.turn.clone(),
             _process: process,
         })
     }

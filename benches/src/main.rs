@@ -13,6 +13,7 @@ mod objects;
 mod process;
 mod reference;
 mod table;
+mod turn;
 
 use std::path::PathBuf;
 
@@ -43,6 +44,8 @@ pub(crate) struct Options {
     /// An older build of kontiki. Both builds run five times in turn, and their medians are printed.
     #[arg(long, conflicts_with = "kubeconfig")]
     old: Option<PathBuf>,
+    #[arg(skip)]
+    turn: turn::Turn,
 }
 
 impl Options {
@@ -59,6 +62,9 @@ impl Options {
 fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    if options.kubeconfig.is_none() {
+        options.old.iter().chain([&options.kontiki]).try_for_each(|program| process::uncache(program))?;
+    }
     if let Some(old) = &options.old {
         return runtime.block_on(builds::compare(&options, old));
     }

@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
@@ -34,14 +35,15 @@ impl Kontiki {
     /// Starts `kontiki server --no-agent` with a separate data directory. All writes are durable, as upstream's are.
     pub fn server(program: &Path, flags: &[&str]) -> anyhow::Result<Self> {
         let folder = TempDir::new()?;
-        // With port 0, the kubeconfig would not contain the port. The free port that is found here is used again at
+        // With port 0, the kubeconfig would not contain the port. The free ports that are found here are used again at
         // once.
-        let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        let [port, peer_port] = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?]
+            .map(|listener| listener.local_addr().map(|address| address.port().to_string()));
         let mut command = Command::new(program);
         command.args(["server", "--no-agent", "--bind", "127.0.0.1", "--tls-san", "127.0.0.1"]);
         // The endpoints of the service `kubernetes` must not contain a loopback address. No client connects to this
         // one.
-        command.args(["--advertise-address", "192.0.2.1", "--port", &port.to_string()]);
+        command.args(["--advertise-address", "192.0.2.1", "--port", &port?, "--peer-port", &peer_port?]);
         command.args(flags).arg("--data-dir").arg(folder.path().join("data"));
         command.arg("--kubeconfig").arg(folder.path().join("kubeconfig"));
         let kontiki = Self::spawn(&mut command, folder)?;
@@ -79,6 +81,15 @@ impl Drop for Kontiki {
     fn drop(&mut self) {
         stop(&mut self.child);
     }
+}
+
+/// Removes a program from the page cache, as a restart of the machine would. The kernel maps a file in the units in which it is
+/// cached, so the resident memory of a process depends on how its program was written or read before.
+pub fn uncache(program: &Path) -> anyhow::Result<()> {
+    // The name of a program in PATH, or a mistake that its start reports.
+    let Ok(file) = std::fs::File::open(program) else { return Ok(()) };
+    file.sync_all()?;
+    Ok(posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?)
 }
 
 fn stop(child: &mut Child) {

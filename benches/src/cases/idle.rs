@@ -18,6 +18,8 @@ pub(super) const QUICK: Duration = Duration::from_secs(2);
 pub(super) async fn idle(subject: &Subject, table: &mut Table) -> anyhow::Result<()> {
     // The connection is closed again, so that the server has no clients during the measurement.
     subject.target.connect().await?.send(&Call::get("/readyz")).await?;
+    // Two builds are idle at the same time.
+    subject.turn.leave();
     tokio::time::sleep(if subject.quick { QUICK } else { SETTLE }).await;
     table.value("idle_rss", rss_mb(&subject.pids)?, "MB");
     let meter = Meter::start(&subject.pids)?;

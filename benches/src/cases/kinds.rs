@@ -67,6 +67,7 @@ async fn measure(subject: &Subject, specimen: &Specimen) -> anyhow::Result<(f64,
     let count = subject.scaled(OPERATIONS);
     let cost = async |call: fn(&Specimen, usize) -> Call| {
         let calls = (0..count).map(|index| call(specimen, index)).collect();
+        subject.turn.pass().await;
         let outcome = closed_loop(&subject.target, &subject.pids, CLIENTS, calls).await?;
         anyhow::Ok(outcome.reading.cpu_ms / f64::from(u32::try_from(count)?))
     };

@@ -35,9 +35,11 @@ pub(super) async fn pods(subject: &Subject, table: &mut Table) -> anyhow::Result
             // result.
             let outcome = closed_loop(&subject.target, &subject.pids, 1, vec![call.clone()]).await?;
             table.load(&format!("{case}_first"), 1, &outcome, 1);
+            subject.turn.pass().await;
         }
         let outcome = closed_loop(&subject.target, &subject.pids, 1, vec![call; count]).await?;
         row(table, case, &outcome, count);
+        subject.turn.pass().await;
     }
     let outcome = in_pages(subject, &plain.path, count).await?;
     row(table, "list_pods_pages_of_500", &outcome, count);

@@ -40,6 +40,7 @@ pub(super) async fn run(options: &Options, upstream: Option<&Path>, table: &mut 
                 (vec![ours.pid()], &ours.kubeconfig)
             };
             let subject = Subject {
+                turn: options.turn.clone(),
                 includes_later_work: false,
                 target: Target::new(&kubeconfig::read(path)?)?,
                 pids,
