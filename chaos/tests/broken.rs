@@ -8,8 +8,8 @@ use clap::ValueEnum as _;
 /// --seeds 1..40` finds another one.
 const fn seed(bug: Bug) -> u64 {
     match bug {
-        Bug::UnknownRepeated | Bug::FollowerReadsStale | Bug::StatesNotCompared => 2,
-        Bug::ReadsNeedDisk => 4,
+        Bug::UnknownRepeated | Bug::FollowerReadsStale | Bug::StatesNotCompared | Bug::FenceIgnored => 2,
+        Bug::ReadsNeedDisk | Bug::HistoryDenied => 4,
         Bug::VisibleBeforeCommit => 17,
         Bug::SnapshotForgets => 22,
         _ => 1,
