@@ -120,13 +120,18 @@ pub(super) fn membership(store: &Store, asked: Vec<Answer>) -> Membership {
         },
         silent_seconds: since.filter(|_| own != Some(answer.member.id)).map(|since| since.as_secs()),
         reachable: Some(answer.supported.is_ok()),
-        behind: answer.last_index.map(|last| most - last),
+        behind: answer.last_index.map(|last| behind(last, most, leader == Some(answer.member.id))),
         id: answer.member.id.to_string(),
         address: answer.member.address,
         version: answer.version,
         skew_ms: answer.skew_ms,
     };
     Membership { members: asked.into_iter().map(listed).collect() }
+}
+
+/// The servers answer at different moments, so a follower may report an entry that the leader wrote after its own answer.
+fn behind(last: u64, most: u64, leads: bool) -> u64 {
+    if leads { 0 } else { most - last }
 }
 
 /// Transfers leadership to another server. The answer says whether this server was the leader.
@@ -266,5 +271,10 @@ mod tests {
         let ambiguous = membership.find_one("127.0.0.1").expect_err("two servers run there");
         assert!(ambiguous.to_string().contains("their ids are 22, 24"), "{ambiguous}");
         assert_eq!(membership.voters(), 4);
+    }
+
+    #[test]
+    fn the_leader_is_never_behind() {
+        assert_eq!([behind(7, 8, true), behind(7, 8, false)], [0, 1]);
     }
 }
