@@ -7,6 +7,7 @@ mod kinds;
 mod lists;
 mod network;
 mod scheduler;
+mod slices;
 mod start;
 mod watch;
 mod writes;
@@ -24,8 +25,6 @@ pub struct Subject {
     target: Target,
     pids: Vec<u32>,
     quick: bool,
-    /// Whether a row includes the work that the server does after the last answer. Upstream never finishes that.
-    includes_later_work: bool,
     turn: Turn,
     /// Stops the server when the subject is dropped. `None` for a server that was already running.
     _process: Option<Kontiki>,
@@ -35,7 +34,7 @@ pub struct Subject {
 pub async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
     if options.kubeconfig.is_none() {
         case(table, options, &["dev_ready"], async |table| start::dev_ready(options, table).await).await;
-        case(table, options, &["node_ready"], async |table| start::node_ready(options, table)).await;
+        case(table, options, &["node_ready"], async |table| start::node_ready(options, table).await).await;
         let cluster = ["cluster_ready", "cluster_server_rss", "cluster_agent_rss"];
         case(table, options, &cluster, async |table| start::cluster(options, table).await).await;
         case(table, options, &["idle_rss", "idle_cpu"], async |table| {
@@ -43,12 +42,12 @@ pub async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
         })
         .await;
         case(table, options, &network::CASES, async |table| network::run(options, table).await).await;
-        options.turn.pass().await;
         scheduler::run(options, None, table).await;
     }
     if !LOADS.iter().any(|name| options.wants(name)) {
         return Ok(());
     }
+    options.turn.next_case().await;
     loads(&Subject::start(options)?, options, table).await
 }
 
@@ -63,7 +62,6 @@ pub async fn run_upstream(options: &Options, binaries: &Path) -> anyhow::Result<
         target: Target::new(&kubeconfig::read(&upstream.kubeconfig)?)?,
         pids: upstream.serving(),
         quick: options.quick,
-        includes_later_work: false,
         turn: options.turn.clone(),
         _process: None,
     };
@@ -138,7 +136,7 @@ async fn case(
     if !names.iter().any(|name| options.wants(name)) {
         return;
     }
-    options.turn.pass().await;
+    options.turn.next_case().await;
     if let Err(error) = run(table).await {
         table.failed(names.first().copied().unwrap_or_default(), &error);
     }
@@ -155,14 +153,7 @@ impl Subject {
             }
         };
         let target = Target::new(&kubeconfig::read(&path)?)?;
-        Ok(Self {
-            target,
-            pids,
-            quick: options.quick,
-            includes_later_work: options.old.is_some(),
-            turn: options.turn.clone(),
-            _process: process,
-        })
+        Ok(Self { target, pids, quick: options.quick, turn: options.turn.clone(), _process: process })
     }
 
     /// Returns `full`, or a tenth of it with `--quick`.

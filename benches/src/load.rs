@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::client::{Call, Target};
+use crate::client::{Call, Connection, Target};
 use ::tests::meter::{Meter, Reading};
 
 /// The result of a load.
@@ -16,46 +16,70 @@ pub struct Outcome {
     pub bytes: usize,
 }
 
-/// Sends the calls over `clients` connections, which take them in turn. The connections are open before the measurement
-/// begins.
+/// Sends the calls over `clients` connections, which are open before the measurement begins.
 pub async fn closed_loop(
     target: &Target,
     pids: &[u32],
     clients: usize,
     calls: Vec<Call>,
 ) -> anyhow::Result<Outcome> {
-    let mut connections = Vec::with_capacity(clients);
-    for _ in 0..clients {
-        let mut connection = target.connect().await?;
-        connection.send(&Call::get("/version")).await?;
-        connections.push((connection, Vec::new()));
-    }
-    for (index, call) in calls.into_iter().enumerate() {
-        connections[index % clients].1.push(call);
-    }
+    let mut connections = Clients::connect(target, clients).await?;
     let meter = Meter::start(pids)?;
-    let mut tasks = tokio::task::JoinSet::new();
-    for (mut connection, calls) in connections {
-        tasks.spawn(async move {
-            let mut delays = Vec::with_capacity(calls.len());
-            let mut bytes = 0;
-            for call in &calls {
-                let sent = Instant::now();
-                bytes += connection.send(call).await?.bytes;
-                delays.push(sent.elapsed());
-            }
-            anyhow::Ok((delays, bytes))
-        });
+    connections.send(calls).await?;
+    Ok(connections.outcome(meter.read()?))
+}
+
+/// Open connections, and what they have received so far.
+pub struct Clients {
+    connections: Vec<Connection>,
+    delays: Vec<Duration>,
+    bytes: usize,
+}
+
+impl Clients {
+    /// Opens `count` connections and uses each of them once.
+    pub async fn connect(target: &Target, count: usize) -> anyhow::Result<Self> {
+        let mut connections = Vec::with_capacity(count);
+        for _ in 0..count {
+            let mut connection = target.connect().await?;
+            connection.send(&Call::get("/version")).await?;
+            connections.push(connection);
+        }
+        Ok(Self { connections, delays: Vec::new(), bytes: 0 })
     }
-    let (mut delays, mut bytes) = (Vec::new(), 0);
-    while let Some(done) = tasks.join_next().await {
-        let (more, read) = done??;
-        delays.extend(more);
-        bytes += read;
+
+    /// Deals the calls out to the connections and waits for all answers.
+    pub async fn send(&mut self, calls: Vec<Call>) -> anyhow::Result<()> {
+        let mut shares = vec![Vec::new(); self.connections.len()];
+        for (index, call) in calls.into_iter().enumerate() {
+            shares[index % self.connections.len()].push(call);
+        }
+        let mut tasks = tokio::task::JoinSet::new();
+        for (mut connection, calls) in self.connections.iter().cloned().zip(shares) {
+            tasks.spawn(async move {
+                let mut delays = Vec::with_capacity(calls.len());
+                let mut bytes = 0;
+                for call in &calls {
+                    let sent = Instant::now();
+                    bytes += connection.send(call).await?.bytes;
+                    delays.push(sent.elapsed());
+                }
+                anyhow::Ok((delays, bytes))
+            });
+        }
+        while let Some(done) = tasks.join_next().await {
+            let (delays, bytes) = done??;
+            self.delays.extend(delays);
+            self.bytes += bytes;
+        }
+        Ok(())
     }
-    let reading = meter.read()?;
-    delays.sort_unstable();
-    Ok(Outcome { reading, delays, bytes })
+
+    /// Closes the connections and returns the result of all calls.
+    pub fn outcome(mut self, reading: Reading) -> Outcome {
+        self.delays.sort_unstable();
+        Outcome { reading, delays: self.delays, bytes: self.bytes }
+    }
 }
 
 /// The delay that `percent` of the requests stay below, from sorted delays.

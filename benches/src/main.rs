@@ -15,6 +15,7 @@ mod reference;
 mod table;
 mod turn;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::Parser;
@@ -41,9 +42,12 @@ pub(crate) struct Options {
     /// load in the same run, and their results replace the recorded ones.
     #[arg(long, env = "UPSTREAM", conflicts_with = "kubeconfig")]
     upstream: Option<PathBuf>,
-    /// An older build of kontiki. Both builds run five times in turn, and their medians are printed.
+    /// An older build of kontiki. Both builds run in turn, and their medians are printed.
     #[arg(long, conflicts_with = "kubeconfig")]
     old: Option<PathBuf>,
+    /// Number of runs of both builds.
+    #[arg(long, requires = "old", default_value = "5")]
+    runs: NonZeroUsize,
     #[arg(skip)]
     turn: turn::Turn,
 }

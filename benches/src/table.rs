@@ -23,6 +23,10 @@ pub struct Table {
 /// The results of a row as they are printed.
 #[derive(Debug, Clone, Default)]
 struct Shown {
+    /// The value before it was rounded.
+    exact: f64,
+    /// Number of writes to the store per operation, where it was counted.
+    writes: Option<f64>,
     value: String,
     rate: String,
     delay: String,
@@ -53,9 +57,14 @@ impl Table {
         Self { peer: Some(peer.measured), ..Self::silent() }
     }
 
-    /// The values of a silent table, by case and number of clients.
-    pub fn values(self) -> impl Iterator<Item = ((String, usize), f64)> {
-        self.measured.into_iter().filter_map(|(row, shown)| Some((row, shown.value.parse().ok()?)))
+    /// The values of a silent table and their numbers of writes, by case and number of clients.
+    pub fn values(self) -> impl Iterator<Item = ((String, usize), f64, Option<f64>)> {
+        self.measured.into_iter().map(|(row, shown)| (row, shown.exact, shown.writes))
+    }
+
+    /// Adds to a silent table the CPU time in ms and the number of writes that follow from one create.
+    pub fn with_writes(&mut self, name: &str, create: f64, writes: f64) {
+        self.row(name, 0, create, "ms", Shown { writes: Some(writes), ..Shown::default() });
     }
 
     /// Adds a single value.
@@ -123,7 +132,7 @@ impl Table {
     fn row(&mut self, case: &str, clients: usize, value: f64, unit: &str, shown: Shown) {
         let key = (case.to_owned(), clients);
         let Some(peer) = &self.peer else {
-            self.measured.insert(key, Shown { value: rounded(value), ..shown });
+            self.measured.insert(key, Shown { exact: value, value: rounded(value), ..shown });
             return;
         };
         let (recorded, aim) = reference::of(case, clients);
@@ -149,6 +158,12 @@ impl Table {
 fn better(upstream: &str, value: f64) -> String {
     let lower = upstream.split('-').next().and_then(|text| text.parse::<f64>().ok());
     lower.filter(|_| value > 0.0).map(|lower| format!("{:.1} x", lower / value)).unwrap_or_default()
+}
+
+/// The value in the middle. There must be at least one.
+pub fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
 }
 
 /// Rounds to three significant digits.

@@ -1,54 +1,106 @@
-//! Lets two builds take turns row by row. The speed of a shared machine changes by a fifth within a minute, so rows are
-//! comparable only if they are measured one right after the other.
+//! Lets two builds take turns. The speed of a shared machine changes by a fifth within seconds, so results are
+//! comparable only if both builds do the same step one right after the other.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::watch;
 
-/// The right of one build to load the machine. Clones belong to the same build.
+/// How far a build has come.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    case: usize,
+    step: usize,
+}
+
+/// The right of one build to load the machine: it belongs to the build that is behind. Clones belong to the same build.
+/// The default is the turn of a build that has the machine to itself.
 #[derive(Debug, Clone, Default)]
 pub struct Turn {
-    /// Granted in the order of the requests.
-    machine: Arc<tokio::sync::Mutex<()>>,
-    held: Arc<Mutex<Option<OwnedMutexGuard<()>>>>,
+    positions: Option<Arc<watch::Sender<[Position; 2]>>>,
+    build: usize,
 }
 
 impl Turn {
-    /// The turn of a further build on the same machine.
-    pub fn other(&self) -> Self {
-        Self { machine: self.machine.clone(), held: Arc::default() }
+    /// The turns of two builds. The first one does each step first.
+    pub fn pair() -> [Self; 2] {
+        let positions = Some(Arc::new(watch::Sender::default()));
+        [0, 1].map(|build| Self { positions: positions.clone(), build })
     }
 
-    /// Lets a waiting build go first, and returns when this one has the machine again.
+    /// Whether there is another build.
+    pub fn is_shared(&self) -> bool {
+        self.positions.is_some()
+    }
+
+    /// Returns when this build may begin its next case. The builds meet here, also if one of them has skipped steps.
+    pub async fn next_case(&self) {
+        self.advance(|position| Position { case: position.case + 1, step: 0 });
+        self.wait().await;
+    }
+
+    /// Returns when this build may do the next step of its case.
     pub async fn pass(&self) {
-        self.leave();
-        let guard = self.machine.clone().lock_owned().await;
-        *self.held.lock().expect("no panic while the lock is held") = Some(guard);
+        self.advance(|position| Position { step: position.step.saturating_add(1), ..position });
+        self.wait().await;
     }
 
-    /// Leaves the machine to the other build until the next [`Turn::pass`].
+    /// Leaves the machine to the other build for the rest of the case.
     pub fn leave(&self) {
-        self.held.lock().expect("no panic while the lock is held").take();
+        self.advance(|position| Position { step: usize::MAX, ..position });
+    }
+
+    /// Leaves the machine to the other build for all further cases.
+    pub fn end(&self) {
+        self.advance(|position| Position { case: usize::MAX, ..position });
+    }
+
+    fn advance(&self, next: impl FnOnce(Position) -> Position) {
+        if let Some(positions) = &self.positions {
+            positions.send_modify(|both| both[self.build] = next(both[self.build]));
+        }
+    }
+
+    async fn wait(&self) {
+        if let Some(positions) = &self.positions {
+            let is_behind = |[first, second]: &[Position; 2]| usize::from(second < first) == self.build;
+            positions.subscribe().wait_for(is_behind).await.map(drop).expect("this turn holds the sender");
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::RefCell;
+
     use super::*;
 
-    #[tokio::test]
-    async fn two_builds_alternate_until_one_has_left() {
-        let (first, order) = (Turn::default(), Mutex::new(String::new()));
-        let run = async |turn: &Turn, rows: &str| {
-            for row in rows.chars() {
-                turn.pass().await;
-                tokio::task::yield_now().await;
-                order.lock().expect("no panic").push(row);
+    /// The order of the steps of two builds. A word is a case, and a letter is a step.
+    async fn order(first: &str, second: &str) -> String {
+        let order = RefCell::new(String::new());
+        let run = async |turn: Turn, cases: &str| {
+            for case in cases.split(' ') {
+                turn.next_case().await;
+                for step in case.chars() {
+                    turn.pass().await;
+                    tokio::task::yield_now().await;
+                    order.borrow_mut().push(step);
+                }
             }
-            turn.leave();
+            turn.end();
         };
-        let second = first.other();
-        tokio::join!(run(&first, "ab"), run(&second, "ABCD"));
-        assert_eq!(*order.lock().expect("no panic"), "aAbBCD");
+        let [one, other] = Turn::pair();
+        tokio::join!(run(other, second), run(one, first));
+        order.into_inner()
+    }
+
+    #[tokio::test]
+    async fn two_builds_alternate_until_one_has_ended() {
+        assert_eq!(order("ab", "ABCD E").await, "aAbBCDE");
+    }
+
+    #[tokio::test]
+    async fn a_build_that_skips_steps_waits_at_the_next_case() {
+        assert_eq!(order("a  fg", "ABC DE FG").await, "aABCDEfFgG");
+        assert_eq!(order("abc de", "A DE").await, "aAbcdDeE");
     }
 }

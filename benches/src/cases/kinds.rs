@@ -1,21 +1,25 @@
 //! Measures one create and one read of an object of every kind. The objects are those of recorded requests, created
 //! under many names. The result includes the work of controllers, as upstream's result does.
 
+use ::tests::meter::Meter;
 use ::tests::recorded::{self, Collection, Created};
 use std::net::IpAddr;
 
 use http::Method;
 use serde_json::Value;
 
+use super::watch::revision;
 use super::{Subject, account};
 use crate::client::{Call, Connection};
-use crate::load::closed_loop;
+use crate::load::{Clients, closed_loop};
 use crate::objects;
 use crate::table::Table;
 
 const CLIENTS: usize = 16;
 /// Number of objects of a kind.
 const OPERATIONS: usize = 200;
+/// How often a comparison of builds creates and deletes that many objects.
+const ROUNDS: usize = 5;
 /// Number of recorded objects of a kind that are tried until one can be created. Some depend on objects that do not
 /// exist here.
 const TRIES_MAX: usize = 8;
@@ -48,7 +52,12 @@ pub(super) async fn kinds(subject: &Subject, table: &mut Table) -> anyhow::Resul
     for (collection, bodies) in recorded::created() {
         let Collection { group, version, plural } = &collection;
         let name = format!("{plural} {group}{}{version}", if group.is_empty() { "" } else { "/" });
+        subject.turn.next_case().await;
         match specimen(&mut connection, &collection, &bodies).await {
+            Ok(specimen) if subject.turn.is_shared() => match in_rounds(subject, &specimen).await {
+                Ok((create, writes)) => table.with_writes(&name, create, writes),
+                Err(error) => table.failed(&name, &error),
+            },
             Ok(specimen) => match measure(subject, &specimen).await {
                 Ok((create, read)) => table.kind(&name, create, read),
                 Err(error) => table.failed(&name, &error),
@@ -67,7 +76,6 @@ async fn measure(subject: &Subject, specimen: &Specimen) -> anyhow::Result<(f64,
     let count = subject.scaled(OPERATIONS);
     let cost = async |call: fn(&Specimen, usize) -> Call| {
         let calls = (0..count).map(|index| call(specimen, index)).collect();
-        subject.turn.pass().await;
         let outcome = closed_loop(&subject.target, &subject.pids, CLIENTS, calls).await?;
         anyhow::Ok(outcome.reading.cpu_ms / f64::from(u32::try_from(count)?))
     };
@@ -79,6 +87,33 @@ async fn measure(subject: &Subject, specimen: &Specimen) -> anyhow::Result<(f64,
     let read = cost(Specimen::get).await?;
     cost(Specimen::delete).await?;
     Ok((create, Some(read)))
+}
+
+/// For a comparison of builds: the CPU time in ms of a create with the work that follows it, and the number of writes
+/// that it causes. A build with a further controller makes more of them.
+async fn in_rounds(subject: &Subject, specimen: &Specimen) -> anyhow::Result<(f64, f64)> {
+    let count = subject.scaled(OPERATIONS);
+    let mut connection = subject.target.connect().await?;
+    let mut revision =
+        async || anyhow::Ok(revision(&mut connection, "/api/v1/namespaces").await?.parse::<f64>()?);
+    let mut clients = Clients::connect(&subject.target, CLIENTS).await?;
+    let (mut cpu_ms, mut writes) = (0.0, 0.0);
+    for round in 0..ROUNDS {
+        let indexes = round * OPERATIONS..round * OPERATIONS + count;
+        let calls = indexes.clone().map(|index| specimen.create(index)).collect();
+        subject.hand_over().await?;
+        let (before, meter) = (revision().await?, Meter::start(&subject.pids)?);
+        clients.send(calls).await?;
+        subject.hand_over().await?;
+        cpu_ms += meter.read()?.cpu_ms;
+        writes += revision().await? - before;
+        if specimen.is_kept {
+            clients.send(indexes.map(|index| specimen.delete(index)).collect()).await?;
+        }
+    }
+    subject.hand_over().await?;
+    let operations = f64::from(u32::try_from(ROUNDS * count)?);
+    Ok((cpu_ms / operations, writes / operations))
 }
 
 /// Finds the first recorded object that can be created under another name, in a separate namespace for each kind:
@@ -106,7 +141,7 @@ async fn specimen(
 /// Creates two objects, because some recorded objects use a value that only one object can have. They are deleted
 /// afterwards. Their names are not used again, because the deletion of some kinds takes a while.
 async fn try_out(connection: &mut Connection, specimen: &mut Specimen) -> anyhow::Result<()> {
-    const TRIED: [usize; 2] = [OPERATIONS, OPERATIONS + 1];
+    const TRIED: [usize; 2] = [ROUNDS * OPERATIONS, ROUNDS * OPERATIONS + 1];
     let mut tried = Ok(());
     for index in TRIED {
         tried = tried.and(connection.send(&specimen.create(index)).await.map(drop));

@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 
 use super::Subject;
 use crate::client::{Call, Connection};
-use crate::load::{Outcome, closed_loop};
+use crate::load::Outcome;
 use crate::objects::{NAMESPACE, collection};
 use crate::table::Table;
 use ::tests::meter::Meter;
@@ -33,13 +33,11 @@ pub(super) async fn pods(subject: &Subject, table: &mut Table) -> anyhow::Result
         if call.accept != plain.accept {
             // The first list in a form that is not the stored one: the server converts the objects and may cache the
             // result.
-            let outcome = closed_loop(&subject.target, &subject.pids, 1, vec![call.clone()]).await?;
+            let outcome = subject.load(1, vec![call.clone()]).await?;
             table.load(&format!("{case}_first"), 1, &outcome, 1);
-            subject.turn.pass().await;
         }
-        let outcome = closed_loop(&subject.target, &subject.pids, 1, vec![call; count]).await?;
+        let outcome = subject.load(1, vec![call; count]).await?;
         row(table, case, &outcome, count);
-        subject.turn.pass().await;
     }
     let outcome = in_pages(subject, &plain.path, count).await?;
     row(table, "list_pods_pages_of_500", &outcome, count);
@@ -60,8 +58,9 @@ async fn in_pages(subject: &Subject, path: &str, count: usize) -> anyhow::Result
         let sent = Instant::now();
         bytes += all_pages(&mut connection, path).await?;
         delays.push(sent.elapsed());
+        subject.hand_over().await?;
     }
-    let reading = meter.read()?;
+    let reading = subject.last_reading(&meter).await?;
     delays.sort_unstable();
     Ok(Outcome { reading, delays, bytes })
 }

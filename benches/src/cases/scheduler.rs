@@ -41,7 +41,6 @@ pub(super) async fn run(options: &Options, upstream: Option<&Path>, table: &mut 
             };
             let subject = Subject {
                 turn: options.turn.clone(),
-                includes_later_work: false,
                 target: Target::new(&kubeconfig::read(path)?)?,
                 pids,
                 quick: options.quick,

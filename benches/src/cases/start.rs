@@ -9,7 +9,7 @@ use anyhow::ensure;
 use super::idle;
 use crate::client::{Call, Target};
 use crate::process::Kontiki;
-use crate::table::Table;
+use crate::table::{Table, median};
 use crate::{Options, kubeconfig};
 
 /// Number of starts. The median is reported.
@@ -21,25 +21,29 @@ pub(super) const CLUSTER: &str = "kontiki-bench";
 pub(super) async fn dev_ready(options: &Options, table: &mut Table) -> anyhow::Result<()> {
     let mut seconds = Vec::new();
     for _ in 0..if options.quick { 1 } else { RUNS } {
+        options.turn.pass().await;
         let kontiki = Kontiki::dev(&options.kontiki)?;
         let mut connection = Target::new(&kubeconfig::read(&kontiki.kubeconfig)?)?.connect().await?;
         let answer = connection.send(&Call::get("/readyz")).await?;
         ensure!(answer.head == b"ok", "/readyz answers {}", String::from_utf8_lossy(&answer.head));
         seconds.push(kontiki.began.elapsed().as_secs_f64());
     }
-    seconds.sort_by(f64::total_cmp);
-    table.value("dev_ready", seconds[seconds.len() / 2], "s");
+    table.value("dev_ready", median(seconds), "s");
     Ok(())
 }
 
 /// `kontiki local create`: from the start until it reports that the node is Ready.
-pub(super) fn node_ready(options: &Options, table: &mut Table) -> anyhow::Result<()> {
+pub(super) async fn node_ready(options: &Options, table: &mut Table) -> anyhow::Result<()> {
     if let Some(why) = unfit() {
         table.skipped("node_ready", why);
         return Ok(());
     }
-    let (_cluster, seconds) = Cluster::create(&options.kontiki, &[])?;
-    table.value("node_ready", seconds, "s");
+    let mut seconds = Vec::new();
+    for _ in 0..if options.quick { 1 } else { RUNS } {
+        options.turn.pass().await;
+        seconds.push(Cluster::create(&options.kontiki, &[])?.1);
+    }
+    table.value("node_ready", median(seconds), "s");
     Ok(())
 }
 

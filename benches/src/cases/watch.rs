@@ -11,6 +11,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 
 use super::Subject;
+use super::slices::SLICES;
 use crate::client::{Call, Connection};
 use crate::load::Outcome;
 use crate::objects::{self, WATCHED_NAMESPACE, collection};
@@ -40,7 +41,7 @@ pub(super) async fn fan_out(subject: &Subject, table: &mut Table) -> anyhow::Res
     let watchers = streams.len();
     let meter = Meter::start(&subject.pids)?;
     let tasks: Vec<_> = streams.into_iter().map(|stream| tokio::spawn(arrivals(stream, writes))).collect();
-    let sent = write(&mut writer, &maps, writes).await?;
+    let sent = write(subject, &mut writer, &maps, writes).await?;
     let mut delays = Vec::with_capacity(watchers * writes);
     for task in tasks {
         let arrived = tokio::time::timeout(DRAIN_MAX, task).await???;
@@ -72,7 +73,12 @@ async fn stream(connection: &mut Connection, path: &str) -> anyhow::Result<Incom
     Ok(response.into_body())
 }
 
-async fn write(writer: &mut Connection, maps: &str, writes: usize) -> anyhow::Result<Vec<Instant>> {
+async fn write(
+    subject: &Subject,
+    writer: &mut Connection,
+    maps: &str,
+    writes: usize,
+) -> anyhow::Result<Vec<Instant>> {
     let calls: Vec<Call> = (0..writes)
         .map(|index| {
             let name = format!("w-{}", index % OBJECTS);
@@ -81,9 +87,12 @@ async fn write(writer: &mut Connection, maps: &str, writes: usize) -> anyhow::Re
         })
         .collect();
     let mut sent = Vec::with_capacity(writes);
-    for call in &calls {
-        sent.push(Instant::now());
-        writer.send(call).await?;
+    for slice in calls.chunks(writes.div_ceil(SLICES)) {
+        for call in slice {
+            sent.push(Instant::now());
+            writer.send(call).await?;
+        }
+        subject.hand_over().await?;
     }
     Ok(sent)
 }
@@ -102,7 +111,7 @@ async fn arrivals(mut stream: Incoming, count: usize) -> anyhow::Result<Vec<Inst
 }
 
 /// The current revision of a collection.
-async fn revision(connection: &mut Connection, path: &str) -> anyhow::Result<String> {
+pub(super) async fn revision(connection: &mut Connection, path: &str) -> anyhow::Result<String> {
     let answer = connection.send(&Call::get(format!("{path}?limit=1"))).await?;
     let head = String::from_utf8_lossy(&answer.head).into_owned();
     let found = head.split_once("\"resourceVersion\":\"").and_then(|(_, rest)| rest.split('"').next());

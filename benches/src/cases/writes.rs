@@ -4,7 +4,6 @@ use http::Method;
 
 use super::Subject;
 use crate::client::Call;
-use crate::load::closed_loop;
 use crate::objects::{self, NAMESPACE, collection};
 use crate::table::Table;
 
@@ -67,18 +66,8 @@ pub(super) async fn row(
     clients: usize,
     calls: Vec<Call>,
 ) -> anyhow::Result<()> {
-    let (operations, writes) = (calls.len(), calls.iter().any(|call| call.method != Method::GET));
-    let mut outcome = closed_loop(&subject.target, &subject.pids, clients, calls).await?;
-    if subject.includes_later_work {
-        // Otherwise a build whose controllers fall behind would seem cheaper.
-        let meter = tests::meter::Meter::start(&subject.pids)?;
-        subject.settle().await?;
-        subject.settle().await?;
-        let settled = meter.read()?;
-        subject.turn.pass().await;
-        // Some work follows writes even later, such as a snapshot.
-        outcome.reading.cpu_ms += if writes { meter.read()? } else { settled }.cpu_ms;
-    }
+    let operations = calls.len();
+    let outcome = subject.load(clients, calls).await?;
     table.load(case, clients, &outcome, operations);
     Ok(())
 }
