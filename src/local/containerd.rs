@@ -98,7 +98,7 @@ fn ensure(host: &Host) -> Result<(), Failure> {
                 ))
                 .fix(format!("see {}", dir.join("log/containerd.log").display())));
         }
-        std::thread::sleep(Duration::from_millis(20));
+        std::thread::sleep(Duration::from_millis(5));
     }
     Ok(())
 }

@@ -111,8 +111,11 @@ impl HostProcess {
         let port = settings.selected_port.unwrap_or(settings.api_port);
         let machine = names::Machine::current()?;
         enter(host)?;
-        containerd::keep_running(host)?;
-        done("runtime", "containerd is running");
+        // The API does not need containerd, and the node agent waits for it.
+        let runtime = std::thread::spawn({
+            let host = host.clone();
+            move || containerd::keep_running(&host).inspect(|()| done("runtime", "containerd is running"))
+        });
         let address = host.address_in(settings.ip_family.families()[0]);
         let inside = listen(address, API_PORT).step("cannot listen on the API port inside the host")?;
         let is_first = host.name == cluster.server().name;
@@ -144,7 +147,9 @@ impl HostProcess {
             peers: Some(peers(cluster, host, address)?),
         };
         compose::run(async {
-            let server = compose::Server::start(config).await?;
+            let server = compose::Server::start(config).await;
+            tokio::task::block_in_place(|| runtime.join()).expect("the thread does not panic")?;
+            let server = server?;
             if !settings.offline {
                 machine.serve(host.address(), server.stopping())?;
             }

@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 use super::layout::{Cluster, Host};
 use super::root;
 use super::settings::{Mount, Settings};
-use super::shell::{run, run_parts};
+use super::shell::{ip_batch, run, run_parts};
 use crate::config::cluster::SERVICES;
 use crate::failure::{Failure, Step};
 
@@ -30,12 +30,8 @@ pub fn ensure_switch(cluster: &Cluster) -> Result<(), Failure> {
         return Ok(());
     }
     run(&format!("ip netns add {switch}"))?;
-    run(&format!("ip -n {switch} link add br0 type bridge"))?;
-    run(&format!("ip -n {switch} addr add {SWITCH_GATEWAY}/24 dev br0"))?;
-    for device in ["lo", "br0"] {
-        run(&format!("ip -n {switch} link set {device} up"))?;
-    }
-    Ok(())
+    let address = format!("addr add {SWITCH_GATEWAY}/24 dev br0");
+    ip_batch(&switch, &["link add br0 type bridge", &address, "link set lo up", "link set br0 up"])
 }
 
 /// Creates the directory for the files that keep mount namespaces alive.
@@ -58,14 +54,22 @@ pub fn ensure_pins(cluster: &Cluster) -> Result<(), Failure> {
 /// # Errors
 /// `ip`, `unshare` or `mount` failed.
 pub fn ensure_host(host: &Host, settings: &Settings) -> Result<(), Failure> {
+    std::thread::scope(|scope| {
+        // Both consist of short programs that wait for each other, so they are faster side by side.
+        let network = scope.spawn(|| ensure_network(host, settings));
+        if !has_mounts(host)? {
+            create_mounts(host, &settings.mounts)?;
+        }
+        network.join().expect("the thread does not panic")
+    })
+}
+
+fn ensure_network(host: &Host, settings: &Settings) -> Result<(), Failure> {
     if !host.namespace_file().exists() {
         create_network(host)?;
     }
     if settings.ip_family.families().contains(&Family::V6) {
         add_ipv6(host)?;
-    }
-    if !has_mounts(host)? {
-        create_mounts(host, &settings.mounts)?;
     }
     Ok(())
 }
@@ -81,12 +85,11 @@ pub fn has_mounts(host: &Host) -> Result<bool, Failure> {
 fn create_network(host: &Host) -> Result<(), Failure> {
     let (switch, net, port) = (host.cluster().switch(), host.namespace(), host.port());
     run(&format!("ip netns add {net}"))?;
-    run(&format!("ip -n {switch} link add {port} type veth peer name eth0 netns {net}"))?;
-    run(&format!("ip -n {switch} link set {port} master br0 up"))?;
-    run(&format!("ip -n {net} link set lo up"))?;
-    run(&format!("ip -n {net} addr add {}/24 dev eth0", host.address()))?;
-    run(&format!("ip -n {net} link set eth0 up"))?;
-    run(&format!("ip -n {net} route add {} dev eth0", SERVICES[0]))?;
+    let pair = format!("link add {port} type veth peer name eth0 netns {net}");
+    ip_batch(&switch, &[&pair, &format!("link set {port} master br0 up")])?;
+    let address = format!("addr add {}/24 dev eth0", host.address());
+    let route = format!("route add {} dev eth0", SERVICES[0]);
+    ip_batch(&net, &["link set lo up", &address, "link set eth0 up", &route])?;
     let namespace = format!("--net={}", host.namespace_file().display());
     // An ICMP redirect to a neighbour would use up the rate limit that the rejection by a Service without endpoints
     // needs.

@@ -7,11 +7,10 @@
 set -eu
 cluster=$1 host=$2
 shift 2
-mkdir -p "$host/root" "$host/kubelet" "$host/log/pods" "$host/netns" "$host/run"
+mkdir -p "$host/root" "$host/kubelet" "$host/log/pods" "$host/netns" "$host/run" "$host/root/merged"
 # The options of overlays contain only relative paths, because the directories may have any name.
 cd "$host/root"
 new=$host/root/merged
-mkdir -p merged
 
 # overlay NAME LOWER TARGET: changes below TARGET are kept in the directory NAME.
 overlay() {
@@ -23,7 +22,7 @@ overlay() {
 # share SOURCE TARGET: the mount point is created in the overlay.
 share() {
     if [ -d "$1" ]; then
-        mkdir -p "$new$2"
+        [ -d "$new$2" ] || mkdir -p "$new$2"
     else
         mkdir -p "$new${2%/*}"
         [ -e "$new$2" ] || : >"$new$2"
@@ -53,11 +52,12 @@ while [ $# -gt 0 ]; do
     fi
 done
 share "$cluster" "$cluster"
+# In one process, because starting one takes longer than its work.
+mkdir -p "$new/var/lib/kubelet" "$new/var/log/pods" "$new/run/netns" "$new/run/containerd" "$new/.machine"
 share "$host/kubelet" /var/lib/kubelet
 share "$host/log/pods" /var/log/pods
 share "$host/netns" /run/netns
 share "$host/run" /run/containerd
-mkdir -p "$new/.machine"
 cd "$new"
 pivot_root . .machine
 cd /

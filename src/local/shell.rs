@@ -1,8 +1,9 @@
 //! Runs the operating system's tools (`ip`, `mount`, `unshare`) and reports their errors.
 
+use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use crate::failure::{Code, Failure};
+use crate::failure::{Code, Failure, Step};
 
 /// Runs a command line, which is split at spaces, and returns its output.
 ///
@@ -46,6 +47,19 @@ pub fn run_with(what: &str, parts: &[&str], input: Stdio) -> Result<String, Fail
         return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Runs a few commands of `ip` in a network namespace. They share one process, whose start takes longer than a command.
+///
+/// # Errors
+/// As [`run`]. The commands after the first one that fails do not run.
+pub fn ip_batch(namespace: &str, commands: &[&str]) -> Result<(), Failure> {
+    let (input, mut writer) = std::io::pipe().step("cannot create a pipe")?;
+    // A pipe holds at least one page, so this does not wait for the reader.
+    writeln!(writer, "{}", commands.join("\n")).step("cannot write to a pipe")?;
+    drop(writer);
+    let what = format!("`ip -n {namespace}` failed in one of these commands: {}", commands.join("; "));
+    run_with(&what, &["ip", "-n", namespace, "-batch", "-"], input.into()).map(drop)
 }
 
 /// The search path, extended by the directories that contain administrative tools.
