@@ -92,7 +92,7 @@ async fn loads(subject: &Subject, options: &Options, table: &mut Table) -> anyho
     .await;
     let deployments = async |table: &mut Table| deployments::deployments(subject, table).await;
     case(table, options, &LOADS[14..18], deployments).await;
-    case(table, options, &LOADS[18..19], async |table| kinds::kinds(subject, table).await).await;
+    case(table, options, &LOADS[18..19], async |table| kinds::kinds(subject, options, table).await).await;
     case(table, options, &LOADS[19..22], async |table| custom::objects(subject, table).await).await;
     case(table, options, &LOADS[22..], async |table| custom::definitions(subject, table).await).await;
     Ok(())

@@ -24,6 +24,7 @@ use clap::Parser;
 #[command(about = "Measures the cost of operations and compares it with upstream")]
 pub(crate) struct Options {
     /// Run only the cases whose name contains one of these words, and the earlier cases whose objects they use.
+    /// `kinds:pods` selects one resource of the case `kinds`.
     #[arg(value_delimiter = ',')]
     filter: Vec<String>,
     /// Run a tenth of the load with short waits, to see that every case works. The results are not comparable.
@@ -59,7 +60,17 @@ impl Options {
     }
 
     fn wants(&self, case: &str) -> bool {
-        self.filter.is_empty() || self.filter.iter().any(|part| case.contains(part.as_str()))
+        self.filter.is_empty()
+            || self
+                .filter
+                .iter()
+                .any(|part| case.contains(part.split_once(':').map_or(&**part, |(case, _)| case)))
+    }
+
+    /// Whether the case `kinds` measures a resource.
+    fn wants_kind(&self, plural: &str) -> bool {
+        let mut named = self.filter.iter().filter_map(|part| part.strip_prefix("kinds:")).peekable();
+        named.peek().is_none() || named.any(|name| name == plural)
     }
 }
 

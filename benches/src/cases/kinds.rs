@@ -12,8 +12,8 @@ use super::watch::revision;
 use super::{Subject, account};
 use crate::client::{Call, Connection};
 use crate::load::{Clients, closed_loop};
-use crate::objects;
 use crate::table::Table;
+use crate::{Options, objects};
 
 const CLIENTS: usize = 16;
 /// Number of objects of a kind.
@@ -47,10 +47,13 @@ enum Names {
 }
 
 /// Creates and reads objects of every kind that was recorded, and deletes them again.
-pub(super) async fn kinds(subject: &Subject, table: &mut Table) -> anyhow::Result<()> {
+pub(super) async fn kinds(subject: &Subject, options: &Options, table: &mut Table) -> anyhow::Result<()> {
     let mut connection = subject.target.connect().await?;
     for (collection, bodies) in recorded::created() {
         let Collection { group, version, plural } = &collection;
+        if !options.wants_kind(plural) {
+            continue;
+        }
         let name = format!("{plural} {group}{}{version}", if group.is_empty() { "" } else { "/" });
         subject.turn.next_case().await;
         match specimen(&mut connection, &collection, &bodies).await {
