@@ -24,10 +24,14 @@ pub trait TestedPlane: Plane {
     fn draining(&self) -> usize;
     /// Whether `maintain` has to run after a change of the node's addresses.
     const NEEDS_MAINTENANCE: bool;
+    /// Whether a client can use one source port for a Service and for a direct connection to its backend. The kernel's IPVS
+    /// cannot tell their replies apart (docs/decisions/0005-ipvs.md).
+    const SHARES_PORTS: bool;
 }
 
 impl TestedPlane for NftablesPlane {
     const NEEDS_MAINTENANCE: bool = false;
+    const SHARES_PORTS: bool = true;
 
     fn affinity_after_close(&self) -> Duration {
         Duration::ZERO
@@ -40,6 +44,7 @@ impl TestedPlane for NftablesPlane {
 
 impl TestedPlane for IpvsPlane {
     const NEEDS_MAINTENANCE: bool = true;
+    const SHARES_PORTS: bool = false;
 
     /// IPVS keeps the entry of a closed connection for two minutes. The entry holds the client's affinity, which is
     /// then checked once per minute.

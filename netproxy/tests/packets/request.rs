@@ -3,7 +3,13 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
+use std::ops::Range;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage, sockopt};
 
 use crate::net::Net;
 
@@ -15,6 +21,9 @@ const SILENCE_MIN: Duration = Duration::from_millis(400);
 const ATTEMPTS_MAX: usize = 40;
 /// Further attempts after all expected backends have replied, which would find an unexpected one.
 const EXTRA_ATTEMPTS: usize = 6;
+
+/// Source ports. They are below the node port and the ports that the kernel selects.
+const PORTS: Range<u16> = 10_000..30_000;
 
 /// The kind of request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,9 +104,26 @@ impl Connection {
     }
 
     fn with_timeout(to: SocketAddr, timeout: Duration) -> io::Result<Self> {
-        let stream = TcpStream::connect_timeout(&to, timeout)?;
+        Self::between(next_port(), to, timeout)
+    }
+
+    /// Opens a connection from the port of an earlier one.
+    ///
+    /// # Errors
+    /// As [`Connection::open`].
+    pub fn open_from(port: u16, to: SocketAddr) -> io::Result<Self> {
+        Self::between(port, to, REPLY_MAX)
+    }
+
+    fn between(port: u16, to: SocketAddr, timeout: Duration) -> io::Result<Self> {
+        let stream = TcpStream::from(bound(SockType::Stream, port, to)?);
         stream.set_read_timeout(Some(timeout))?;
-        Ok(Self(stream))
+        // It limits the time to connect too.
+        stream.set_write_timeout(Some(timeout))?;
+        match socket::connect(stream.as_raw_fd(), &SockaddrStorage::from(to)) {
+            Err(Errno::EINPROGRESS) => Err(io::ErrorKind::TimedOut.into()),
+            connected => Ok(connected.map(|()| Self(stream))?),
+        }
     }
 
     /// Sends one request and returns the reply.
@@ -125,9 +151,7 @@ impl Datagrams {
     }
 
     fn with_timeout(to: SocketAddr, timeout: Duration) -> io::Result<Self> {
-        let any: IpAddr =
-            if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        let socket = UdpSocket::bind((any, 0))?;
+        let socket = UdpSocket::from(bound(SockType::Datagram, next_port(), to)?);
         socket.connect(to)?;
         socket.set_read_timeout(Some(timeout))?;
         Ok(Self(socket))
@@ -147,6 +171,27 @@ impl Datagrams {
         let length = self.0.recv(&mut bytes)?;
         seen(&bytes[..length])
     }
+}
+
+/// A source port that no recent request has used.
+///
+/// The kernel may select a port again for another destination. IPVS remembers a closed connection for two minutes, and would
+/// take the replies of a direct connection to its backend for replies of the Service.
+pub fn next_port() -> u16 {
+    static USED: AtomicUsize = AtomicUsize::new(0);
+    PORTS.clone().nth(USED.fetch_add(1, Ordering::Relaxed) % PORTS.len()).expect("a port of the range")
+}
+
+/// A socket with this port, in the address family of `to`.
+fn bound(kind: SockType, port: u16, to: SocketAddr) -> io::Result<OwnedFd> {
+    let (family, any) = match to {
+        SocketAddr::V4(_) => (AddressFamily::Inet, IpAddr::from(Ipv4Addr::UNSPECIFIED)),
+        SocketAddr::V6(_) => (AddressFamily::Inet6, Ipv6Addr::UNSPECIFIED.into()),
+    };
+    let bound = socket::socket(family, kind, SockFlag::SOCK_CLOEXEC, None)?;
+    socket::setsockopt(&bound, sockopt::ReuseAddr, &true)?;
+    socket::bind(bound.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(any, port)))?;
+    Ok(bound)
 }
 
 /// Returns an error in the notation of the table of cases.

@@ -4,7 +4,7 @@ use netproxy::model::Family;
 
 use crate::net::{FAMILIES, Net};
 use crate::planes::{Proxied, TestedPlane};
-use crate::request::{Connection, Datagrams, Flow, once, outcome, request};
+use crate::request::{Connection, Datagrams, Flow, next_port, once, outcome, request};
 use crate::service::{AFFINITY, NODE_PORT};
 
 /// Attempts until a datagram reaches the new backend. The first one may still belong to the old flow and be lost.
@@ -24,6 +24,7 @@ pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<Strin
             ("datagrams reach new backends", datagrams_reach_new_backends(net, proxied, family)),
             ("datagrams keep a backend", datagrams_keep_a_remaining_backend(net, proxied, family)),
             ("two Services want one address", one_service_gets_an_address(net, proxied, family)),
+            ("a port is used again", a_port_reaches_a_service_and_then_its_backend(net, proxied, family)),
             ("affinity ends", affinity_ends(net, proxied, family)),
             ("a restart interrupts nothing", a_restart_interrupts_nothing(net, proxied, family)),
         ];
@@ -63,6 +64,24 @@ fn a_removed_backend_keeps_connections<P: TestedPlane>(
     }
     drop(connection);
     proxied.wait_until_drained()
+}
+
+/// The replies of a direct connection are not taken for those of an earlier connection from the same port to the Service.
+fn a_port_reaches_a_service_and_then_its_backend<P: TestedPlane>(
+    net: &Net,
+    proxied: &mut Proxied<'_, P>,
+    family: Family,
+) -> Result<(), String> {
+    if !P::SHARES_PORTS {
+        return Ok(());
+    }
+    proxied.set("a");
+    let port = next_port();
+    for to in ["cluster", "a"] {
+        let reply = net.inside("b", || Connection::open_from(port, net.destination(to, family))?.exchange());
+        expect(&reply.map_err(|error| format!("to {to}: {}", outcome(&error)))?.letter, "a")?;
+    }
+    Ok(())
 }
 
 /// UDP flows go to another backend when theirs is removed, and to the first backend when a Service gets one.
