@@ -136,6 +136,19 @@ impl Network {
         self.wires().nodes.remove(&member);
     }
 
+    /// Makes all members unreachable at the end of a run. The network and the stores own each other, so neither would be
+    /// freed otherwise.
+    pub fn dismantle(&self) {
+        let nodes = std::mem::take(&mut self.wires().nodes);
+        drop(nodes);
+    }
+
+    /// The number of clones.
+    #[cfg(test)]
+    pub fn owners(&self) -> usize {
+        Arc::strong_count(&self.wires)
+    }
+
     /// Installs faults until [`Network::mend`] is called with the returned number.
     pub fn spoil(&self, conditions: Vec<Condition>) -> u64 {
         let mut wires = self.wires();

@@ -176,6 +176,7 @@ async fn play(seed: Stream, plan: Arc<Plan>, bug: Option<Bug>) -> (Vec<Timed>, T
         nemesis::record_states(&cluster, &recorder);
     }
     recorder.record(Event::Over);
+    cluster.network().dismantle();
     recorder.take()
 }
 
@@ -285,4 +286,26 @@ fn watch_panics() {
             before(info);
         }));
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise the memory of the simulator grows with the number of seeds.
+    #[test]
+    fn a_dismantled_network_leaves_no_store() {
+        for seed in 1..=4 {
+            let (network, panics) = simulate(seed, async {
+                let (stream, recorder) = (Stream::new(seed), Recorder::begin());
+                let cluster = Cluster::new(&recorder, &Arc::new(Plan::of(&stream)), &stream, None);
+                cluster.start();
+                tokio::time::sleep(Duration::from_secs(5)).await;
+                assert!(cluster.leader().is_some(), "seed {seed}");
+                cluster.network().dismantle();
+                cluster.network().clone()
+            });
+            assert_eq!((network.owners(), panics), (1, Vec::new()), "seed {seed}");
+        }
+    }
 }

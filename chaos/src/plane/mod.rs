@@ -67,8 +67,7 @@ async fn simulate(seed: u64, bug: Option<Bug>) -> Result<Vec<Entry>> {
     };
     play(client, nodes, &workloads[..WORKLOADS], Box::pin(storm)).await?;
     nemesis::record_states(&cluster, &recorder);
-    // The network and the stores own each other.
-    cluster.computers().iter().for_each(|computer| cluster.network().leave(computer.member()));
+    cluster.network().dismantle();
     Ok(merged(&history, &recorder))
 }
 
