@@ -4,6 +4,11 @@
 //! cannot use the same remainder: the second one is tried again. The quota
 //! controller subtracts released usage.
 
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
 use super::{Operation, Review};
 use crate::status::{ApiError, ApiResult};
 use crate::storage::codec::Codec;
@@ -40,7 +45,8 @@ pub(super) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
     if !write.counts() {
         return Ok(());
     }
-    let quotas = review.objects().in_namespace("", QUOTAS, &namespace);
+    let quotas =
+        review.objects().core_where(QUOTAS, &namespace, |json| may_limit(json, write.group, write.plural));
     let name = tree::str_at(object, "metadata.name");
     let changes = quota::check(&quotas, &write)
         .map_err(|text| ApiError::forbidden(&review.kind.group_resource, name, text))?;
@@ -48,6 +54,25 @@ pub(super) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
         charge(review, &quotas[index], charged)?;
     }
     Ok(())
+}
+
+/// The part of a quota that says which resources it limits.
+#[derive(Deserialize)]
+struct Limiting<'a> {
+    #[serde(borrow)]
+    status: Limits<'a>,
+}
+
+#[derive(Deserialize)]
+struct Limits<'a> {
+    #[serde(borrow, default)]
+    hard: BTreeMap<&'a str, IgnoredAny>,
+}
+
+/// Whether a stored quota may limit a resource. Most writes concern no quota, and this costs a fraction of decoding one.
+fn may_limit(json: &[u8], group: &str, plural: &str) -> bool {
+    let quota = serde_json::from_slice::<Limiting<'_>>(json).ok();
+    quota.is_none_or(|quota| quota.status.hard.keys().any(|name| quota::tracks(group, plural, name)))
 }
 
 fn charge(review: &mut Review<'_>, quota: &Tree, mut charged: Tree) -> ApiResult<()> {
@@ -62,4 +87,20 @@ fn charge(review: &mut Review<'_>, quota: &Tree, mut charged: Tree) -> ApiResult
     review.require(Precondition::AtRevision(key, revision));
     review.also(operation);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_is_skipped_only_if_it_certainly_limits_other_resources() {
+        let quota =
+            br#"{"spec":{"hard":{"secrets":"1"}},"status":{"hard":{"count/jobs.batch":"1","cpu":"2"}}}"#;
+        assert!(may_limit(quota, "", "pods") && may_limit(quota, "batch", "jobs"));
+        assert!(!may_limit(quota, "", "secrets") && !may_limit(br#"{"status":{}}"#, "", "pods"));
+        for unusual in [r#"{"status":{"hard":{"\u0070ods":"1"}}}"#, r#"{"status":null}"#, "{"] {
+            assert!(may_limit(unusual.as_bytes(), "", "pods"), "{unusual}");
+        }
+    }
 }

@@ -41,6 +41,20 @@ impl Objects<'_> {
         entries.filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok()).collect()
     }
 
+    /// The objects of the core group in a namespace whose stored JSON is `wanted`, sorted by name. The others are not decoded.
+    pub(crate) fn core_where(
+        &self,
+        plural: &str,
+        namespace: &str,
+        wanted: impl Fn(&[u8]) -> bool,
+    ) -> Vec<Tree> {
+        let Some(kind) = self.catalog.find("", "v1", plural) else { return Vec::new() };
+        let entries = self.view.list(&kind.stored_as, Some(namespace), None);
+        let entries =
+            entries.filter(|entry| self.codec.plain(&entry.object).ok().is_none_or(|json| wanted(&json)));
+        entries.filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok()).collect()
+    }
+
     /// The objects of a resource with an indexed attribute value.
     pub(crate) fn by_attribute(&self, group: &str, plural: &str, name: &str, value: &str) -> Vec<Tree> {
         let Some(kind) = self.catalog.find(group, "v1", plural) else { return Vec::new() };
