@@ -7,8 +7,12 @@
 //!
 //! Packets between pods keep their addresses. Those that leave the cluster get the address of the node.
 //!
+//! A node writes its own Node object, so no value in one may stop the routes to the others: values are checked, [`claims`]
+//! decides between nodes, and a route that the kernel rejects is tried again while everything else is applied.
+//!
 //! The loop remembers what the kernel has for each node, so that an event costs as much as the change that it contains.
 
+mod claims;
 mod link;
 mod masquerade;
 mod overlay;
@@ -46,6 +50,7 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 const CHECK: Duration = Duration::from_secs(10);
 
 /// The configuration of the routes.
+#[derive(Clone)]
 pub struct Options {
     /// The node on this host. A host without pods has none.
     pub node: Option<OwnNode>,
@@ -60,6 +65,7 @@ pub struct Options {
 }
 
 /// The Node object of this host.
+#[derive(Clone)]
 pub struct OwnNode {
     /// Its name.
     pub name: String,
@@ -73,7 +79,8 @@ pub fn run(client: kube::Client, options: Options, stop: CancellationToken) -> B
         let source = Source::all(&Resource::of::<Node>());
         let client = runtime::Client::new(client);
         let nodes = Watch::<Node>::new(client.clone(), source);
-        let source = Source::all(&Resource::of::<Endpoints>()).fields("metadata.name=kubernetes");
+        let source = Source::all(&Resource::of::<Endpoints>())
+            .fields("metadata.namespace=default,metadata.name=kubernetes");
         let servers = Watch::<Endpoints>::new(client, source);
         let routes = match Routes::new(options) {
             Ok(routes) => routes,
@@ -113,7 +120,12 @@ pub struct Routes {
     underlay: Underlay,
     /// The addresses of all pods.
     ranges: Vec<Range>,
+    /// What each Node object asks for.
     nodes: BTreeMap<String, Reach>,
+    /// The nodes that get no routes, each with the node that has its range or its key.
+    losers: BTreeMap<String, String>,
+    /// The nodes that the last list lacks because they cannot be decoded. They keep their routes.
+    unreadable: BTreeSet<String>,
     encrypts: bool,
     always_tunnels: bool,
     /// The servers in other networks. Without a node, they send packets to the VXLAN device.
@@ -123,6 +135,8 @@ pub struct Routes {
     wireguard: Option<WireGuard>,
     /// Whether the kernel has the routes of `nodes`.
     is_applied: bool,
+    /// Whether the kernel has rejected some of them.
+    is_partial: bool,
     /// Whether the Node object says what other hosts need to know.
     is_published: bool,
 }
@@ -137,6 +151,8 @@ impl Routes {
             underlay: read_underlay(options.address, options.always_tunnels)?,
             ranges: options.pod_cidrs.iter().filter_map(|range| Range::parse(range)).collect(),
             nodes: BTreeMap::new(),
+            losers: BTreeMap::new(),
+            unreadable: BTreeSet::new(),
             // Servers without a node have no key.
             encrypts: options.encrypts && options.node.is_some(),
             always_tunnels: options.always_tunnels,
@@ -144,6 +160,7 @@ impl Routes {
             devices: Devices::default(),
             wireguard: None,
             is_applied: false,
+            is_partial: false,
             is_published: false,
             own: options.node,
         })
@@ -156,7 +173,12 @@ impl Routes {
             Presence::of(MASQUERADE_TABLE, self.ranges.first().map_or(Family::V4, |range| range.family()));
         loop {
             let result = tokio::select! {
-                event = nodes.next() => self.on(event).await,
+                event = nodes.next() => {
+                    if matches!(event, Event::Listed(_)) {
+                        self.unreadable = nodes.unreadable().keys().map(|key| key.name.clone()).collect();
+                    }
+                    self.on(event).await
+                }
                 event = servers.next(), if self.own.is_some() => match event {
                     Event::Listed(found) => self.set_servers(&found).await,
                     Event::Applied(found) => self.set_servers(&[found]).await,
@@ -198,22 +220,36 @@ impl Routes {
     /// The kernel rejected a change, or this host could not publish its networks. The next event or
     /// [`Routes::replace_all`] repeats everything.
     pub async fn on(&mut self, event: Event<Node>) -> io::Result<()> {
-        let (before, after) = match event {
+        let (name, after) = match event {
             Event::Listed(nodes) => {
                 self.underlay = read_underlay(self.underlay.address, self.always_tunnels)?;
-                self.nodes = nodes.iter().map(|node| self.reach(node)).collect();
+                let listed: Vec<_> = nodes.iter().map(|node| self.reach(node)).collect();
+                self.nodes.retain(|name, _| self.unreadable.contains(name));
+                self.nodes.extend(listed);
+                self.settle_claims();
                 return self.replace_all().await;
             }
-            Event::Applied(node) => {
-                let (name, reach) = self.reach(&node);
-                (self.nodes.insert(name, reach.clone()).unwrap_or_default(), reach)
-            }
-            Event::Deleted(node) => {
-                (self.nodes.remove(&name_of(&node)).unwrap_or_default(), Reach::default())
-            }
+            Event::Applied(node) => (name_of(&node), Some(self.view().reach(&node))),
+            Event::Deleted(node) => (name_of(&node), None),
         };
+        let before = match after.clone() {
+            Some(reach) => self.nodes.insert(name.clone(), reach),
+            None => self.nodes.remove(&name),
+        };
+        let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
+        let conflicts =
+            |(other, reach): (&String, &Reach)| *other != name && reach.claim.conflicts_with(&after.claim);
+        let is_contested =
+            before.claim != after.claim && (!self.losers.is_empty() || self.nodes.iter().any(conflicts));
+        let has_other_losers = is_contested && self.settle_claims();
         // If the last change has failed, everything is repeated after a pause.
         if !self.is_applied || before == after {
+            return Ok(());
+        }
+        if has_other_losers {
+            return self.replace_all().await;
+        }
+        if self.losers.contains_key(&name) {
             return Ok(());
         }
         if self.needs_vxlan() != self.devices.vxlan.is_some() || before.own != after.own {
@@ -224,8 +260,7 @@ impl Routes {
 
     /// Learns the addresses of the servers from the endpoints of the `kubernetes` Service.
     async fn set_servers(&mut self, endpoints: &[Endpoints]) -> io::Result<()> {
-        let found = endpoints.iter().filter(|found| found.metadata.namespace.as_deref() == Some("default"));
-        let subsets = found.flat_map(|found| found.subsets.iter().flatten());
+        let subsets = endpoints.iter().flat_map(|found| found.subsets.iter().flatten());
         let addresses = subsets.flat_map(|subset| subset.addresses.iter().flatten());
         let addresses: Vec<IpAddr> = addresses.filter_map(|address| address.ip.parse().ok()).collect();
         self.on_servers(&addresses).await
@@ -245,13 +280,27 @@ impl Routes {
     }
 
     fn is_incomplete(&self) -> bool {
-        let is_complete = self.is_applied && self.is_published;
+        let is_complete = self.is_applied && !self.is_partial && self.is_published;
         !is_complete && !self.nodes.is_empty()
     }
 
     fn needs_vxlan(&self) -> bool {
-        let is_used = self.nodes.values().any(|reach| !reach.entries.is_empty());
+        let is_used = self.reached().any(|reach| !reach.entries.is_empty());
         is_used || !self.far_servers.is_empty()
+    }
+
+    /// The nodes that get routes.
+    fn reached(&self) -> impl Iterator<Item = &Reach> + Clone {
+        self.nodes.iter().filter(|(name, _)| !self.losers.contains_key(*name)).map(|(_, reach)| reach)
+    }
+
+    /// Decides again which nodes get no routes. Returns whether the result has changed.
+    fn settle_claims(&mut self) -> bool {
+        let losers = claims::losers(self.nodes.iter().map(|(name, reach)| (name.as_str(), &reach.claim)));
+        for (node, owner) in losers.iter().filter(|(node, _)| !self.losers.contains_key(*node)) {
+            tracing::warn!(%node, %owner, "a node gets no routes, because another one has its pod range or its WireGuard key");
+        }
+        std::mem::replace(&mut self.losers, losers) != self.losers
     }
 
     fn view(&self) -> View<'_> {
@@ -269,10 +318,10 @@ impl Routes {
     /// The kernel rejected a change, or this host could not publish its networks.
     pub async fn replace_all(&mut self) -> io::Result<()> {
         self.is_applied = false;
-        self.devices.vxlan = self.prepare_vxlan()?;
+        let mut rejected = self.prepare_vxlan()?;
         self.prepare_wireguard().await?;
-        let mut wanted: Vec<Route> =
-            self.nodes.values().flat_map(|reach| reach.routes.iter().copied()).collect();
+        let mut wanted: BTreeSet<Route> =
+            self.reached().flat_map(|reach| reach.routes.iter().copied()).collect();
         if self.encrypts {
             // Packets are never sent in plain text: not for nodes without a key, and not while the device is missing.
             let route =
@@ -282,33 +331,35 @@ impl Routes {
         }
         let mut table = Table::open(self.devices)?;
         let stale: Vec<Route> = table.list()?.into_iter().filter(|route| !wanted.contains(route)).collect();
-        table.change(&stale, &wanted)?;
+        rejected = rejected.or(tolerated(table.change(&stale, &Vec::from_iter(wanted)))?);
         if self.own.is_some() {
             replies::route_to(self.devices, &self.far_servers)?;
-            let addresses = self.nodes.values().flat_map(|reach| reach.addresses.iter().copied()).collect();
+            let addresses = self.reached().flat_map(|reach| reach.addresses.iter().copied()).collect();
             Nft.apply(&masquerade::table(&self.ranges, &addresses)).await?;
         }
         self.is_applied = true;
+        self.is_partial = rejected.is_some();
         self.is_published = false;
         self.publish().await?;
         self.is_published = true;
-        Ok(())
+        rejected.map_or(Ok(()), Err)
     }
 
-    /// Creates the VXLAN device with its entries, or removes it if it is not needed. Returns its index.
-    fn prepare_vxlan(&self) -> io::Result<Option<u32>> {
+    /// Creates the VXLAN device with its entries, or removes it if it is not needed. Returns why an entry was rejected.
+    fn prepare_vxlan(&mut self) -> io::Result<Option<io::Error>> {
         if !self.needs_vxlan() {
             Overlay::find()?.map(Overlay::remove).transpose()?;
+            self.devices.vxlan = None;
             return Ok(None);
         }
         let mut entries = self.server_entries();
-        entries.extend(self.nodes.values().flat_map(|reach| reach.entries.iter().copied()));
+        entries.extend(self.reached().flat_map(|reach| reach.entries.iter().copied()));
         let mut overlay = Overlay::ensure(&self.underlay, self.first_addresses())?;
         let present: BTreeSet<Entry> = overlay.list()?.into_iter().collect();
         let [stale, missing] = [present.difference(&entries), entries.difference(&present)]
             .map(|entries| entries.copied().collect::<Vec<Entry>>());
-        overlay.change(&stale, &missing)?;
-        Ok(Some(overlay.index()))
+        self.devices.vxlan = Some(overlay.index());
+        tolerated(overlay.change(&stale, &missing))
     }
 
     fn server_entries(&self) -> BTreeSet<Entry> {
@@ -318,7 +369,7 @@ impl Routes {
     async fn prepare_wireguard(&mut self) -> io::Result<()> {
         if self.encrypts {
             let wireguard = WireGuard::ensure(&self.underlay, self.first_addresses()).await?;
-            wireguard.set_peers(self.nodes.values().filter_map(|reach| reach.peer.as_ref())).await?;
+            wireguard.set_peers(self.reached().filter_map(|reach| reach.peer.as_ref())).await?;
             self.devices.wireguard = Some(wireguard.index());
             self.wireguard = Some(wireguard);
         }
@@ -352,33 +403,37 @@ impl Routes {
 
     async fn change(&mut self, before: &Reach, after: &Reach) -> io::Result<()> {
         self.is_applied = false;
-        let [stale, missing] =
-            [before.entries.difference(&after.entries), after.entries.difference(&before.entries)]
-                .map(|entries| entries.copied().collect::<Vec<Entry>>());
+        let mut rejected = None;
         // A server may have been a node too.
-        let kept = self.server_entries();
-        let stale: Vec<Entry> = stale.into_iter().filter(|entry| !kept.contains(entry)).collect();
+        let servers = self.server_entries();
+        let used = self.reached().map(|reach| &reach.entries).chain([&servers]);
+        let stale = Vec::from_iter(claims::unused(&before.entries, &after.entries, used));
+        let missing: Vec<Entry> = after.entries.difference(&before.entries).copied().collect();
         if (!stale.is_empty() || !missing.is_empty())
             && let Some(mut overlay) = Overlay::find()?
         {
-            overlay.change(&stale, &missing)?;
+            rejected = tolerated(overlay.change(&stale, &missing))?;
         }
         let only = |one: &Reach, other: &Reach| -> Vec<Route> {
             one.routes.iter().filter(|route| !other.routes.contains(route)).copied().collect()
         };
-        Table::open(self.devices)?.change(&only(before, after), &only(after, before))?;
+        let changed = Table::open(self.devices)?.change(&only(before, after), &only(after, before));
+        rejected = rejected.or(tolerated(changed)?);
         if before.peer != after.peer
             && let Some(wireguard) = &self.wireguard
         {
-            wireguard.set_peers(self.nodes.values().filter_map(|reach| reach.peer.as_ref())).await?;
+            wireguard.set_peers(self.reached().filter_map(|reach| reach.peer.as_ref())).await?;
         }
+        let stale =
+            claims::unused(&before.addresses, &after.addresses, self.reached().map(|reach| &reach.addresses));
         if self.own.is_some()
-            && let Some(script) = masquerade::change(&before.addresses, &after.addresses)
+            && let Some(script) = masquerade::change(&stale, &(&after.addresses - &before.addresses))
         {
             Nft.apply(&script).await?;
         }
         self.is_applied = true;
-        Ok(())
+        self.is_partial |= rejected.is_some();
+        rejected.map_or(Ok(()), Err)
     }
 
     /// A server without pods works without routes to them, and may run without the permission to set any.
@@ -404,6 +459,14 @@ impl Routes {
                 tracing::warn!(%error, "cannot set the routes to the pods of other nodes, retrying");
             }
         }
+    }
+}
+
+/// Separates a rejected route or entry, which may be the fault of one node, from a failure that concerns all of them.
+fn tolerated(result: io::Result<()>) -> io::Result<Option<io::Error>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(error),
+        result => Ok(result.err()),
     }
 }
 

@@ -33,8 +33,9 @@ pub fn enforce(client: Client, node: String, families: Vec<Family>) -> (Gate, Bo
     }
     let mut enforcer = Enforcer { client, node, families, arrivals, started: BTreeMap::new() };
     let running = async move {
+        let mut attempts = runtime::panics::Attempts::of("network-policy");
         loop {
-            if let Err(error) = enforcer.run().await {
+            if let Some(Err(error)) = attempts.run("", enforcer.run()).await {
                 tracing::warn!(%error, "failed to apply NetworkPolicies, retrying");
                 tokio::time::sleep(RETRY).await;
             }

@@ -1,10 +1,11 @@
 //! How the pods of a node are reached. This module only computes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::core::v1::Node;
 
+use super::claims::Claim;
 use super::overlay::Entry;
 use super::underlay::Underlay;
 use super::wireguard::{self, Peer};
@@ -15,6 +16,9 @@ pub(crate) const NETWORKS: &str = "kontiki.local/networks";
 
 /// The annotation with the key that packets for the pods of a node are encrypted with.
 pub(super) const KEY: &str = "kontiki.local/wireguard-key";
+
+/// The number of addresses of one node that are used. A node has one for each family and network.
+const ADDRESSES_MAX: usize = 16;
 
 /// How packets for the pods of a node leave this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +55,7 @@ pub(super) struct Reach {
     pub(super) peer: Option<Peer>,
     /// Set for the node on this host.
     pub(super) own: Option<OwnNode>,
+    pub(super) claim: Claim,
 }
 
 /// What the Node object of this host says.
@@ -79,8 +84,15 @@ impl View<'_> {
         let ranges = self.ranges(node);
         let annotation = |name: &str| node.metadata.annotations.as_ref().and_then(|all| all.get(name));
         let addresses = addresses(node);
+        let key = annotation(KEY).filter(|key| self.encrypts && wireguard::is_key(key));
+        let claim = Claim {
+            is_own: self.own.is_some() && self.own == node.metadata.name.as_deref(),
+            created: node.metadata.creation_timestamp.as_ref().map(|time| time.0),
+            pods: ranges.clone(),
+            key: key.cloned(),
+        };
         let is_used = |address: &IpAddr| self.pods.iter().any(|pods| pods.family() == Family::of(*address));
-        if self.own.is_some() && self.own == node.metadata.name.as_deref() {
+        if claim.is_own {
             let published =
                 [NETWORKS, KEY].into_iter().filter_map(|name| Some((name, annotation(name)?.clone())));
             let own = OwnNode {
@@ -88,11 +100,11 @@ impl View<'_> {
                 published: published.collect(),
             };
             let addresses = addresses.into_iter().filter(is_used).collect();
-            return Reach { addresses, own: Some(own), ..Reach::default() };
+            return Reach { addresses, own: Some(own), claim, ..Reach::default() };
         }
         // A server without a node can share its host with a kubelet. The route would take the place of that to the pods.
         if self.underlay.interface.iter().any(|(own, _)| addresses.contains(own)) {
-            return Reach::default();
+            return Reach { claim, ..Reach::default() };
         }
         let networks: Option<Vec<Range>> =
             annotation(NETWORKS).map(|text| text.split(',').filter_map(Range::parse).collect());
@@ -100,9 +112,10 @@ impl View<'_> {
         let near: Vec<IpAddr> = addresses.iter().filter(is_near).copied().collect();
         let far = addresses.iter().find(|address| address.is_ipv4() == self.underlay.address.is_ipv4());
         let mut reach =
-            Reach { addresses: near.iter().copied().filter(is_used).collect(), ..Reach::default() };
+            Reach { addresses: near.iter().copied().filter(is_used).collect(), claim, ..Reach::default() };
         if self.encrypts {
-            let key = annotation(KEY).filter(|key| wireguard::is_key(key));
+            // `wg` refuses a peer with an empty list of ranges.
+            let key = key.filter(|_| !ranges.is_empty());
             reach.peer =
                 key.zip(far).map(|(key, address)| Peer { key: key.clone(), address: *address, pods: ranges });
             return reach;
@@ -143,14 +156,24 @@ impl View<'_> {
             ranges.extend(spec.and_then(|spec| spec.pod_cidr.as_ref()));
         }
         let ranges = ranges.into_iter().filter_map(|range| Range::parse(range));
-        ranges.filter(|range| self.pods.iter().any(|pods| pods.contains(range.first()))).collect()
+        // The kernel refuses a route whose address has bits beyond the prefix.
+        let ranges = ranges.map(|range| Range::around(range.first(), range.bits()));
+        let is_inside =
+            |range: &Range, pods: &Range| pods.contains(range.first()) && pods.contains(range.last());
+        ranges.filter(|range| self.pods.iter().any(|pods| is_inside(range, pods))).collect()
     }
 }
 
+/// The addresses of a node that packets can be sent to.
 fn addresses(node: &Node) -> Vec<IpAddr> {
     let status = node.status.as_ref().and_then(|status| status.addresses.as_ref());
     let listed = status.into_iter().flatten().filter(|address| address.type_ == "InternalIP");
-    listed.filter_map(|address| address.address.parse().ok()).collect()
+    let parsed = listed.filter_map(|address| Some(address.address.parse::<IpAddr>().ok()?.to_canonical()));
+    let is_of_a_host = |address: &IpAddr| {
+        let is_special = address.is_unspecified() || address.is_loopback() || address.is_multicast();
+        !is_special && *address != Ipv4Addr::BROADCAST
+    };
+    parsed.filter(is_of_a_host).take(ADDRESSES_MAX).collect()
 }
 
 #[cfg(test)]
@@ -246,6 +269,13 @@ mod tests {
         check(&["0.0.0.0/0", "192.168.0.0/16", "x"], &["10.0.0.2"], None, &[]);
         check(&["10.244.1.0/24"], &["fd99::2"], None, &[]);
         check(&[], &["10.0.0.2"], None, &[]);
+        check(&["10.244.0.0/15", "10.96.0.0/24"], &["10.0.0.2"], None, &[]);
+    }
+
+    #[test]
+    fn ranges_and_addresses_are_used_in_the_form_that_the_kernel_accepts() {
+        check(&["10.244.1.7/24"], &["::ffff:10.0.0.2"], None, &["10.244.1.0/24 via 10.0.0.2"]);
+        check(&["10.244.1.0/24"], &["0.0.0.0", "127.0.0.1", "224.0.0.1", "255.255.255.255"], None, &[]);
     }
 
     #[test]
@@ -263,6 +293,8 @@ mod tests {
         let pods = vec![Range::parse("10.244.1.0/24").expect("a range")];
         assert_eq!(reach.peer, Some(Peer { key: key.to_owned(), address: address("10.0.0.2"), pods }));
         assert_eq!(reach.routes, [], "nothing leaves this host in plain text");
+        node.spec = None;
+        assert_eq!(view.reach(&node).peer, None, "no range yet");
     }
 
     #[test]

@@ -41,10 +41,15 @@ pub(super) struct WireGuard {
     pub(super) public_key: String,
 }
 
-/// Whether the text is a key, and nothing that the configuration could misinterpret.
+/// Whether the text is 32 bytes in base64, in the only spelling that `wg` accepts, and not the key that means "none". One
+/// other text would make `wg` refuse the configuration of all peers.
 pub(super) fn is_key(text: &str) -> bool {
+    let [digits @ .., last, b'='] = text.as_bytes() else { return false };
     text.len() == KEY_LENGTH
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte))
+        && digits.iter().all(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(byte))
+        // The last digit has two bits of padding.
+        && b"AEIMQUYcgkosw048".contains(last)
+        && text.bytes().any(|byte| !b"A=".contains(&byte))
 }
 
 /// Whether the device exists.
@@ -160,6 +165,10 @@ mod tests {
         assert!(is_key(KEY));
         for text in ["", "(none)", &KEY[1..], &format!("{}\n", &KEY[1..])] {
             assert!(!is_key(text), "{text:?}");
+        }
+        let zero = "A".repeat(43) + "=";
+        for text in [KEY.replace('=', "A"), KEY.replace("s=", "t="), KEY.replace('G', "="), zero] {
+            assert!(!is_key(&text), "{text:?}");
         }
     }
 }

@@ -79,6 +79,16 @@ fn packets_between_pods_are_encrypted() {
     let transfers = net.run("one", "wg", "show kontiki-wg transfer");
     let busy = transfers.lines().filter(|line| line.split('\t').skip(1).all(|bytes| bytes.len() > 5));
     assert_eq!(busy.count(), 2, "both peers got and sent what the pods did:\n{transfers}");
+    // `wg` refuses the whole configuration for an invalid key or a peer without a range, and merges peers with one key.
+    let copied = net.run("two", "wg", "show kontiki-wg public-key");
+    let (invalid, valid) = ("=".repeat(44), "B".repeat(42) + "A=");
+    for (range, key) in
+        [("10.244.9.0/24", &*invalid), ("192.168.0.0/24", &valid), ("10.244.9.0/24", copied.trim())]
+    {
+        net.tell("one", &mut one, Event::Applied(bad_node(range, "10.0.1.250", key)));
+        let peers = net.run("one", "wg", "show kontiki-wg endpoints");
+        assert!(peers.lines().count() == 2 && !peers.contains("10.0.1.250"), "{key}: {peers}");
+    }
     // Without the device, for example because wireguard-go has ended, nothing is sent in plain text.
     net.run("one", "ip", "link del kontiki-wg");
     let route = net.inside("one", || Command::new("ip").args(["route", "get", "10.244.2.5"]).output());
@@ -156,6 +166,48 @@ fn neighbours_can_use_a_tunnel() {
     let route = net.run("two", "ip", "route get 10.244.1.5");
     assert!(route.contains("dev kontiki-vxlan"), "{route}");
     assert!(net.ask("two", net.address("pod-one", true)).is_some(), "the pod answers");
+}
+
+/// A node writes its own Node object. Nothing in it may take away the routes to the other nodes.
+#[test]
+fn a_bad_node_does_not_stop_the_routes_to_others() {
+    let Some(net) = Net::new("bad", Underlay::V4) else { return };
+    let [mut one, _two, _far] = start(&net);
+    let reaches = |pod: &str| net.ask("pod-one", net.address(pod, true)).is_some();
+    let routes = || net.run("one", "ip", "route show proto 107");
+
+    net.tell("one", &mut one, Event::Applied(bad_node("10.244.2.0/25", "10.0.1.250", "")));
+    assert!(!routes().contains("/25") && reaches("pod-two"), "a part of another range: {}", routes());
+    net.tell("one", &mut one, Event::Deleted(net.node("two")));
+    assert!(routes().contains("10.244.2.0/25"), "the range is free now: {}", routes());
+    net.tell("one", &mut one, Event::Applied(net.node("two")));
+    assert!(!routes().contains("/25") && reaches("pod-two"), "{}", routes());
+
+    // Both nodes need the same entry of the VXLAN device.
+    let twin = bad_node("10.244.9.0/24", "10.0.2.1", "");
+    net.tell("one", &mut one, Event::Applied(twin.clone()));
+    net.tell("one", &mut one, Event::Deleted(twin));
+    assert!(reaches("pod-far"), "a node with the same address has left");
+
+    // The kernel rejects the broadcast address of the network as a gateway.
+    let nodes = vec![bad_node("10.244.0.0/24", "10.0.1.255", ""), net.node("one"), net.node("far")];
+    let listed = net.inside("one", || local_runtime().block_on(one.on(Event::Listed(nodes))));
+    assert!(listed.is_err_and(|error| error.to_string().contains("10.0.1.255")));
+    net.tell("one", &mut one, Event::Applied(net.node("two")));
+    assert!(reaches("pod-two") && reaches("pod-far"), "later changes are applied: {}", routes());
+}
+
+/// A node that is newer than the others.
+fn bad_node(range: &str, address: &str, key: &str) -> Node {
+    let node = serde_json::json!({
+        "metadata": {
+            "name": "bad", "creationTimestamp": "2026-01-01T00:00:00Z",
+            "annotations": {"kontiki.local/wireguard-key": key},
+        },
+        "spec": {"podCIDRs": [range]},
+        "status": {"addresses": [{"type": "InternalIP", "address": address}]},
+    });
+    serde_json::from_value(node).expect("a node")
 }
 
 /// Starts the routes of all nodes: first without the networks that the nodes publish, and then with them.
