@@ -4,6 +4,8 @@
 //! The tests only read the repository. A rule is a table row or a short function with its reason. A comment in a checked
 //! file cannot switch a rule off.
 
+#[path = "tidy/advisories.rs"]
+mod advisories;
 #[path = "tidy/commands.rs"]
 mod commands;
 #[path = "tidy/docs.rs"]
@@ -25,25 +27,27 @@ const FUNCTION_LINES_MAX: usize = 70;
 
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log.
-const EDGES: [(&str, &[&str]); 25] = [
+const EDGES: [(&str, &[&str]); 27] = [
     ("proto", &[]),
     ("proto/allocator", &[]),
     ("proto/cron", &["values"]),
     ("proto/k8s", &[]),
+    ("proto/panics", &["values"]),
+    ("proto/listener", &[]),
     ("proto/values", &[]),
     ("raft-store/base2histogram", &[]),
     ("raft-store/mvcc", &["proto"]),
-    ("raft-store", &["proto", "mvcc", "values"]),
+    ("raft-store", &["listener", "proto", "mvcc", "values"]),
     ("apiserver/schema", &["k8s", "values"]),
     ("apiserver/cel", &["values"]),
     ("apiserver/kinds", &["cel-k8s", "cron", "k8s", "schema", "values"]),
     ("apiserver/access", &["k8s", "values"]),
-    ("apiserver", &["cel-k8s", "k8s", "schema", "kinds", "access", "mvcc", "raft-store", "values"]),
-    ("controllers/runtime", &["k8s", "values"]),
+    ("apiserver", &["cel-k8s", "k8s", "listener", "schema", "kinds", "access", "mvcc", "panics", "raft-store", "values"]),
+    ("controllers/runtime", &["k8s", "panics", "values"]),
     ("controllers", &["cron", "k8s", "runtime", "kinds", "values"]),
-    ("nodeagent", &["kinds", "proto", "runtime", "schema", "values"]),
-    ("netproxy", &["runtime", "values"]),
-    ("netproxy/ingress", &["netproxy", "runtime", "values"]),
+    ("nodeagent", &["kinds", "listener", "proto", "runtime", "schema", "values"]),
+    ("netproxy", &["listener", "runtime", "values"]),
+    ("netproxy/ingress", &["listener", "netproxy", "runtime", "values"]),
     (
         "chaos",
         &[
@@ -76,6 +80,8 @@ const EDGES: [(&str, &[&str]); 25] = [
             "apiserver",
             "nodeagent",
             "netproxy",
+            "ingress",
+            "fields",
         ],
     ),
     ("benches", &["tests"]),
@@ -88,6 +94,7 @@ const EDGES: [(&str, &[&str]); 25] = [
             "controllers",
             "ingress",
             "k8s",
+            "listener",
             "netproxy",
             "nodeagent",
             "proto",

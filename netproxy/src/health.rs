@@ -11,8 +11,8 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
+use listener::{Connections, Socket};
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 use values::http_date::dated;
 use values::metrics::Text;
@@ -28,6 +28,7 @@ pub const HEALTH_PORT: u16 = 10_256;
 const METRICS_PORT: u16 = 10_249;
 const CONNECTIONS_MAX: usize = 128;
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
+const HEAD_BYTES_MAX: usize = 32 << 10;
 
 /// Returns the page with a path.
 type Pages = Arc<dyn Fn(&str) -> Response<String> + Send + Sync>;
@@ -118,20 +119,20 @@ fn verdict(is_healthy: bool, body: &Value) -> Response<String> {
 fn serve(port: u16, is_public: bool, pages: Pages) -> AbortOnDropHandle<()> {
     AbortOnDropHandle::new(tokio::spawn(async move {
         let listener = listen::on(port, is_public, "health checks").await;
-        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        while let Ok(permit) = permits.clone().acquire_owned().await {
-            let ((stream, _), pages) = (listen::accept(&listener).await, pages.clone());
+        let connections = Connections::public("health checks", CONNECTIONS_MAX);
+        loop {
+            let ((stream, from), pages) = (listen::accept(&listener).await, pages.clone());
+            let Some(connection) = connections.admit(from.ip()) else { continue };
+            let socket = Socket::new(stream, &connection);
             let answer = move |request: Request<_>| {
                 std::future::ready(Ok::<_, Infallible>(dated(pages(request.uri().path()), Timestamp::now())))
             };
-            let connection = http1::Builder::new()
+            let serving = http1::Builder::new()
                 .keep_alive(false)
-                .serve_connection(TokioIo::new(stream), hyper::service::service_fn(answer));
-            tokio::spawn(async move {
-                // An error ends only this connection.
-                let _ = tokio::time::timeout(CONNECTION_TIME_MAX, connection).await;
-                drop(permit);
-            });
+                .max_buf_size(HEAD_BYTES_MAX)
+                .serve_connection(TokioIo::new(socket), hyper::service::service_fn(answer));
+            // An error ends only this connection.
+            tokio::spawn(tokio::time::timeout(CONNECTION_TIME_MAX, serving));
         }
     }))
 }

@@ -17,9 +17,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use listener::{Connections, Socket, share_of_files};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
@@ -37,6 +39,8 @@ use opening::{Opened, Opening};
 const PORTS_TRIED: u16 = 20;
 /// How long a host may take to accept a connection. All hosts are on this machine.
 pub const CONNECT_MAX: Duration = Duration::from_secs(1);
+/// Number of connections to the API. Each takes two files. The limits of time are those of the servers.
+const CONNECTIONS_MAX: usize = 16_384;
 /// Pause between two attempts to read the keys of a cluster that is being created.
 const KEYS_PAUSE: Duration = Duration::from_millis(50);
 
@@ -162,10 +166,12 @@ async fn administration(cluster: &Cluster) -> Administration {
 }
 
 async fn serve_api(listener: tokio::net::TcpListener, backends: Arc<Backends>) {
+    let connections = Connections::public("API", share_of_files(CONNECTIONS_MAX, 3));
     loop {
         match listener.accept().await {
-            Ok((client, _)) => {
-                tokio::spawn(forward_api(client, backends.clone()));
+            Ok((client, from)) => {
+                let Some(connection) = connections.admit(from.ip()) else { continue };
+                tokio::spawn(forward_api(Socket::new(client, &connection), backends.clone()));
             }
             // Most likely out of file descriptors: wait for connections to end.
             Err(error) => {
@@ -178,8 +184,7 @@ async fn serve_api(listener: tokio::net::TcpListener, backends: Arc<Backends>) {
 
 /// Forwards a connection to the first server that answers on it. If the server hangs while another one works, the
 /// connection is closed, so that the client tries again.
-async fn forward_api(mut client: TcpStream, backends: Arc<Backends>) {
-    let _ = client.set_nodelay(true);
+async fn forward_api(mut client: Socket, backends: Arc<Backends>) {
     let mut opening = Opening::default();
     for (host, given_up) in backends.servers() {
         let connecting = TcpStream::connect((host.address(), API_PORT));
@@ -196,8 +201,23 @@ async fn forward_api(mut client: TcpStream, backends: Arc<Backends>) {
             Some(Opened::Left) => return,
         }
         // An error ends the connection, which both sides notice.
-        let _ = given_up.run_until_cancelled(tokio::io::copy_bidirectional(&mut client, &mut server)).await;
+        let _ = given_up.run_until_cancelled(copy(client, server)).await;
         return;
+    }
+}
+
+/// Copies in both directions until the server has closed its side, which a silent client would never answer.
+async fn copy(client: Socket, server: TcpStream) -> std::io::Result<u64> {
+    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
+        (tokio::io::split(client), server.into_split());
+    let sending = async {
+        tokio::io::copy(&mut from_client, &mut to_server).await?;
+        to_server.shutdown().await?;
+        std::future::pending().await
+    };
+    tokio::select! {
+        ended = tokio::io::copy(&mut from_server, &mut to_client) => ended,
+        failed = sending => failed,
     }
 }
 

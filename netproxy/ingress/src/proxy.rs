@@ -10,7 +10,7 @@ mod edit;
 mod endpoints;
 mod pool;
 mod relay;
-mod table;
+pub(crate) mod table;
 #[cfg(test)]
 mod tests;
 

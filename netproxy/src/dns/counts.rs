@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use values::metrics::{Histogram, Text};
@@ -64,7 +64,7 @@ impl Counts {
             if datagram { "udp" } else { "tcp" },
             type_of(reply).unwrap_or("other"),
         );
-        *self.requests.lock().expect("no holder panics").entry(key).or_default() += 1;
+        *self.requests.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default() += 1;
         if let Some(count) = reply.get(3).and_then(|flags| self.responses.get(usize::from(flags & 15))) {
             count.fetch_add(1, Relaxed);
         }
@@ -74,7 +74,9 @@ impl Counts {
     pub fn write(&self, out: &mut Text) {
         let name = "coredns_dns_requests_total";
         out.family(name, "counter", "DNS queries.");
-        for ((family, protocol, kind), count) in self.requests.lock().expect("no holder panics").iter() {
+        for ((family, protocol, kind), count) in
+            self.requests.lock().unwrap_or_else(PoisonError::into_inner).iter()
+        {
             out.sample(
                 name,
                 &format!(r#"{SERVER},family="{family}",proto="{protocol}",type="{kind}""#),

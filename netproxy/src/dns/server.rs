@@ -3,13 +3,14 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use hickory_proto::op::{Message, ResponseCode};
+use listener::{Connection, Connections, Socket, share_of_files};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -23,7 +24,7 @@ use super::zone::Zone;
 /// Maximum number of queries that wait for other resolvers; further ones fail. Each holds at most a packet and a socket.
 const QUERIES_MAX: usize = 512;
 /// Maximum number of concurrent TCP connections.
-const CONNECTIONS_MAX: usize = 128;
+const CONNECTIONS_MAX: usize = 512;
 /// How long an idle TCP connection stays open.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
@@ -85,8 +86,8 @@ impl Resolver {
 
     /// Sets the resolvers of domains, which precede the upstreams.
     pub(super) fn route(&self, routes: Routes) {
-        *self.routes.write().expect("no holder of the routes panics") = routes;
-        *self.cache.write().expect("no holder of the cache panics") = Cache::default();
+        *self.routes.write().unwrap_or_else(PoisonError::into_inner) = routes;
+        *self.cache.write().unwrap_or_else(PoisonError::into_inner) = Cache::default();
     }
 
     /// Answers these clients only. Others are refused.
@@ -98,18 +99,23 @@ impl Resolver {
 
     /// Updates the zone.
     pub fn update(&self, update: impl FnOnce(&mut Zone)) {
-        update(&mut self.zone.write().expect("no holder of the zone panics"));
+        update(&mut self.zone.write().unwrap_or_else(PoisonError::into_inner));
     }
 
     /// Replaces the servers to which queries are forwarded.
     pub fn forward_to(&self, upstreams: Vec<SocketAddr>) {
-        *self.upstreams.write().expect("no holder of the list panics") = upstreams;
+        *self.upstreams.write().unwrap_or_else(PoisonError::into_inner) = upstreams;
     }
 
+    /// A query that causes a panic gets no reply.
     async fn reply(&self, query: &[u8], client: IpAddr, datagram: bool) -> Option<Vec<u8>> {
+        runtime::panics::contained("dns", client, self.resolve(query, client, datagram)).await?
+    }
+
+    async fn resolve(&self, query: &[u8], client: IpAddr, datagram: bool) -> Option<Vec<u8>> {
         let began = Instant::now();
         let outcome = if self.clients.include(client) {
-            message::answer(&self.zone.read().expect("no holder of the zone panics"), query, datagram)
+            message::answer(&self.zone.read().unwrap_or_else(PoisonError::into_inner), query, datagram)
         } else {
             message::refused(query, datagram)
         };
@@ -134,7 +140,7 @@ impl Resolver {
     }
 
     async fn forward(&self, query: &Message, encoded: &[u8], datagram: bool) -> Option<Vec<u8>> {
-        let cached = self.cache.read().expect("no holder of the cache panics").get(query);
+        let cached = self.cache.read().unwrap_or_else(PoisonError::into_inner).get(query);
         if let Some(reply) = cached {
             self.counts.hits[usize::from(reply.answers.is_empty())].fetch_add(1, Relaxed);
             return bytes(message::encoded(reply, query, datagram));
@@ -145,11 +151,11 @@ impl Resolver {
         };
         self.counts.misses.fetch_add(1, Relaxed);
         let routed =
-            self.routes.read().expect("no holder of the routes panics").of(&query.queries.first()?.name);
+            self.routes.read().unwrap_or_else(PoisonError::into_inner).of(&query.queries.first()?.name);
         let servers =
-            routed.unwrap_or_else(|| self.upstreams.read().expect("no holder of the list panics").clone());
+            routed.unwrap_or_else(|| self.upstreams.read().unwrap_or_else(PoisonError::into_inner).clone());
         let reply = Box::pin(forward::ask(&servers, encoded, datagram)).await?;
-        let mut cache = self.cache.write().expect("no holder of the cache panics");
+        let mut cache = self.cache.write().unwrap_or_else(PoisonError::into_inner);
         cache.put(query, &reply);
         self.counts.entries.store(cache.count() as u64, Relaxed);
         Some(reply)
@@ -206,24 +212,27 @@ async fn serve_udp(resolver: Arc<Resolver>, socket: Arc<UdpSocket>) {
 }
 
 async fn serve_tcp(resolver: Arc<Resolver>, listener: TcpListener) {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let connections = Connections::public("DNS", share_of_files(CONNECTIONS_MAX, 8));
     loop {
         let (stream, from) = crate::listen::accept(&listener).await;
-        let Ok(permit) = permits.clone().acquire_owned().await else { return };
-        let resolver = resolver.clone();
-        tokio::spawn(async move {
-            // An error ends only this connection.
-            let _ = serve_connection(&resolver, stream, from.ip()).await;
-            drop(permit);
-        });
+        let Some(connection) = connections.admit(from.ip()) else { continue };
+        let (resolver, socket) = (resolver.clone(), Socket::new(stream, &connection));
+        // An error ends only this connection.
+        tokio::spawn(async move { serve_connection(&resolver, socket, &connection, from.ip()).await });
     }
 }
 
-async fn serve_connection(resolver: &Resolver, mut stream: TcpStream, client: IpAddr) -> io::Result<()> {
+async fn serve_connection(
+    resolver: &Resolver,
+    mut stream: Socket,
+    connection: &Connection,
+    client: IpAddr,
+) -> io::Result<()> {
     loop {
         let Ok(length) = tokio::time::timeout(IDLE_MAX, stream.read_u16()).await else { return Ok(()) };
         let mut query = vec![0; usize::from(length?)];
         tokio::time::timeout(IDLE_MAX, stream.read_exact(&mut query)).await??;
+        let _busy = connection.busy();
         let Some(reply) = resolver.reply(&query, client, false).await else { return Ok(()) };
         let length = u16::try_from(reply.len()).map_err(io::Error::other)?;
         tokio::time::timeout(IDLE_MAX, stream.write_all(&[&length.to_be_bytes()[..], &reply].concat()))

@@ -1,7 +1,6 @@
 //! The listening socket, TLS, and one HTTP/1.1 connection per client.
 
-use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,13 +9,12 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::{StatusCode, header};
 use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use listener::{Connection, Connections, Limits, Socket, share_of_files};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -30,6 +28,17 @@ use crate::{Metrics, ServerTls};
 
 /// Time that a client has for the TLS handshake, and for the head of each request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// The command of an exec is in the request line, which can have 64 KiB. HTTP/2 is not served.
+const LIMITS: Limits = Limits {
+    first_head: HEAD_TIMEOUT,
+    idle: HEAD_TIMEOUT,
+    head_bytes: 128 << 10,
+    http2_head_bytes: 0,
+    streams: 0,
+};
+/// Number of connections that have shown no credential yet, and of the others. Each exec and each log has its own.
+const ANONYMOUS_MAX: usize = 512;
+const AUTHENTICATED_MAX: usize = 8192;
 
 /// The reason why the server cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -88,6 +97,9 @@ impl Server {
     /// Serves until `shutdown`.
     pub async fn run(mut self, shared: Arc<Shared>, pods: Pods, shutdown: CancellationToken) {
         let router = router::router(Agent { shared, pods });
+        let (anonymous, authenticated) =
+            (share_of_files(ANONYMOUS_MAX, 8), share_of_files(AUTHENTICATED_MAX, 4));
+        let connections = Connections::authenticating("node agent", anonymous, authenticated);
         loop {
             let accepted = tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -98,9 +110,12 @@ impl Server {
                 }
             };
             match accepted {
-                Ok((stream, _)) => {
-                    let (acceptor, router) = (self.acceptor.clone(), router.clone());
-                    tokio::spawn(shutdown.clone().run_until_cancelled_owned(serve(stream, acceptor, router)));
+                Ok((stream, from)) => {
+                    let Some(connection) = connections.admit(from.ip()) else { continue };
+                    let socket = Socket::new(stream, &connection);
+                    let serving =
+                        serve(socket, (connection, from.ip()), self.acceptor.clone(), router.clone());
+                    tokio::spawn(shutdown.clone().run_until_cancelled_owned(serving));
                 }
                 // Usually the process has no free file descriptor. Closing connections will free some.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -140,38 +155,52 @@ fn tls_config(tls: &ServerTls) -> Result<rustls::ServerConfig, ServeError> {
         .map_err(ServeError::Tls)?;
     // Exec, attach and port-forward upgrade the connection, which HTTP/2 does not support.
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    listener::forbid_resumption(&mut config);
     Ok(config)
 }
 
-async fn serve(stream: TcpStream, acceptor: TlsAcceptor, router: Router) {
-    // Only delays small packets if it fails.
-    let _ = stream.set_nodelay(true);
-    let Ok(Ok(stream)) = tokio::time::timeout(HEAD_TIMEOUT, acceptor.accept(stream)).await else { return };
-    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let identity = certificate.and_then(|certificate| Identity::from_certificate(certificate));
-    let service = service_fn(move |request| answer(router.clone(), identity.clone(), request));
-    // Directly on hyper, because axum::serve has no timeout for the head of a request.
-    let mut builder = hyper::server::conn::http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
-    if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).with_upgrades().await {
-        tracing::debug!(%error, "connection failed");
+async fn serve(
+    socket: Socket,
+    (connection, from): (Connection, IpAddr),
+    acceptor: TlsAcceptor,
+    router: Router,
+) {
+    let Ok(Ok(stream)) = tokio::time::timeout(HEAD_TIMEOUT, acceptor.accept(socket)).await else { return };
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let identity = chain.first().and_then(|certificate| Identity::from_certificate(certificate));
+    if let Some(identity) = &identity {
+        connection.authenticate(&identity.name);
     }
+    if let Some(expiry) = listener::expiry(chain) {
+        connection.close_at(expiry);
+    }
+    let own = connection.clone();
+    let answer = move |request| {
+        let (answering, connection) = (answer(router.clone(), identity.clone(), request), own.clone());
+        async move {
+            let response = answering.await;
+            // A client with a token counts by its address.
+            if response.status() != StatusCode::UNAUTHORIZED {
+                connection.authenticate(&from.to_string());
+            }
+            response
+        }
+    };
+    // Directly on hyper, because axum::serve has no limits of time.
+    listener::serve_http1(stream, &connection, LIMITS, &CancellationToken::new(), answer).await;
 }
 
-async fn answer(
-    mut router: Router,
-    identity: Option<Identity>,
-    request: Request<Incoming>,
-) -> Result<Response, Infallible> {
+async fn answer(mut router: Router, identity: Option<Identity>, request: Request<Incoming>) -> Response {
     let mut request = request.map(axum::body::Body::new);
     router::remove_empty_segments(request.uri_mut());
     if let Some(identity) = identity {
         request.extensions_mut().insert(identity);
     }
-    let mut response = values::http_date::dated(router.call(request).await?, jiff::Timestamp::now());
+    let Ok(response) = router.call(request).await;
+    let mut response = values::http_date::dated(response, jiff::Timestamp::now());
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         // axum adds a length to every response. After an upgrade there is no body, and the header is not allowed.
         response.headers_mut().remove(header::CONTENT_LENGTH);
     }
-    Ok(response)
+    response
 }

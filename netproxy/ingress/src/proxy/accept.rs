@@ -1,31 +1,33 @@
 //! The connections of clients: TLS, the version of HTTP, and the limits of time and size.
 
-use std::convert::Infallible;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use futures::FutureExt as _;
+use listener::{Connection, Limits, Socket};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
 
 use super::relay::{Proxy, Session};
 use crate::part::Door;
 
 /// Time for the first byte, or for the TLS handshake.
 const OPENING_MAX: Duration = Duration::from_secs(10);
-/// Time for the headers of the next request.
-const HEADERS_MAX: Duration = Duration::from_secs(75);
-const HEADER_BYTES_MAX: u32 = 64 * 1024;
-const STREAMS_MAX: u32 = 128;
+const LIMITS: Limits = Limits {
+    first_head: Duration::from_secs(75),
+    idle: Duration::from_secs(75),
+    head_bytes: 64 << 10,
+    http2_head_bytes: 64 << 10,
+    streams: 128,
+};
 /// A connection without a byte in either direction is closed after this time, or twice this time at the latest.
 const SILENCE_MAX: Duration = Duration::from_secs(600);
 
@@ -41,11 +43,8 @@ pub async fn serve(listener: TcpListener, proxy: Arc<Proxy>, door: Door) {
     let acceptor = TlsAcceptor::from(Arc::new(config));
     loop {
         let (stream, from) = netproxy::listen::accept(&listener).await;
-        let (Ok(permit), Some(is_tls)) =
-            (proxy.connections.clone().try_acquire_owned(), proxy.table.is_tls(&door))
-        else {
-            continue;
-        };
+        let Some(is_tls) = proxy.table.is_tls(&door) else { continue };
+        let Some(connection) = proxy.connections.admit(from.ip()) else { continue };
         let client = from.ip().to_canonical().to_string().parse().expect("an address is a valid header");
         let session = Session {
             proxy: proxy.clone(),
@@ -53,7 +52,8 @@ pub async fn serve(listener: TcpListener, proxy: Arc<Proxy>, door: Door) {
             scheme: if is_tls { "https" } else { "http" },
             client,
         };
-        let serving = connection(stream, is_tls.then(|| acceptor.clone()), Arc::new(session), permit);
+        let serving =
+            serve_connection(stream, is_tls.then(|| acceptor.clone()), Arc::new(session), connection);
         tokio::spawn(async move {
             if let Err(error) = serving.await {
                 tracing::debug!(client = %from, %error, "connection to the ingress proxy failed");
@@ -62,40 +62,28 @@ pub async fn serve(listener: TcpListener, proxy: Arc<Proxy>, door: Door) {
     }
 }
 
-async fn connection(
+async fn serve_connection(
     stream: TcpStream,
     tls: Option<TlsAcceptor>,
     session: Arc<Session>,
-    permit: OwnedSemaphorePermit,
+    connection: Connection,
 ) -> io::Result<()> {
-    stream.set_nodelay(true)?;
     let stream: Pin<Box<dyn Stream>> = match tls {
-        Some(tls) => Box::pin(tokio::time::timeout(OPENING_MAX, tls.accept(stream)).await??),
-        None => {
-            tokio::time::timeout(OPENING_MAX, stream.readable()).await??;
-            Box::pin(stream)
+        Some(tls) => {
+            Box::pin(tokio::time::timeout(OPENING_MAX, tls.accept(Socket::new(stream, &connection))).await??)
         }
+        None => Box::pin(Socket::opened(stream, &connection, OPENING_MAX).await?),
     };
     let mut checks = tokio::time::interval_at(Instant::now() + SILENCE_MAX, SILENCE_MAX);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let stream = TokioIo::new(Watched { stream, checks, has_moved: false, _permit: permit });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEADERS_MAX)
-        .max_buf_size(HEADER_BYTES_MAX as usize);
-    builder.http2().max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEADER_BYTES_MAX);
-    let service = hyper::service::service_fn(move |request| {
+    let answer = move |request| {
         let session = session.clone();
-        async move {
-            Ok::<_, Infallible>(values::http_date::dated(
-                session.answer(request).await,
-                jiff::Timestamp::now(),
-            ))
-        }
-    });
-    builder.serve_connection_with_upgrades(stream, service).await.map_err(io::Error::other)
+        async move { session.answer(request).await }
+            .map(|response| values::http_date::dated(response, jiff::Timestamp::now()))
+    };
+    let stream = Watched { stream, checks, has_moved: false };
+    listener::serve(stream, &connection, LIMITS, &CancellationToken::new(), answer).await;
+    Ok(())
 }
 
 /// Each handshake reads the table, so a renewed certificate is used at once.
@@ -121,7 +109,6 @@ struct Watched {
     stream: Pin<Box<dyn Stream>>,
     checks: Interval,
     has_moved: bool,
-    _permit: OwnedSemaphorePermit,
 }
 
 impl Watched {

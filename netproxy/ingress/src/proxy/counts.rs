@@ -1,7 +1,7 @@
 //! The metrics of the proxy, for each Service. Requests that were meant for none have an empty label.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use values::metrics::{Histogram, MILLISECONDS, Text};
@@ -14,7 +14,7 @@ type Services = HashMap<String, (BTreeMap<u16, u64>, Histogram)>;
 
 impl Counts {
     fn services(&self) -> MutexGuard<'_, Services> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn answered(&self, service: &str, code: u16, took: Duration) {

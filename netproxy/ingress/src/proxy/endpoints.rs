@@ -9,6 +9,9 @@ use netproxy::views::{Slice, items, port, text};
 
 use crate::part::Backend;
 
+/// Number of addresses with a port that one slice contributes. Its ports times its endpoints can be 20 million.
+const SOCKETS_MAX: usize = 100_000;
+
 /// By `NAMESPACE/NAME`.
 #[derive(Default)]
 pub struct Endpoints(RwLock<HashMap<String, Service>>);
@@ -74,6 +77,13 @@ impl Endpoints {
 fn serving(slice: &Slice, own: &[IpAddr]) -> Vec<(String, bool, SocketAddr)> {
     let mut found = Vec::new();
     for endpoint in slice.endpoints.iter().flatten() {
+        if found.len() >= SOCKETS_MAX {
+            tracing::warn!(
+                limit = SOCKETS_MAX,
+                "an EndpointSlice has too many ports and endpoints, ignoring the rest"
+            );
+            break;
+        }
         let is_unready = endpoint.conditions.ready == Some(false);
         let Some(Ok(address)) = endpoint.addresses.first().map(|text| text.parse::<IpAddr>()) else {
             continue;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use http::{Request, Response};
@@ -69,7 +69,7 @@ impl Sender {
 
 impl Pool {
     fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn take(&self, address: SocketAddr, is_http2: bool) -> Option<Sender> {

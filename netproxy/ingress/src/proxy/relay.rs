@@ -12,7 +12,7 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use nix::sys::resource::{Resource, getrlimit};
+use listener::{Connections, share_of_files};
 use tokio::sync::Semaphore;
 
 use super::body::Body;
@@ -49,16 +49,16 @@ pub struct Proxy {
     pub endpoints: Endpoints,
     pub pool: Pool,
     pub counts: Counts,
-    pub connections: Arc<Semaphore>,
+    pub connections: Connections,
     requests: Arc<Semaphore>,
     logs_requests: bool,
 }
 
 impl Proxy {
     pub fn new(logs_requests: bool) -> Self {
-        let files = getrlimit(Resource::RLIMIT_NOFILE).ok().and_then(|(soft, _)| usize::try_from(soft).ok());
-        let [connections, requests] =
-            [(); 2].map(|()| Arc::new(Semaphore::new(CLIENTS_MAX.min(files.unwrap_or(usize::MAX) / 4))));
+        let clients_max = share_of_files(CLIENTS_MAX, 4);
+        let (connections, requests) =
+            (Connections::public("ingress", clients_max), Arc::new(Semaphore::new(clients_max)));
         let (table, endpoints, pool, counts) = Default::default();
         Self { table, endpoints, pool, counts, connections, requests, logs_requests }
     }

@@ -6,6 +6,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use super::*;
 use crate::model::Range;
+use tokio::net::TcpStream;
 
 /// Starts a server outside the cluster. Its answer says how it was asked.
 async fn outside() -> SocketAddr {

@@ -2,18 +2,21 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use listener::{Connections, Socket};
 use proto::peer as wire;
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::snapshot_chunk::Part;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpListener;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,6 +32,15 @@ use crate::store::Store;
 
 /// Maximum number of accepted connections that wait for the gRPC server. There are only a few members.
 const OPENING_MAX: usize = 16;
+
+/// Number of connections before their handshake, and of those of members.
+const CONNECTIONS_MAX: usize = 256;
+/// Time from the handshake to the first byte. From then on, pings test the connection.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// Number of concurrent requests of a connection. It is far above the seats of a server, so a vote never waits for it.
+const STREAMS_MAX: u32 = 8192;
+/// Shortest time between two warnings about failed handshakes, which any client can cause.
+const WARNING_PAUSE: Duration = Duration::from_secs(1);
 
 /// The largest frame of HTTP/2. With the default of 16 KiB, a batch of entries takes many writes to the socket.
 const FRAME_BYTES_MAX: u32 = 64 << 10;
@@ -61,6 +73,7 @@ fn serve_here(
     Box::pin(async move {
         let listener = TcpListener::from_std(listener)?;
         tls.alpn_protocols = vec![b"h2".to_vec()];
+        listener::forbid_resumption(&mut tls);
         let (sender, opened) = mpsc::channel(OPENING_MAX);
         let accepting = accept(listener, TlsAcceptor::from(Arc::new(tls)), sender);
         tokio::spawn(stop.clone().run_until_cancelled_owned(accepting));
@@ -71,6 +84,7 @@ fn serve_here(
             .http2_keepalive_timeout(Some(KEEP_ALIVE))
             .initial_stream_window_size(Some(1 << 20))
             .initial_connection_window_size(Some(4 << 20))
+            .max_concurrent_streams(Some(STREAMS_MAX))
             .max_frame_size(Some(FRAME_BYTES_MAX))
             .add_service(service)
             .serve_with_incoming_shutdown(ReceiverStream::new(opened), stop.cancelled_owned())
@@ -80,6 +94,8 @@ fn serve_here(
 }
 
 async fn accept(listener: TcpListener, tls: TlsAcceptor, opened: mpsc::Sender<io::Result<Connection>>) {
+    let connections = Connections::authenticating("peers", CONNECTIONS_MAX, CONNECTIONS_MAX);
+    let warned = Arc::new(Mutex::new(None::<Instant>));
     loop {
         let (tcp, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -90,21 +106,43 @@ async fn accept(listener: TcpListener, tls: TlsAcceptor, opened: mpsc::Sender<io
                 continue;
             }
         };
-        let (tls, opened) = (tls.clone(), opened.clone());
+        let Some(connection) = connections.admit(from.ip()) else { continue };
+        let (tls, opened, warned) = (tls.clone(), opened.clone(), warned.clone());
         tokio::spawn(async move {
-            let _ = tcp.set_nodelay(true);
-            match tokio::time::timeout(CONNECT_MAX, tls.accept(tcp)).await {
+            match open(&tls, Socket::new(tcp, &connection), &connection, from.ip()).await {
                 // Sending fails if the server is stopping.
-                Ok(Ok(stream)) => drop(opened.send(Ok(Connection(stream))).await),
-                Ok(Err(error)) => tracing::warn!(%from, %error, "refused a connection on the peer port"),
-                Err(_) => tracing::warn!(%from, "TLS handshake on the peer port timed out"),
+                Ok(stream) => drop(opened.send(Ok(stream)).await),
+                Err(error) => {
+                    let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
+                    if warned.is_none_or(|at| at.elapsed() >= WARNING_PAUSE) {
+                        *warned = Some(Instant::now());
+                        tracing::warn!(%from, %error, "refused a connection on the peer port");
+                    }
+                }
             }
         });
     }
 }
 
+async fn open(
+    tls: &TlsAcceptor,
+    socket: Socket,
+    connection: &listener::Connection,
+    from: std::net::IpAddr,
+) -> io::Result<Connection> {
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out");
+    let mut stream = timeout(CONNECT_MAX, tls.accept(socket)).await.map_err(late)??;
+    // All members have the same name.
+    connection.authenticate(&from.to_string());
+    if let Some(expiry) = stream.get_ref().1.peer_certificates().and_then(listener::expiry) {
+        connection.close_at(expiry);
+    }
+    timeout(SILENCE_MAX, stream.fill_buf()).await??;
+    Ok(Connection(stream))
+}
+
 /// A connection after the TLS handshake. The client has a valid certificate.
-struct Connection(TlsStream<TcpStream>);
+struct Connection(TlsStream<Socket>);
 
 impl Connected for Connection {
     type ConnectInfo = ();

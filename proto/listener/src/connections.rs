@@ -1,0 +1,231 @@
+//! The open connections of a listener. Anonymous and authenticated clients have separate limits, so that a client without
+//! credentials can never displace one that has shown some.
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use futures::task::AtomicWaker;
+use rustix::process::{Resource, getrlimit};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::pool::{Owner, Pool, Room};
+
+/// Timers do not follow the date when it is set or the host is suspended, so an expiry is checked at this interval.
+const EXPIRY_CHECK: Duration = Duration::from_secs(10);
+/// Shortest time between two warnings about a full listener.
+const WARNING_PAUSE: Duration = Duration::from_secs(60);
+
+/// The connections of one listener. Clones share them.
+#[derive(Clone)]
+pub struct Connections(Arc<Mutex<Pools>>);
+
+/// An open connection. It counts until all clones are dropped.
+#[derive(Clone)]
+pub struct Connection(Arc<Place>);
+
+/// Marks a connection as busy with a request until it is dropped.
+pub struct Busy(Arc<Activity>);
+
+struct Pools {
+    purpose: &'static str,
+    anonymous: Pool<Arc<Activity>>,
+    /// `None` if the listener does not authenticate its clients.
+    authenticated: Option<Pool<Arc<Activity>>>,
+    accepted: u64,
+    warned: Option<Instant>,
+}
+
+struct Place {
+    connections: Connections,
+    number: u64,
+    owner: Mutex<Owner>,
+    is_authenticated: AtomicBool,
+    expiry: Mutex<Option<(SystemTime, AbortOnDropHandle<()>)>>,
+    activity: Arc<Activity>,
+}
+
+/// What the pool, the socket and the requests of a connection share.
+pub(crate) struct Activity {
+    opened: Instant,
+    requests: AtomicUsize,
+    /// Milliseconds from `opened` to the end of the latest request, plus one; zero before the first has ended.
+    used_ms: AtomicU64,
+    pub(crate) has_written: AtomicBool,
+    pub(crate) is_closed: AtomicBool,
+    pub(crate) reader: AtomicWaker,
+    pub(crate) writer: AtomicWaker,
+    pub(crate) closing: CancellationToken,
+}
+
+/// The smaller of `count_max` and one of `parts` equal parts of the files that the process may open.
+pub fn share_of_files(count_max: usize, parts: usize) -> usize {
+    let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
+    count_max.min(files.unwrap_or(usize::MAX) / parts)
+}
+
+impl Connections {
+    /// For a listener that does not authenticate its clients. `purpose` names it in the log.
+    pub fn public(purpose: &'static str, count_max: usize) -> Self {
+        let anonymous = Pool::new(count_max);
+        Self(Arc::new(Mutex::new(Pools {
+            purpose,
+            anonymous,
+            authenticated: None,
+            accepted: 0,
+            warned: None,
+        })))
+    }
+
+    /// For a listener that calls [`Connection::authenticate`]. A new connection is never refused: an older anonymous one
+    /// makes room, busy or not, because the new client has had no chance to show its credentials.
+    pub fn authenticating(purpose: &'static str, anonymous_max: usize, authenticated_max: usize) -> Self {
+        let connections = Self::public(purpose, anonymous_max);
+        locked(&connections.0).authenticated = Some(Pool::new(authenticated_max));
+        connections
+    }
+
+    /// Counts a new connection, and closes another one if the limit is reached. `None` if the new one has to be closed.
+    pub fn admit(&self, from: IpAddr) -> Option<Connection> {
+        let (owner, activity, mut pools) = (Owner::of(from), Arc::new(Activity::new()), locked(&self.0));
+        let spares_busy = pools.authenticated.is_none();
+        let room = pools.anonymous.make_room(&owner, |other| spares_busy && other.is_busy());
+        if !pools.clear(room, &owner) {
+            return None;
+        }
+        pools.accepted += 1;
+        let number = pools.accepted;
+        pools.anonymous.insert(owner.clone(), number, activity.clone());
+        Some(Connection(Arc::new(Place {
+            connections: self.clone(),
+            number,
+            owner: Mutex::new(owner),
+            is_authenticated: AtomicBool::new(false),
+            expiry: Mutex::default(),
+            activity,
+        })))
+    }
+}
+
+impl Pools {
+    /// Closes the connection that makes room. Returns whether there is room now.
+    fn clear(&mut self, room: Room<Arc<Activity>>, client: &Owner) -> bool {
+        if !matches!(room, Room::Free) && self.warned.is_none_or(|at| at.elapsed() >= WARNING_PAUSE) {
+            self.warned = Some(Instant::now());
+            tracing::warn!(listener = self.purpose, ?client, "too many connections, closing some");
+        }
+        if let Room::Made(other) = &room {
+            other.close();
+        }
+        !matches!(room, Room::Refused)
+    }
+}
+
+impl Connection {
+    /// Counts the connection against a user from now on. Only the first call has an effect. If the limit is reached, it
+    /// closes a connection of the user that has the most, which can be this one.
+    pub fn authenticate(&self, user: &str) {
+        let place = &*self.0;
+        if place.is_authenticated.swap(true, SeqCst) {
+            return;
+        }
+        let (user, mut guard) = (Owner::User(user.into()), locked(&place.connections.0));
+        let (pools, mut owner) = (&mut *guard, locked(&place.owner));
+        let Some(authenticated) = &mut pools.authenticated else { return };
+        let Some(activity) = pools.anonymous.remove(&owner, place.number) else { return };
+        let room = authenticated.make_room(&user, |other| other.is_busy());
+        match room {
+            Room::Refused => activity.close(),
+            _ => authenticated.insert(user.clone(), place.number, activity),
+        }
+        pools.clear(room, &user);
+        *owner = user;
+    }
+
+    /// Closes the connection when a credential expires. The earliest time of all calls applies.
+    pub fn close_at(&self, end: SystemTime) {
+        let mut expiry = locked(&self.0.expiry);
+        if expiry.as_ref().is_some_and(|(known, _)| *known <= end) {
+            return;
+        }
+        let activity = self.0.activity.clone();
+        let waiting = tokio::spawn(async move {
+            while let Ok(left) = end.duration_since(SystemTime::now()) {
+                tokio::time::sleep(left.min(EXPIRY_CHECK)).await;
+            }
+            activity.close();
+        });
+        *expiry = Some((end, AbortOnDropHandle::new(waiting)));
+    }
+
+    /// Marks the connection as busy: it is not idle, and others make room before it does.
+    pub fn busy(&self) -> Busy {
+        self.0.activity.requests.fetch_add(1, SeqCst);
+        Busy(self.0.activity.clone())
+    }
+
+    pub(crate) fn activity(&self) -> &Activity {
+        &self.0.activity
+    }
+}
+
+impl Activity {
+    fn new() -> Self {
+        Self {
+            opened: Instant::now(),
+            requests: AtomicUsize::new(0),
+            used_ms: AtomicU64::new(0),
+            has_written: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
+            reader: AtomicWaker::new(),
+            writer: AtomicWaker::new(),
+            closing: CancellationToken::new(),
+        }
+    }
+
+    pub(crate) fn is_busy(&self) -> bool {
+        self.requests.load(SeqCst) > 0
+    }
+
+    /// Keeps the connection busy for the rest of its life.
+    pub(crate) fn stay_busy(&self) {
+        self.requests.fetch_add(1, SeqCst);
+    }
+
+    /// When the latest request ended.
+    pub(crate) fn used(&self) -> Option<Instant> {
+        self.used_ms.load(SeqCst).checked_sub(1).map(|used_ms| self.opened + Duration::from_millis(used_ms))
+    }
+
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, SeqCst);
+        self.reader.wake();
+        self.writer.wake();
+        self.closing.cancel();
+    }
+}
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        let used_ms = u64::try_from(self.0.opened.elapsed().as_millis() + 1).unwrap_or(u64::MAX);
+        self.0.used_ms.store(used_ms, SeqCst);
+        self.0.requests.fetch_sub(1, SeqCst);
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let (mut pools, owner) = (locked(&self.connections.0), locked(&self.owner));
+        match (&*owner, &mut pools.authenticated) {
+            (Owner::User(_), Some(authenticated)) => authenticated.remove(&owner, self.number),
+            _ => pools.anonymous.remove(&owner, self.number),
+        };
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

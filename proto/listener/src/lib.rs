@@ -1,0 +1,18 @@
+//! The limits that all listening sockets share.
+//!
+//! [`Connections`] limits the number of connections and decides which one makes room for a new one. A [`Socket`] fails as
+//! soon as its [`Connection`] is closed, whichever task and protocol use it by then. [`serve`] limits the time and size of
+//! what a client sends over HTTP. The crate knows neither routes nor permissions.
+
+mod connections;
+mod pool;
+mod serving;
+mod socket;
+#[cfg(test)]
+mod tests;
+mod tls;
+
+pub use connections::{Busy, Connection, Connections, share_of_files};
+pub use serving::{Limits, serve, serve_http1};
+pub use socket::Socket;
+pub use tls::{expiry, forbid_resumption};

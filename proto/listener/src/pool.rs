@@ -1,0 +1,112 @@
+//! A limited number of connections, shared fairly among their owners. Decides which connection makes room for a new one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+
+/// The client that a connection counts against.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Owner {
+    Address(IpAddr),
+    User(Arc<str>),
+}
+
+/// The connections by owner and number. An older connection has a lower number.
+pub(crate) struct Pool<T> {
+    count_max: usize,
+    count: usize,
+    owned: BTreeMap<Owner, BTreeMap<u64, T>>,
+    /// The owners by the number of their connections.
+    ranking: BTreeSet<(usize, Owner)>,
+}
+
+/// What a new connection needs.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Room<T> {
+    Free,
+    /// This connection was removed, and has to be closed.
+    Made(T),
+    Refused,
+}
+
+impl Owner {
+    /// A host with IPv6 can choose any address of its network, so the network is the owner.
+    pub(crate) fn of(address: IpAddr) -> Self {
+        Self::Address(match address.to_canonical() {
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+            address => address,
+        })
+    }
+}
+
+impl<T> Pool<T> {
+    pub(crate) fn new(count_max: usize) -> Self {
+        Self { count_max, count: 0, owned: BTreeMap::new(), ranking: BTreeSet::new() }
+    }
+
+    /// Makes room for a connection of `owner` at the expense of the owner that has the most: its oldest connection that is
+    /// not busy is removed. A busy one is removed only for an owner that has fewer even with the new connection.
+    pub(crate) fn make_room(&mut self, owner: &Owner, is_busy: impl Fn(&T) -> bool) -> Room<T> {
+        if self.count < self.count_max {
+            return Room::Free;
+        }
+        let Some((most, largest)) = self.ranking.last().cloned() else { return Room::Refused };
+        let (theirs, own) = (&self.owned[&largest], self.owned.get(owner).map_or(0, BTreeMap::len));
+        let idle = theirs.iter().find(|(_, connection)| !is_busy(connection));
+        let number = idle.or(theirs.first_key_value().filter(|_| own + 1 < most)).map(|(number, _)| *number);
+        number.and_then(|number| self.remove(&largest, number)).map_or(Room::Refused, Room::Made)
+    }
+
+    pub(crate) fn insert(&mut self, owner: Owner, number: u64, connection: T) {
+        let own = self.owned.entry(owner.clone()).or_default();
+        self.ranking.remove(&(own.len(), owner.clone()));
+        own.insert(number, connection);
+        self.ranking.insert((own.len(), owner));
+        self.count += 1;
+    }
+
+    pub(crate) fn remove(&mut self, owner: &Owner, number: u64) -> Option<T> {
+        let own = self.owned.get_mut(owner)?;
+        let connection = own.remove(&number)?;
+        self.ranking.remove(&(own.len() + 1, owner.clone()));
+        if own.is_empty() {
+            self.owned.remove(owner);
+        } else {
+            self.ranking.insert((own.len(), owner.clone()));
+        }
+        self.count -= 1;
+        Some(connection)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each word is a connection, the oldest first: the letter of its owner, a digit, and `!` if it is busy.
+    #[track_caller]
+    fn check(open: &'static str, new: &str, expected: &Room<&str>) {
+        let (mut pool, owner) = (Pool::new(4), |word: &str| Owner::User(word[..1].into()));
+        (0..).zip(open.split(' ')).for_each(|(number, word)| pool.insert(owner(word), number, word));
+        assert_eq!(&pool.make_room(&owner(new), |word| word.ends_with('!')), expected);
+    }
+
+    #[test]
+    fn the_owner_with_the_most_connections_makes_room() {
+        check("a1 b1 b2", "b", &Room::Free);
+        check("a1 b1 b2 b3", "c", &Room::Made("b1"));
+        check("a1 b1 b2 b3", "b", &Room::Made("b1"));
+        check("a1 b1! b2 b3", "a", &Room::Made("b2"));
+        check("a1 b1! b2! b3!", "a", &Room::Made("b1!"));
+        check("a1 b1! b2! b3!", "b", &Room::Refused);
+        check("a1! b1! c1! d1!", "e", &Room::Refused);
+    }
+
+    #[test]
+    fn an_ipv6_network_is_one_owner() {
+        let owner = |text: &str| Owner::of(text.parse().unwrap());
+        assert_eq!(owner("2001:db8::1"), owner("2001:db8::2:3"));
+        assert_ne!(owner("2001:db8::1"), owner("2001:db8:0:1::1"));
+        assert_ne!(owner("::ffff:192.0.2.1"), owner("::ffff:192.0.2.2"));
+    }
+}

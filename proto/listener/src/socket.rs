@@ -1,0 +1,99 @@
+//! The stream of a connection. It lies below TLS and HTTP, so closing the connection also ends a tunnel that has taken it over.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures::task::AtomicWaker;
+use rustix::net::sockopt;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+use crate::Connection;
+
+/// Silence after which the kernel tests whether the client's host still exists, as in upstream.
+const PROBE_AFTER: Duration = Duration::from_secs(180);
+
+/// A stream that fails once its connection is closed, and keeps it counted until then.
+pub struct Socket<S = TcpStream> {
+    stream: S,
+    connection: Connection,
+}
+
+impl Socket {
+    /// Prepares an accepted stream.
+    pub fn new(stream: TcpStream, connection: &Connection) -> Self {
+        // These fail only if the client has already left, which the first read reports.
+        let _ = stream.set_nodelay(true);
+        let _ = sockopt::set_tcp_keepidle(&stream, PROBE_AFTER);
+        let _ = sockopt::set_socket_keepalive(&stream, true);
+        Self::over(stream, connection)
+    }
+
+    /// Like [`Socket::new`], once the first byte has arrived.
+    ///
+    /// # Errors
+    /// The client has sent nothing in time, or the connection was closed.
+    pub async fn opened(stream: TcpStream, connection: &Connection, within: Duration) -> io::Result<Self> {
+        let waiting = connection.activity().closing.run_until_cancelled(stream.readable());
+        tokio::time::timeout(within, waiting).await?.ok_or(io::ErrorKind::ConnectionAborted)??;
+        Ok(Self::new(stream, connection))
+    }
+}
+
+impl<S> Socket<S> {
+    pub(crate) fn over(stream: S, connection: &Connection) -> Self {
+        Self { stream, connection: connection.clone() }
+    }
+
+    /// Fails if the connection is closed. Otherwise closing it wakes the task.
+    fn check(&self, waker: &AtomicWaker, context: &Context<'_>) -> io::Result<()> {
+        waker.register(context.waker());
+        if self.connection.activity().is_closed.load(SeqCst) {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        Ok(())
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.check(&self.connection.activity().reader, context)?;
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.check(&self.connection.activity().writer, context)?;
+        let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, parts));
+        self.connection.activity().has_written.store(true, Relaxed);
+        Poll::Ready(written)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
