@@ -3,15 +3,16 @@
 //! failure becomes a Status, and a panic becomes one with code 500.
 
 use crate::admission;
+use crate::bodies::{self, weight};
 use crate::catalog::{Catalog, Kind, Translated};
-use crate::config::OWN_PAGES;
+use crate::config::{OWN_PAGES, OwnAnswer};
 use crate::connect;
-use crate::context::{self, Annotations, Context, Fence, Warnings};
+use crate::context::{self, Annotations, Context, Fence, Sender, Warnings};
 use crate::discovery;
 use crate::encoding::reply::{self, Reply};
 use crate::endpoints;
 use crate::flow::{self, Beginning, TooMany};
-use crate::identity::{self, Authenticated, Caller, Origin};
+use crate::identity::{self, Authenticated, Caller, Link, Origin};
 use crate::record::{Record, token_use};
 use crate::registry;
 use crate::registry::route::Route;
@@ -31,13 +32,12 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::header::{CACHE_CONTROL, HeaderName, HeaderValue};
 use http::request::Parts;
-use http::{HeaderMap, Request};
+use http::{HeaderMap, Method, Request};
 use hyper::upgrade::OnUpgrade;
 use raft_store::Term;
 use std::convert::Infallible;
-use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tracing::Instrument as _;
 use uuid::Uuid;
 
@@ -48,9 +48,6 @@ const SECONDS_MAX: u64 = 60;
 const WATCH_WAIT_MAX: Duration = Duration::from_secs(SECONDS_MAX / 4);
 /// Longest time that any request waits for its seats.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-
-/// Longest time to read the rest of a body that no step has read.
-const DRAIN_SECONDS_MAX: u64 = 1;
 
 /// A user needs the permission `post` for this path to ask for traces.
 const TRACES: &str = "/kontiki/v1/traces";
@@ -77,26 +74,25 @@ pub(crate) async fn answer(server: Arc<State>, origin: Origin, request: Request<
     let accept = context::accept(request.headers());
     let warnings = Warnings::default();
     let (parts, body) = request.into_parts();
-    if let Some(page) = own_page(&server, &parts) {
-        let (status, text) = page.await;
-        return reply::text(status, text);
-    }
-    if let Some(reply) = endpoints::web::page(&server, &parts).await {
-        return reply;
-    }
-    let mut body = Some(body);
     let mut record = Record::new(server.clone(), audit_id.clone());
-    // Log lines written while the request is answered name it. The span costs nothing unless debug logs are enabled.
+    let (uri, mut body) = (parts.uri.clone(), Some(body));
+    if let Some(page) = own_page(&server, &parts, &origin) {
+        return Box::pin(answer_own(page, parts, origin, record)).await;
+    }
+    match panics::contained("request", uri.path(), endpoints::web::page(&server, &parts)).await {
+        Some(None) => {}
+        page => return page.flatten().unwrap_or_else(|| reply::failure(&context::panicked(), "")),
+    }
+    // Log lines written while the request is answered name it, without the query, in which a client may have put a token. The
+    // span costs nothing unless debug logs are enabled.
     let span =
-        tracing::debug_span!("request", method = %parts.method, uri = %parts.uri, audit_id = ?audit_id);
+        tracing::debug_span!("request", method = %parts.method, path = uri.path(), audit_id = ?audit_id);
     let checked =
         checked(server, origin, parts, &mut body, &mut record, warnings.clone()).instrument(span.clone());
-    let inside = AssertUnwindSafe(checked).catch_unwind().await;
-    drain(body).await;
-    let panicked = inside.is_err();
-    let inside = inside.unwrap_or_else(|_| {
-        Err(ApiError::Internal("the request handler panicked; see the log of the API server".into()))
-    });
+    let inside = panics::contained("request", uri.path(), checked).await;
+    bodies::drain(body.unwrap_or_default()).await;
+    let panicked = inside.is_none();
+    let inside = inside.unwrap_or_else(|| Err(context::panicked()));
     let (mut reply, failure) = match inside {
         Ok(reply) => (reply, None),
         Err(error) => (reply::failure(&error, accept.to_str().unwrap_or_default()), Some(error.status())),
@@ -112,22 +108,33 @@ pub(crate) async fn answer(server: Arc<State>, origin: Origin, request: Request<
         }
     }
     span.in_scope(|| tracing::debug!(code = reply.status().as_u16(), "answered"));
-    record.finish(reply, failure, panicked).await
+    let finished = panics::contained("request", uri.path(), record.finish(reply, failure, panicked)).await;
+    finished.unwrap_or_else(|| reply::failure(&context::panicked(), ""))
 }
 
 /// A page of the program around this server. It is looked for before the axum router of the other pages, because no step of the
 /// chain applies to it; the comparison of the prefix is all that it costs other requests.
-fn own_page(server: &State, parts: &Parts) -> Option<BoxFuture<'static, (u16, String)>> {
+fn own_page(server: &State, parts: &Parts, origin: &Origin) -> Option<BoxFuture<'static, OwnAnswer>> {
     let pages = server.config.own_pages.as_ref().filter(|_| parts.uri.path().starts_with(OWN_PAGES))?;
-    pages(parts)
+    pages(parts, origin.peer)
 }
 
-/// Reads the rest of an unread body, so that the connection can carry the next request.
-async fn drain(body: Option<Body>) {
-    if let Some(body) = body.filter(|body| !http_body::Body::is_end_stream(body)) {
-        let reading = registry::read_body(body);
-        let _ = tokio::time::timeout(Duration::from_secs(DRAIN_SECONDS_MAX), reading).await;
-    }
+/// Answers with such a page, and records the request in the audit log.
+async fn answer_own(
+    page: BoxFuture<'static, OwnAnswer>,
+    parts: Parts,
+    origin: Origin,
+    mut record: Record,
+) -> Reply {
+    let answer = panics::contained("request", parts.uri.path(), page).await;
+    let panicked = answer.is_none();
+    let (reply, user) = match answer {
+        Some(OwnAnswer { status, text, user }) => (reply::text(status, text), user),
+        None => (reply::failure(&context::panicked(), ""), None),
+    };
+    let info = Arc::new(info::parse(parts.method.as_str(), parts.uri.path(), &Query::default()));
+    record.set_user(&Arc::new(user.unwrap_or_default()), &info, &parts.uri, &parts.headers, origin.peer);
+    record.finish(reply, None, panicked).await
 }
 
 fn audit_id(server: &State, headers: &HeaderMap) -> HeaderValue {
@@ -171,7 +178,8 @@ async fn checked(
     drop(span);
     let claimed = user.as_ref().map_or_else(|_| Arc::default(), Arc::clone);
     record.set_user(&claimed, &info, &parts.uri, &parts.headers, origin.peer);
-    let user = user?;
+    let (user, link) = (user?, parts.extensions.remove::<Link>());
+    link.iter().for_each(|link| bind(link, &user, visit.as_deref(), now));
     may_answer(&server, &info, &query)?;
     let headers = std::mem::take(&mut parts.headers);
     let upgrade = registry::socket::is_asked(&headers).then(|| parts.extensions.get::<OnUpgrade>().cloned());
@@ -183,6 +191,11 @@ async fn checked(
         query,
         accept: context::accept(&headers),
         headers,
+        sender: Sender {
+            user: Some(user.clone()),
+            peer: origin.peer,
+            expiry: link.and_then(|link| link.expiry),
+        },
         user,
         fence: parts.extensions.get::<Fence>().map(|fence| Term(fence.0)),
         upgrade: upgrade.flatten(),
@@ -199,6 +212,17 @@ async fn checked(
         now,
     };
     admitted(context, kind.as_ref(), limit, parts, body, record).await
+}
+
+/// Counts a connection against its user, and ends it with the session, which also ends the streams of the session.
+fn bind(link: &Link, user: &UserInfo, visit: Option<&crate::sessions::Session>, now: jiff::Timestamp) {
+    if !user.in_group(access::groups::UNAUTHENTICATED) {
+        link.connection.authenticate(bodies::party(user));
+    }
+    if let Some(visit) = visit {
+        let left = Duration::try_from(visit.ends.duration_since(now)).unwrap_or_default();
+        link.connection.close_at(SystemTime::now() + left);
+    }
 }
 
 /// The steps after authentication.
@@ -427,7 +451,7 @@ async fn dispatch(
 ) -> ApiResult<Reply> {
     let (info, _span) = (&context.info, context.span("answer"));
     if let Some(service) = other_server(context) {
-        parts.headers = context.headers.clone();
+        parts.headers = connect::without_credentials(context);
         let request = Request::from_parts(parts, body.take().unwrap_or_default());
         return Ok(connect::aggregated::serve(context, &service, request).boxed().await);
     }
@@ -450,16 +474,43 @@ async fn dispatch(
         });
     };
     let route = registry::route::find(kind, context)?;
-    let body = body.take().unwrap_or_default();
     if let Route::Connect(stream) = route {
         admission::ask_to_connect(context, kind).boxed().await?;
-        parts.headers = context.headers.clone();
-        return connect::serve(context, stream, Request::from_parts(parts, body)).boxed().await;
+        parts.headers = connect::without_credentials(context);
+        return connect::serve(context, stream, Request::from_parts(parts, body.take().unwrap_or_default()))
+            .boxed()
+            .await;
     }
-    let bytes = registry::read_body(body).await?;
+    let bodies = &context.server.bodies;
+    record.share = context.share();
+    let bytes = bodies.receive(&mut record.share, body.get_or_insert_default(), bodies::BYTES_MAX).await?;
+    bodies.admit(&mut record.share, weigh(context, kind, &bytes)).await?;
     record.sends(kind, context.content_type(), &bytes);
-    match route {
-        Route::Resource(target) => registry::serve(context, kind, target, bytes).await,
-        _ => registry::reviews::serve(context, kind, bytes).boxed().await,
+    let serving = async {
+        match route {
+            Route::Resource(target) => registry::serve(context, kind, target, bytes).await,
+            _ => registry::reviews::serve(context, kind, bytes).boxed().await,
+        }
+    };
+    bodies.run(&record.share, serving).await
+}
+
+/// The weight of the body and of the stored object that a write decodes. A collection is deleted one object at a time.
+fn weigh(context: &Context, kind: &Kind, body: &[u8]) -> usize {
+    if context.method == Method::GET && body.is_empty() {
+        return 0;
     }
+    let view = context.server.store.view();
+    let stored = match &*context.info.verb {
+        "deletecollection" => {
+            let all =
+                view.list(&kind.stored_as, Some(context.namespace()).filter(|name| !name.is_empty()), None);
+            all.max_by_key(|entry| entry.object.bytes.len())
+        }
+        _ => view.find(&kind.stored_as, context.namespace(), &context.info.path_name),
+    };
+    let stored = stored.map_or(&[][..], |entry| &entry.object.bytes);
+    bodies::pass(body.len() + stored.len(), || {
+        weight::of_body(context.content_type(), body) + weight::of_json(stored)
+    })
 }

@@ -30,6 +30,8 @@ pub struct Config {
     pub tls: Option<Tls>,
     /// How node agents are reached; `None` answers exec, logs and the like with 503.
     pub kubelet: Option<Kubelet>,
+    /// Whether the proxies of nodes and Services connect to loopback addresses, which is only for tests.
+    pub proxies_to_loopback: bool,
     /// Encrypts Secrets. Without it, they are stored in plain text, which is only for tests.
     pub keyring: Option<Arc<Keyring>>,
     /// Whether objects that cannot be decrypted are listed by their metadata and can be deleted. Otherwise every read of
@@ -102,13 +104,23 @@ pub type ComponentMetrics = Arc<dyn Fn(&str, &mut values::metrics::Text) -> bool
 /// Returns the addresses of all servers.
 pub type Advertised = Arc<dyn Fn() -> Vec<IpAddr> + Send + Sync>;
 
-/// Prefix of the pages of the program that embeds this server. They are no part of the Kubernetes API, and none of its
-/// checks (authentication, authorization, audit) applies to them.
+/// Prefix of the pages of the program that embeds this server. They are no part of the Kubernetes API, and check
+/// credentials and permissions themselves. The audit log records their requests without bodies.
 pub const OWN_PAGES: &str = "/kontiki/";
 
-/// Answers such a page with a status code and a text; `None` if there is no such page.
+/// Answers a request for such a page from an address; `None` if there is no such page.
 pub type OwnPages =
-    Arc<dyn Fn(&http::request::Parts) -> Option<BoxFuture<'static, (u16, String)>> + Send + Sync>;
+    Arc<dyn Fn(&http::request::Parts, Option<IpAddr>) -> Option<BoxFuture<'static, OwnAnswer>> + Send + Sync>;
+
+/// The answer of such a page.
+pub struct OwnAnswer {
+    /// The HTTP status code.
+    pub status: u16,
+    /// The body.
+    pub text: String,
+    /// The holder of the credential, for the audit log; `None` if it was refused.
+    pub user: Option<access::UserInfo>,
+}
 
 impl Config {
     /// The default configuration: cluster IPs 10.96.0.0/16, node ports 30000–32767, port 6443.
@@ -116,6 +128,7 @@ impl Config {
         Self {
             tls: None,
             kubelet: None,
+            proxies_to_loopback: false,
             keyring: None,
             accepts_lost: false,
             signer,

@@ -2,6 +2,7 @@
 //! headers, shared by all handlers. Decides nothing.
 
 use crate::audit::Sent;
+use crate::bodies::Share;
 use crate::catalog::{Catalog, Translated};
 use crate::encoding::negotiate::{self, Accepted, Offer};
 use crate::encoding::reply::{self, Reply};
@@ -26,6 +27,8 @@ use jiff::Timestamp;
 use mvcc::View;
 use raft_store::Term;
 use schema::Tree;
+use std::collections::HashSet;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 
 /// The term in which an in-process writer leads. In the extensions of a request
@@ -33,23 +36,36 @@ use std::sync::{Arc, Mutex, OnceLock};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fence(pub u64);
 
+/// The sender of a request, as its connection and its credential identify it.
+#[derive(Clone, Default)]
+pub(crate) struct Sender {
+    /// The user before impersonation; `None` if there is no request.
+    pub(crate) user: Option<Arc<UserInfo>>,
+    /// Address of the client; `None` for requests of this process.
+    pub(crate) peer: Option<IpAddr>,
+    /// When its client certificate expires.
+    pub(crate) expiry: Option<Timestamp>,
+}
+
 /// The warnings for a response.
 #[derive(Clone, Default)]
 pub(crate) struct Warnings(Arc<Mutex<Vec<String>>>);
 
-/// Bytes of all warnings above which each is cut short, because clients limit the size of headers.
-const WARNING_BYTES_MAX: usize = 4096;
+/// Characters of all warnings above which each is cut short, because clients limit the size of headers. Once the short ones
+/// reach it as well, further ones are dropped, as in upstream.
+const WARNING_CHARS_MAX: usize = 4096;
 /// Characters of the name of a user or a client that the log keeps with each write.
 const ORIGIN_CHARS_MAX: usize = 256;
 /// Characters of a warning that is cut short.
 const WARNING_SHORT: usize = 256;
 
 impl Warnings {
-    /// Adds a warning, unless the same text was added before.
+    /// Adds a warning, unless the same text was added before or there are too many.
     pub(crate) fn add(&self, text: impl Into<String>) {
-        let text = text.into();
+        let text: String = text.into().chars().take(WARNING_CHARS_MAX + 1).collect();
         let mut list = self.0.lock().expect("no panic while the lock is held");
-        if !text.is_empty() && !list.contains(&text) {
+        let short = || list.iter().map(|text| text.chars().take(WARNING_SHORT).count()).sum::<usize>();
+        if !text.is_empty() && !list.contains(&text) && short() < WARNING_CHARS_MAX {
             list.push(text);
         }
     }
@@ -57,7 +73,7 @@ impl Warnings {
     /// Removes all warnings and returns them as header values.
     pub(crate) fn headers(&self) -> Vec<String> {
         let list = std::mem::take(&mut *self.0.lock().expect("no panic while the lock is held"));
-        let long = list.iter().map(String::len).sum::<usize>() > WARNING_BYTES_MAX;
+        let long = list.iter().map(|text| text.chars().count()).sum::<usize>() > WARNING_CHARS_MAX;
         list.iter()
             .map(|text| if long { text.chars().take(WARNING_SHORT).collect() } else { text.clone() })
             .map(|text| format!("299 - \"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")))
@@ -76,11 +92,8 @@ impl Annotations {
             return;
         }
         let mut list = self.0.lock().expect("no panic while the lock is held");
-        for (key, value) in more {
-            if !list.iter().any(|(known, _)| *known == key) {
-                list.push((key, value));
-            }
-        }
+        let mut keys: HashSet<String> = list.iter().map(|(key, _)| key.clone()).collect();
+        list.extend(more.into_iter().filter(|(key, _)| keys.insert(key.clone())));
     }
 
     /// Removes all annotations and returns them.
@@ -104,6 +117,7 @@ pub(crate) struct Context {
     pub(crate) accept: HeaderValue,
     /// The sender, or the user that it impersonates.
     pub(crate) user: Arc<UserInfo>,
+    pub(crate) sender: Sender,
     /// The term of a component in this process that is the leader.
     pub(crate) fence: Option<Term>,
     /// The connection of the request, if it asks for a WebSocket.
@@ -129,6 +143,11 @@ pub(crate) struct Context {
     pub(crate) now: Timestamp,
 }
 
+/// The error of a request whose handler has panicked.
+pub(crate) fn panicked() -> ApiError {
+    ApiError::Internal("the request handler panicked; see the log of the API server".into())
+}
+
 /// Joins the values of all `Accept` headers. A single value is not copied.
 pub(crate) fn accept(headers: &HeaderMap) -> HeaderValue {
     let mut values = headers.get_all(ACCEPT).iter().filter(|value| value.to_str().is_ok());
@@ -146,6 +165,35 @@ pub(crate) fn accept(headers: &HeaderMap) -> HeaderValue {
 }
 
 impl Context {
+    /// The context of a create request of the API server itself.
+    pub(crate) fn of_server(server: &Arc<State>, info: RequestInfo) -> Self {
+        let headers = HeaderMap::from_iter([(USER_AGENT, HeaderValue::from_static("kube-apiserver"))]);
+        Self {
+            server: server.clone(),
+            catalog: server.catalog(),
+            method: http::Method::POST,
+            info: Arc::new(info),
+            query: Query::default(),
+            accept: accept(&headers),
+            headers,
+            user: Arc::new(UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS])),
+            sender: Sender::default(),
+            fence: None,
+            upgrade: None,
+            beginning: None,
+            warnings: Warnings::default(),
+            annotations: Annotations::default(),
+            translated: Translated::default(),
+            empties: SentEmpty::default(),
+            sent: OnceLock::new(),
+            audit_id: HeaderValue::from_static(""),
+            visit: None,
+            staging: None,
+            trace: None,
+            now: crate::clock::now(&server.seams),
+        }
+    }
+
     pub(crate) fn header(&self, name: http::HeaderName) -> &str {
         self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
@@ -165,6 +213,11 @@ impl Context {
         if self.server.config.audit.is_some() {
             self.sent.get_or_init(|| Sent::read(object));
         }
+    }
+
+    /// An empty share of the memory for bodies.
+    pub(crate) fn share(&self) -> Share {
+        Share::of(self.sender.peer.map(|_| self.user.clone()))
     }
 
     /// Adds a step to the trace, which lasts until the result is dropped.
@@ -213,9 +266,9 @@ impl Context {
         let (permit, context) = (self.server.scans.clone().acquire_owned().await, self.clone());
         let scanning = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            work(&context)
+            panics::contain("request", &context.info.path, || work(&context))
         });
-        scanning.await.map_err(|error| ApiError::Internal(error.to_string()))?
+        scanning.await.ok().flatten().unwrap_or_else(|| Err(panicked()))
     }
 
     /// Objects of a view.
@@ -280,5 +333,18 @@ impl Context {
         }
         let agent = self.header(USER_AGENT);
         ["curl", "Wget", "Mozilla/5.0"].iter().any(|prefix| agent.starts_with(prefix))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_warnings_are_cut_short_and_then_dropped() {
+        let warnings = Warnings::default();
+        (0..1000).for_each(|number| warnings.add(format!("{number} {}", "x".repeat(1000))));
+        let lengths: Vec<usize> = warnings.headers().iter().map(String::len).collect();
+        assert_eq!(lengths, [WARNING_SHORT + "299 - \"\"".len(); 16]);
     }
 }

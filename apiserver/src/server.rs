@@ -4,34 +4,43 @@
 use crate::admission::{Policies, Webhooks};
 use crate::chain;
 use crate::config::{Config, Tls};
-use crate::identity::{Caller, FrontProxies, Origin};
+use crate::identity::{Caller, FrontProxies, Link, Origin};
 use crate::local::Local;
 use crate::state::State;
 use crate::upkeep;
 use crate::upkeep::bootstrap::{self, Endpoints};
 use access::UserInfo;
-use access::authn::expiry_of_certificate;
 use axum::body::Body;
-use futures::TryFutureExt as _;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::server::conn::auto;
-use hyper_util::server::graceful::GracefulShutdown;
+use jiff::Timestamp;
+use listener::{Connection, Connections, Limits, Socket, share_of_files};
 use raft_store::{Seams, Store};
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
+use tokio_util::task::TaskTracker;
 
 /// Time limit of a TLS handshake.
 const HANDSHAKE_SECONDS_MAX: u64 = 10;
 /// Time that requests in flight get when the server stops.
 const DRAIN_SECONDS_MAX: u64 = 10;
-/// Maximum number of concurrent requests on an HTTP/2 connection, as in upstream.
-const STREAMS_MAX: u32 = 250;
+/// The times are those of upstream. The command of an exec is in the request line, which can have 64 KiB.
+const LIMITS: Limits = Limits {
+    first_head: Duration::from_secs(32),
+    idle: Duration::from_secs(90),
+    head_bytes: 128 << 10,
+    http2_head_bytes: 16 << 10,
+    streams: 250,
+};
+/// Number of connections that have shown no credential yet, and of the others.
+const ANONYMOUS_MAX: usize = 2048;
+const AUTHENTICATED_MAX: usize = 32_768;
 
 /// Why the server cannot accept connections.
 #[derive(Debug, thiserror::Error)]
@@ -126,15 +135,21 @@ impl ApiServer {
                 Some(settings) => Some(Arc::new(FrontProxies::new(&tls.client_roots, settings)?)),
                 None => None,
             };
-            let graceful = GracefulShutdown::new();
+            let (anonymous, authenticated) =
+                (share_of_files(ANONYMOUS_MAX, 4), share_of_files(AUTHENTICATED_MAX, 2));
+            let (connections, tasks) =
+                (Connections::authenticating("API", anonymous, authenticated), TaskTracker::new());
             loop {
                 let accepted = tokio::select! {
                     () = self.inner.stopping.cancelled() => break,
                     accepted = listener.accept() => accepted,
                 };
                 match accepted {
-                    Ok((stream, _)) => {
-                        self.spawn(stream, (acceptor.clone(), front_proxies.clone()), &graceful)
+                    Ok((stream, from)) => {
+                        let Some(connection) = connections.admit(from.ip()) else { continue };
+                        let (socket, tls) =
+                            (Socket::new(stream, &connection), (acceptor.clone(), front_proxies.clone()));
+                        tasks.spawn(converse(self.inner.clone(), socket, (connection, from.ip()), tls));
                     }
                     // Most likely out of file descriptors: wait for connections to end.
                     Err(error) => {
@@ -145,51 +160,50 @@ impl ApiServer {
             }
             // New clients get a refused connection at once and can try another server.
             drop(listener);
-            let _ = tokio::time::timeout(Duration::from_secs(DRAIN_SECONDS_MAX), graceful.shutdown()).await;
+            tasks.close();
+            let _ = tokio::time::timeout(Duration::from_secs(DRAIN_SECONDS_MAX), tasks.wait()).await;
             Ok(())
         })
     }
+}
 
-    fn spawn(
-        &self,
-        stream: TcpStream,
-        (acceptor, front_proxies): (TlsAcceptor, Option<Arc<FrontProxies>>),
-        graceful: &GracefulShutdown,
-    ) {
-        let inner = self.inner.clone();
-        let watcher = graceful.watcher();
-        tokio::spawn(async move {
-            let _ = stream.set_nodelay(true);
-            let peer = stream.peer_addr().ok().map(|address| address.ip());
-            let handshake =
-                tokio::time::timeout(Duration::from_secs(HANDSHAKE_SECONDS_MAX), acceptor.accept(stream));
-            let Ok(Ok(stream)) = handshake.await else { return };
-            // Read once for each connection: all its requests come from the same certificate.
-            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-            let certificate = chain.first();
-            let caller = match &front_proxies {
-                Some(front_proxies) => front_proxies.caller(chain),
-                None => Caller::of_certificate(certificate.map(AsRef::as_ref)),
-            };
-            let expiry = certificate.and_then(|certificate| expiry_of_certificate(certificate));
-            let origin = Origin { caller, peer };
-            let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
-                if let Some(expiry) = expiry {
-                    let left = expiry.duration_since(crate::clock::now(&inner.seams));
-                    inner.metrics.certificate(Duration::try_from(left).unwrap_or_default());
-                }
-                chain::boxed(inner.clone(), origin.clone(), request.map(Body::new))
-                    .map_ok(|reply| values::http_date::dated(reply, jiff::Timestamp::now()))
-            });
-            let mut builder = auto::Builder::new(TokioExecutor::new());
-            builder.http2().max_concurrent_streams(STREAMS_MAX);
-            let connection =
-                builder.serve_connection_with_upgrades(TokioIo::new(stream), service).into_owned();
-            if let Err(error) = watcher.watch(connection).await {
-                tracing::debug!(%error, "connection ended");
-            }
-        });
+/// Answers the requests of one connection.
+async fn converse(
+    server: Arc<State>,
+    socket: Socket,
+    (connection, peer): (Connection, IpAddr),
+    (acceptor, front_proxies): (TlsAcceptor, Option<Arc<FrontProxies>>),
+) {
+    let handshake = tokio::time::timeout(Duration::from_secs(HANDSHAKE_SECONDS_MAX), acceptor.accept(socket));
+    let Ok(Ok(stream)) = handshake.await else { return };
+    // Read once for each connection: all its requests come from the same certificate.
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let caller = match &front_proxies {
+        Some(front_proxies) => front_proxies.caller(chain),
+        None => Caller::of_certificate(chain.first().map(AsRef::as_ref)),
+    };
+    if let Caller::Known(user) = &caller {
+        connection.authenticate(crate::bodies::party(user));
     }
+    let expiry = listener::expiry(chain).inspect(|expiry| connection.close_at(*expiry));
+    let link =
+        Link { connection: connection.clone(), expiry: expiry.and_then(|expiry| expiry.try_into().ok()) };
+    let stopping = server.stopping.clone();
+    let answer = move |mut request: http::Request<hyper::body::Incoming>| {
+        let mut origin = Origin { caller: caller.clone(), peer: Some(peer) };
+        if let Some(expiry) = link.expiry {
+            let left = expiry.duration_since(crate::clock::now(&server.seams));
+            server.metrics.certificate(Duration::try_from(left).unwrap_or_default());
+            // The connection closes a little later if the date has jumped.
+            if !left.is_positive() {
+                origin.caller = Caller::Unreadable;
+            }
+        }
+        request.extensions_mut().insert(link.clone());
+        chain::boxed(server.clone(), origin, request.map(Body::new))
+            .map(|Ok(reply)| values::http_date::dated(reply, Timestamp::now()))
+    };
+    listener::serve(stream, &connection, LIMITS, &stopping, answer).await;
 }
 
 fn tls_config(tls: &Tls, proxies: &[CertificateDer<'static>]) -> Result<ServerConfig, ServeError> {
@@ -204,5 +218,6 @@ fn tls_config(tls: &Tls, proxies: &[CertificateDer<'static>]) -> Result<ServerCo
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(tls.certificate.clone()));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    listener::forbid_resumption(&mut config);
     Ok(config)
 }

@@ -1,6 +1,6 @@
 //! The sign-in to the web page. A client exchanges its credential for a code that works once, and the page exchanges the code
 //! for the token of a session. The token stands for the original credential, which is checked again with every request, so a
-//! session ends with it.
+//! session ends with it. A client certificate is not shown again; the session ends when it expires.
 //!
 //! Codes and tokens contain their session, encrypted with a key that is derived from the key of service account tokens. Every
 //! server behind a load balancer therefore accepts them, also without a quorum.
@@ -48,7 +48,10 @@ pub(crate) struct Session {
     pub(crate) user: UserInfo,
     /// The header with which the user has signed in; `None` for a client certificate.
     authorization: Option<String>,
-    ends: Timestamp,
+    pub(crate) ends: Timestamp,
+    /// When the client certificate of the sign-in expires.
+    #[serde(default)]
+    expiry: Option<Timestamp>,
     pub(crate) may_edit: bool,
 }
 
@@ -65,7 +68,13 @@ impl Sessions {
     }
 
     /// Returns a new code for the sender of a request; `None` while the server has no key.
-    pub(crate) fn code(&self, user: &UserInfo, headers: &HeaderMap, now: Timestamp) -> Option<String> {
+    pub(crate) fn code(
+        &self,
+        user: &UserInfo,
+        headers: &HeaderMap,
+        expiry: Option<Timestamp>,
+        now: Timestamp,
+    ) -> Option<String> {
         let mut id = [0; 16];
         SystemRandom.fill(&mut id);
         let session = Session {
@@ -74,7 +83,8 @@ impl Sessions {
             authorization: headers
                 .get(AUTHORIZATION)
                 .map(|value| String::from_utf8_lossy(value.as_bytes()).into()),
-            ends: now + CODE_LIFE,
+            ends: until(now + CODE_LIFE, expiry),
+            expiry,
             may_edit: false,
         };
         self.sealed(CODE, &session)
@@ -82,8 +92,8 @@ impl Sessions {
 
     /// Uses up a code on this server.
     pub(crate) fn begin(&self, code: &[u8], now: Timestamp) -> Result<Session, Refusal> {
-        let session =
-            Session { ends: now + SESSION_LIFE, ..self.opened(CODE, code, now).ok_or(Refusal::Invalid)? };
+        let coded = self.opened(CODE, code, now).ok_or(Refusal::Invalid)?;
+        let session = Session { ends: until(now + SESSION_LIFE, coded.expiry), ..coded };
         let mut known = self.known();
         known.retain(|_, known| known.ends > now);
         if known.contains_key(&session.id) {
@@ -156,6 +166,11 @@ impl Sessions {
     }
 }
 
+/// The end of a code or session, which does not outlast its certificate.
+pub(crate) fn until(ends: Timestamp, expiry: Option<Timestamp>) -> Timestamp {
+    expiry.map_or(ends, |expiry| expiry.min(ends))
+}
+
 impl Known {
     fn of(session: &Session, is_signed_out: bool) -> Self {
         Self { user: session.user.name.clone(), ends: session.ends, is_signed_out }
@@ -171,7 +186,8 @@ mod tests {
         let signer = || Signer::with_key(access::tokens::Key::generate().unwrap());
         let (shared, start) = (signer(), Timestamp::UNIX_EPOCH);
         let [first, second, stranger] = [shared.clone(), shared, signer()].map(Sessions::new);
-        let code = || first.code(&UserInfo::authenticated("ann", &[]), &HeaderMap::new(), start).unwrap();
+        let code =
+            || first.code(&UserInfo::authenticated("ann", &[]), &HeaderMap::new(), None, start).unwrap();
         let refusal = |server: &Sessions, code: &str, now| server.begin(code.as_bytes(), now).err();
         assert_eq!(refusal(&second, &code(), start + CODE_LIFE), Some(Refusal::Invalid));
         assert_eq!(refusal(&stranger, &code(), start), Some(Refusal::Invalid));
@@ -192,6 +208,12 @@ mod tests {
         };
         assert!(resumes(&token, start));
         assert!(!resumes(&token, start + SESSION_LIFE) && !resumes(&format!("{PREFIX}{}", code()), start));
+        let expiry = start + SignedDuration::from_mins(1);
+        let short =
+            first.code(&UserInfo::authenticated("bob", &[]), &HeaderMap::new(), Some(expiry), start).unwrap();
+        assert_eq!(refusal(&second, &short, expiry), Some(Refusal::Invalid));
+        let short = second.token(&second.begin(short.as_bytes(), start).unwrap());
+        assert_eq!([start, expiry].map(|now| resumes(&short, now)), [true, false]);
         first.end(&session, start);
         assert!(!resumes(&token, start));
 

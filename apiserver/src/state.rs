@@ -2,6 +2,7 @@
 //! not import this module; they get the values that they need as arguments.
 
 use crate::audit::Audit;
+use crate::bodies::Bodies;
 use crate::catalog::Catalog;
 use crate::config::Config;
 use crate::encoding::forms::{self, Forms};
@@ -75,6 +76,7 @@ pub(crate) struct State {
     pub(crate) turns: Turns,
     pub(crate) ages: Ages,
     pub(crate) flow: Flow,
+    pub(crate) bodies: Bodies,
     pub(crate) settings: ArcSwap<Settings>,
     /// Wakes the expiry of Events when the objects come close to the memory limit.
     pub(crate) crowded: Notify,
@@ -119,6 +121,7 @@ impl State {
             turns: Turns::default(),
             ages: Ages::default(),
             flow: Flow::new(seams.clock.clone()),
+            bodies: Bodies::default(),
             reviewers: Vec::new(),
             stopping: CancellationToken::new(),
             bootstrapped: AtomicBool::new(false),

@@ -41,6 +41,8 @@ fn answer(parts: &http::request::Parts, body: &Value) -> (u16, Value) {
             let groups = shown("x-remote-group");
             (200, json!({"user": shown("x-remote-user"), "groups": groups, "credentials": has_credentials}))
         }
+        Some("/moved") => (302, Value::Null),
+        Some("/protocols") => (200, json!(shown("sec-websocket-protocol"))),
         Some("/tides") => {
             (201, json!({"method": parts.method.as_str(), "query": parts.uri.query(), "body": body}))
         }
@@ -194,4 +196,16 @@ async fn the_group_versions_of_the_cluster_are_registered() {
         .await;
     must(&client, 200, "DELETE", &format!("{definitions}/boats.port.example.net"), &Value::Null).await;
     until(&client, &path, |code, _| code == 404).await;
+}
+
+#[tokio::test]
+async fn the_other_server_gets_no_token_and_cannot_redirect() {
+    let (client, sea) = (client().await, Loopback::start(answer).await);
+    register(&client, &sea).await;
+    until(&client, SEA, |code, _| code == 200).await;
+    must(&client, 502, "GET", &format!("{SEA}/moved"), &Value::Null).await;
+    let request = Request::get(format!("{SEA}/protocols"))
+        .header("sec-websocket-protocol", "base64url.bearer.authorization.k8s.io.dDBw, chat");
+    let reply = client.oneshot(request.body(Body::empty()).expect("a request")).await.expect("never fails");
+    assert_eq!(reply.into_body().collect().await.expect("a whole body").to_bytes(), r#"["chat"]"#);
 }

@@ -57,6 +57,7 @@ fn page(request: &Request<Incoming>) -> Response<String> {
     let answer = match request.uri().path() {
         "/page/" => answer.header(CONTENT_TYPE, "text/html").body("<a href='/next'>".to_owned()),
         "/old" => answer.status(302).header(LOCATION, "/new?a=b").body(String::new()),
+        "/headers" => answer.body(format!("{:?}", request.headers())),
         _ => answer.body(format!(
             "{} {} {} {} {}",
             request.method(),
@@ -104,12 +105,17 @@ fn log(request: &Request<Incoming>) -> Response<String> {
     Response::builder().status(code).body(text.to_owned()).expect("a response")
 }
 
-/// An API server with one node and a pod on it.
 async fn client() -> Local {
+    client_of(true).await
+}
+
+/// An API server with one node on loopback and a pod on it.
+async fn client_of(proxies_to_loopback: bool) -> Local {
     let authority = Authority::create("agents", jiff::Timestamp::now()).expect("an authority");
     let port = agent(&authority).await;
     let own = authority.client("apiserver", None, jiff::Timestamp::now()).expect("a certificate");
     let mut config = Config::new(Signer::generate());
+    config.proxies_to_loopback = proxies_to_loopback;
     config.kubelet = Some(Kubelet {
         certificate: Renewable::of(&own).expect("a certificate with its key"),
         roots: vec![authority.certificate().clone()],
@@ -172,6 +178,45 @@ async fn links_and_redirects_stay_behind_the_proxy() {
     assert_eq!((code, headers[LOCATION].to_str().expect("text")), (302, &*format!("{proxy}/new?a=b")));
     let (_, _, text) = send(&client, "GET", &format!("{proxy}/page/"), &Value::Null).await;
     assert_eq!(text, format!("<a href='{proxy}/next'>"));
+}
+
+#[tokio::test]
+async fn a_node_on_loopback_has_logs_but_no_proxy() {
+    let (client, port) = (client_of(false).await, application().await);
+    let named = json!({"metadata": {"name": "m"}, "status": {"addresses": [{"type": "Hostname", "address": "localhost"}]}});
+    assert_eq!(send(&client, "POST", "/api/v1/nodes", &named).await.0, 201);
+    for node in ["n".to_owned(), format!("n:{port}"), format!("m:{port}")] {
+        let (code, _, text) =
+            send(&client, "GET", &format!("/api/v1/nodes/{node}/proxy/"), &Value::Null).await;
+        assert_eq!((code, text.contains("address not allowed")), (400, true), "{node}: {text}");
+    }
+    let (code, _, text) = send(&client, "GET", "/api/v1/namespaces/default/pods/p/log", &Value::Null).await;
+    assert_eq!((code, text.as_str()), (200, "a line\n"));
+}
+
+#[tokio::test]
+async fn an_upgrade_carries_no_credential_and_is_not_redirected() {
+    let (client, port) = (client().await, application().await);
+    let upgrade = async |path: &str| {
+        let request = Request::get(format!("/api/v1/nodes/n:{port}/proxy/{path}"))
+            .header("connection", "upgrade")
+            .header("upgrade", "websocket")
+            .header(SEC_WEBSOCKET_PROTOCOL, "base64url.bearer.authorization.k8s.io.t0p, chat");
+        let secrets = ["authorization", "proxy-authorization", "x-remote-user"];
+        let request = secrets.into_iter().fold(request, |request, name| request.header(name, "t0p"));
+        let (head, body) =
+            client.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap().into_parts();
+        (head.status, String::from_utf8(body.collect().await.unwrap().to_bytes().to_vec()).unwrap())
+    };
+    let (_, seen) = upgrade("headers").await;
+    assert!(seen.contains("\"sec-websocket-protocol\": \"chat\""), "{seen}");
+    assert!(!seen.contains("t0p"), "{seen}");
+    let (code, text) = upgrade("old").await;
+    assert_eq!(
+        (code.as_u16(), text.contains("invalid upgrade response: status code 302")),
+        (503, true),
+        "{text}"
+    );
 }
 
 /// Reads the log over a WebSocket: the messages, or the status code of a refusal.

@@ -172,7 +172,11 @@ impl Draft {
     /// The fields from `requestURI` to `objectRef`.
     fn write_arrival(&self, out: &mut Vec<u8>) {
         let Arrival { uri, info, user, sources, user_agent, .. } = &self.arrival;
-        member("requestURI", uri.path_and_query().map_or("/", |both| both.as_str()), out);
+        member(
+            "requestURI",
+            &super::redact::target(uri.path_and_query().map_or("/", |both| both.as_str())),
+            out,
+        );
         member("verb", &info.verb, out);
         member("user", &**user, out);
         if let Some(user) = &self.impersonated {

@@ -4,6 +4,7 @@
 mod event;
 mod log;
 mod policy;
+pub(crate) mod redact;
 mod sent;
 
 pub(crate) use event::{Arrival, Draft, Outcome, Sources};

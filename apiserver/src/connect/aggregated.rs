@@ -1,7 +1,7 @@
 //! Forwards requests for the group versions of other servers. The user is authenticated and authorized at this point, and
 //! headers tell the other server who it is.
 
-use super::transport::{client_host, tunnelled};
+use super::transport::{client_host, is_redirect, tunnelled};
 use crate::context::Context;
 use crate::encoding::reply::{self, Reply};
 use crate::remote::{ApiService, Backend, Services};
@@ -55,6 +55,11 @@ pub(crate) async fn serve(context: &Context, service: &ApiService, mut request: 
         Err(error) => Err(error.to_string()),
     };
     match sent {
+        // The client would follow it with its credentials (CVE-2022-3172).
+        Ok(response) if is_redirect(&response) => reply::text(
+            502,
+            "the aggregated API server has answered with a redirect, which is not permitted\n",
+        ),
         Ok(response) => returned(tunnelled(client, response)),
         Err(why) => reply::text(503, format!("error trying to reach service: {why}\n")),
     }

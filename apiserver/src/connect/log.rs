@@ -7,8 +7,8 @@ use crate::registry::socket;
 use crate::request::query::escape;
 use crate::status::{ApiError, ApiResult};
 use axum::body::Body;
+use futures::StreamExt as _;
 use http::Request;
-use http_body_util::BodyExt as _;
 use kinds::field::{self, Path};
 
 /// Longest error text of a node agent that is passed on.
@@ -40,8 +40,12 @@ pub(super) async fn serve(context: &Context, request: Request<Body>) -> ApiResul
 /// The plain-text error of a node agent as a Status.
 async fn agent_error(context: &Context, reply: Reply) -> ApiError {
     let code = reply.status().as_u16();
-    let bytes =
-        reply.into_body().collect().await.map(http_body_util::Collected::to_bytes).unwrap_or_default();
+    let (mut pieces, mut bytes) = (reply.into_body().into_data_stream(), Vec::new());
+    while bytes.len() < ERROR_BYTES_MAX
+        && let Some(Ok(piece)) = pieces.next().await
+    {
+        bytes.extend_from_slice(&piece);
+    }
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(ERROR_BYTES_MAX)]).trim_end().to_owned();
     match code {
         400 => ApiError::BadRequest(text),

@@ -16,8 +16,8 @@ use crate::encoding::reply::{self, Reply};
 use crate::registry::route::Stream;
 use crate::status::{ApiError, ApiResult};
 use axum::body::Body;
-use http::header::{HeaderName, HeaderValue, LOCATION, UPGRADE};
-use http::{Method, Request};
+use http::header::{HeaderName, HeaderValue, LOCATION, PROXY_AUTHORIZATION, UPGRADE};
+use http::{HeaderMap, Method, Request};
 use links::Links;
 use location::Location;
 
@@ -35,6 +35,19 @@ pub(crate) async fn serve(context: &Context, stream: Stream, request: Request<Bo
         Stream::PodProxy => proxied(context, proxy::pod_address(context).await?, request).await,
         Stream::ServiceProxy => proxied(context, proxy::service(context).await?, request).await,
     }
+}
+
+/// The headers of a request that another server may see: without tokens, and without the claims about a user that it might
+/// believe because they come from this server.
+pub(crate) fn without_credentials(context: &Context) -> HeaderMap {
+    let is_claim = |name: &HeaderName| {
+        ["impersonate-", "x-remote-"].iter().any(|prefix| name.as_str().starts_with(prefix))
+            || context.server.config.request_header.as_ref().is_some_and(|settings| settings.names_user(name))
+    };
+    let kept = context.headers.iter().filter(|(name, _)| *name != PROXY_AUTHORIZATION && !is_claim(name));
+    let mut headers = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+    access::authn::strip(&mut headers);
+    headers
 }
 
 /// Forwards a request through the proxy of a node, a pod or a Service, and adapts the links in the answer.

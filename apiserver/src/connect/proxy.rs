@@ -62,11 +62,26 @@ fn application(host: String, port: u16, security: Security) -> Location {
 pub(super) async fn node(context: &Context) -> ApiResult<Location> {
     let target = Target::of(context, "node")?;
     let found = agent(context, target.name, String::new())?;
+    let address = allowed(context, &found.host).await?;
     match target.port {
         "" => Ok(found),
         port if port == found.port.to_string() => Ok(found),
-        port => Ok(application(found.host, number(port)?, target.security())),
+        port => Ok(application(address.to_string(), number(port)?, target.security())),
     }
+}
+
+/// The address of a host, unless it is one that only this server can reach, such as that of a metadata service. The caller
+/// connects to the result, because the name may have another address by then (CVE-2020-8562). A node agent is reached by its
+/// name, which its certificate proves.
+async fn allowed(context: &Context, host: &str) -> ApiResult<IpAddr> {
+    let found = tokio::net::lookup_host((host, 0)).await;
+    let found = found.map_err(|error| ApiError::BadRequest(format!("lookup {host}: {error}")))?;
+    let addresses: Vec<IpAddr> = found.map(|address| address.ip()).collect();
+    let is_allowed = |address: &IpAddr| {
+        is_global_unicast(*address) || (address.is_loopback() && context.server.config.proxies_to_loopback)
+    };
+    let first = addresses.first().filter(|_| addresses.iter().all(is_allowed));
+    first.copied().ok_or_else(|| ApiError::BadRequest("address not allowed".into()))
 }
 
 /// The destination of a pod proxy: the address of the pod, at the requested port or its first one.
@@ -101,6 +116,7 @@ fn number(port: &str) -> ApiResult<u16> {
 }
 
 fn is_global_unicast(ip: IpAddr) -> bool {
+    let ip = ip.to_canonical();
     let is_link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),
@@ -147,7 +163,7 @@ pub(super) async fn service(context: &Context) -> ApiResult<Location> {
     }
     let at = usize::try_from(context.server.seams.random.next() % candidates.len() as u64).unwrap_or(0);
     let (host, port) = candidates[at].clone();
-    Ok(application(host, port, target.security()))
+    Ok(application(allowed(context, &host).await?.to_string(), port, target.security()))
 }
 
 /// The ready addresses with a port of this name.
@@ -219,6 +235,9 @@ mod tests {
             ("127.0.0.1", false),
             ("169.254.169.254", false),
             ("::1", false),
+            ("::ffff:127.0.0.1", false),
+            ("::ffff:169.254.169.254", false),
+            ("fe80::1", false),
             ("fd00::1", true),
             ("0.0.0.0", false),
         ] {

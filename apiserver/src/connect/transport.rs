@@ -8,7 +8,7 @@ use crate::remote::Agents;
 use crate::status::{ApiError, ApiResult};
 use access::pki::connect_error;
 use axum::body::Body;
-use http::header::{AUTHORIZATION, CONNECTION, COOKIE, HOST, HeaderName, HeaderValue, UPGRADE};
+use http::header::{AUTHORIZATION, CONNECTION, COOKIE, HOST, HeaderName, HeaderValue, LOCATION, UPGRADE};
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
@@ -46,6 +46,13 @@ impl Agents {
         let client = upgrades.then(|| hyper::upgrade::on(&mut request));
         let outgoing = rewrite(request, location, upgrades)?;
         let answer = sender.send_request(outgoing).await?;
+        // The client would repeat its exec in a pod that the node chooses, with its own credentials (CVE-2020-8559).
+        if upgrades && is_redirect(&answer) {
+            return Err(Unreachable(format!(
+                "invalid upgrade response: status code {}",
+                answer.status().as_u16()
+            )));
+        }
         Ok(tunnelled(client, answer))
     }
 
@@ -63,6 +70,10 @@ impl Agents {
     }
 }
 
+pub(super) fn is_redirect(answer: &Response<Incoming>) -> bool {
+    answer.status().is_redirection() && answer.headers().contains_key(LOCATION)
+}
+
 /// The answer for the client. If the other server has accepted an upgrade, the connections are copied into each other.
 pub(super) fn tunnelled(client: Option<OnUpgrade>, mut answer: Response<Incoming>) -> Reply {
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -72,13 +83,13 @@ pub(super) fn tunnelled(client: Option<OnUpgrade>, mut answer: Response<Incoming
     let record = ConnectionRecord::default();
     if let Some(client) = client {
         let kept = record.clone();
-        tokio::spawn(async move {
+        tokio::spawn(panics::contained("request", "tunnel", async move {
             let _kept = kept;
             let (Ok(client), Ok(agent)) = tokio::join!(client, agent) else { return };
             let (mut client, mut agent) = (TokioIo::new(client), TokioIo::new(agent));
             // Either end may close at any time, which ends the stream without an error.
             let _ = tokio::io::copy_bidirectional(&mut client, &mut agent).await;
-        });
+        }));
     }
     let (mut parts, _) = answer.into_parts();
     parts.extensions.insert(record);

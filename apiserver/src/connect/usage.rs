@@ -7,7 +7,6 @@ use super::location::agent;
 use crate::context::Context;
 use crate::encoding::negotiate::PLAIN;
 use crate::encoding::reply::{self, Reply};
-use crate::registry;
 use crate::registry::propose::linearizable;
 use crate::request::options::ListOptions;
 use crate::status::{ApiError, ApiResult, GroupResource};
@@ -111,13 +110,15 @@ async fn summary(context: &Context, node: &str) -> Option<Tree> {
         let location = agent(context, node, SUMMARY.to_owned())?;
         let request = Request::get(SUMMARY).body(Body::empty()).expect("a constant path is valid");
         let answer = context.server.agents.forward(&location, request).await?;
-        registry::read_body(answer.into_body()).await
+        let read = axum::body::to_bytes(answer.into_body(), crate::bodies::BYTES_MAX).await;
+        read.map_err(|error| ApiError::Internal(error.to_string()))
     };
     let answer = tokio::time::timeout(Duration::from_secs(ANSWER_SECONDS_MAX), ask).await;
     let read = answer.map_err(|_| "no answer in time".to_owned());
     let read = read.and_then(|answer| answer.map_err(|error| error.to_string()));
-    let parsed =
-        read.and_then(|bytes| serde_json::from_slice::<Tree>(&bytes).map_err(|error| error.to_string()));
+    let parsed = read.and_then(|bytes| {
+        schema::decode::json(&bytes).map(|(tree, _)| tree).map_err(|error| error.to_string())
+    });
     parsed.inspect_err(|why| tracing::debug!(node, why, "cannot read the usage of the node")).ok()
 }
 

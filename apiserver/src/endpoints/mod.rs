@@ -2,6 +2,7 @@
 //! describes them. They pass through the whole chain, in contrast to the pages for the join token.
 
 mod store;
+mod unreadable;
 mod usage;
 pub(crate) mod web;
 
@@ -9,14 +10,12 @@ use crate::context::Context;
 use crate::encoding::negotiate::PLAIN;
 use crate::encoding::reply::{self, Reply};
 use crate::status::{ApiError, ApiResult};
-use crate::{history, registry, transaction};
+use crate::{history, transaction};
 use axum::body::Body;
 use schema::Tree;
 use serde_json::json;
 
 const PREFIX: &str = "/kontiki/v1/";
-/// Size limit of a transaction's body, which is about that of an entry of the log.
-const TRANSACTION_BYTES_MAX: usize = 16 << 20;
 
 /// The name of the endpoint that a request is for.
 pub(crate) fn name(context: &Context) -> Option<&str> {
@@ -31,22 +30,21 @@ pub(crate) fn checks_for_itself(context: &Context) -> bool {
 
 pub(crate) async fn serve(context: &Context, body: Body) -> ApiResult<Reply> {
     let answer = match (context.method.as_str(), name(context).unwrap_or_default()) {
-        ("POST", "transactions") => {
-            transaction::serve(context, &registry::read_within(body, TRANSACTION_BYTES_MAX).await?).await?
-        }
+        ("POST", "transactions") => transaction::serve(context, body).await?,
         ("POST", "undelete") => transaction::undelete(context).await?,
         ("GET", "changes") => history::changes(context).await?,
         ("GET", "status") => status(context).await,
         ("GET", "store") if context.query.flag("watch") => return Ok(store::stream(context)),
         ("GET", "store") => store::report(&context.server),
         ("GET", "usage") => context.scan(|context| Ok(usage::report(&context.server))).await?,
+        ("GET", "unreadable") => context.scan(|context| Ok(unreadable::report(&context.server))).await?,
         ("GET", "clients") => context.server.metrics.activity.report(context.now),
         ("POST", "sign-in") => web::sign_in(context)?,
         ("PUT" | "DELETE", "session") => web::change_session(context)?,
         (
             _,
-            "transactions" | "undelete" | "changes" | "status" | "store" | "usage" | "clients" | "sign-in"
-            | "session",
+            "transactions" | "undelete" | "changes" | "status" | "store" | "unreadable" | "usage" | "clients"
+            | "sign-in" | "session",
         ) => {
             return Err(ApiError::MethodNotAllowed);
         }

@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::encoding::negotiate::PLAIN;
 use crate::encoding::reply::{self, Reply};
 use crate::identity::{Caller, Origin};
-use crate::sessions::{CODE_LIFE, Refusal, Session};
+use crate::sessions::{CODE_LIFE, Refusal, Session, until};
 use crate::state::State;
 use crate::status::{ApiError, ApiResult};
 use access::rbac::Forbidden;
@@ -111,9 +111,11 @@ pub(super) fn sign_in(context: &Context) -> ApiResult<Tree> {
     if context.visit.is_some() || crate::identity::wanted(&context.headers)?.is_some() {
         return Err(ApiError::BadRequest("sign in with a credential of your own".into()));
     }
-    let code = context.server.sessions.code(&context.user, &context.headers, context.now);
+    let code =
+        context.server.sessions.code(&context.user, &context.headers, context.sender.expiry, context.now);
     let code = code.ok_or_else(|| ApiError::Unavailable("the server is still creating its keys".into()))?;
-    Ok(json!({"code": code, "user": context.user.name, "expires": context.now + CODE_LIFE}))
+    let expires = until(context.now + CODE_LIFE, context.sender.expiry);
+    Ok(json!({"code": code, "user": context.user.name, "expires": expires}))
 }
 
 pub(super) fn change_session(context: &Context) -> ApiResult<Tree> {

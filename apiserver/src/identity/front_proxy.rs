@@ -48,6 +48,12 @@ impl RequestHeader {
         Some(user)
     }
 
+    /// Whether a header is one of those that name a user.
+    pub(crate) fn names_user(&self, name: &HeaderName) -> bool {
+        let mut known = self.username_headers.iter().chain(&self.uid_headers).chain(&self.group_headers);
+        known.any(|known| known.eq_ignore_ascii_case(name.as_str())) || self.extra_key(name).is_some()
+    }
+
     /// The attribute in the name of a header.
     fn extra_key(&self, name: &HeaderName) -> Option<String> {
         let prefixes = self.extra_prefixes.iter().map(|prefix| prefix.to_ascii_lowercase());

@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) enum Caller {
     /// No client certificate that names a user; the headers identify the sender.
     Unknown,
-    /// A client certificate that cannot be parsed.
+    /// A client certificate that cannot be parsed or has expired.
     Unreadable,
     /// The user of a client certificate or of an in-memory client.
     Known(Arc<UserInfo>),
@@ -43,12 +43,15 @@ pub(crate) enum Caller {
 }
 
 impl Caller {
-    /// The user that a verified certificate (DER) names.
+    /// The user that a verified certificate (DER) names. The one for node agents names none: a node can give the address of
+    /// a server as its own, and the proxy of that node would then call the API with every permission (CVE-2022-3294).
     pub(crate) fn of_certificate(der: Option<&[u8]>) -> Self {
         match der.map(authn::user_of_certificate) {
             None => Self::Unknown,
             Some(None) => Self::Unreadable,
-            Some(Some(user)) if user.name.is_empty() => Self::Unknown,
+            Some(Some(user)) if user.name.is_empty() || user.name == access::users::KUBELET_CLIENT => {
+                Self::Unknown
+            }
             Some(Some(user)) => Self::Known(Arc::new(user)),
         }
     }
@@ -60,6 +63,14 @@ pub(crate) struct Origin {
     pub(crate) caller: Caller,
     /// Address of the client; `None` for requests of this process.
     pub(crate) peer: Option<IpAddr>,
+}
+
+/// The connection of a request from the network, in its extensions.
+#[derive(Clone)]
+pub(crate) struct Link {
+    pub(crate) connection: listener::Connection,
+    /// When the client certificate expires.
+    pub(crate) expiry: Option<Timestamp>,
 }
 
 /// Access to the stored objects that a token is bound to.

@@ -87,7 +87,8 @@ impl Remotes {
 
     pub(super) fn start(&self, stopping: &CancellationToken) {
         for issuer in &self.issuers {
-            tokio::spawn(issuer.clone().run(stopping.clone()));
+            let (issuer, stopping) = (issuer.clone(), stopping.clone());
+            tokio::spawn(panics::retrying("oidc", move || issuer.clone().run(stopping.clone())));
         }
     }
 

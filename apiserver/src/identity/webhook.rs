@@ -7,7 +7,6 @@ use access::authn::Identified;
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use http::StatusCode;
-use schema::Tree;
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::HashMap;
@@ -131,7 +130,7 @@ impl Webhook {
 }
 
 fn read_status(body: &[u8]) -> Result<Status, String> {
-    let tree: Tree = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+    let (tree, _) = schema::decode::json(body).map_err(|error| error.to_string())?;
     if tree["kind"] != "TokenReview" {
         return Err("the answer of the token webhook is not a TokenReview".to_owned());
     }
@@ -166,6 +165,7 @@ fn key(token: &str, audiences: &[String]) -> [u8; 32] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use schema::Tree;
 
     fn check(status: &Tree, wanted: &[&str], want: Result<&[&str], Option<&str>>) {
         let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();

@@ -26,6 +26,7 @@ pub(crate) fn write(server: &Sources<'_>, out: &mut Text) {
     out.family(name, "histogram", "Remaining lifetime of client certificates, for each request.");
     server.requests.certificates.write(name, "", out);
     server.requests.admission.write(out);
+    panics::write(out);
     store(server.store, server.catalog, out);
     super::flow::write(server.flow, out);
     if let Some(log) = server.audit {

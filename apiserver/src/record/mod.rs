@@ -3,7 +3,8 @@
 
 pub(crate) mod token_use;
 
-use crate::audit::{self, Arrival, Draft, Level, Outcome, Sources, Stage};
+use crate::audit::{self, Arrival, Draft, Level, Outcome, Sources, Stage, redact};
+use crate::bodies::{self, Share};
 use crate::catalog::Kind;
 use crate::encoding::negotiate;
 use crate::encoding::negotiate::Format;
@@ -32,6 +33,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Longest time that a response keeps its seats while it is sent, so that clients that do not read cannot hold all of them.
+const SENDING_SEATS_MAX: Duration = Duration::from_secs(10);
 
 /// The key of a created object, in the extensions of the response: the request path does not contain its
 /// name.
@@ -64,7 +69,11 @@ pub(crate) struct Record {
     is_answered: bool,
     draft: Option<Draft>,
     sent: Option<Sent>,
+    /// The kind of the response, if the audit log may record it. Other pages have sign-in codes, tokens and keys.
+    shown: Option<Arc<Kind>>,
     granted: Option<Granted>,
+    /// The memory for the body, which the audit log parses again.
+    pub(crate) share: Share,
     /// The flow schema and priority level that admitted or rejected the request.
     flows: Option<Arc<Flows>>,
     /// Counts the request as a watch until it ends.
@@ -88,7 +97,9 @@ impl Record {
             is_answered: false,
             draft: None,
             sent: None,
+            shown: None,
             granted: None,
+            share: Share::default(),
             flows: None,
             watched: None,
             client: None,
@@ -99,6 +110,9 @@ impl Record {
     /// Records what the request asks for, and counts it as in flight.
     pub(crate) fn is_about(&mut self, info: &RequestInfo, kind: Option<&Arc<Kind>>, query: &Query) {
         self.is_stream = info.is_long_running();
+        // A report about the history is no object, and shows values in other places.
+        self.shown =
+            kind.filter(|_| self.server.config.audit.is_some() && query.first("history").is_none()).cloned();
         self.labels = Some(Labels::of(info, kind, query.first("dryRun").is_some()));
         if !self.is_stream {
             let mutating = matches!(
@@ -175,8 +189,10 @@ impl Record {
     /// Keeps the request body if the audit policy records it.
     pub(crate) fn sends(&mut self, kind: &Arc<Kind>, content_type: &str, bytes: &Bytes) {
         let wanted = self.draft.as_ref().is_some_and(|draft| draft.decision.level >= Level::Request);
-        if wanted && !bytes.is_empty() {
-            let format = negotiate::body_format(content_type).ok();
+        if wanted && !self.is_stream && !bytes.is_empty() {
+            let is_apply = content_type.starts_with("application/apply-patch+yaml");
+            let format =
+                if is_apply { Some(Format::Yaml) } else { negotiate::body_format(content_type).ok() };
             self.sent = Some(Sent { bytes: bytes.clone(), format, kind: kind.clone() });
         }
     }
@@ -205,7 +221,7 @@ impl Record {
     /// Records the response in metrics and audit log, and returns it.
     pub(crate) async fn finish(mut self, mut reply: Reply, failure: Option<Tree>, panicked: bool) -> Reply {
         let code = reply.status().as_u16();
-        let granted = self.granted.take();
+        let (granted, share) = (self.granted.take(), std::mem::take(&mut self.share));
         self.is_answered = true;
         if let Some(flows) = &self.flows {
             flows.add_headers(reply.headers_mut());
@@ -233,16 +249,28 @@ impl Record {
             }
             return reply.map(|body| Body::new(Held { body, _kept: streaming }));
         }
-        let mut response = None;
-        if self.draft.as_ref().is_some_and(|draft| draft.decision.level == Level::RequestResponse) {
-            (reply, response) = read_back(reply).await;
-        }
         let stage = if panicked { Stage::Panic } else { Stage::ResponseComplete };
-        self.write_event(stage, code, failure.as_ref(), response.as_ref());
-        // A response of unknown length holds its seats until it is sent whole.
-        if granted.is_some() && reply.body().size_hint().exact().is_none() {
-            return reply.map(|body| Body::new(Held { body, _kept: granted }));
+        if self.draft.as_ref().is_some_and(|draft| draft.decision.level >= Level::Request) {
+            let writing = self.write_with_bodies(stage, reply, failure.as_ref());
+            reply = Box::pin(self.server.bodies.run(&share, writing)).await;
+        } else {
+            self.write_event(stage, code, failure.as_ref(), None);
         }
+        // A response of unknown length holds its seats while it is sent.
+        match granted.filter(|_| reply.body().size_hint().exact().is_none()) {
+            Some(granted) => reply.map(|body| Body::new(Held { body, _kept: for_a_time(granted) })),
+            None => reply,
+        }
+    }
+
+    async fn write_with_bodies(&self, stage: Stage, reply: Reply, failure: Option<&Tree>) -> Reply {
+        let has_response =
+            self.draft.as_ref().is_some_and(|draft| draft.decision.level == Level::RequestResponse);
+        let (reply, response) = match &self.shown {
+            Some(kind) if has_response => read_back(reply, kind).await,
+            _ => (reply, None),
+        };
+        self.write_event(stage, reply.status().as_u16(), failure, response.as_ref());
         reply
     }
 
@@ -301,14 +329,13 @@ impl Drop for Record {
 
 impl Sent {
     fn tree(&self) -> Option<Tree> {
-        match self.format {
+        let tree = match self.format {
             Some(Format::Protobuf) => crate::encoding::protobuf::decode(&self.kind.schema, &self.bytes).ok(),
             Some(Format::Yaml) => schema::decode::yaml(&self.bytes).ok().map(|(tree, _)| tree),
-            // Patches are JSON or YAML, and YAML reads both.
-            _ => serde_json::from_slice(&self.bytes)
-                .ok()
-                .or_else(|| schema::decode::yaml(&self.bytes).ok().map(|(tree, _)| tree)),
-        }
+            // Only what was weighed as YAML is read as YAML.
+            _ => schema::decode::json(&self.bytes).ok().map(|(tree, _)| tree),
+        };
+        tree.map(|tree| redact::body(&self.kind.resource.plural, tree))
     }
 }
 
@@ -341,7 +368,11 @@ impl<T: Unpin> http_body::Body for Held<T> {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        Pin::new(&mut self.body).poll_frame(context)
+        // A list is encoded while it is sent.
+        let polled = panics::contain("request", "response", || Pin::new(&mut self.body).poll_frame(context));
+        polled.unwrap_or_else(|| {
+            Poll::Ready(Some(Err(axum::Error::new(crate::context::panicked().to_string()))))
+        })
     }
 
     fn is_end_stream(&self) -> bool {
@@ -351,6 +382,17 @@ impl<T: Unpin> http_body::Body for Held<T> {
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
     }
+}
+
+/// Keeps seats until the result is dropped or [`SENDING_SEATS_MAX`] has passed.
+fn for_a_time(granted: Granted) -> impl Unpin + Send {
+    let kept = Arc::new(Mutex::new(Some(granted)));
+    let seats = Arc::downgrade(&kept);
+    let releasing = tokio::spawn(async move {
+        tokio::time::sleep(SENDING_SEATS_MAX).await;
+        drop(seats.upgrade().and_then(|seats| seats.lock().ok()?.take()));
+    });
+    (kept, AbortOnDropHandle::new(releasing))
 }
 
 /// The client addresses from the proxy headers, and the peer of the connection.
@@ -364,13 +406,14 @@ fn sources(headers: &HeaderMap, peer: Option<IpAddr>) -> Sources {
 }
 
 /// Reads the whole response body for the audit log, and returns the response with it.
-async fn read_back(reply: Reply) -> (Reply, Option<Tree>) {
+async fn read_back(reply: Reply, kind: &Kind) -> (Reply, Option<Tree>) {
     let (parts, body) = reply.into_parts();
     let Ok(collected) = body.collect().await else {
         return (Reply::from_parts(parts, Body::empty()), None);
     };
     let bytes = collected.to_bytes();
-    let tree = response_tree(&parts.headers, &bytes);
+    let tree = bodies::pass(bytes.len(), || response_tree(&parts.headers, &bytes));
+    let tree = tree.map(|tree| redact::body(&kind.resource.plural, tree));
     (Reply::from_parts(parts, Body::from(bytes)), tree)
 }
 

@@ -1,10 +1,12 @@
 //! Writes of several objects that are committed together or not at all. Each one is a request of its own through the whole
 //! chain, with its authorization, admission and audit event, but its result is only staged.
 
+mod item;
 mod undelete;
 
 pub(crate) use undelete::undelete;
 
+use crate::bodies::{self, Share};
 use crate::catalog::Kind;
 use crate::context::Context;
 use crate::identity::{Caller, Origin};
@@ -13,20 +15,22 @@ use crate::request::query::escape;
 use crate::status::{ApiError, ApiResult};
 use crate::storage::staging::Staging;
 use axum::body::Body;
+use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue, USER_AGENT, WARNING};
 use http::{Method, Request};
 use http_body_util::BodyExt as _;
+use item::{Head, Item, Metadata};
 use kinds::tree;
 use mvcc::{Entry, Key};
 use schema::Tree;
-use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Number of objects in one transaction. The size of the log's entries limits their sum. The changes fit into the backlog of a
-/// watch, so one transaction does not end the watches of a resource.
-const ITEMS_MAX: usize = 4000;
+/// Size limit of a transaction's body, which is about that of an entry of the log.
+const BYTES_MAX: usize = 16 << 20;
+/// Size limit of the objects that the items write. The store refuses more, so staging can stop there.
+const STAGED_BYTES_MAX: usize = 17 << 20;
 /// Number of times that all items are staged, if other writers keep changing the objects.
 const ATTEMPTS_MAX: usize = 10;
 /// Only the metadata of the answers is needed, and errors are sent as JSON.
@@ -36,39 +40,25 @@ const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;
 #[derive(Clone)]
 pub(crate) struct Part(pub(crate) Arc<Staging>);
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Wanted {
-    items: Vec<Item>,
-}
-
-/// An object with what to do with it.
-#[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Item {
-    Apply(Tree),
-    Create(Tree),
-    Update(Tree),
-    Delete(Tree),
-    /// The Binding of a pod.
-    Bind(Tree),
-}
-
 /// An item with its place in the API.
-struct Step<'a> {
-    item: &'a Item,
+struct Step {
+    item: Item<Bytes>,
     kind: Arc<Kind>,
     key: Key,
+    /// The uid and the resourceVersion that a deletion requires.
+    preconditions: [Option<String>; 2],
 }
 
 /// Commits the items of a request body.
-pub(crate) async fn serve(context: &Context, body: &[u8]) -> ApiResult<Tree> {
-    let Wanted { items } = serde_json::from_slice(body).map_err(|error| {
-        ApiError::BadRequest(format!(
-            "the body must have the form {{\"items\": [{{\"apply\": OBJECT}}, …]}}: {error}"
-        ))
-    })?;
-    commit(context, &items).await
+pub(crate) async fn serve(context: &Context, mut body: Body) -> ApiResult<Tree> {
+    let (bodies, mut share) = (&context.server.bodies, context.share());
+    let received = bodies.receive(&mut share, &mut body, BYTES_MAX).await;
+    bodies::drain(body).await;
+    let body = received?;
+    // The items wait for their own weights.
+    bodies.admit(&mut share, 0).await?;
+    let steps = bodies::pass(body.len(), || steps(context, item::split(&body)?))?;
+    run(context, &steps, (share, body.len())).await
 }
 
 /// Whether the request only asks what would happen.
@@ -80,35 +70,56 @@ fn is_dry_run(query: &crate::request::query::Query) -> ApiResult<bool> {
     }
 }
 
+/// Commits objects that this server has built.
 async fn commit(context: &Context, items: &[Item]) -> ApiResult<Tree> {
-    if items.len() > ITEMS_MAX {
-        return Err(ApiError::TooLarge(format!(
-            "a transaction has at most {ITEMS_MAX} items, not {}",
-            items.len()
-        )));
-    }
-    let (dry_run, mut keys, mut steps) = (is_dry_run(&context.query)?, BTreeSet::new(), Vec::new());
-    for (index, item) in items.iter().enumerate() {
-        let refused = |why| ApiError::BadRequest(format!("nothing was changed: items[{index}] {why}"));
-        let step = Step::of(context, item).map_err(refused)?;
+    item::check_count(items.len())?;
+    let texts = items.iter().map(|item| item.map(|object| object.to_string().into())).collect();
+    run(context, &steps(context, texts)?, (context.share(), 0)).await
+}
+
+fn steps(context: &Context, items: Vec<Item<Bytes>>) -> ApiResult<Vec<Step>> {
+    let (mut keys, mut steps) = (BTreeSet::new(), Vec::new());
+    for (index, item) in items.into_iter().enumerate() {
+        let refusal = |why| format!("nothing was changed: items[{index}] {why}");
+        if item.object().len() > bodies::BYTES_MAX {
+            return Err(ApiError::TooLarge(refusal(format!("has more than {} bytes", bodies::BYTES_MAX))));
+        }
+        let step = Step::of(context, item).map_err(|why| ApiError::BadRequest(refusal(why)))?;
         if !keys.insert(step.key.clone()) {
-            return Err(refused(format!("repeats {}", step.name())));
+            return Err(ApiError::BadRequest(refusal(format!("repeats {}", step.name()))));
         }
         steps.push(step);
     }
+    Ok(steps)
+}
+
+/// Stages and proposes the steps. The share holds the bytes of the body, and grows by those of the staged objects.
+async fn run(context: &Context, steps: &[Step], (mut share, body_bytes): (Share, usize)) -> ApiResult<Tree> {
+    let (bodies, dry_run) = (&context.server.bodies, is_dry_run(&context.query)?);
     for _ in 0..ATTEMPTS_MAX {
-        let staging = Arc::new(Staging::new(linearizable(context).await?, dry_run));
-        for step in &steps {
+        let (staging, mut staged_bytes) = (Arc::new(Staging::new(linearizable(context).await?, dry_run)), 0);
+        for step in steps {
             step.stage(context, &staging).await?;
             staging.pin(step.key.clone());
+            staged_bytes += step.written_bytes(&staging);
+            if staged_bytes > STAGED_BYTES_MAX {
+                let text = format!(
+                    "nothing was changed: the objects have more than {STAGED_BYTES_MAX} bytes; split the transaction"
+                );
+                return Err(ApiError::TooLarge(text));
+            }
+            bodies.count(&mut share, body_bytes + staged_bytes)?;
+            bodies.admit(&mut share, 0).await?;
+            // Staging waits for nothing, and thousands of items must not keep the thread.
+            tokio::task::coop::consume_budget().await;
         }
         let (preconditions, operations) = staging.finish();
         // Without writes, the items were decided on one state, which was the newest during this request.
         if dry_run || operations.is_empty() {
-            return Ok(report(&steps, &staging, &[], None));
+            return Ok(report(steps, &staging, &[], None));
         }
         if let Proposed::Applied(entries, last) = propose(context, preconditions, operations).await? {
-            return Ok(report(&steps, &staging, &entries, Some(last.0)));
+            return Ok(report(steps, &staging, &entries, Some(last.0)));
         }
     }
     let (resource, text) =
@@ -116,11 +127,11 @@ async fn commit(context: &Context, items: &[Item]) -> ApiResult<Tree> {
     Err(ApiError::conflict(&resource, "", format!("{text}; nothing was changed")))
 }
 
-fn report(steps: &[Step<'_>], staging: &Staging, written: &[Arc<Entry>], last: Option<u64>) -> Tree {
+fn report(steps: &[Step], staging: &Staging, written: &[Arc<Entry>], last: Option<u64>) -> Tree {
     let staged = staging.view();
     let revisions: std::collections::BTreeMap<_, _> =
         written.iter().map(|entry| (&entry.object.key, entry.revision)).collect();
-    let item = |Step { item, kind, key }: &Step<'_>| {
+    let item = |Step { item, kind, key, .. }: &Step| {
         let (before, after) = (staging.base().entry(key), staged.entry(key));
         let result = match (before, after) {
             _ if matches!(item, Item::Delete(_)) => "deleted",
@@ -138,21 +149,13 @@ fn report(steps: &[Step<'_>], staging: &Staging, written: &[Arc<Entry>], last: O
     json!({"firstRevision": first, "lastRevision": last, "items": steps.iter().map(item).collect::<Tree>()})
 }
 
-impl Item {
-    fn object(&self) -> &Tree {
-        let (Self::Apply(object)
-        | Self::Create(object)
-        | Self::Update(object)
-        | Self::Delete(object)
-        | Self::Bind(object)) = self;
-        object
-    }
-}
-
-impl<'a> Step<'a> {
-    fn of(context: &Context, item: &'a Item) -> Result<Self, String> {
-        let [version, word, namespace, name] = ["apiVersion", "kind", "metadata.namespace", "metadata.name"]
-            .map(|path| tree::str_at(item.object(), path));
+impl Step {
+    fn of(context: &Context, item: Item<Bytes>) -> Result<Self, String> {
+        let Head { api_version, kind, metadata } = serde_json::from_slice(item.object())
+            .map_err(|error| format!("needs apiVersion, kind and metadata.name: {error}"))?;
+        let Metadata { namespace, name, uid, resource_version } = metadata.unwrap_or_default();
+        let [version, word, namespace, name] =
+            [&api_version, &kind, &namespace, &name].map(|text| text.as_deref().unwrap_or_default());
         if [version, word, name].contains(&"") {
             return Err("needs apiVersion, kind and metadata.name".to_owned());
         }
@@ -174,7 +177,16 @@ impl<'a> Step<'a> {
         {
             return Err(format!("has the invalid name {part:?}"));
         }
-        Ok(Self { item, key: Key::new(kind.stored_as.clone(), namespace, name), kind: kind.clone() })
+        let key = Key::new(kind.stored_as.clone(), namespace, name);
+        Ok(Self { item, key, kind: kind.clone(), preconditions: [uid, resource_version] })
+    }
+
+    /// The size of the object, if this step has changed it.
+    fn written_bytes(&self, staging: &Staging) -> usize {
+        let (view, before) = (staging.view(), staging.base().entry(&self.key).map(|entry| entry.revision));
+        view.entry(&self.key)
+            .filter(|entry| Some(entry.revision) != before)
+            .map_or(0, |entry| entry.object.bytes.len())
     }
 
     fn name(&self) -> String {
@@ -187,8 +199,13 @@ impl<'a> Step<'a> {
     }
 
     async fn stage(&self, context: &Context, staging: &Arc<Staging>) -> ApiResult<()> {
-        let origin = Origin { caller: Caller::Known(context.user.clone()), peer: None };
+        let user = context.sender.user.as_ref().unwrap_or(&context.user).clone();
+        let origin = Origin { caller: Caller::Known(user), peer: context.sender.peer };
         let mut request = self.request(context).map_err(|error| ApiError::BadRequest(error.to_string()))?;
+        // Each item impersonates for itself, because the permission for that can depend on the verb and the resource.
+        for (name, value) in context.headers.iter().filter(|(name, _)| is_about_sender(name.as_str())) {
+            request.headers_mut().append(name, value.clone());
+        }
         request.extensions_mut().insert(Part(staging.clone()));
         let Ok(reply) = (context.server.answer)(context.server.clone(), origin, request).await;
         for warning in reply.headers().get_all(WARNING) {
@@ -225,18 +242,20 @@ impl<'a> Step<'a> {
         let options = format!("fieldManager={}&fieldValidation={}", escape(&manager), escape(validation));
         let (method, uri, body) = match self.item {
             Item::Apply(_) => {
-                (Method::PATCH, format!("{one}?{options}&force={}", query.flag("force")), object.to_string())
+                (Method::PATCH, format!("{one}?{options}&force={}", query.flag("force")), object.clone())
             }
-            Item::Create(_) => (Method::POST, format!("{path}?{options}"), object.to_string()),
-            Item::Update(_) => (Method::PUT, format!("{one}?{options}"), object.to_string()),
-            Item::Bind(_) => (Method::POST, format!("{one}/binding?{options}"), object.to_string()),
+            Item::Create(_) => (Method::POST, format!("{path}?{options}"), object.clone()),
+            Item::Update(_) => (Method::PUT, format!("{one}?{options}"), object.clone()),
+            Item::Bind(_) => (Method::POST, format!("{one}/binding?{options}"), object.clone()),
             Item::Delete(_) => {
-                let (uid, version) = (&object["metadata"]["uid"], &object["metadata"]["resourceVersion"]);
+                let [uid, version] = &self.preconditions;
                 let preconditions = json!({"uid": uid, "resourceVersion": version});
                 (
                     Method::DELETE,
                     one,
-                    json!({"propagationPolicy": "Background", "preconditions": preconditions}).to_string(),
+                    json!({"propagationPolicy": "Background", "preconditions": preconditions})
+                        .to_string()
+                        .into(),
                 )
             }
         };
@@ -247,4 +266,9 @@ impl<'a> Step<'a> {
         // The audit events of all items have the id of the transaction's own.
         request.header(USER_AGENT, agent).header("audit-id", &context.audit_id).body(body.into())
     }
+}
+
+/// Whether a header names the impersonated user or the address of the client.
+fn is_about_sender(name: &str) -> bool {
+    name.starts_with("impersonate-") || matches!(name, "x-forwarded-for" | "x-real-ip")
 }

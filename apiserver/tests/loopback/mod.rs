@@ -86,8 +86,9 @@ async fn respond(
     let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();
     let (code, reply) = answer(&parts, &body);
     seen.lock().expect("no panic").push(body);
+    let head = Response::builder().status(code).header("content-type", "application/json");
     let reply =
-        Response::builder().status(code).header("content-type", "application/json").body(reply.to_string());
+        if code == 302 { head.header("location", "/elsewhere") } else { head }.body(reply.to_string());
     Ok(reply.expect("a status code"))
 }
 

@@ -1,11 +1,15 @@
 //! What this server offers beyond upstream's API: transactions, gates that change at run time, the history, the memory limit and traces.
 
+mod advisories;
 mod gates;
 mod history;
 mod limit;
 #[allow(dead_code, reason = "these tests call no webhook over TLS")]
 #[path = "../loopback/mod.rs"]
 mod loopback;
+mod network;
+mod nodes;
+mod tenants;
 mod traces;
 mod transactions;
 

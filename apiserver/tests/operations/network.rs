@@ -1,0 +1,249 @@
+//! What holds for clients that come over the network: the lifetime of their credentials, and what the audit log says about them.
+
+use super::{MAPS, TRANSACTIONS, assert_says, limited, map};
+use access::pki::{Authority, Issued, Renewable, trusting};
+use access::tokens::Signer;
+use access::{UserInfo, groups, users};
+use apiserver::{ApiServer, Audit, AuditLimits, Config, OwnAnswer, Tls};
+use futures::FutureExt as _;
+use http::{Request, Response};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::client::conn::http2::{SendRequest, handshake};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use jiff::{SignedDuration, Timestamp};
+use raft_store::{Options, Seams, Store};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsConnector;
+
+const EVERYTHING: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], rules: [{level: RequestResponse}]}";
+
+struct Server {
+    api: ApiServer,
+    authority: Authority,
+    port: u16,
+    folder: tempfile::TempDir,
+}
+
+struct Client(SendRequest<String>);
+
+impl Server {
+    async fn start() -> Self {
+        let authority = Authority::create("kubernetes", Timestamp::now()).unwrap();
+        let own = authority.server("localhost", &["127.0.0.1".to_owned()], Timestamp::now()).unwrap();
+        let (mut config, folder) = (Config::new(Signer::generate()), tempfile::tempdir().unwrap());
+        let client_roots = vec![authority.certificate().clone()];
+        config.tls = Some(Tls { certificate: Renewable::of(&own).unwrap(), client_roots });
+        config.audit =
+            Some(Audit::open(Some(EVERYTHING), &folder.path().join("log"), AuditLimits::default()).unwrap());
+        config.own_pages = Some(Arc::new(|parts, _| match parts.uri.path() {
+            "/kontiki/keys" => {
+                Some(async { OwnAnswer { status: 200, text: "\"t0p\"".into(), user: None } }.boxed())
+            }
+            "/kontiki/fault" => Some(async { panic!("on purpose") }.boxed()),
+            _ => None,
+        }));
+        config.signer.wait().await.unwrap();
+        let api = ApiServer::new(config, Store::open(Options::in_memory(), Seams::system()).await.unwrap());
+        api.bootstrap().await;
+        let (listener, server) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), api.clone());
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(async move { server.serve(listener).await });
+        Self { api, authority, port, folder }
+    }
+
+    fn master(&self, name: &str, now: Timestamp) -> Issued {
+        self.authority.client(name, Some(groups::MASTERS), now).unwrap()
+    }
+
+    fn connector(&self, issued: Option<&Issued>) -> TlsConnector {
+        let identity = issued.map(|issued| (vec![issued.certificate.clone()], issued.key()));
+        TlsConnector::from(Arc::new(trusting([self.authority.certificate().clone()], identity).unwrap()))
+    }
+
+    async fn connect(&self, connector: &TlsConnector) -> Option<Client> {
+        let stream = TcpStream::connect(("127.0.0.1", self.port)).await.unwrap();
+        let stream = connector.connect("127.0.0.1".try_into().unwrap(), stream).await.ok()?;
+        let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await.ok()?;
+        tokio::spawn(connection);
+        Some(Client(sender))
+    }
+
+    async fn client(&self, name: &str) -> Client {
+        self.connect(&self.connector(Some(&self.master(name, Timestamp::now())))).await.unwrap()
+    }
+
+    async fn audit_log(&self) -> String {
+        self.api.flush_audit().await;
+        std::fs::read_to_string(self.folder.path().join("log")).unwrap()
+    }
+}
+
+impl Client {
+    /// `line` is the method and the path. `None` if the connection has failed.
+    async fn begin(
+        &mut self,
+        line: &str,
+        headers: &[(&str, &str)],
+        body: String,
+    ) -> Option<Response<Incoming>> {
+        let (method, path) = line.split_once(' ').unwrap();
+        let request = Request::builder().method(method).uri(format!("https://127.0.0.1{path}"));
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        self.0.send_request(request.header("content-type", "application/json").body(body).unwrap()).await.ok()
+    }
+
+    async fn send(
+        &mut self,
+        line: &str,
+        headers: &[(&str, &str)],
+        body: impl ToString,
+    ) -> Option<(u16, Value)> {
+        let (head, body) = self.begin(line, headers, body.to_string()).await?.into_parts();
+        let bytes = body.collect().await.ok()?.to_bytes();
+        let text = || String::from_utf8_lossy(&bytes).into();
+        Some((head.status.as_u16(), serde_json::from_slice(&bytes).unwrap_or_else(|_| text())))
+    }
+
+    /// The code of a sign-in, and the header with the token of its session.
+    async fn sign_in(&mut self) -> Option<(String, String)> {
+        let code = self.send("POST /kontiki/v1/sign-in", &[], "").await?.1["code"].as_str()?.to_owned();
+        let (_, session) = self.send("POST /ui/session", &[("kontiki-code", &code)], "").await?;
+        Some((code, format!("Bearer {}", session["token"].as_str()?)))
+    }
+}
+
+#[tokio::test]
+async fn an_expired_certificate_ends_its_connections_watches_and_sessions() {
+    let (server, now) = (Server::start().await, Timestamp::now());
+    let lifetime = access::authn::expiry_of_certificate(&server.master("ann", now).certificate)
+        .unwrap()
+        .duration_since(now);
+    let (watch, list) = (format!("GET {MAPS}?watch=1"), format!("GET {MAPS}"));
+    let begin = async |seconds| {
+        let issued = server.master("ann", Timestamp::now() - lifetime + SignedDuration::from_secs(seconds));
+        let (connector, mut page) =
+            (server.connector(Some(&issued)), server.connect(&server.connector(None)).await?);
+        let mut own = server.connect(&connector).await?;
+        let (_, session) = own.sign_in().await?;
+        let watches = [
+            own.begin(&watch, &[], String::new()).await?,
+            page.begin(&watch, &[("authorization", &session)], String::new()).await?,
+        ];
+        watches.iter().all(|watch| watch.status() == 200).then_some((connector, own, session, watches))
+    };
+    // On a busy machine, the first certificate can expire too early.
+    let (connector, mut own, session, watches) = match begin(2).await {
+        Some(begun) => begun,
+        None => begin(30).await.expect("the certificate is accepted"),
+    };
+    for watch in watches {
+        let ending = tokio::time::timeout(std::time::Duration::from_secs(120), watch.into_body().collect());
+        assert!(ending.await.expect("the watch ends").is_err());
+    }
+    assert_eq!(own.send(&list, &[], "").await, None);
+    let mut page = server.connect(&server.connector(None)).await.unwrap();
+    assert_eq!(page.send(&list, &[("authorization", &session)], "").await.unwrap().0, 401);
+    // This client would resume its TLS session.
+    let again = async { server.connect(&connector).await?.send(&list, &[], "").await };
+    assert_eq!(again.await, None);
+}
+
+#[tokio::test]
+async fn the_certificate_for_agents_is_no_credential_of_the_api() {
+    let (server, list) = (Server::start().await, format!("GET {MAPS}"));
+    assert_eq!(server.client("admin").await.send(&list, &[], "").await.unwrap().0, 200);
+    let (code, _) = server.client(users::KUBELET_CLIENT).await.send(&list, &[], "").await.unwrap();
+    assert!(matches!(code, 401 | 403), "{code}");
+}
+
+#[tokio::test]
+async fn the_audit_log_has_no_code_and_no_token() {
+    let server = Server::start().await;
+    let (mut admin, accounts) = (server.client("admin").await, "/api/v1/namespaces/default/serviceaccounts");
+    let (code, session) = admin.sign_in().await.unwrap();
+    let (_, edit) =
+        admin.send("PUT /kontiki/v1/session?edit=true", &[("authorization", &session)], "").await.unwrap();
+    admin.send(&format!("POST {accounts}"), &[], json!({"metadata": {"name": "robot"}})).await.unwrap();
+    let (_, issued) = admin.send(&format!("POST {accounts}/robot/token"), &[], "{}").await.unwrap();
+    let token = issued["status"]["token"].as_str().unwrap();
+    let review = json!({"spec": {"token": token}});
+    admin.send("POST /apis/authentication.k8s.io/v1/tokenreviews", &[], review).await.unwrap();
+    admin.send(&format!("GET /version?access_token={token}"), &[], "").await.unwrap();
+    assert_eq!(admin.send("POST /kontiki/keys", &[], "").await.unwrap().1, "t0p");
+
+    let log = server.audit_log().await;
+    for secret in [&code, &session["Bearer ".len()..], edit["token"].as_str().unwrap(), token, "\"t0p"] {
+        assert!(!log.contains(secret), "{secret}");
+    }
+    for part in ["/kontiki/v1/sign-in", "/kontiki/keys", "system:serviceaccount:default:robot"] {
+        assert!(log.contains(part), "{part}");
+    }
+}
+
+#[tokio::test]
+async fn the_items_of_a_transaction_keep_impersonator_and_source() {
+    let server = Server::start().await;
+    limited(
+        &server.api,
+        &server.api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test"),
+        &["create"],
+    )
+    .await;
+    let (mut admin, line) = (server.client("admin").await, format!("POST {TRANSACTIONS}"));
+    let headers = [("impersonate-user", "create"), ("x-forwarded-for", "192.0.2.7")];
+    let (code, _) =
+        admin.send(&line, &headers, json!({"items": [{"create": map("one", "1")}]})).await.unwrap();
+    assert_eq!(code, 200);
+    let log = server.audit_log().await;
+    let event: Value =
+        serde_json::from_str(log.lines().find(|line| line.contains("kontiki.local/staged")).unwrap())
+            .unwrap();
+    assert_eq!(
+        json!([event["user"]["username"], event["impersonatedUser"]["username"], event["sourceIPs"]]),
+        json!(["admin", "create", ["192.0.2.7", "127.0.0.1"]])
+    );
+    let (_, refused) =
+        admin.send(&line, &headers, json!({"items": [{"delete": map("one", "")}]})).await.unwrap();
+    assert_says(&refused, "User \"create\" cannot delete");
+}
+
+/// An item that is too deep for any tree shows which step has refused it.
+#[tokio::test]
+async fn an_item_is_measured_and_authorized_before_it_is_parsed() {
+    let server = Server::start().await;
+    let (mut admin, line) = (server.client("admin").await, format!("POST {TRANSACTIONS}"));
+    let items = |verb: &str, rest: &str| {
+        let object = format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"a"}},{rest}}}"#);
+        format!(r#"{{"items":[{{"{verb}":{object}}}]}}"#)
+    };
+    let deep = |levels| items("create", &format!(r#""x":{}{}"#, "[".repeat(levels), "]".repeat(levels)));
+    let nobody = [("impersonate-user", "nobody")];
+    for (headers, body, code, text) in [
+        (&nobody[..], deep(1000), 403, "cannot create"),
+        (&[], deep(2 << 20), 413, "items[0] has more than 3145728 bytes"),
+        (&[], items("create", r#""metadata":{"name":"b"}"#), 400, "duplicate field `metadata`"),
+    ] {
+        let (got, status) = admin.send(&line, headers, body).await.unwrap();
+        assert_eq!(got, code, "{status}");
+        assert_says(&status, text);
+    }
+    // JSON that some readers of YAML refuse.
+    let escaped = items("apply", "\n\t\"data\":\t{\"a\"\n:\"\\ud83d\\ude00\\/\"}");
+    assert_eq!(
+        admin.send(&line, &[], escaped).await.map(|(code, status)| (code, status["message"].clone())),
+        Some((200, Value::Null))
+    );
+    assert_eq!(admin.send(&format!("GET {MAPS}/a"), &[], "").await.unwrap().1["data"]["a"], "\u{1f600}/");
+}
+
+#[tokio::test]
+async fn a_panic_is_answered_and_counted() {
+    let server = Server::start().await;
+    let mut admin = server.client("admin").await;
+    assert_eq!(admin.send("GET /kontiki/fault", &[], "").await.unwrap().0, 500);
+    let (_, page) = admin.send("GET /metrics", &[], "").await.unwrap();
+    assert!(page.as_str().unwrap().contains("kontiki_panics_total{component=\"request\"} 1\n"));
+}
