@@ -3,19 +3,23 @@
 //! Only the reflector writes to it. Readers get `Arc`s. Listeners are called after a change can be read, and
 //! only ever add keys to queues. [`Store`] holds the objects without their type, so that it is compiled once
 //! and not per kind.
+//!
+//! An object that cannot be decoded keeps its last readable state. If it has none, readers do not find it, and
+//! [`Cache::is_unreadable`] tells them that it exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::Client;
-use crate::follow::{Source, Update, follow};
+use crate::follow::{Source, Unreadable, Update, follow};
+use crate::listeners::Listeners;
 use crate::metadata::{Key, position};
 use crate::object::{Decode, Object, decode, typed};
 
@@ -72,6 +76,22 @@ impl<T> Cache<T> {
         self.store.read().objects.len()
     }
 
+    /// Whether an object exists whose present state cannot be decoded. A reader that deletes something because it does not
+    /// find an object asks this first.
+    pub fn is_unreadable(&self, key: &Key) -> bool {
+        self.store.read().unreadable.contains_key(key)
+    }
+
+    /// Whether [`Cache::is_unreadable`] holds for an object of this namespace.
+    pub fn has_unreadable(&self, namespace: &str) -> bool {
+        let state = self.store.read();
+        state
+            .unreadable
+            .range(Key::new(namespace, "")..)
+            .next()
+            .is_some_and(|(key, _)| key.namespace == namespace)
+    }
+
     pub(crate) fn store(&self) -> &Store {
         &self.store
     }
@@ -90,9 +110,19 @@ impl<T: Object + DeserializeOwned> Cache<T> {
 }
 
 impl<T: Object> Cache<T> {
-    /// Calls `listener` after each change. The listener must not block.
+    /// Adds or replaces an object, for a cache that follows no server.
+    pub fn insert(&self, object: T) {
+        self.store.put(Arc::new(object));
+    }
+
+    /// Removes an object, for a cache that follows no server.
+    pub fn remove(&self, key: &Key) {
+        self.store.remove(key, 0);
+    }
+
+    /// Calls `listener` after each change. The listener must not block. A call that panics is repeated.
     pub fn on_change(&self, listener: impl Fn(&Change<'_, T>) + Send + Sync + 'static) {
-        self.store.listen(Box::new(move |old, new| {
+        self.store.listeners.add(Box::new(move |old, new| {
             let old = old.map(|old| typed(Arc::clone(old)));
             let new = new.map(|new| typed(Arc::clone(new)));
             listener(&Change { old: old.as_ref(), new: new.as_ref() });
@@ -126,8 +156,6 @@ impl<T: Object> Cache<T> {
     }
 }
 
-type Listener = Box<dyn Fn(Option<&Arc<dyn Object>>, Option<&Arc<dyn Object>>) + Send + Sync>;
-
 enum Selection<'a> {
     All,
     Namespace(&'a str),
@@ -138,7 +166,7 @@ enum Selection<'a> {
 #[derive(Default)]
 pub(crate) struct Store {
     state: RwLock<State>,
-    listeners: RwLock<Vec<Listener>>,
+    listeners: Listeners,
     synced: watch::Sender<bool>,
 }
 
@@ -146,6 +174,7 @@ pub(crate) struct Store {
 struct State {
     objects: BTreeMap<Key, Arc<dyn Object>>,
     groups: BTreeMap<String, BTreeSet<Key>>,
+    unreadable: Unreadable,
     position: u64,
 }
 
@@ -155,8 +184,7 @@ struct Following(Arc<Store>);
 
 impl Drop for Following {
     fn drop(&mut self) {
-        let listeners = self.0.listeners.write().map(|mut listeners| std::mem::take(&mut *listeners));
-        drop(listeners);
+        self.0.listeners.clear();
     }
 }
 
@@ -175,13 +203,19 @@ impl Store {
         decode: Decode,
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        let (updates, following) = (follow(client, source, decode), Following(Arc::clone(&self)));
+        let (mut updates, following) = (follow(client, source, decode), Following(Arc::clone(&self)));
         Box::pin(async move {
             let _following = following;
-            let apply = updates.for_each(|update| {
-                self.apply(update);
-                std::future::ready(())
-            });
+            let apply = async {
+                loop {
+                    let due = self.listeners.due();
+                    tokio::select! {
+                        biased;
+                        Some(()) = OptionFuture::from(due.map(tokio::time::sleep_until)) => self.listeners.repeat(),
+                        update = updates.next() => self.apply(update.expect("the stream of updates does not end")),
+                    }
+                }
+            };
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => {}
@@ -192,30 +226,39 @@ impl Store {
 
     pub(crate) fn apply(&self, update: Update) {
         match update {
-            Update::Replace(objects, position) => self.replace(objects, position),
+            Update::Replace(objects, unreadable, position) => self.replace(objects, unreadable, position),
+            Update::Unreadable(key, uid, position) => {
+                self.write().unreadable.insert(key, uid);
+                self.advance(position);
+            }
             Update::Put(object) => self.put(object),
             Update::Remove(object) => self.remove(&object.key(), position(object.resource_version())),
             Update::Advance(position) => self.advance(position),
         }
     }
 
-    fn replace(&self, objects: Vec<Arc<dyn Object>>, position: u64) {
+    fn replace(&self, objects: Vec<Arc<dyn Object>>, unreadable: Unreadable, position: u64) {
         let mut incoming: BTreeMap<Key, Arc<dyn Object>> =
             objects.into_iter().map(|object| (object.key(), object)).collect();
+        let is_deleted = |(key, old): &(&Key, &Arc<dyn Object>)| {
+            !incoming.contains_key(key) && unreadable.get(key).is_none_or(|uid| uid != old.uid())
+        };
         let deleted: Vec<Key> =
-            self.read().objects.keys().filter(|key| !incoming.contains_key(key)).cloned().collect();
+            self.read().objects.iter().filter(is_deleted).map(|(key, _)| key.clone()).collect();
         for key in deleted {
             self.remove(&key, 0);
         }
+        self.write().unreadable.extend(unreadable.clone());
         while let Some((_, object)) = incoming.pop_first() {
             self.put(object);
         }
+        self.write().unreadable = unreadable;
         self.advance(position);
         self.synced.send_replace(true);
     }
 
     fn put(&self, object: Arc<dyn Object>) {
-        let key = object.key();
+        let (key, groups) = (object.key(), object.groups());
         let old = {
             let mut state = self.write();
             // Before the listeners run, so that a reconcile that they cause finds the position it waits for.
@@ -224,7 +267,8 @@ impl Store {
             if let Some(old) = &old {
                 state.remove_from_groups(&key, &**old);
             }
-            for group in object.groups() {
+            state.unreadable.remove(&key);
+            for group in groups {
                 state.groups.entry(group).or_default().insert(key.clone());
             }
             old
@@ -233,7 +277,7 @@ impl Store {
             old.resource_version() == object.resource_version() && old.uid() == object.uid()
         });
         if !unchanged {
-            self.notify(old.as_ref(), Some(&object));
+            self.listeners.notify(&key, old.as_ref(), Some(&object));
         }
     }
 
@@ -241,6 +285,7 @@ impl Store {
         let old = {
             let mut state = self.write();
             state.position = state.position.max(position);
+            state.unreadable.remove(key);
             let old = state.objects.remove(key);
             if let Some(old) = &old {
                 state.remove_from_groups(key, &**old);
@@ -248,7 +293,7 @@ impl Store {
             old
         };
         if let Some(old) = old {
-            self.notify(Some(&old), None);
+            self.listeners.notify(key, Some(&old), None);
         }
     }
 
@@ -257,18 +302,17 @@ impl Store {
         state.position = state.position.max(position);
     }
 
-    fn listen(&self, listener: Listener) {
-        self.listeners.write().expect("no listener panics").push(listener);
-    }
-
-    fn notify(&self, old: Option<&Arc<dyn Object>>, new: Option<&Arc<dyn Object>>) {
-        for listener in self.listeners.read().expect("no listener panics").iter() {
-            listener(old, new);
-        }
-    }
-
     pub(crate) fn position(&self) -> u64 {
         self.read().position
+    }
+
+    /// Whether an unreadable object has the name of `owner`, or a name that was generated from it.
+    pub(crate) fn has_unreadable_of(&self, owner: &Key) -> bool {
+        let state = self.read();
+        let rests = state.unreadable.range(owner..).map_while(|(key, _)| {
+            key.name.strip_prefix(&owner.name).filter(|_| key.namespace == owner.namespace)
+        });
+        rests.into_iter().any(|rest| rest.is_empty() || rest.starts_with('-'))
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<Arc<dyn Object>> {

@@ -217,7 +217,7 @@ struct Writer {
 impl Writer {
     async fn write_all(mut self, mut backlog: mpsc::Receiver<Note>) {
         while let Some(note) = backlog.recv().await {
-            logged(&note, self.write(&note)).await;
+            panics::contained("events", &note.regarding.name, logged(&note, self.write(&note))).await;
         }
     }
 

@@ -53,12 +53,16 @@ impl Expectations {
         self.lock().remove(key);
     }
 
-    /// Whether the cache contains all writes for this key.
+    /// Whether the cache contains all writes for this key. It does not while an object that is named after the key is
+    /// unreadable: the controller would take it for missing, and create others without end.
     pub fn satisfied<T>(&self, key: &Key, cache: &Cache<T>, now: Timestamp) -> bool {
         self.satisfied_by(key, cache.store(), now)
     }
 
     fn satisfied_by(&self, key: &Key, store: &Store, now: Timestamp) -> bool {
+        if store.has_unreadable_of(key) {
+            return false;
+        }
         let mut keys = self.lock();
         let Some(expected) = keys.get_mut(key) else { return true };
         expected.deleted.retain(|(object, uid)| {
@@ -73,6 +77,6 @@ impl Expectations {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Expected>> {
-        self.keys.lock().expect("no holder panics")
+        self.keys.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }

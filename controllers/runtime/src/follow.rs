@@ -4,6 +4,7 @@
 //! The loop has no type parameters. It passes objects on as [`Object`]s, and the cache or the caller gives
 //! them their type back.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +13,12 @@ use futures::io::Lines;
 use futures::stream::BoxStream;
 use futures::{AsyncBufRead, AsyncBufReadExt, StreamExt};
 use kube::core::Status;
+use serde::Deserialize;
+use serde::de::Error as _;
 use tokio::time::Instant;
 
 use crate::client::{Client, METADATA_ONLY, METADATA_ONLY_LIST, PartialObject, request, with_query};
-use crate::metadata::{Metadata, position};
+use crate::metadata::{Key, position};
 use crate::object::{Decode, Object};
 use crate::resource::Resource;
 use crate::{failure, json};
@@ -77,10 +80,15 @@ impl Source {
     }
 }
 
+/// The uids of the objects that exist and cannot be decoded.
+pub(crate) type Unreadable = BTreeMap<Key, String>;
+
 /// A change of the followed collection.
 pub(crate) enum Update {
     /// The whole collection at a position: the first list, and each later one.
-    Replace(Vec<Arc<dyn Object>>, u64),
+    Replace(Vec<Arc<dyn Object>>, Unreadable, u64),
+    /// The object with this uid was created or changed at a position, and cannot be decoded.
+    Unreadable(Key, String, u64),
     /// An object was created or changed.
     Put(Arc<dyn Object>),
     /// An object was deleted. This is its last state.
@@ -92,7 +100,15 @@ pub(crate) enum Update {
 /// Follows a collection for as long as the stream is polled. No change is lost when the caller stops waiting
 /// in between.
 pub(crate) fn follow(client: Client, source: Source, decode: Decode) -> BoxStream<'static, Update> {
-    let follower = Follower { client, source, decode, from: None, watch: None, pause: BACKOFF_MIN };
+    let follower = Follower {
+        client,
+        source,
+        decode,
+        from: None,
+        watch: None,
+        reported: Unreadable::new(),
+        pause: BACKOFF_MIN,
+    };
     futures::stream::unfold(follower, |mut follower| async move {
         let update = follower.next().await;
         Some((update, follower))
@@ -107,6 +123,8 @@ struct Follower {
     /// Resource version up to which changes were passed on. `None` if a list is needed.
     from: Option<String>,
     watch: Option<Watch>,
+    /// The objects that were logged as unreadable and have not been readable since.
+    reported: Unreadable,
     /// Pause after the next failure.
     pause: Duration,
 }
@@ -116,10 +134,30 @@ struct Watch {
     begin: Instant,
 }
 
+/// The fields that can be read in any object.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Identity {
+    namespace: String,
+    name: String,
+    uid: String,
+    resource_version: String,
+}
+
+#[derive(Deserialize)]
+struct Identified {
+    metadata: Identity,
+}
+
 impl Follower {
     async fn next(&mut self) -> Update {
         loop {
-            match self.step().await {
+            let Some(step) = panics::contained("reflector", "", self.step()).await else {
+                (self.from, self.watch) = (None, None);
+                self.back_off().await;
+                continue;
+            };
+            match step {
                 Ok(Some(update)) => return update,
                 Ok(None) => {}
                 Err(error) => {
@@ -168,19 +206,24 @@ impl Follower {
     async fn list(&mut self) -> Result<Update, kube::Error> {
         let accept = self.source.metadata_only.then_some(METADATA_ONLY_LIST);
         let text = self.client.text(request("GET", &self.source.path(&[]), accept, Vec::new())).await?;
-        let mut objects = Vec::new();
-        let metadata = json::list(&text, &mut |text| match (self.decode)(text) {
+        let (mut objects, mut unreadable) = (Vec::new(), Unreadable::new());
+        let metadata = json::list(&text, &mut |text| match self.decode(text) {
             Ok((object, length)) => {
                 objects.push(object);
                 Ok(length)
             }
-            Err(error) => self.ignore(text, &error).map(|(_, length)| length),
+            Err(error) => {
+                let (Identity { namespace, name, uid, .. }, length) = self.report(text, &error)?;
+                unreadable.insert(Key::new(namespace, name), uid);
+                Ok(length)
+            }
         });
         let from = metadata.map_err(kube::Error::SerdeError)?.resource_version;
         let at = position(&from);
         self.from = Some(from);
         self.pause = BACKOFF_MIN;
-        Ok(Update::Replace(objects, at))
+        self.reported.clone_from(&unreadable);
+        Ok(Update::Replace(objects, unreadable, at))
     }
 
     async fn open(&mut self, from: &str) -> Result<Watch, kube::Error> {
@@ -218,15 +261,24 @@ impl Follower {
                 Update::Advance(at)
             }
             kind => {
-                let object = match (self.decode)(event.object) {
+                let object = match self.decode(event.object) {
                     Ok((object, _)) => object,
                     Err(error) => return self.pass_over(kind, event.object, &error),
                 };
                 self.from = Some(object.resource_version().to_owned());
+                if !self.reported.is_empty() {
+                    self.reported.remove(&object.key());
+                }
                 if kind == "DELETED" { Update::Remove(object) } else { Update::Put(object) }
             }
         };
         Ok(Some(update))
+    }
+
+    /// An object whose decoder panics counts as unreadable.
+    fn decode(&self, text: &str) -> Result<(Arc<dyn Object>, usize), serde_json::Error> {
+        let decoded = panics::contain("decoder", &self.source.resource.plural, || (self.decode)(text));
+        decoded.unwrap_or_else(|| Err(serde_json::Error::custom("the decoder panicked")))
     }
 
     /// Continues after an event whose object cannot be decoded. Otherwise one object would stop the whole collection.
@@ -236,26 +288,34 @@ impl Follower {
         text: &str,
         error: &serde_json::Error,
     ) -> Result<Option<Update>, kube::Error> {
-        let (metadata, _) = self.ignore(text, error).map_err(kube::Error::SerdeError)?;
+        let (Identity { namespace, name, uid, resource_version }, _) =
+            self.report(text, error).map_err(kube::Error::SerdeError)?;
         if kind == "DELETED" {
             // An earlier state may have been passed on. A new list shows that the object is gone.
             self.from = None;
             self.watch = None;
             return Ok(None);
         }
-        let at = metadata.position();
-        self.from = Some(metadata.resource_version);
-        Ok(Some(Update::Advance(at)))
+        let at = position(&resource_version);
+        self.from = Some(resource_version);
+        Ok(Some(Update::Unreadable(Key::new(namespace, name), uid, at)))
     }
 
-    /// Reports an object that cannot be decoded. Returns its metadata and length.
+    /// Logs an object that cannot be decoded, unless it was logged before. Returns its identity and length.
     ///
     /// # Errors
     /// The text does not start with a complete object, for example because the connection broke.
-    fn ignore(&self, text: &str, error: &serde_json::Error) -> Result<(Metadata, usize), serde_json::Error> {
-        let (PartialObject { metadata }, length) = json::object(text)?;
-        let resource = &self.source.resource.plural;
-        tracing::warn!(%resource, object = %metadata.key(), %error, "cannot decode an object, ignoring it");
+    fn report(
+        &mut self,
+        text: &str,
+        error: &serde_json::Error,
+    ) -> Result<(Identity, usize), serde_json::Error> {
+        let (Identified { metadata }, length) = json::object(text)?;
+        let (resource, object) =
+            (&self.source.resource.plural, Key::new(&metadata.namespace, &metadata.name));
+        if self.reported.insert(object.clone(), metadata.uid.clone()).as_ref() != Some(&metadata.uid) {
+            tracing::warn!(%resource, %object, %error, "cannot decode an object, keeping its last readable state");
+        }
         Ok((metadata, length))
     }
 }

@@ -30,6 +30,7 @@ pub(crate) fn first<'a, T: Deserialize<'a>>(text: &'a str) -> Result<(T, usize),
 
 /// Like [`first`], for an object of the API. A field without a value may be `null` there, for example an empty list or the
 /// time of a condition. Types in Rust usually reject this, so that such an object is decoded again without these fields.
+/// It also loses `metadata.managedFields` then, which no client reads and which may be nested too deeply.
 ///
 /// # Errors
 /// `text` does not start with such an object.
@@ -42,9 +43,25 @@ pub(crate) fn object<T: DeserializeOwned>(text: &str) -> Result<(T, usize), Erro
 
 /// Returns a text and not a tree, so that the decoder of each type is compiled for one kind of input only.
 fn without_nulls(text: &str) -> Option<(String, usize)> {
-    let (mut object, length) = first::<Value>(text).ok()?;
+    let (_, length) = first::<IgnoredAny>(text).ok()?;
+    let text = without_managed_fields(&text[..length]).map_or(Cow::Borrowed(&text[..length]), Cow::Owned);
+    let (mut object, _) = first::<Value>(&text).ok()?;
     remove_nulls(&mut object);
     Some((object.to_string(), length))
+}
+
+/// Replaces their value by `null`. `None` if the object has none.
+fn without_managed_fields(text: &str) -> Option<String> {
+    let mut rest = Rest(text);
+    for wanted in ["metadata", "managedFields"] {
+        rest.expect('{').ok()?;
+        while rest.field().ok()?? != wanted {
+            rest.value::<IgnoredAny>().ok()?;
+        }
+    }
+    let before = &text[..text.len() - rest.0.len()];
+    rest.value::<IgnoredAny>().ok()?;
+    Some(format!("{before}null{}", rest.0))
 }
 
 fn remove_nulls(value: &mut Value) {
@@ -197,6 +214,15 @@ mod tests {
         assert!(images[0].names.is_empty());
         assert_eq!(images[0].size, 1);
         assert!(object::<Vec<Image>>(r#"[{"names":null,"size":"large"}]"#).is_err());
+    }
+
+    #[test]
+    fn an_object_is_read_without_managed_fields_that_are_too_deep() {
+        let deep = format!("{}1{}", r#"{"f:a":"#.repeat(200), "}".repeat(200));
+        let service = format!(r#"{{"metadata":{{"managedFields":[{{"fieldsV1":{deep}}}],"name":"a"}}}}"#);
+        let (decoded, length) = object::<Service>(&format!("{service}, {{")).expect("a Service");
+        assert_eq!((decoded.metadata.name.as_deref(), length), (Some("a"), service.len()));
+        assert!(object::<Value>(&format!(r#"{{"metadata":{{}},"spec":{deep}}}"#)).is_err());
     }
 
     #[test]

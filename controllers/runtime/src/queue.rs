@@ -16,6 +16,8 @@ use crate::metadata::Key;
 const RETRY_MIN: Duration = Duration::from_millis(5);
 /// Longest pause between two attempts for a failing key.
 const RETRY_MAX: Duration = Duration::from_secs(1000);
+/// Longest time for which a key is postponed. Objects can ask for more time than an `Instant` can hold.
+const POSTPONED_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 #[derive(Default)]
 struct State {
@@ -100,20 +102,27 @@ impl Queue {
             return self.add(key);
         }
         self.shared.retries.fetch_add(1, Ordering::Relaxed);
-        self.lock().postpone(key, Instant::now() + after);
+        self.lock().postpone(key, Instant::now() + after.min(POSTPONED_MAX));
         self.shared.changed.notify_one();
     }
 
     /// Makes a key due after a pause that doubles with each of its failures.
     pub fn add_failed(&self, key: Key) {
-        let pause = {
-            let mut state = self.lock();
-            let failures = state.failures.entry(key.clone()).or_default();
-            let doublings = (*failures).min(20);
-            *failures += 1;
-            (RETRY_MIN * (1 << doublings)).min(self.shared.retry_max)
-        };
+        let doublings = (self.count_failure(&key) - 1).min(20);
+        self.add_after(key, (RETRY_MIN * (1 << doublings)).min(self.shared.retry_max));
+    }
+
+    /// Like [`Queue::add_failed`] with longer pauses, because each panic is logged.
+    pub(crate) fn add_panicked(&self, key: Key) {
+        let pause = panics::pause(self.count_failure(&key));
         self.add_after(key, pause);
+    }
+
+    fn count_failure(&self, key: &Key) -> u32 {
+        let mut state = self.lock();
+        let failures = state.failures.entry(key.clone()).or_default();
+        *failures = failures.saturating_add(1);
+        *failures
     }
 
     /// Resets the failures of a key.
@@ -279,6 +288,16 @@ mod tests {
         queue.done(&a());
         let nothing = tokio::time::timeout(Duration::from_secs(60), queue.next()).await;
         assert!(nothing.is_err());
+    }
+
+    /// The sum of the time and a huge pause overflowed while the queue was locked, which stopped the controller.
+    #[tokio::test(start_paused = true)]
+    async fn a_key_can_be_postponed_by_any_time() {
+        let queue = Queue::new();
+        queue.add_after(a(), Duration::MAX);
+        assert_eq!(queue.depth(), 0);
+        queue.add(a());
+        assert_eq!(queue.next().await, a());
     }
 
     #[tokio::test(start_paused = true)]

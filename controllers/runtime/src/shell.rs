@@ -1,4 +1,4 @@
-//! Runs a controller: takes due keys, reconciles each and retries failures.
+//! Runs a controller: takes due keys, reconciles each and retries failures. A panic is a failure of one key.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ impl<R: Reconcile> Controller for R {
     }
 
     fn reconcile<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Next, kube::Error>> {
-        Box::pin(Reconcile::reconcile(self, key))
+        Box::pin(async move { Reconcile::reconcile(self, key).await })
     }
 }
 
@@ -96,7 +96,13 @@ fn run_controller(
 async fn work(controller: &dyn Controller, queue: &Queue) {
     loop {
         let key = queue.next().await;
-        match controller.reconcile(&key).await {
+        let reconciled = panics::contained(controller.name(), &key, controller.reconcile(&key)).await;
+        let Some(result) = reconciled else {
+            queue.add_panicked(key.clone());
+            queue.done(&key);
+            continue;
+        };
+        match result {
             Ok(Next::Change) => queue.forget(&key),
             Ok(Next::After(pause)) => {
                 queue.forget(&key);

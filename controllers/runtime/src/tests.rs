@@ -13,7 +13,10 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use crate::follow::Update;
-use crate::{Cache, Client, Event, Expectations, Key, Metadata, Object, Resource, Source, View, Watch};
+use crate::{
+    Cache, Client, Event, Expectations, Key, Metadata, Next, Object, Queue, Reconcile, Resource, Source,
+    View, Watch,
+};
 
 static THINGS: Resource = Resource::namespaced("", "v1", "things", "Thing");
 
@@ -39,8 +42,14 @@ fn thing(word: &str) -> Arc<dyn Object> {
     Arc::new(serde_json::from_value::<Thing>(tree(word)).expect("a thing"))
 }
 
-/// `NAME@VERSION` with an optional `=GROUP`. With a final `!`, the object has a field of a wrong type.
+/// `NAME@VERSION` with an optional `=GROUP`. With a final `!`, the object has a field of a wrong type, and with a final
+/// `?` metadata that cannot be decoded.
 fn tree(word: &str) -> serde_json::Value {
+    if let Some(word) = word.strip_suffix('?') {
+        let mut tree = tree(word);
+        tree["metadata"]["deletionTimestamp"] = "12026-01-01T00:00:00Z".into();
+        return tree;
+    }
     if let Some(word) = word.strip_suffix('!') {
         let mut tree = tree(word);
         tree["size"] = "large".into();
@@ -180,6 +189,67 @@ async fn an_unreadable_object_is_ignored() {
     assert_eq!(cache.position(), 14);
 }
 
+/// A new list without the object made controllers act as if it had been deleted.
+#[tokio::test(start_paused = true)]
+async fn an_unreadable_object_is_not_absent() {
+    let script = ["list 10 w@4 x@5 y@6?", "watch +z@11! gone", "list 20 x@15? y@6? z@11!", "watch +z@21"];
+    let (_, changes, cache) = follow(&script).await;
+    assert_eq!(changes, ["+w", "+x", "-w", "+z"]);
+    assert_eq!(cache.get(&Key::new("a", "x")).expect("the last state").metadata.resource_version, "5");
+    assert_eq!(
+        ["w", "x", "y", "z"].map(|name| cache.is_unreadable(&Key::new("a", name))),
+        [false, true, true, false]
+    );
+    assert_eq!(["", "a", "b"].map(|namespace| cache.has_unreadable(namespace)), [false, true, false]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listener_that_panics_is_called_again_and_stops_no_other() {
+    let (client, _) = scripted(&["list 10 x@5 y@6", "watch +x@11 +y@12"], CancellationToken::new());
+    let (cache, calls, began) =
+        (Cache::<Thing>::new(), Arc::new(Mutex::new(Vec::new())), tokio::time::Instant::now());
+    for listener in ["faulty", "sound"] {
+        let calls = Arc::clone(&calls);
+        cache.on_change(move |change| {
+            let (name, second) = (&change.latest().metadata.name, began.elapsed().as_secs());
+            assert!(listener == "sound" || name == "y" || second > 2, "an injected fault");
+            let [old, new] =
+                [change.old, change.new].map(|side| side.map_or(0, |thing| thing.metadata.position()));
+            calls.lock().expect("no panic").push(format!("{second}s {listener} {name} {old}>{new}"));
+        });
+    }
+    let following = cache.follow(client, Source::all(&THINGS), CancellationToken::new());
+    assert!(tokio::time::timeout(Duration::from_secs(600), following).await.is_err());
+    let expected = "0s sound x 0>5, 0s faulty y 0>6, 0s sound y 0>6, 0s sound x 5>11, 0s faulty y 6>12, \
+                    0s sound y 6>12, 6s faulty x 0>11";
+    assert_eq!(calls.lock().expect("no panic").join(", "), expected);
+}
+
+/// The worker ended and kept its key, so that a few objects stopped a controller.
+#[tokio::test(start_paused = true)]
+async fn a_key_that_panics_is_retried_and_stops_no_other() {
+    struct Faulty(tokio::time::Instant, Mutex<Vec<String>>);
+    impl Reconcile for Faulty {
+        fn name(&self) -> &'static str {
+            "faulty"
+        }
+
+        async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+            let second = self.0.elapsed().as_secs();
+            self.1.lock().expect("no panic").push(format!("{second}s {key}"));
+            assert!(key.name == "good" || second > 5, "an injected fault");
+            Ok(Next::Change)
+        }
+    }
+    let (faulty, queue) = (Arc::new(Faulty(tokio::time::Instant::now(), Mutex::default())), Queue::new());
+    queue.add(Key::new("", "bad"));
+    queue.add(Key::new("", "good"));
+    let working = crate::shell::run(Arc::clone(&faulty), queue, 1, Vec::new(), CancellationToken::new());
+    assert!(tokio::time::timeout(Duration::from_secs(600), working).await.is_err());
+    assert_eq!(*faulty.1.lock().expect("no panic"), ["0s bad", "0s good", "1s bad", "3s bad", "7s bad"]);
+    assert_eq!(panics::count("faulty"), 3);
+}
+
 #[tokio::test(start_paused = true)]
 async fn failed_requests_are_repeated() {
     let (requests, changes, _) = follow(&["fail", "fail", "list 3 x@2", "watch"]).await;
@@ -226,7 +296,7 @@ fn expectations_hold_until_the_cache_contains_the_writes() {
     let (cache, expectations) = (Cache::<Thing>::new(), Expectations::default());
     let key = Key::new("a", "owner");
     let at = |second| Timestamp::from_second(second).expect("in range");
-    cache.store().apply(Update::Replace(vec![thing("x@5")], 5));
+    cache.store().apply(Update::Replace(vec![thing("x@5")], Default::default(), 5));
     assert!(expectations.satisfied(&key, &cache, at(0)));
     expectations.wrote(&key, 7, at(0));
     expectations.deleted(&key, Key::new("a", "x"), "u-x".to_owned(), at(0));
@@ -237,4 +307,14 @@ fn expectations_hold_until_the_cache_contains_the_writes() {
     expectations.wrote(&key, 99, at(2));
     assert!(!expectations.satisfied(&key, &cache, at(3)));
     assert!(expectations.satisfied(&key, &cache, at(400)));
+}
+
+#[test]
+fn an_owner_waits_while_one_of_its_objects_is_unreadable() {
+    let (cache, expectations) = (Cache::<Thing>::new(), Expectations::default());
+    let acts = |name: &str| expectations.satisfied(&Key::new("a", name), &cache, Timestamp::UNIX_EPOCH);
+    cache.store().apply(Update::Unreadable(Key::new("a", "web-0"), "u-web-0".to_owned(), 5));
+    assert_eq!(["web", "web-0", "we", "db"].map(acts), [false, false, true, true]);
+    cache.store().apply(Update::Put(thing("web-0@6")));
+    assert!(acts("web"));
 }

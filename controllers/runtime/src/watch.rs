@@ -2,6 +2,7 @@
 //!
 //! Those that need the present objects instead use a [`Cache`](crate::Cache) of [`Typed`] objects.
 
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -12,14 +13,16 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::de::DeserializeOwned;
 
 use crate::client::Client;
-use crate::follow::{Source, Update, follow};
+use crate::follow::{Source, Unreadable, Update, follow};
+use crate::metadata::Key;
 use crate::object::{Object, Typed, decode, typed};
 
 /// A change of a followed collection.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event<K> {
     /// All objects that exist. It is the first event, and comes again when the server no longer has the
-    /// changes since the last one: objects that are missing in it were deleted.
+    /// changes since the last one: objects that are missing in it were deleted, except
+    /// those of [`Watch::unreadable`].
     Listed(Vec<K>),
     /// An object was created or changed.
     Applied(K),
@@ -30,13 +33,23 @@ pub enum Event<K> {
 /// The changes of a collection. It sends requests only while [`Watch::next`] is polled.
 pub struct Watch<K> {
     updates: BoxStream<'static, Update>,
+    unreadable: Unreadable,
     object: PhantomData<fn() -> K>,
 }
 
 impl<K: Metadata<Ty = ObjectMeta> + DeserializeOwned + Send + Sync + 'static> Watch<K> {
     /// Follows the objects that `source` selects.
     pub fn new(client: Client, source: Source) -> Watch<K> {
-        Watch { updates: follow(client, source, decode::<Typed<K>>), object: PhantomData }
+        Watch {
+            updates: follow(client, source, decode::<Typed<K>>),
+            unreadable: Unreadable::new(),
+            object: PhantomData,
+        }
+    }
+
+    /// The keys and uids of the objects that the last [`Event::Listed`] lacks because they cannot be decoded.
+    pub fn unreadable(&self) -> &BTreeMap<Key, String> {
+        &self.unreadable
     }
 
     /// Waits for the next change. Failures are retried for ever. Cancel safe: a `select!` loop loses no
@@ -44,12 +57,13 @@ impl<K: Metadata<Ty = ObjectMeta> + DeserializeOwned + Send + Sync + 'static> Wa
     pub async fn next(&mut self) -> Event<K> {
         loop {
             match self.updates.next().await.expect("the stream of updates does not end") {
-                Update::Replace(objects, _) => {
+                Update::Replace(objects, unreadable, _) => {
+                    self.unreadable = unreadable;
                     return Event::Listed(objects.into_iter().map(object).collect());
                 }
                 Update::Put(put) => return Event::Applied(object(put)),
                 Update::Remove(removed) => return Event::Deleted(object(removed)),
-                Update::Advance(_) => {}
+                Update::Advance(_) | Update::Unreadable(..) => {}
             }
         }
     }
