@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use kinds::coordination::until_renewal;
 use runtime::{Client, failure};
@@ -32,7 +34,17 @@ pub(crate) fn holder() -> String {
 }
 
 /// Renews the lease of a component until cancelled.
-pub(crate) async fn keep(client: Client, name: &'static str, term: Option<u64>, cancel: CancellationToken) {
+pub(crate) fn keep(
+    client: Client,
+    name: &'static str,
+    term: Option<u64>,
+    cancel: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    let start = move |attempt| renew_all(client.clone(), name, term, attempt);
+    runtime::panics::restarting("lease", cancel, start).map(drop).boxed()
+}
+
+async fn renew_all(client: Client, name: &'static str, term: Option<u64>, cancel: CancellationToken) {
     let holder = holder();
     let mut last: Option<Value> = None;
     loop {

@@ -303,7 +303,7 @@ fn start(
     start_gated(&mut starter, &pods, &wanted);
     if !options.is_elected {
         let (client, cancel) = (starter.reader.clone(), starter.cancel.clone());
-        starter.spawn(Box::pin(lease::keep(client, "kube-controller-manager", options.term, cancel)));
+        starter.spawn(lease::keep(client, "kube-controller-manager", options.term, cancel));
     }
     starter.follow(&nodes, Source::all(&resources::NODES));
     starter.follow(&pods, Source::all(&resources::PODS));

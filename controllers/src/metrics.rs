@@ -104,6 +104,11 @@ impl Metrics {
         self.queues().push((upstream_name(controller), queue.clone()));
     }
 
+    /// Forgets the queue of a controller that starts again.
+    pub(crate) fn remove(&self, controller: &'static str) {
+        self.queues().retain(|(name, _)| *name != upstream_name(controller));
+    }
+
     /// Forgets the queues of the last term.
     pub(crate) fn clear(&self) {
         self.queues().clear();

@@ -1,6 +1,8 @@
 //! Creates and deletes the pods of workloads for all controllers, and records events about it with upstream's
 //! texts.
 
+use std::borrow::Borrow;
+
 use jiff::Timestamp;
 use runtime::{
     Cache, Client, DeleteOptions, Expectations, Key, Metadata, Recorder, Regarding, Resource, Severity,
@@ -10,6 +12,22 @@ use serde_json::Value;
 
 use crate::resources;
 use crate::views::Pod;
+
+/// Bytes of JSON in the pods that one step creates. 500 ordinary pods fit, and 500 of 1 MiB would take gigabytes as trees.
+const BURST_BYTES_MAX: usize = 4 << 20;
+
+/// Takes the first pods that fit into one step, at least one. Their creation causes the next step.
+pub(crate) fn burst<P: Borrow<Value>>(pods: impl Iterator<Item = P>) -> Vec<P> {
+    let (mut taken, mut bytes) = (Vec::new(), 0);
+    for pod in pods {
+        bytes += serde_json::to_vec(pod.borrow()).map_or(0, |text| text.len());
+        taken.push(pod);
+        if bytes >= BURST_BYTES_MAX {
+            break;
+        }
+    }
+    taken
+}
 
 /// The pods of the workloads of one kind.
 pub(crate) struct PodControl {
@@ -152,5 +170,21 @@ impl PodControl {
     /// Records an event about a workload.
     pub(crate) fn event(&self, owner: &Metadata, severity: Severity, reason: &str, message: String) {
         self.recorder.event(Regarding::new(self.owner, owner), severity, reason, message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_builds_fewer_pods_the_larger_they_are() {
+        let count = |bytes: usize| {
+            let mut built = 0;
+            let taken = burst((0..500).inspect(|_| built += 1).map(|_| Value::from("x".repeat(bytes)))).len();
+            assert_eq!(built, taken);
+            taken
+        };
+        assert_eq!([8000, 1 << 20, 5 << 20].map(count), [500, 4, 1]);
     }
 }

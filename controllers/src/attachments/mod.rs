@@ -4,7 +4,7 @@
 mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use jiff::Timestamp;
 use kinds::tree::{str_at, strings_at};
@@ -118,6 +118,7 @@ impl Reconcile for Attacher {
             let place = Place { volume: &volume, name, node, attachment, pods };
             match plan::plan(&self.view(&place, is_exclusive && is_attached)) {
                 Some(Step::Wait(time)) => next = Next::After(time.unsigned_abs()),
+                Some(step) if step != Step::Attach && self.has_unreadable_user(&place) => next = Next::Retry,
                 Some(step) => {
                     is_attached |= step == Step::Attach;
                     self.execute(&place, step).await?;
@@ -150,7 +151,7 @@ impl Attacher {
         let (add, unneeded) = (due.clone(), Arc::clone(&self.unneeded));
         self.attachments.on_change(move |change| {
             if change.new.is_none() {
-                unneeded.lock().expect("no holder panics").remove(&change.latest().metadata.uid);
+                unneeded.lock().unwrap_or_else(PoisonError::into_inner).remove(&change.latest().metadata.uid);
             }
             add(&change.latest().tree, VOLUME);
         });
@@ -186,11 +187,21 @@ impl Attacher {
         pods
     }
 
+    /// Whether the volume may only seem unused, because its node, its claim or a pod cannot be decoded.
+    fn has_unreadable_user(&self, place: &Place<'_>) -> bool {
+        let namespace = str_at(&place.volume.tree, "spec.claimRef.namespace");
+        let claim = Key::new(namespace, str_at(&place.volume.tree, "spec.claimRef.name"));
+        place.pods.is_empty()
+            && (self.nodes.is_unreadable(&Key::new("", place.name))
+                || self.storage.claims.is_unreadable(&claim)
+                || self.pods.has_unreadable(namespace))
+    }
+
     fn view(&self, place: &Place<'_>, is_taken: bool) -> plan::View {
         let (now, id, node) = (runtime::clock::now(), unique_name(&place.volume.tree), place.node.as_deref());
         let mut since = now;
         if let Some(attachment) = place.attachment {
-            let mut unneeded = self.unneeded.lock().expect("no holder panics");
+            let mut unneeded = self.unneeded.lock().unwrap_or_else(PoisonError::into_inner);
             since = unneeded.remove(&attachment.metadata.uid).unwrap_or(now);
             unneeded.extend(place.pods.is_empty().then(|| (attachment.metadata.uid.clone(), since)));
         }

@@ -20,7 +20,7 @@ use self::placement::HASH;
 use self::plan::{Ended, Plan, View};
 use crate::history::{History, Revision, Revisions};
 use crate::ownership::{claim_pods, owners_of, write_status};
-use crate::podcontrol::PodControl;
+use crate::podcontrol::{self, PodControl};
 use crate::views::pod::on_node;
 use crate::views::{DaemonSet, Node, Pod, Text};
 use crate::{Starter, resources};
@@ -205,7 +205,7 @@ impl DaemonSets {
             };
             self.control.event(metadata, severity, reason, text);
         }
-        let pods: Vec<Value> = plan.create.iter().map(|node| placement::pod(set, tree, hash, node)).collect();
+        let pods = podcontrol::burst(plan.create.iter().map(|node| placement::pod(set, tree, hash, node)));
         let created = self.control.create_all(metadata, &pods.iter().collect::<Vec<_>>()).await;
         self.control.delete_all(metadata, plan.delete.clone()).await.and(created)
     }

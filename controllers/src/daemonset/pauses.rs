@@ -1,7 +1,7 @@
 //! The pauses between replacements of failed pods on a node, which grow if the pods fail again soon.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -38,7 +38,7 @@ impl Pauses {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, String), Pause>> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

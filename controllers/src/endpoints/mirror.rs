@@ -17,6 +17,8 @@ use crate::views::{EndpointSlice, Endpoints, Service, Whole};
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 /// Number of addresses of a subset that are mirrored, as upstream.
 pub(super) const ADDRESSES_MAX: usize = 1000;
+/// Number of addresses that are merged for one object. An address counts once for each set of ports that it has.
+const MERGED_MAX: usize = 50_000;
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
@@ -91,10 +93,10 @@ struct Wanted {
 
 fn wanted_slices(endpoints: &Endpoints, plan: &mut Plan) -> BTreeMap<String, Wanted> {
     let mut slices = BTreeMap::<String, Wanted>::new();
-    for (ports, addresses) in subsets(endpoints) {
-        let mut added = 0;
+    for (ports, addresses) in subsets(endpoints, plan) {
+        let (mut added, keys) = (0, ["IPv4", "IPv6"].map(|family| key_of(family, &ports)));
         for (address, ready) in addresses {
-            let Ok(ip) = text(&address, "ip").parse::<IpAddr>() else {
+            let Ok(ip) = text(address, "ip").parse::<IpAddr>() else {
                 plan.invalid += 1;
                 continue;
             };
@@ -104,12 +106,13 @@ fn wanted_slices(endpoints: &Endpoints, plan: &mut Plan) -> BTreeMap<String, Wan
             }
             added += 1;
             let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
-            let slice = slices.entry(key_of(family, &ports)).or_insert_with(|| Wanted {
-                family,
-                ports: ports.clone(),
-                endpoints: BTreeMap::new(),
-            });
-            let endpoint = endpoint(&address, &ip.to_string(), ready);
+            let key = &keys[usize::from(ip.is_ipv6())];
+            if !slices.contains_key(key) {
+                slices
+                    .insert(key.clone(), Wanted { family, ports: ports.clone(), endpoints: BTreeMap::new() });
+            }
+            let slice = slices.get_mut(key).expect("inserted above");
+            let endpoint = endpoint(address, &ip.to_string(), ready);
             slice.endpoints.insert(identity(&endpoint), endpoint);
         }
     }
@@ -117,40 +120,47 @@ fn wanted_slices(endpoints: &Endpoints, plan: &mut Plan) -> BTreeMap<String, Wan
 }
 
 /// Addresses with their readiness.
-type Addresses = Vec<(Value, bool)>;
+type Addresses<'a> = Vec<(&'a Value, bool)>;
 
 /// Merges subsets with the same addresses, so that each set of addresses has all its ports. An address is
 /// ready for a port if any subset with the port contains it as ready.
-fn subsets(endpoints: &Endpoints) -> Vec<(Vec<Value>, Addresses)> {
-    let mut by_port = BTreeMap::<String, (Option<Value>, BTreeMap<String, (Value, bool)>)>::new();
-    for subset in endpoints.subsets.iter().flatten() {
-        let ports = subset["ports"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let ports: Vec<Option<Value>> = if ports.is_empty() {
-            vec![None]
-        } else {
-            ports.iter().map(|port| Some(slice_port(port))).collect()
-        };
-        for port in ports {
+fn subsets<'a>(endpoints: &'a Endpoints, plan: &mut Plan) -> Vec<(Vec<Value>, Addresses<'a>)> {
+    let all = endpoints.subsets.as_deref().unwrap_or_default();
+    let list = |at: usize, field: &str| all[at][field].as_array().map_or(&[][..], Vec::as_slice);
+    let mut by_port = BTreeMap::<String, (Option<Value>, Vec<usize>)>::new();
+    for at in 0..all.len() {
+        let ports = list(at, "ports");
+        for port in ports.iter().map(|port| Some(slice_port(port))).chain(ports.is_empty().then_some(None)) {
             let key = port.as_ref().map(port_key).unwrap_or_default();
-            let (_, addresses) = by_port.entry(key).or_insert_with(|| (port, BTreeMap::new()));
-            for (list, ready) in [("addresses", true), ("notReadyAddresses", false)] {
-                for address in subset[list].as_array().into_iter().flatten() {
-                    let target = address["targetRef"]["uid"].as_str().unwrap_or_default();
-                    let key = format!("{}|{target}", text(address, "ip"));
-                    let known = addresses.entry(key).or_insert_with(|| (address.clone(), ready));
-                    known.1 |= ready;
-                }
-            }
+            by_port.entry(key).or_insert_with(|| (port, Vec::new())).1.push(at);
         }
     }
-    let mut by_addresses = BTreeMap::<String, (Vec<Value>, Addresses)>::new();
-    for (port, addresses) in by_port.into_values() {
+    let mut by_subsets = BTreeMap::<Vec<usize>, Vec<Value>>::new();
+    for (port, subsets) in by_port.into_values() {
+        by_subsets.entry(subsets).or_default().extend(port);
+    }
+    let (mut by_addresses, mut room) = (BTreeMap::<String, (Vec<Value>, Addresses<'a>)>::new(), MERGED_MAX);
+    for (subsets, ports) in by_subsets {
+        let mut addresses = BTreeMap::new();
+        for (at, (field, ready)) in subsets
+            .iter()
+            .flat_map(|at| [("addresses", true), ("notReadyAddresses", false)].map(|list| (*at, list)))
+        {
+            let (taken, skipped) = list(at, field).split_at(list(at, field).len().min(room));
+            (room, plan.skipped) = (room - taken.len(), plan.skipped + skipped.len());
+            for address in taken {
+                let target = address["targetRef"]["uid"].as_str().unwrap_or_default();
+                addresses.entry(format!("{}|{target}", text(address, "ip"))).or_insert((address, ready)).1 |=
+                    ready;
+            }
+        }
         let key: Vec<String> = addresses.iter().map(|(key, (_, ready))| format!("{key}={ready}")).collect();
         let group = by_addresses
             .entry(key.join(","))
             .or_insert_with(|| (Vec::new(), addresses.into_values().collect()));
-        group.0.extend(port);
+        group.0.extend(ports);
     }
+    by_addresses.values_mut().for_each(|(ports, _)| ports.sort_by_cached_key(port_key));
     by_addresses.into_values().collect()
 }
 

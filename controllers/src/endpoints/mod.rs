@@ -305,6 +305,9 @@ impl Reconcile for MirrorController {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        if self.endpoints.is_unreadable(key) || self.services.is_unreadable(key) {
+            return Ok(Next::Retry);
+        }
         let (endpoints, service) = (self.endpoints.get(key), self.services.get(key));
         let mut slices = self.slices.group(&slices_of(&key.namespace, &key.name));
         slices.retain(|slice| mirror::is_managed(slice));
@@ -370,6 +373,9 @@ impl Reconcile for EndpointsController {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        if self.sources.services.is_unreadable(key) {
+            return Ok(Next::Retry);
+        }
         let current = self.endpoints.get(key);
         let Some(service) = self.sources.services.get(key) else {
             self.written.forget(key);

@@ -1,25 +1,39 @@
 //! The addresses and ports of a Service's pods.
 
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::views::pod::Container;
 use crate::views::service::ServicePort;
 use crate::views::{Pod, Service};
 
-/// The number of a Service's port on a pod. `None` if the port has a name that the pod does not define.
-pub(super) fn find_port(pod: &Pod, port: &ServicePort) -> Option<i32> {
-    if let Some(name) = port.target_port.as_str() {
+/// Number of ports in the Endpoints object of a Service, or in one slice of each set of ports. Pods that give named ports
+/// different numbers multiply them. An Endpoints object with as many would be too large to store.
+pub(super) const PORTS_MAX: usize = 100_000;
+
+/// The number of each port of a Service on a pod. `None` if the port has a name that the pod does not define.
+pub(super) fn numbers(service: &Service, pod: &Pod) -> Vec<Option<i32>> {
+    let named = LazyCell::new(|| {
         let sidecars =
             pod.spec.init_containers.iter().filter(|container| container.restart_policy == "Always");
-        let containers = pod.spec.containers.iter().chain(sidecars);
-        return containers.flat_map(|container: &Container| &container.ports).find_map(|have| {
-            (have.name == name && have.protocol == port.protocol).then_some(have.container_port)
-        });
-    }
-    match port.target_port.as_i64() {
-        None | Some(0) => Some(port.port),
-        Some(number) => i32::try_from(number).ok(),
-    }
+        let mut named = BTreeMap::new();
+        for port in pod.spec.containers.iter().chain(sidecars).flat_map(|container| &container.ports) {
+            named.entry((port.name.as_str(), port.protocol.as_str())).or_insert(port.container_port);
+        }
+        named
+    });
+    let number = |port: &ServicePort| match (port.target_port.as_str(), port.target_port.as_i64()) {
+        (Some(name), _) => named.get(&(name, port.protocol.as_str())).copied(),
+        (None, None | Some(0)) => Some(port.port),
+        (None, Some(number)) => i32::try_from(number).ok(),
+    };
+    service.spec.ports.iter().map(number).collect()
+}
+
+/// Logs that pods are left out because of [`PORTS_MAX`].
+pub(super) fn report_excess(service: &Service) {
+    let service = service.metadata.key();
+    tracing::warn!(%service, limit = PORTS_MAX, "the pods of a Service have too many different ports, leaving some out");
 }
 
 /// Whether a pod is an endpoint, ready or not.

@@ -11,7 +11,7 @@ use runtime::OwnerReference;
 use serde_json::{Value, json};
 
 use super::TRIGGER_TIME;
-use super::ports::{address_of, find_port, has_hostname, is_endpoint};
+use super::ports::{PORTS_MAX, address_of, has_hostname, is_endpoint, numbers, report_excess};
 use crate::views::service::SERVICE_NAME;
 use crate::views::{EndpointSlice, Pod, Service, Whole};
 
@@ -123,21 +123,29 @@ fn plan_family(view: &View<'_>, ipv6: bool, family: &str) -> Vec<Action> {
 
 /// The endpoints of an IP family, grouped by the ports of their pods.
 fn wanted(view: &View<'_>, ipv6: bool) -> BTreeMap<String, (Vec<Value>, Wanted)> {
-    let mut groups = BTreeMap::<String, (Vec<Value>, Wanted)>::new();
+    let mut groups = BTreeMap::<Vec<Option<i32>>, Wanted>::new();
+    let (service, mut is_complete) = (view.service, true);
     for pod in view.pods.iter().filter(|pod| is_endpoint(pod, true)) {
         let Some(address) = address_of(pod, ipv6) else { continue };
-        let ports = ports_of(view.service, pod);
-        if ports.is_empty() && !(view.service.spec.ports.is_empty() && view.service.headless()) {
+        let numbers = numbers(service, pod);
+        if numbers.iter().all(Option::is_none) && !(service.spec.ports.is_empty() && service.headless()) {
             continue;
         }
-        let group = groups.entry(key_of(&ports)).or_insert_with(|| (ports, Wanted::new()));
-        group.1.insert(pod.metadata.uid.clone(), endpoint(view, pod, &address));
+        if groups.len() * numbers.len() >= PORTS_MAX && !groups.contains_key(&numbers) {
+            is_complete = false;
+            continue;
+        }
+        groups.entry(numbers).or_default().insert(pod.metadata.uid.clone(), endpoint(view, pod, &address));
     }
-    groups
+    if !is_complete {
+        report_excess(service);
+    }
+    let with_ports = groups.into_iter().map(|(numbers, wanted)| (ports_of(service, &numbers), wanted));
+    with_ports.map(|(ports, wanted)| (key_of(&ports), (ports, wanted))).collect()
 }
 
-fn ports_of(service: &Service, pod: &Pod) -> Vec<Value> {
-    let found = service.spec.ports.iter().filter_map(|port| Some((port, find_port(pod, port)?)));
+fn ports_of(service: &Service, numbers: &[Option<i32>]) -> Vec<Value> {
+    let found = service.spec.ports.iter().zip(numbers).filter_map(|(port, number)| Some((port, (*number)?)));
     found
         .map(|(port, number)| {
             let mut tree = json!({ "name": port.name, "port": number, "protocol": port.protocol });

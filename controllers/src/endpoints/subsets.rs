@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::TRIGGER_TIME;
-use super::ports::{address_of, find_port, has_hostname, is_endpoint};
+use super::ports::{PORTS_MAX, address_of, has_hostname, is_endpoint, numbers};
+use crate::views::service::ServicePort;
 use crate::views::{Endpoints, Pod, Service, Whole};
 
 /// Number of addresses in an object. If there are more, an annotation marks the object as truncated.
@@ -36,7 +37,7 @@ pub(crate) fn plan(
     current: Option<&Whole<Endpoints>>,
     trigger: Option<Timestamp>,
 ) -> Option<Action> {
-    let (subsets, truncated) = truncate(subsets(service, pods));
+    let (subsets, truncated) = truncated(service, pods);
     let labels = labels(service);
     if let Some(current) = current {
         let is_marked = current.metadata.annotations.contains_key(OVER_CAPACITY);
@@ -82,55 +83,63 @@ fn labels(service: &Service) -> BTreeMap<String, String> {
     labels
 }
 
-/// Whether an address is ready, and the address.
-type Address = (bool, Value);
-/// Addresses by IP and uid.
-type Addresses = BTreeMap<(String, String), Address>;
+/// The position of a port in the Service and its number on a pod. A headless Service without ports has `None`.
+type Port = Option<(usize, i32)>;
 
-/// The subsets of a Service. Ports with the same addresses belong to one subset.
-fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<Value> {
-    let ipv6 = service.spec.ip_families.first().is_some_and(|family| family == "IPv6");
-    let mut by_port = Vec::<(Option<Value>, Addresses)>::new();
-    for pod in pods.iter().filter(|pod| is_endpoint(pod, service.spec.publish_not_ready_addresses)) {
-        let Some(ip) = address_of(pod, ipv6) else { continue };
-        let ready = pod.ready() || service.spec.publish_not_ready_addresses;
-        for port in ports_of(service, pod) {
-            let address = (ready, address(service, pod, &ip));
-            let at = by_port.iter().position(|(have, _)| *have == port);
-            let at = at.unwrap_or_else(|| {
-                by_port.push((port, Addresses::new()));
-                by_port.len() - 1
-            });
-            by_port[at].1.insert((ip.clone(), pod.metadata.uid.clone()), address);
+/// The ports of each subset, and the positions of its pods. Ports with the same pods belong to one subset.
+fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<(Vec<Port>, Vec<usize>)> {
+    // Pods with the same ports form a group, so that no list has an entry for each pod and port.
+    let mut groups = Vec::<Vec<usize>>::new();
+    let mut known = BTreeMap::<Vec<Port>, usize>::new();
+    let (mut order, mut by_port, mut count) = (Vec::new(), BTreeMap::<Port, Vec<usize>>::new(), 0);
+    for (at, pod) in pods.iter().enumerate() {
+        let ports = ports_of(service, pod);
+        if let Some(group) = known.get(&ports) {
+            groups[*group].push(at);
+        } else if count < PORTS_MAX {
+            count += ports.len();
+            for port in &ports {
+                order.extend((!by_port.contains_key(port)).then_some(*port));
+                by_port.entry(*port).or_default().push(groups.len());
+            }
+            known.insert(ports, groups.len());
+            groups.push(vec![at]);
         }
     }
-    let mut merged = Vec::<(Vec<Value>, Addresses)>::new();
-    for (port, addresses) in by_port {
-        match merged.iter_mut().find(|(_, have)| *have == addresses) {
-            Some((ports, _)) => ports.extend(port),
-            None => merged.push((port.into_iter().collect(), addresses)),
-        }
+    let (mut merged, mut places) = (Vec::<(Vec<Port>, Vec<usize>)>::new(), BTreeMap::new());
+    for port in order {
+        let place = *places.entry(&by_port[&port]).or_insert_with(|| {
+            merged.push((
+                Vec::new(),
+                by_port[&port].iter().flat_map(|group| &groups[*group]).copied().collect(),
+            ));
+            merged.len() - 1
+        });
+        merged[place].0.push(port);
     }
-    merged.into_iter().map(|(ports, addresses)| subset(ports, addresses)).collect()
+    merged
 }
 
-fn ports_of(service: &Service, pod: &Pod) -> Vec<Option<Value>> {
+fn ports_of(service: &Service, pod: &Pod) -> Vec<Port> {
     if service.spec.ports.is_empty() {
         return if service.headless() { vec![None] } else { Vec::new() };
     }
-    let found = service.spec.ports.iter().filter_map(|port| Some((port, find_port(pod, port)?)));
-    found
-        .map(|(port, number)| {
-            let mut tree = json!({ "port": number, "protocol": port.protocol });
-            if !port.name.is_empty() {
-                tree["name"] = port.name.as_str().into();
-            }
-            if let Some(protocol) = &port.app_protocol {
-                tree["appProtocol"] = protocol.as_str().into();
-            }
-            Some(tree)
-        })
+    numbers(service, pod)
+        .into_iter()
+        .enumerate()
+        .filter_map(|(at, number)| Some(Some((at, number?))))
         .collect()
+}
+
+fn port(port: &ServicePort, number: i32) -> Value {
+    let mut tree = json!({ "port": number, "protocol": port.protocol });
+    if !port.name.is_empty() {
+        tree["name"] = port.name.as_str().into();
+    }
+    if let Some(protocol) = &port.app_protocol {
+        tree["appProtocol"] = protocol.as_str().into();
+    }
+    tree
 }
 
 fn address(service: &Service, pod: &Pod, ip: &str) -> Value {
@@ -148,42 +157,36 @@ fn address(service: &Service, pod: &Pod, ip: &str) -> Value {
     address
 }
 
-fn subset(ports: Vec<Value>, addresses: Addresses) -> Value {
-    let (ready, not_ready): (Vec<Address>, Vec<Address>) =
-        addresses.into_values().partition(|(ready, _)| *ready);
-    let mut subset = json!({});
-    for (field, list) in [("addresses", ready), ("notReadyAddresses", not_ready)] {
-        if !list.is_empty() {
-            subset[field] = list.into_iter().map(|(_, address)| address).collect();
+/// Returns the subsets, and whether addresses beyond the limit are left out. Those that are not ready go first.
+fn truncated(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
+    let (ipv6, publishes) = (
+        service.spec.ip_families.first().is_some_and(|family| family == "IPv6"),
+        service.spec.publish_not_ready_addresses,
+    );
+    let located = pods.iter().filter(|pod| is_endpoint(pod, publishes));
+    let (ips, pods): (Vec<String>, Vec<Arc<Pod>>) =
+        located.filter_map(|pod| Some((address_of(pod, ipv6)?, Arc::clone(pod)))).unzip();
+    let mut subsets = subsets(service, &pods);
+    subsets
+        .iter_mut()
+        .for_each(|(_, members)| members.sort_by_key(|at| (&ips[*at], &pods[*at].metadata.uid)));
+    let (mut trees, mut room) = (vec![Map::new(); subsets.len()], ADDRESSES_MAX);
+    for (field, is_ready) in [("addresses", true), ("notReadyAddresses", false)] {
+        for ((_, members), tree) in subsets.iter().zip(&mut trees) {
+            let members = members.iter().filter(|at| (pods[**at].ready() || publishes) == is_ready);
+            let list: Vec<Value> =
+                members.take(room).map(|at| address(service, &pods[*at], &ips[*at])).collect();
+            room -= list.len();
+            tree.extend((!list.is_empty()).then(|| (field.to_owned(), list.into())));
         }
     }
-    if !ports.is_empty() {
-        subset["ports"] = ports.into();
-    }
-    subset
-}
-
-/// Removes addresses beyond the limit, beginning with those that are not ready.
-fn truncate(mut subsets: Vec<Value>) -> (Vec<Value>, bool) {
-    let count = |subsets: &[Value], field: &str| -> usize {
-        subsets.iter().filter_map(|subset| subset[field].as_array()).map(Vec::len).sum()
-    };
-    let total = count(&subsets, "addresses") + count(&subsets, "notReadyAddresses");
-    if total <= ADDRESSES_MAX {
-        return (subsets, false);
-    }
-    let mut room = ADDRESSES_MAX;
-    for field in ["addresses", "notReadyAddresses"] {
-        for subset in &mut subsets {
-            if let Some(list) = subset[field].as_array_mut() {
-                list.truncate(room);
-                room -= list.len();
-            }
-            if subset[field].as_array().is_some_and(Vec::is_empty) || subset[field].is_null() {
-                subset.as_object_mut().expect("`subset` creates objects").remove(field);
-            }
-        }
-    }
-    subsets.retain(|subset| !subset["addresses"].is_null() || !subset["notReadyAddresses"].is_null());
-    (subsets, true)
+    let is_truncated = subsets.iter().map(|(_, members)| members.len()).sum::<usize>() > ADDRESSES_MAX;
+    let used = subsets.iter().zip(trees).filter(|(_, tree)| !tree.is_empty());
+    let trees = used.map(|((ports, _), mut tree)| {
+        let ports: Vec<Value> =
+            ports.iter().flatten().map(|(at, number)| port(&service.spec.ports[*at], *number)).collect();
+        tree.extend((!ports.is_empty()).then(|| ("ports".to_owned(), ports.into())));
+        tree.into()
+    });
+    (trees.collect(), is_truncated)
 }

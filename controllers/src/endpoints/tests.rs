@@ -184,3 +184,34 @@ fn subsets_group_ports_with_the_same_addresses() {
         json!([[["10.1.0.1", "10.1.0.2"], [], [8080]], [["10.1.0.1"], [], [81]], [["10.1.0.2"], [], [82]],]),
     );
 }
+
+/// Each port had its own copy of each address, and each pod could add all ports once more.
+#[test]
+fn ports_and_pods_do_not_multiply() {
+    let ports = (1..=5000).map(
+        |port| json!({ "name": format!("p{port}"), "port": port, "protocol": "TCP", "targetPort": "http" }),
+    );
+    let service = service(json!({ "ports": ports.collect::<Vec<_>>() }));
+    let count = |trees: &[Value], field: &str| {
+        trees.iter().map(|tree| tree[field].as_array().unwrap().len()).sum::<usize>()
+    };
+    for (numbers, expected) in [(1, (5000, 100)), (100, (100_000, 20))] {
+        let pods: Vec<_> = (0..100).map(|at| pod(&format!("{at}!:{}", 1 + at % numbers))).collect();
+        let Some(subsets::Action::Create(tree)) = subsets::plan(&service, &pods, None, None) else {
+            panic!("a new object")
+        };
+        let subsets = tree["subsets"].as_array().unwrap();
+        assert_eq!((count(subsets, "ports"), count(subsets, "addresses")), expected);
+        let view = slices::View {
+            service: &service,
+            pods: &pods,
+            zones: &BTreeMap::new(),
+            slices: &[],
+            trigger: None,
+        };
+        let mut written = BTreeMap::new();
+        apply(&mut written, slices::plan(&view));
+        let written: Vec<Value> = written.into_values().collect();
+        assert_eq!((count(&written, "ports"), count(&written, "endpoints")), expected);
+    }
+}

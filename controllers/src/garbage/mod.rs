@@ -12,13 +12,14 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{FutureExt as _, StreamExt};
 use runtime::client::{PartialObject, Preconditions};
 use runtime::{
     Client, DeleteOptions, Key, Metadata, Next, OwnerReference, PatchKind, Queue, Reconcile, Recorder,
-    Regarding, Resource, Severity, failure,
+    Regarding, Resource, Severity, failure, panics,
 };
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
 
 use self::graph::{FOREGROUND, Found, Graph, Identity, Item, ORPHAN, Work};
 use self::monitors::{Listeners, Monitors};
@@ -27,6 +28,7 @@ use crate::Starter;
 use crate::namespace::Emptied;
 use crate::quota::Freed;
 
+const NAME: &str = "garbage-collector";
 const WORKERS: usize = 20;
 /// Number of dependents whose references are removed at the same time.
 const ORPHANING_CONCURRENCY: usize = 16;
@@ -40,6 +42,8 @@ struct Known {
     /// Keys are made by [`queue_key`].
     queue: Queue,
     recorder: Recorder,
+    /// Ends the collector, which then starts with an empty graph.
+    attempt: CancellationToken,
 }
 
 struct Collector {
@@ -51,13 +55,28 @@ struct Collector {
 pub(crate) fn start(starter: &mut Starter<'_>, emptied: Emptied, freed: Freed) {
     let client = starter.client("generic-garbage-collector");
     let recorder = starter.recorder(&client, "garbage-collector-controller");
-    let known = Known { graph: Arc::default(), queue: Queue::new(), recorder };
-    let listeners = Listeners { known: known.clone(), emptied, freed };
-    let monitors = Monitors::new(starter.reader.clone(), client.clone(), listeners, starter.cancel.clone());
-    starter.spawn(Box::pin(Arc::clone(&monitors).run()));
-    let ready = Arc::clone(&monitors).synced();
-    let collector = Arc::new(Collector { client, known: known.clone(), monitors });
-    starter.work(collector, known.queue, WORKERS, vec![ready]);
+    let (reader, metrics) = (starter.reader.clone(), starter.metrics.clone());
+    // A graph that lacks a dependent would let an owner go too early, so it is built again after a panic.
+    let start = move |attempt: CancellationToken| {
+        let known = Known {
+            graph: Arc::default(),
+            queue: Queue::new(),
+            recorder: recorder.clone(),
+            attempt: attempt.clone(),
+        };
+        let listeners = Listeners { known: known.clone(), emptied: emptied.clone(), freed: freed.clone() };
+        let monitors = Monitors::new(reader.clone(), client.clone(), listeners, attempt.clone());
+        let (ready, queue) = (Arc::clone(&monitors).synced(), known.queue.clone());
+        let collector =
+            Arc::new(Collector { client: client.clone(), known, monitors: Arc::clone(&monitors) });
+        metrics.remove(NAME);
+        metrics.add(NAME, &queue);
+        futures::future::join(
+            monitors.run(),
+            runtime::shell::run(collector, queue, WORKERS, vec![ready], attempt),
+        )
+    };
+    starter.spawn(panics::restarting(NAME, starter.cancel.clone(), start).map(drop).boxed());
 }
 
 impl Known {
@@ -94,7 +113,7 @@ impl Known {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Graph> {
-        self.graph.lock().expect("no holder panics")
+        panics::intact(self.graph.lock(), &self.attempt)
     }
 }
 
@@ -119,7 +138,7 @@ fn regarding(identity: &Identity) -> Regarding {
 
 impl Reconcile for Collector {
     fn name(&self) -> &'static str {
-        "garbage-collector"
+        NAME
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {

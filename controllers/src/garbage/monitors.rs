@@ -1,7 +1,7 @@
 //! Follows the metadata of every served resource and passes the changes on to the graph.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -117,7 +117,7 @@ impl Monitors {
 
     /// The resource of a kind.
     pub(super) fn find(&self, api_version: &str, kind: &str) -> Option<Resource> {
-        self.catalog.read().expect("no writer panics").find(api_version, kind).cloned()
+        self.catalog.read().unwrap_or_else(PoisonError::into_inner).find(api_version, kind).cloned()
     }
 
     /// Whether the graph contains the objects of a resource.
@@ -140,7 +140,7 @@ impl Monitors {
             .collect();
         let unreadable: Vec<String> =
             catalog.failed.iter().map(|(group_version, _)| group_version.clone()).collect();
-        *self.catalog.write().expect("no reader panics") = catalog;
+        *self.catalog.write().unwrap_or_else(PoisonError::into_inner) = catalog;
         let mut followed = self.lock();
         followed.retain(|resource, (_, cancel)| {
             // Resources of a group stay while its discovery fails, because its server may be back soon.
@@ -187,6 +187,6 @@ impl Monitors {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<Resource, (Cache<Ownership>, CancellationToken)>> {
-        self.followed.lock().expect("no holder panics")
+        self.followed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

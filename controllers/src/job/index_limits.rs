@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
+use super::indexes::Indexes;
 use super::plan::{self, NewPod, View};
 use super::policy::{self, Failure};
 use crate::views::Pod;
@@ -19,7 +20,7 @@ pub(super) const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-
 #[derive(Default)]
 pub(super) struct IndexLimits<'a> {
     /// Indexes that have reached their limit or failed by a policy.
-    pub(super) failed: BTreeSet<i32>,
+    pub(super) failed: Indexes,
     /// The last failed pod of each index without an active pod.
     last: BTreeMap<i32, &'a Pod>,
 }
@@ -27,12 +28,7 @@ pub(super) struct IndexLimits<'a> {
 impl<'a> IndexLimits<'a> {
     /// Reads the failures from the pods. `limit` is the allowed number per index, `before` the indexes that
     /// have failed already.
-    pub(super) fn new(
-        view: &View<'a>,
-        limit: i32,
-        before: BTreeSet<i32>,
-        succeeded: &BTreeSet<i32>,
-    ) -> IndexLimits<'a> {
+    pub(super) fn new(view: &View<'a>, limit: i32, before: Indexes, succeeded: &Indexes) -> IndexLimits<'a> {
         let mut limits = IndexLimits { failed: before, last: BTreeMap::new() };
         let failed_pods = || {
             let failed = view.pods.iter().copied().filter(|pod| plan::has_failed(view.job, pod));
@@ -46,12 +42,12 @@ impl<'a> IndexLimits<'a> {
                 limits.failed.insert(index);
             }
         }
-        limits.failed.retain(|index| !succeeded.contains(index));
+        limits.failed = limits.failed.without(succeeded);
         let active: BTreeSet<i32> =
             view.pods.iter().filter(|pod| pod.active()).filter_map(|pod| plan::index_of(pod)).collect();
         for pod in failed_pods() {
             let Some(index) = plan::index_of(pod) else { continue };
-            if succeeded.contains(&index) || limits.failed.contains(&index) || active.contains(&index) {
+            if succeeded.contains(index) || limits.failed.contains(index) || active.contains(&index) {
                 continue;
             }
             let order = |pod: &Pod| (count(pod), plan::ended_at(pod));
@@ -74,8 +70,8 @@ impl<'a> IndexLimits<'a> {
             return NewPod { index: Some(index), failures: Some(0), ignored: None };
         };
         let is_ignored = policy::failure(view.job, last) == Failure::Ignored;
-        let failures = annotation(last, FAILURES) + i32::from(!is_ignored);
-        let ignored = annotation(last, IGNORED) + i32::from(is_ignored);
+        let failures = annotation(last, FAILURES).saturating_add(i32::from(!is_ignored));
+        let ignored = annotation(last, IGNORED).saturating_add(i32::from(is_ignored));
         NewPod { index: Some(index), failures: Some(failures), ignored: (ignored > 0).then_some(ignored) }
     }
 
@@ -90,7 +86,7 @@ impl<'a> IndexLimits<'a> {
 
 /// All failures of the index before a pod.
 fn count(pod: &Pod) -> i32 {
-    annotation(pod, FAILURES) + annotation(pod, IGNORED)
+    annotation(pod, FAILURES).saturating_add(annotation(pod, IGNORED))
 }
 
 fn annotation(pod: &Pod, name: &str) -> i32 {

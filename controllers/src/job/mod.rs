@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use self::index_limits::{FAILURES, IGNORED};
 use self::plan::{FINALIZER, INDEX, NewPod, View};
 use crate::ownership::{claim_pods, owners_of, pod_of, write_status};
-use crate::podcontrol::PodControl;
+use crate::podcontrol::{self, PodControl};
 use crate::views::batch::Job;
 use crate::views::{Pod, Text};
 use crate::{Starter, resources};
@@ -97,7 +97,7 @@ impl Reconcile for Jobs {
         let Some(job) = self.jobs.get(key) else {
             self.control.forget(key);
             self.job_written.forget(key);
-            return self.release_all(key).await;
+            return if self.jobs.is_unreadable(key) { Ok(Next::Retry) } else { self.release_all(key).await };
         };
         if job.spec.managed_by.as_deref().is_some_and(|manager| manager != MANAGER) {
             return Ok(Next::Change);
@@ -151,7 +151,7 @@ impl Jobs {
             return Ok(());
         }
         let common = common_pod(job);
-        let pods: Vec<Value> = step.create.iter().map(|new| pod(common.clone(), job, new)).collect();
+        let pods = podcontrol::burst(step.create.iter().map(|new| pod(common.clone(), job, new)));
         self.control.create_all(job.metadata(), &pods.iter().collect::<Vec<_>>()).await
     }
 

@@ -14,9 +14,10 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 use runtime::Severity;
 
+use super::end;
 use super::index_limits::IndexLimits;
+use super::indexes::Indexes;
 use super::policy::{self, Failure};
-use super::{end, indexes};
 use crate::views::Pod;
 use crate::views::batch::{Job, JobCondition, JobStatus};
 
@@ -98,8 +99,8 @@ pub(super) struct Tally<'a> {
     pub(super) newly_failed: Vec<(&'a Pod, Failure)>,
     pub(super) succeeded: i32,
     pub(super) failed: i32,
-    pub(super) succeeded_indexes: BTreeSet<i32>,
-    pub(super) failed_indexes: BTreeSet<i32>,
+    pub(super) succeeded_indexes: Indexes,
+    pub(super) failed_indexes: Indexes,
     /// The failures of each index. `None` if indexes have no limit.
     limits: Option<IndexLimits<'a>>,
 }
@@ -123,10 +124,13 @@ impl<'a> Tally<'a> {
         let failed = status.failed
             + number(uncounted.failed.len())
             + number(newly_failed.iter().filter(|(_, failure)| counts(failure)).count());
-        let mut succeeded_indexes = indexes::parse(&status.completed_indexes);
-        succeeded_indexes.extend(newly_succeeded.iter().filter_map(|pod| index_of(pod)));
+        let mut succeeded_indexes = Indexes::parse(&status.completed_indexes);
+        newly_succeeded
+            .iter()
+            .filter_map(|pod| index_of(pod))
+            .for_each(|index| succeeded_indexes.insert(index));
         if let Some(completions) = job.spec.completions {
-            succeeded_indexes.retain(|index| *index < completions);
+            succeeded_indexes = succeeded_indexes.below(completions);
         }
         let succeeded = if is_indexed(job) {
             number(succeeded_indexes.len())
@@ -140,11 +144,11 @@ impl<'a> Tally<'a> {
             succeeded,
             failed,
             succeeded_indexes,
-            failed_indexes: BTreeSet::new(),
+            failed_indexes: Indexes::default(),
             limits: None,
         };
         if let Some(limit) = job.spec.backoff_limit_per_index {
-            let before = indexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
+            let before = Indexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
             let limits = IndexLimits::new(view, limit, before, &tally.succeeded_indexes);
             tally.failed_indexes.clone_from(&limits.failed);
             tally.limits = Some(limits);
@@ -228,11 +232,9 @@ fn manage(view: &View<'_>, tally: &Tally<'_>, step: &mut Step) {
             .filter(|pod| pod.active() || (waits_for_end && pod.metadata.deleting() && !pod.terminal()))
             .filter_map(|pod| index_of(pod))
             .collect();
-        let open = (0..job.spec.completions.unwrap_or(0)).filter(|index| {
-            !occupied.contains(index)
-                && !tally.succeeded_indexes.contains(index)
-                && !tally.failed_indexes.contains(index)
-        });
+        let all = Indexes::all(job.spec.completions.unwrap_or(0));
+        let left = all.without(&tally.succeeded_indexes).without(&tally.failed_indexes);
+        let open = left.iter().filter(|index| !occupied.contains(index));
         open_indexes(view, tally, open, lacking, &mut step.wake_at)
     } else {
         vec![NewPod { index: None, failures: None, ignored: None }; lacking]
@@ -293,7 +295,7 @@ fn surplus(job: &Job, tally: &Tally<'_>, count: usize) -> Vec<(String, String)> 
         .map(|pod| {
             let is_needed = !is_indexed(job)
                 || index_of(pod).is_some_and(|index| {
-                    in_range(job, pod) && !tally.succeeded_indexes.contains(&index) && seen.insert(index)
+                    in_range(job, pod) && !tally.succeeded_indexes.contains(index) && seen.insert(index)
                 });
             (is_needed, !pod.spec.node_name.is_empty(), pod.ready(), *pod)
         })
@@ -343,11 +345,11 @@ fn write_numbers(view: &View<'_>, tally: &Tally<'_>, step: &mut Step) {
     status.ready = Some(number(ready).min(status.active));
     status.terminating = Some(number(tally.terminating + deleted));
     if is_indexed(view.job) {
-        status.completed_indexes = indexes::print(&tally.succeeded_indexes);
+        status.completed_indexes = tally.succeeded_indexes.to_string();
         status.succeeded = number(tally.succeeded_indexes.len());
     }
     if view.job.spec.backoff_limit_per_index.is_some() {
-        status.failed_indexes = Some(indexes::print(&tally.failed_indexes));
+        status.failed_indexes = Some(tally.failed_indexes.to_string());
     }
     if status.start_time.is_none() && !view.job.spec.suspend {
         status.start_time = Some(view.now);

@@ -1,9 +1,7 @@
 //! Evaluates the policies of a job: the consequence of a failed pod, and whether enough indexes have
 //! succeeded.
 
-use std::collections::BTreeSet;
-
-use super::indexes;
+use super::indexes::Indexes;
 use crate::views::Pod;
 use crate::views::batch::{ConditionPattern, ExitCodes, Job};
 
@@ -73,13 +71,13 @@ fn on_conditions(patterns: &[ConditionPattern], pod: &Pod) -> Option<String> {
 }
 
 /// The message about the first rule that the succeeded indexes fulfill, if there is one.
-pub(super) fn success(job: &Job, succeeded: &BTreeSet<i32>) -> Option<String> {
+pub(super) fn success(job: &Job, succeeded: &Indexes) -> Option<String> {
     let policy = job.spec.success_policy.as_ref()?;
     policy.rules.iter().enumerate().find_map(|(at, rule)| {
         let is_met = match (&rule.succeeded_indexes, rule.succeeded_count) {
             (Some(text), count) => {
-                let wanted = indexes::parse(text);
-                let have = wanted.intersection(succeeded).count();
+                let wanted = Indexes::parse(text);
+                let have = wanted.len() - wanted.without(succeeded).len();
                 have >= count.map_or(wanted.len(), |count| usize::try_from(count).unwrap_or(0))
             }
             (None, Some(count)) => succeeded.len() >= usize::try_from(count).unwrap_or(0),

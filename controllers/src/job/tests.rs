@@ -216,3 +216,13 @@ fn a_released_pod_needs_no_job_to_lose_its_finalizer() {
     assert_eq!(owner("a", json!({"batch.kubernetes.io/job-name": "j"})), Some("j".to_owned()));
     assert_eq!(owner("a.", json!({})), None);
 }
+
+/// Each index of a range was an element of a set, so that one Job took all memory of every server in turn.
+#[test]
+fn ranges_of_indexes_are_not_expanded() {
+    let spec = json!({"completionMode": "Indexed", "parallelism": 2, "completions": i32::MAX,
+        "successPolicy": {"rules": [{"succeededIndexes": "0-2147483646"}]}});
+    check(spec.clone(), "", "+#0 +#1");
+    let late = step(&job(spec, json!({"completedIndexes": "1-2147483645"})), "");
+    assert_eq!((print(&late).as_str(), late.status.succeeded), ("+#0 +#2147483646", i32::MAX - 2));
+}

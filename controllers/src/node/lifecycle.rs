@@ -2,7 +2,7 @@
 //! taints.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
@@ -124,7 +124,7 @@ impl Reconcile for Lifecycle {
         let now = runtime::clock::now();
         let Some(node) = self.nodes.get(key) else {
             self.lock().remove(&key.name);
-            self.waits.lock().expect("no holder panics").remove(&key.name);
+            self.waits.lock().unwrap_or_else(PoisonError::into_inner).remove(&key.name);
             return Ok(Next::Change);
         };
         if !self.lock().contains_key(&key.name) {
@@ -232,7 +232,7 @@ impl Lifecycle {
         if health::readiness(node) == Readiness::Ready || node.spec.taints.iter().any(is_evicting) {
             return Hold::No;
         }
-        let mut next = self.next_eviction.lock().expect("no holder panics");
+        let mut next = self.next_eviction.lock().unwrap_or_else(PoisonError::into_inner);
         if now < *next {
             return Hold::Until(*next);
         }
@@ -262,7 +262,8 @@ impl Lifecycle {
         taints: &[Taint],
         now: Timestamp,
     ) -> Result<Option<Timestamp>, kube::Error> {
-        let before = self.waits.lock().expect("no holder panics").remove(node).unwrap_or_default();
+        let before =
+            self.waits.lock().unwrap_or_else(PoisonError::into_inner).remove(node).unwrap_or_default();
         if before.is_empty() && !taints.iter().any(|taint| taint.effect == "NoExecute") {
             return Ok(None);
         }
@@ -281,7 +282,7 @@ impl Lifecycle {
         if waits.is_empty() && ends.is_empty() {
             return Ok(None);
         }
-        self.waits.lock().expect("no holder panics").insert(node.to_owned(), waits);
+        self.waits.lock().unwrap_or_else(PoisonError::into_inner).insert(node.to_owned(), waits);
         for (pod, _) in ends.iter().filter(|(_, at)| *at <= now) {
             self.evict_one(pod).await?;
         }
@@ -322,6 +323,6 @@ impl Lifecycle {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Report>> {
-        self.reports.lock().expect("no holder panics")
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

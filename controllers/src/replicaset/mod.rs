@@ -13,7 +13,7 @@ use serde_json::json;
 
 use self::plan::{Action, View};
 use crate::ownership::{claim_pods, owners_of, pod_of, write_status};
-use crate::podcontrol::PodControl;
+use crate::podcontrol::{self, PodControl};
 use crate::views::pod::controlled_by;
 use crate::views::workload::ReplicaSetStatus;
 use crate::views::{Pod, ReplicaSet, Text};
@@ -158,7 +158,7 @@ impl ReplicaSets {
         match action {
             Action::Create(count) => {
                 let pod = pod_of(&set.tree(), self.kind.resource, metadata);
-                self.control.create_all(metadata, &vec![&pod; count]).await
+                self.control.create_all(metadata, &podcontrol::burst(std::iter::repeat_n(&pod, count))).await
             }
             Action::Delete(pods) => self.control.delete_all(metadata, pods).await,
         }

@@ -2,10 +2,11 @@
 
 use kinds::tree::str_at;
 use runtime::Client;
+use runtime::panics::Attempts;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
-use super::BINDINGS_MAX;
+use super::{BINDINGS_MAX, COMPONENT};
 use crate::resources;
 
 const TRANSACTIONS: &str = "/kontiki/v1/transactions";
@@ -22,8 +23,13 @@ impl Batches {
     /// Without `has_transactions`, each binding is a request of its own. The task ends when this value is dropped.
     pub(super) fn start(client: Client, has_transactions: bool) -> Batches {
         let waiting = has_transactions.then(|| {
-            let (sender, receiver) = mpsc::channel(BINDINGS_MAX);
-            tokio::spawn(run(client.clone(), receiver));
+            let (sender, mut receiver) = mpsc::channel(BINDINGS_MAX);
+            let client = client.clone();
+            tokio::spawn(async move {
+                // The pods of an interrupted batch get an error and are tried again.
+                let mut attempts = Attempts::of(COMPONENT);
+                while attempts.run("", run(&client, &mut receiver)).await.is_none() {}
+            });
             sender
         });
         Batches { client, waiting }
@@ -32,7 +38,7 @@ impl Batches {
     pub(super) async fn bind(&self, binding: Value) -> Result<(), kube::Error> {
         let Some(waiting) = &self.waiting else { return single(&self.client, &binding).await };
         let (sender, answer) = oneshot::channel();
-        // Both fail only if the task was cancelled with the runtime.
+        // Both fail only if the task has panicked, or was cancelled with the runtime.
         let _ = waiting.send((binding, sender)).await;
         match answer.await.map_err(|error| kube::Error::Service(error.into()))? {
             Ok(result) => result,
@@ -42,13 +48,13 @@ impl Batches {
     }
 }
 
-async fn run(client: Client, mut receiver: mpsc::Receiver<Waiting>) {
+async fn run(client: &Client, receiver: &mut mpsc::Receiver<Waiting>) {
     let mut batch = Vec::new();
     while receiver.recv_many(&mut batch, BINDINGS_MAX).await > 0 {
         if batch.len() == 1
             && let Some((binding, sender)) = batch.pop()
         {
-            let _ = sender.send(Ok(single(&client, &binding).await));
+            let _ = sender.send(Ok(single(client, &binding).await));
             continue;
         }
         let items: Vec<Value> = batch.iter().map(|(binding, _)| json!({ "bind": binding })).collect();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kinds::tree::list_at;
-use runtime::{Key, Regarding, Severity, failure};
+use runtime::{Key, Regarding, Severity, failure, panics};
 use serde_json::{Value, json};
 use values::time;
 
@@ -14,7 +14,7 @@ use super::preempt::Preemption;
 use super::profile::Profile;
 use super::queue::ClusterEvent;
 use super::view::Pod;
-use super::{Scheduler, Try};
+use super::{COMPONENT, Scheduler, Try, contained};
 use crate::metrics::Attempt;
 use crate::resources;
 
@@ -26,7 +26,8 @@ impl Scheduler {
     pub(super) async fn execute(self: &Arc<Self>, pod: Arc<Pod>, decision: Decision, attempt: Try) {
         let permit = Arc::clone(&self.bindings).acquire_owned().await.expect("never closed");
         let scheduler = Arc::clone(self);
-        tokio::spawn(async move {
+        let key = pod.metadata.key();
+        let executing = async move {
             let ended = |result| scheduler.metrics.scheduling().ended(result, attempt.began.elapsed());
             match decision {
                 Decision::Node(assignment) => {
@@ -42,7 +43,10 @@ impl Scheduler {
                         scheduler.give_up(&pod, &claim.tree).await;
                     }
                     scheduler.warn(&pod, &message);
-                    scheduler.report(&pod, &message, &preemption).await;
+                    if contained(&pod, scheduler.report(&pod, &message, &preemption)).await.is_err() {
+                        scheduler.lock().pending.failed(&pod.metadata.uid);
+                        scheduler.changed.notify_one();
+                    }
                 }
                 Decision::Failed(why) => {
                     ended(Attempt::Error);
@@ -50,6 +54,13 @@ impl Scheduler {
                     scheduler.write_condition(&pod, ("SchedulerError", &why), None).await;
                 }
                 Decision::Wait => {}
+            }
+        };
+        let cancel = self.cancel.clone();
+        tokio::spawn(async move {
+            // The snapshot may still count the pod, or keep volumes and devices for it.
+            if panics::contained(COMPONENT, key, executing).await.is_none() {
+                cancel.cancel();
             }
         });
     }
@@ -74,10 +85,11 @@ impl Scheduler {
 
     async fn assign(&self, pod: &Pod, assignment: &Assignment, attempt: &Try) {
         let mut reserved = Vec::new();
-        let mut bound = self.prepare(pod, assignment, &attempt.profile, &mut reserved).await.map_err(Some);
+        let prepared = contained(pod, self.prepare(pod, assignment, &attempt.profile, &mut reserved)).await;
+        let mut bound = prepared.flatten().map_err(Some);
         if bound.is_ok() {
             self.release(assignment, has_device_with(assignment, "shareID"));
-            bound = self.bind(pod, &assignment.node).await;
+            bound = contained(pod, self.bind(pod, &assignment.node)).await.map_err(Some).flatten();
         } else {
             self.release(assignment, true);
         }

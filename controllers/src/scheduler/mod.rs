@@ -3,6 +3,9 @@
 //! The scheduling cycle, the snapshot and the queue are pure. This shell feeds them from caches,
 //! schedules one pod at a time and binds in the background: the snapshot counts a pod on its node at once,
 //! and no longer if the binding fails.
+//!
+//! A panic while a node is selected or a pod is bound fails that attempt of that pod. After a panic that may have left the
+//! snapshot half updated, the scheduler starts again with empty caches.
 
 mod affinity;
 mod attempt;
@@ -41,10 +44,11 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use runtime::events::Style;
-use runtime::{Cache, Change, Client, Recorder};
+use runtime::{Cache, Change, Client, Recorder, panics};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -67,6 +71,10 @@ use crate::metrics::Metrics;
 pub const IDENTITY: &str = "system:kube-scheduler";
 /// Number of requests for bindings and conditions at the same time.
 const BINDINGS_MAX: usize = 64;
+/// The name of the scheduler in the count of panics.
+const COMPONENT: &str = "scheduler";
+/// The message for a pod whose attempt ended with a panic.
+const PANICKED: &str = "the scheduler panicked; see its log";
 
 /// The state that the listeners of the caches write and the loop reads.
 #[derive(Default)]
@@ -96,6 +104,8 @@ struct Scheduler {
     bindings: Arc<Semaphore>,
     batches: batch::Batches,
     metrics: Metrics,
+    /// Ends this scheduler. Another one starts, unless the caller of [`run`] has cancelled.
+    cancel: CancellationToken,
 }
 
 /// An attempt to schedule a pod.
@@ -120,7 +130,9 @@ pub fn run(
     metrics: Metrics,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    start(Client::new(client_for(IDENTITY)), config, seed, metrics, cancel)
+    let client = Client::new(client_for(IDENTITY));
+    let attempt = move |attempt| start(client.clone(), config.clone(), seed, metrics.clone(), attempt);
+    panics::restarting(COMPONENT, cancel, attempt).map(drop).boxed()
 }
 
 fn start(
@@ -154,6 +166,7 @@ fn start(
         // A scheduler in a process of its own may have any API server.
         batches: batch::Batches::start(client.clone(), !config.is_elected),
         metrics,
+        cancel: cancel.clone(),
     });
     let (mut tasks, synced) = watches::start(&scheduler, &client, &cancel);
     tasks.extend(lease);
@@ -291,9 +304,11 @@ impl Scheduler {
         }
         let survey = {
             let State { memo, snapshot, .. } = &mut *self.lock();
-            survey(pod, memo.class(pod, &attempt.profile, snapshot), snapshot, attempt.tie)
+            with_memo(pod, memo, |memo| {
+                survey(pod, memo.class(pod, &attempt.profile, snapshot), snapshot, attempt.tie)
+            })?
         };
-        extender::advise(&extenders, &self.client, pod, survey).await.map(Some)
+        contained(pod, extender::advise(&extenders, &self.client, pod, survey)).await?.map(Some)
     }
 
     /// `None` if the pod was deleted or bound since it was taken from the queue.
@@ -317,12 +332,20 @@ impl Scheduler {
         advice: Result<Option<Advice>, String>,
     ) -> Option<Decision> {
         state.pending.history(&pod.metadata.uid)?;
-        let decision = advice.map_or_else(Decision::Failed, |advice| {
-            let class = state.memo.class(pod, &attempt.profile, &state.snapshot);
-            schedule(pod, class, &state.snapshot, advice.as_ref(), attempt.tie)
+        let State { memo, snapshot, .. } = state;
+        let decision = advice.and_then(|advice| {
+            with_memo(pod, memo, |memo| {
+                schedule(
+                    pod,
+                    memo.class(pod, &attempt.profile, snapshot),
+                    snapshot,
+                    advice.as_ref(),
+                    attempt.tie,
+                )
+            })
         });
         self.metrics.scheduling().decided(attempt.began.elapsed());
-        Some(decision)
+        Some(decision.unwrap_or_else(Decision::Failed))
     }
 
     async fn wait(&self) {
@@ -340,7 +363,7 @@ impl Scheduler {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        panics::intact(self.state.lock(), &self.cancel)
     }
 }
 
@@ -384,6 +407,20 @@ impl State {
             Decision::Failed(_) => self.pending.failed(&pod.metadata.uid),
         }
     }
+}
+
+/// Runs a computation for a pod that changes nothing except the memo, which is emptied after a panic.
+fn with_memo<T>(pod: &Pod, memo: &mut Memo, work: impl FnOnce(&mut Memo) -> T) -> Result<T, String> {
+    let result = panics::contain(COMPONENT, pod.metadata.key(), || work(memo));
+    result.ok_or_else(|| {
+        *memo = Memo::default();
+        PANICKED.to_owned()
+    })
+}
+
+/// Turns a panic in the requests for a pod into a failure of its attempt.
+async fn contained<T>(pod: &Pod, work: impl Future<Output = T>) -> Result<T, String> {
+    panics::contained(COMPONENT, pod.metadata.key(), work).await.ok_or_else(|| PANICKED.to_owned())
 }
 
 /// The events for waiting pods that a change of a node stands for.

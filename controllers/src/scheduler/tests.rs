@@ -1,5 +1,6 @@
 //! Scheduling decisions for small clusters.
 
+mod faults;
 mod profiles;
 mod sharing;
 

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use self::plan::{Action, Plan, View};
 use crate::history::{History, Revision, Revisions};
 use crate::ownership::{claim_members, owners_of, write_status};
-use crate::podcontrol::PodControl;
+use crate::podcontrol::{self, PodControl};
 use crate::views::{Named, Pod, StatefulSet, Text, Whole};
 use crate::{Starter, resources};
 
@@ -160,13 +160,7 @@ impl StatefulSets {
         let (mut created, mut deleted) = (Vec::new(), Vec::new());
         for action in &plan.actions {
             match action {
-                Action::Create { ordinal, revision } => {
-                    let mut tree = tree.clone();
-                    if let Some(revision) = revisions.named(revision) {
-                        tree["spec"]["template"] = revision.template();
-                    }
-                    created.push(identity::pod(set, &tree, revision, *ordinal));
-                }
+                Action::Create { ordinal, revision } => created.push((*ordinal, revision)),
                 Action::Delete { name, uid } => deleted.push((name.clone(), uid.clone())),
                 Action::CreateClaim { ordinal, template } => {
                     let template = &tree["spec"]["volumeClaimTemplates"][*template];
@@ -183,6 +177,13 @@ impl StatefulSets {
                 }
             }
         }
+        let created = podcontrol::burst(created.into_iter().map(|(ordinal, revision)| {
+            let mut tree = tree.clone();
+            if let Some(revision) = revisions.named(revision) {
+                tree["spec"]["template"] = revision.template();
+            }
+            identity::pod(set, &tree, revision, ordinal)
+        }));
         self.control.create_all(set.metadata(), &created.iter().collect::<Vec<_>>()).await?;
         self.control.delete_all(set.metadata(), deleted).await
     }

@@ -13,6 +13,8 @@ use crate::views::{Pod, StatefulSet};
 
 /// Number of pods that one step creates at most. The next step follows when they are in the cache.
 const BURST_MAX: usize = 500;
+/// Number of claims after which a step creates no further pod. Each pod can have thousands.
+const CLAIMS_MAX: usize = 5000;
 
 /// The input of a plan.
 pub(super) struct View<'a> {
@@ -156,7 +158,9 @@ impl<'a> Planner<'a> {
     }
 
     fn create(&mut self, ordinal: i64) -> ControlFlow<()> {
-        if self.created == BURST_MAX {
+        if self.created == BURST_MAX
+            || self.created * self.view.set.spec.volume_claim_templates.len() >= CLAIMS_MAX
+        {
             return ControlFlow::Break(());
         }
         if !self.create_claims(ordinal) {

@@ -15,7 +15,7 @@ fn time(second: i64) -> String {
 }
 
 /// A set from words: the number of replicas, then any of `parallel`, `ondelete`, `partition=N`, `max=N`, `start=N`,
-/// `ready=SECONDS`, `claims`, `scaled` and `deleted` for claims that are deleted with the pod or the set.
+/// `ready=SECONDS`, `claims`, `templates=N`, `scaled` and `deleted` for claims that are deleted with the pod or the set.
 fn set(words: &str) -> StatefulSet {
     let mut spec =
         json!({ "updateStrategy": { "type": "RollingUpdate", "rollingUpdate": { "partition": 0 } } });
@@ -30,6 +30,10 @@ fn set(words: &str) -> StatefulSet {
             "start" => spec["ordinals"] = json!({ "start": number() }),
             "ready" => spec["minReadySeconds"] = number().into(),
             "claims" => spec["volumeClaimTemplates"] = json!([{ "metadata": { "name": "data" } }]),
+            "templates" => {
+                let names = (0..number()).map(|at| json!({ "metadata": { "name": format!("data{at}") } }));
+                spec["volumeClaimTemplates"] = names.collect();
+            }
             "scaled" => spec["persistentVolumeClaimRetentionPolicy"]["whenScaled"] = "Delete".into(),
             "deleted" => spec["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] = "Delete".into(),
             replicas => spec["replicas"] = replicas.parse::<i32>().expect("the replicas").into(),
@@ -247,4 +251,10 @@ fn a_pod_has_a_stable_identity() {
     for other in ["web", "web-", "web-x", "web-+1", "web-1-2", "other-1", "web-99999999999"] {
         assert_eq!(identity::ordinal("web", other), None, "{other}");
     }
+}
+
+#[test]
+fn a_step_is_small_however_large_the_set_is() {
+    assert_eq!(planned("2147483647 parallel start=2147483647", "", &json!({})).actions.len(), 500);
+    assert_eq!(planned("2147483647 parallel templates=2000", "", &json!({})).actions.len(), 3 * 2001);
 }

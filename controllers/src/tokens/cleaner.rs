@@ -32,12 +32,12 @@ pub(super) fn start(starter: &mut Starter<'_>, caches: &Caches) {
     let cleaner = Cleaner { client, reader: starter.reader.clone(), caches: caches.clone() };
     let cancel = starter.cancel.clone();
     starter.spawn(Box::pin(async move {
-        cancel.run_until_cancelled(cleaner.run()).await;
+        cancel.run_until_cancelled(runtime::panics::retrying("token-cleaner", || cleaner.run())).await;
     }));
 }
 
 impl Cleaner {
-    async fn run(self) {
+    async fn run(&self) {
         self.caches.synced().await;
         let mut ticks = tokio::time::interval(PERIOD);
         loop {

@@ -9,6 +9,9 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+/// The nesting that serde_json decodes.
+const DEPTH_MAX: usize = 127;
+
 /// A view and the text of the object.
 #[derive(Debug, Clone)]
 pub(crate) struct Text<T> {
@@ -38,9 +41,32 @@ impl<T> Deref for Text<T> {
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Text<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = Box::<RawValue>::deserialize(deserializer)?;
+        if is_too_deep(text.get()) {
+            return Err(D::Error::custom("recursion limit exceeded"));
+        }
         let view = serde_json::from_str(text.get()).map_err(D::Error::custom)?;
         Ok(Text { text, view })
     }
+}
+
+/// Whether [`Text::tree`] would fail. The view skips unknown fields at any depth.
+fn is_too_deep(text: &str) -> bool {
+    let containers = text.bytes().filter(|byte| matches!(byte, b'{' | b'[')).count();
+    containers > DEPTH_MAX && depth(text) > DEPTH_MAX
+}
+
+fn depth(text: &str) -> usize {
+    let (mut bytes, mut is_quoted, mut depth, mut deepest) = (text.bytes(), false, 0, 0);
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_quoted = !is_quoted,
+            b'\\' => drop(bytes.next()),
+            b'{' | b'[' if !is_quoted => (depth, deepest) = (depth + 1, deepest.max(depth + 1)),
+            b'}' | b']' if !is_quoted => depth -= 1,
+            _ => {}
+        }
+    }
+    deepest
 }
 
 impl<T: View> View for Text<T> {
@@ -60,6 +86,20 @@ mod tests {
 
     use super::*;
     use crate::views::Deployment;
+
+    #[test]
+    fn an_object_is_decoded_only_if_its_tree_can_be() {
+        let nested = |levels: usize| {
+            let text = format!(
+                r#"{{"metadata":{{"name":"\"[["}},"x":{}{}}}"#,
+                "[".repeat(levels - 1),
+                "]".repeat(levels - 1)
+            );
+            serde_json::from_str::<Text<Deployment>>(&text)
+        };
+        assert!(nested(DEPTH_MAX).expect("a Deployment").tree().is_object());
+        assert!(nested(DEPTH_MAX + 1).is_err());
+    }
 
     #[test]
     fn the_tree_has_all_fields_except_managed_fields() {

@@ -114,6 +114,8 @@ impl Binder {
         }
         let volumes = match str_at(&claim.tree, "spec.volumeName") {
             "" => self.storage.volumes.all(),
+            // The claim would count as lost.
+            name if self.storage.volumes.is_unreadable(&Key::new("", name)) => return Ok(()),
             name => self.storage.volumes.get(&Key::new("", name)).into_iter().collect(),
         };
         let trees: Vec<&Value> = volumes.iter().map(|volume| &volume.tree).collect();

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use values::quantity;
 
+use super::search::CLAIM_DEVICES_MAX;
 use crate::scheduler::view::Pod;
 
 /// The requests for one resource, and which container uses which.
@@ -25,7 +26,11 @@ struct Demand<'a> {
 /// what they need beyond that.
 pub(super) fn translate(pod: &Pod, resource: &str, class: &str) -> Translated {
     let demands = demands(pod, resource);
-    let later = |at: usize| demands[at..].iter().filter(|demand| demand.stays);
+    // No node can serve one request more than a claim has devices. Further ones would only multiply the mappings.
+    let staying: Vec<(usize, &Demand<'_>)> =
+        demands.iter().enumerate().filter(|(_, demand)| demand.stays).take(CLAIM_DEVICES_MAX + 1).collect();
+    let later =
+        |at: usize| staying.iter().filter(move |(position, _)| *position >= at).map(|(_, demand)| *demand);
     let brief = demands.iter().enumerate().filter(|(_, demand)| !demand.stays);
     let lacking = brief.map(|(at, demand)| {
         (demand, later(at).fold(demand.count, |rest, other| rest.saturating_sub(other.count)))
@@ -36,7 +41,9 @@ pub(super) fn translate(pod: &Pod, resource: &str, class: &str) -> Translated {
         let exactly = json!({ "deviceClassName": class, "allocationMode": "ExactCount", "count": count });
         all.requests.push(json!({ "name": demand.request, "exactly": exactly }));
     }
-    for (at, demand) in demands.iter().enumerate() {
+    for (at, demand) in
+        demands.iter().enumerate().filter(|(_, demand)| demand.count <= CLAIM_DEVICES_MAX as i64)
+    {
         let mut lacks = demand.count;
         for (source, count) in later(at).map(|other| (other, other.count)).chain(extra) {
             if lacks > 0 {

@@ -1,7 +1,7 @@
 //! The devices, classes and claims of the cluster, and which devices are in use. Each change updates it in place.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use kinds::resource_claims::DeviceSelector;
 use kinds::tree::{list_at, str_at};
@@ -139,7 +139,7 @@ impl Inventory {
     }
 
     pub(super) fn selector(&self, expression: &str) -> Result<Selector, String> {
-        let (known, last) = &mut *self.selectors.lock().expect("no holder panics");
+        let (known, last) = &mut *self.selectors.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(selector) = known.get(expression) {
             return Ok(selector.clone());
         }

@@ -13,7 +13,7 @@ use super::slice::{Device, PoolId};
 use crate::scheduler::view::Node;
 
 /// Number of devices that the status of a claim can list.
-const CLAIM_DEVICES_MAX: usize = 32;
+pub(super) const CLAIM_DEVICES_MAX: usize = 32;
 /// Number of devices for one pod. It bounds the depth of the recursion.
 const POD_DEVICES_MAX: usize = 512;
 /// Number of times that the searches for one pod may go back, on one node and on all. Constraints make the search

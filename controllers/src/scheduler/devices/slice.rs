@@ -1,7 +1,7 @@
 //! A ResourceSlice, prepared for many searches.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 
 use kinds::resource_claims::DeviceSelector;
 use kinds::tree::{at, list_at, str_at};
@@ -92,7 +92,7 @@ impl Slice {
 
 impl Device {
     pub(super) fn matches(&self, driver: &str, selector: &Selector) -> Result<bool, String> {
-        let mut results = self.results.lock().expect("no holder panics");
+        let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = results.get(&selector.number) {
             return Ok(*known);
         }

@@ -161,3 +161,14 @@ fn init_containers_borrow_the_devices_of_later_containers() {
     ];
     assert_eq!(uses.collect::<Vec<_>>(), expected);
 }
+
+/// Each init container was mapped to each later container.
+#[test]
+fn containers_do_not_multiply_the_requests_for_extended_resources() {
+    let containers =
+        |count: &str| vec![json!({ "name": "c", "resources": { "requests": { "x.io/gpu": count } } }); 1000];
+    let pod = json!({ "spec": { "initContainers": containers("1000"), "containers": containers("1") } });
+    let translated = super::extended::translate(&serde_json::from_value(pod).unwrap(), "x.io/gpu", "c");
+    assert!((33..100).contains(&translated.requests.len()), "too many for a claim");
+    assert!(translated.mappings.len() <= 2000);
+}

@@ -1,0 +1,61 @@
+//! The scheduler's loop with a transport that panics.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use http::{Method, Request, Response};
+use kube::client::Body;
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use crate::scheduler::{Config, run};
+
+/// The objects of a cluster with one node and two pending pods.
+fn items(path: &str) -> Value {
+    let pod = |name: &str| {
+        let metadata = json!({ "name": name, "namespace": "a", "uid": name });
+        json!({ "metadata": metadata, "spec": { "schedulerName": "default-scheduler" } })
+    };
+    match path {
+        "/api/v1/pods" => json!([pod("bad"), pod("good")]),
+        "/api/v1/nodes" => {
+            json!([{ "metadata": { "name": "n" }, "status": { "allocatable": { "pods": "2" } } }])
+        }
+        _ => json!([]),
+    }
+}
+
+/// The pod stayed on its node in the snapshot, and was never tried again.
+#[tokio::test]
+async fn a_pod_whose_binding_panics_is_tried_again() {
+    let (bindings, cancel) = (Arc::new(Mutex::new(Vec::new())), CancellationToken::new());
+    let (seen, done) = (Arc::clone(&bindings), cancel.clone());
+    let service = tower::service_fn(move |request: Request<Body>| {
+        let (seen, done) = (Arc::clone(&seen), done.clone());
+        async move {
+            let path = request.uri().path();
+            if request.uri().query().is_some_and(|query| query.contains("watch=true")) {
+                std::future::pending::<()>().await;
+            }
+            if let Some(pod) = path.strip_suffix("/binding").and_then(|path| path.rsplit('/').next()) {
+                let is_first = !seen.lock().unwrap().contains(&pod.to_owned());
+                seen.lock().unwrap().push(pod.to_owned());
+                assert!(pod == "good" || !is_first, "an injected fault");
+                if seen.lock().unwrap().len() == 3 {
+                    done.cancel();
+                }
+            }
+            let items = if request.method() == Method::GET { items(path) } else { Value::Null };
+            let answer = json!({ "metadata": { "resourceVersion": "1" }, "items": items });
+            Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
+        }
+    });
+    let (client, mut config) = (kube::Client::new(service, "default"), Config::default());
+    (config.is_elected, config.backoff.first) = (true, jiff::SignedDuration::from_millis(10));
+    let running = run(|_| client.clone(), config, 0, crate::Metrics::default(), cancel);
+    tokio::time::timeout(Duration::from_secs(60), running).await.expect("both pods are bound");
+    bindings.lock().unwrap().sort();
+    assert_eq!(*bindings.lock().unwrap(), ["bad", "bad", "good"]);
+    assert_eq!(runtime::panics::count("scheduler"), 1);
+}
