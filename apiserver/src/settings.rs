@@ -12,12 +12,14 @@ use schema::Tree;
 pub const NAME: &str = "kontiki-settings";
 
 /// Each setting with its default.
-pub const DEFAULTS: [(&str, &str); 6] = [
+pub const DEFAULTS: [(&str, &str); 8] = [
+    ("bind-node-names", "false"),
     ("encrypt-resources", ""),
     ("extend-token-expiration", "true"),
     ("feature-gates", ""),
     ("history-age", "7d"),
     ("history-size", "1Gi"),
+    ("ingress-shared-hosts", "warn"),
     ("memory-limit", "8Gi"),
 ];
 
@@ -28,6 +30,8 @@ const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settings {
+    /// Whether the name of a node that is not Ready stays reserved for its host.
+    pub(crate) binds_node_names: bool,
     /// The resources that are encrypted besides Secrets, by their names in the store.
     pub(crate) encrypted: BTreeSet<String>,
     /// Whether the tokens of pods are valid for a year, for clients that never read them again.
@@ -53,6 +57,7 @@ impl Settings {
         let stored = view.entry(&key()).and_then(|entry| serde_json::from_slice(&entry.object.bytes).ok());
         let stored: Tree = stored.unwrap_or_default();
         let mut settings = Self {
+            binds_node_names: false,
             encrypted: BTreeSet::new(),
             extends_tokens: false,
             gates: kinds::Gates::default(),
@@ -72,6 +77,9 @@ impl Settings {
         let value = value.trim();
         let bytes = || values::quantity::whole(value).and_then(|bytes| u64::try_from(bytes).ok());
         match name {
+            "bind-node-names" => {
+                self.binds_node_names = value.parse().map_err(|_| "must be true or false")?
+            }
             "encrypt-resources" => self.encrypted = resources(value)?,
             "extend-token-expiration" => {
                 self.extends_tokens = value.parse().map_err(|_| "must be true or false")?
@@ -88,6 +96,9 @@ impl Settings {
                 let bytes = bytes().filter(|bytes| *bytes == 0 || *bytes >= HISTORY_BYTES_MIN);
                 self.history.bytes = bytes.ok_or("must be 0, or a size of at least 64Mi")?;
             }
+            // The ingress controller reads it.
+            "ingress-shared-hosts" if matches!(value, "warn" | "refuse") => {}
+            "ingress-shared-hosts" => return Err("must be warn or refuse".to_owned()),
             "memory-limit" => {
                 let bytes = bytes()
                     .filter(|bytes| *bytes >= MEMORY_BYTES_MIN)
@@ -142,6 +153,8 @@ mod tests {
             ("encrypt-resources", "configmaps, widgets.example.com,", true),
             ("encrypt-resources", "deployments", false),
             ("encrypt-resources", "role.rbac.authorization.k8s.io", false),
+            ("ingress-shared-hosts", "refuse", true),
+            ("ingress-shared-hosts", "deny", false),
             ("history", "1h", false),
         ] {
             assert_eq!(settings.set(name, value).is_ok(), is_valid, "{name}={value}");

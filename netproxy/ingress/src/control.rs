@@ -1,16 +1,18 @@
 //! The controller. `ingresses`, `gateways` and `routes` compute a `plan` for one object from the `world`, and `write` carries it
-//! out. A key of the queue has the kind as its namespace, and the key of the object as its name.
+//! out. `planner` selects the plans that a change concerns. A key of the queue has the kind as its namespace, and the key of the object as its name.
 
 mod attach;
+mod budget;
+mod claims;
 mod gateways;
 mod ingresses;
 mod plan;
+mod planner;
 mod routes;
 mod world;
 mod write;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -24,9 +26,11 @@ use runtime::{
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use plan::{CLASS, CONTROLLER, Plan};
-use world::{Found, GATEWAY_GROUP, Kind, Readers, World};
-use write::{SOURCE, Writer};
+use plan::{CLASS, CONTROLLER};
+pub(crate) use planner::{Planned, Planner};
+use world::GATEWAY_GROUP;
+pub(crate) use world::{Found, Kind};
+use write::Writer;
 
 const DEFINITIONS: Resource =
     Resource::cluster("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition");
@@ -70,16 +74,11 @@ async fn run(client: Client, stop: CancellationToken) {
         vec![Kind::Ingress.source(), Source::all(&SERVICES).namespace(INGRESS_NAMESPACE), defined.clone()],
     )
     .await;
-    let (queue, readers) = (Queue::with_retry_max(RETRY * 5), Arc::default());
-    queue.add(queued(Kind::IngressClass, &Key::default()));
-    let caches = Kind::BUILT_IN
-        .into_iter()
-        .chain(Kind::CUSTOM)
-        .map(|kind| (kind, cache(kind, queue.clone(), Arc::clone(&readers))))
-        .collect();
+    let queue = Queue::with_retry_max(RETRY * 5);
     let recorder = Recorder::start(client.clone(), "ingress-controller", Style::Count, stop.clone());
-    let controller = Arc::new(Controller { client: client.clone(), recorder, caches, readers });
-    let follow = |kind: Kind| controller.caches[&kind].follow(client.clone(), kind.source(), stop.clone());
+    let controller = Arc::new(Controller { client: client.clone(), recorder, planner: Planner::new(&queue) });
+    let follow =
+        |kind: Kind| controller.planner.caches[&kind].follow(client.clone(), kind.source(), stop.clone());
     let custom = async {
         first_of(&client, vec![defined]).await;
         tokio::join!(join_all(Kind::CUSTOM.map(follow)), create_class(&client));
@@ -100,71 +99,10 @@ async fn create_class(client: &Client) {
     }
 }
 
-/// All IngressClasses have one plan, that of their entrance.
-fn queued(kind: Kind, key: &Key) -> Key {
-    Key::new(
-        kind.resource().kind,
-        if kind == Kind::IngressClass { CLASS.to_owned() } else { key.to_string() },
-    )
-}
-
-/// A cache whose changes queue the plans that they concern.
-fn cache(kind: Kind, queue: Queue, readers: Arc<Mutex<Readers>>) -> Cache<Found> {
-    let cache = Cache::<Found>::new();
-    cache.on_change(move |change| {
-        for object in change.old.into_iter().chain(change.new) {
-            let mut keys = readers.lock().expect("no plan panics").of(kind, object);
-            keys.extend(Kind::PLANNED.contains(&kind).then(|| queued(kind, &object.metadata.key())));
-            let source = object
-                .metadata
-                .annotations
-                .get(SOURCE)
-                .filter(|_| object.metadata.namespace == INGRESS_NAMESPACE);
-            keys.extend(
-                source.and_then(|source| source.split_once('/')).map(|(kind, key)| Key::new(kind, key)),
-            );
-            keys.into_iter().for_each(|key| queue.add(key));
-        }
-    });
-    cache
-}
-
 struct Controller {
     client: Client,
     recorder: Recorder,
-    caches: BTreeMap<Kind, Cache<Found>>,
-    readers: Arc<Mutex<Readers>>,
-}
-
-/// An object, its entrance and its part.
-type Present = [Option<Arc<Found>>; 3];
-
-impl Controller {
-    /// Returns `None` if the plan would rely on a cache that is not filled yet.
-    fn plan(&self, queued: &Key, (kind, key): (Kind, &Key), name: &str) -> Option<(Plan, Present)> {
-        let filled: Vec<&Kind> = self
-            .caches
-            .iter()
-            .filter_map(|(kind, cache)| cache.synced().now_or_never().map(|()| kind))
-            .collect();
-        // While this lock is held, a change waits to look for its readers, and so finds this plan.
-        let mut readers = self.readers.lock().expect("no plan panics");
-        let world = World { caches: &self.caches, read: Default::default(), now: jiff::Timestamp::now() };
-        let own = Key::new(INGRESS_NAMESPACE, name);
-        let present = [world.get(kind, key), world.get(Kind::Service, &own), world.get(Kind::Part, &own)];
-        let plan = match (kind, &present[0]) {
-            (Kind::IngressClass, _) => Some(ingresses::entrance(&world)),
-            (_, None) => None,
-            (Kind::Ingress, Some(object)) => Some(ingresses::ingress(&world, object)),
-            (Kind::GatewayClass, Some(object)) => Some(gateways::class(&world, object)),
-            (Kind::Gateway, Some(object)) => Some(gateways::gateway(&world, object)),
-            (_, Some(object)) => Some(routes::route(&world, kind, object)),
-        };
-        let read = world.read.into_inner();
-        let is_complete = read.iter().all(|(kind, _)| filled.contains(&kind));
-        readers.set(queued, if plan.is_some() { read } else { BTreeSet::new() });
-        is_complete.then(|| (plan.unwrap_or_default(), present))
-    }
+    planner: Planner,
 }
 
 impl Reconcile for Controller {
@@ -173,14 +111,16 @@ impl Reconcile for Controller {
     }
 
     async fn reconcile(&self, queued: &Key) -> Result<Next, kube::Error> {
-        let Some(kind) = Kind::PLANNED.into_iter().find(|kind| kind.resource().kind == queued.namespace)
+        let is_filled = |(kind, cache): (&Kind, &Cache<Found>)| cache.synced().now_or_never().map(|()| *kind);
+        let filled: Vec<Kind> = self.planner.caches.iter().filter_map(is_filled).collect();
+        let Some(Planned { kind, name, plan, present, is_complete }) = self.planner.plan(queued, &filled)
         else {
             return Ok(Next::Change);
         };
-        let (namespace, name) = queued.name.split_once('/').unwrap_or(("", &queued.name));
-        let (key, source, resource) = (Key::new(namespace, name), queued.to_string(), kind.resource());
-        let name = plan::name_of(kind, &key);
-        let Some((plan, present)) = self.plan(queued, (kind, &key), &name) else { return Ok(Next::Retry) };
+        if !is_complete {
+            return Ok(Next::Retry);
+        }
+        let (source, resource) = (queued.to_string(), kind.resource());
         let [object, entrance, part] =
             present.each_ref().map(|found| found.as_deref().map(std::ops::Deref::deref));
         let writer = Writer { client: &self.client, name: &name, source: &source };

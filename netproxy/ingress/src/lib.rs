@@ -8,8 +8,10 @@
 //! *Invariant:* for this purpose, a node reads no Secret outside that namespace.
 
 mod control;
+mod offline;
 mod part;
 mod proxy;
 
 pub use control::{control, ingress_class, remove};
+pub use offline::{Offline, Outcome};
 pub use proxy::{Options, serve};

@@ -18,6 +18,12 @@ pub const KEY: &str = "part.json";
 /// The entrance of all Ingresses.
 pub const INGRESS: &str = "ingress";
 
+/// Bytes of JSON in a part, which is the limit of a Secret.
+pub const BYTES_MAX: usize = 1 << 20;
+/// Limit of [`Part::matches`]. Each takes 24 bytes on every node. A route with 16 hosts and 128 matches, the limits of the
+/// Gateway API, fits on two Gateways with 64 listeners.
+pub const MATCHES_MAX: usize = 1 << 18;
+
 /// The name of an entrance, and one of its ports.
 pub type Door = (String, u16);
 
@@ -29,6 +35,12 @@ pub struct Part {
     pub listeners: Vec<Listener>,
     pub certificates: Vec<Certificate>,
     pub routes: Vec<Route>,
+    /// The hosts that an Ingress names although another namespace has them. It has all other hosts of its part.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub contested: Vec<String>,
+    /// Whether a request for one of its hosts never goes to a rule of another namespace, such as one without a host.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_exclusive: bool,
 }
 
 /// A host is a name, `*.` and a domain, or empty for all names.
@@ -135,6 +147,19 @@ impl Part {
         let age =
             format!("{} {}", object.metadata.creation_timestamp.unwrap_or_default(), object.metadata.key());
         Self { age, ..Self::default() }
+    }
+
+    /// The namespace of its object.
+    pub fn namespace(&self) -> &str {
+        self.age.split([' ', '/']).nth(1).unwrap_or_default()
+    }
+
+    /// The number of entries that its rules take in the table of a proxy: one for each listener, host and match.
+    pub fn matches(&self) -> usize {
+        let of_route = |route: &Route| {
+            route.places.len().saturating_mul(route.rules.iter().map(|rule| rule.matches.len()).sum())
+        };
+        self.routes.iter().map(of_route).fold(0, usize::saturating_add)
     }
 
     pub fn encode(&self) -> String {

@@ -44,48 +44,53 @@ pub fn kinds(listener: &Value) -> Vec<Kind> {
     ROUTES.into_iter().filter(|kind| is_http(listener) && (wanted.is_empty() || is_wanted(kind))).collect()
 }
 
-/// Returns the listeners and hosts that one reference of a route selects.
+/// Returns the listeners that one reference of a route selects, and that have one of its hosts.
 pub fn attach<'a>(
     world: &World<'_>,
     gateway: &'a Object,
     (kind, route): (Kind, &Object),
     parent: &Value,
-) -> Result<Vec<(&'a Value, String)>, Problem> {
+) -> Result<Vec<&'a Value>, Problem> {
     let fits = |wanted: &Value, present: &Value| wanted.is_null() || wanted == present;
-    let mut listeners: Vec<&Value> = items(&gateway.spec["listeners"]).iter().collect();
-    listeners.retain(|listener| {
+    let (all, namespace) = (items(&gateway.spec["listeners"]), &route.metadata.namespace);
+    let mut listeners: Vec<(usize, &Value)> = all.iter().enumerate().collect();
+    listeners.retain(|(_, listener)| {
         fits(&parent["sectionName"], &listener["name"]) && fits(&parent["port"], &listener["port"])
     });
     if listeners.is_empty() {
         return Err(("NoMatchingParent", "the Gateway has no listener with this name and port".to_owned()));
     }
-    listeners.retain(|listener| {
-        kinds(listener).contains(&kind) && admits(world, gateway, listener, &route.metadata.namespace)
-    });
+    let mut known = world.admitted.borrow_mut();
+    let admitted = known.entry((gateway.metadata.key(), namespace.clone()));
+    let admitted = admitted
+        .or_insert_with(|| all.iter().map(|listener| admits(world, gateway, listener, namespace)).collect());
+    listeners.retain(|(at, listener)| admitted[*at] && kinds(listener).contains(&kind));
     if listeners.is_empty() {
         return Err((
             "NotAllowedByListeners",
             "allowedRoutes of the listeners exclude the kind or the namespace of this route".to_owned(),
         ));
     }
-    let hosts = match items(&route.spec["hostnames"]) {
-        [] => &[Value::Null],
-        hosts => hosts,
-    };
-    let mut places = Vec::new();
-    for listener in listeners {
-        let own = text(&listener["hostname"]);
-        // A request has to match the listener too, so the host of the route is kept for its precedence.
-        let shared = hosts.iter().map(text).filter(|host| covers(own, host) || covers(host, own));
-        places.extend(shared.map(|host| (listener, if host.is_empty() { own } else { host }.to_owned())));
-    }
-    if places.is_empty() {
+    listeners.retain(|(_, listener)| hosts(route, listener).next().is_some());
+    if listeners.is_empty() {
         return Err((
             "NoMatchingListenerHostname",
             "no listener has one of the hostnames of this route".to_owned(),
         ));
     }
-    Ok(places)
+    Ok(listeners.into_iter().map(|(_, listener)| listener).collect())
+}
+
+/// The hosts for which a route applies on a listener.
+pub fn hosts<'a>(route: &'a Object, listener: &'a Value) -> impl Iterator<Item = &'a str> {
+    let own = text(&listener["hostname"]);
+    let hosts = match items(&route.spec["hostnames"]) {
+        [] => &[Value::Null],
+        hosts => hosts,
+    };
+    // A request has to match the listener too, so the host of the route is kept for its precedence.
+    let shared = hosts.iter().map(text).filter(move |host| covers(own, host) || covers(host, own));
+    shared.map(move |host| if host.is_empty() { own } else { host })
 }
 
 fn admits(world: &World<'_>, gateway: &Object, listener: &Value, namespace: &str) -> bool {

@@ -1,14 +1,16 @@
 //! Plans GatewayClasses and Gateways.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use netproxy::views::{Object, items, text};
 use serde_json::{Value, json};
 
 use super::attach::{self, ROUTES};
+use super::budget::Budget;
 use super::plan::{self, CONTROLLER, Plan, Problem, condition, stated};
-use super::world::{GATEWAY_GROUP, Kind, World, target};
-use crate::part::{Certificate, Part};
+use super::world::{Found, GATEWAY_GROUP, Kind, World, target};
+use crate::part::{Certificate, Listener, Part};
 
 pub fn class(world: &World<'_>, class: &Object) -> Plan {
     if class.spec["controllerName"] != CONTROLLER {
@@ -43,13 +45,17 @@ pub fn gateway(world: &World<'_>, gateway: &Object) -> Plan {
     if !attach::is_ours(world, gateway) {
         return Plan::default();
     }
-    let (mut part, refusal, counts) = (Part::of(gateway), refusal(gateway), attached(world, gateway));
+    let (refusal, counts) = (refusal(gateway), attached(world, gateway));
+    let mut built = (Part::of(gateway), Budget::default());
+    // The fields around the lists.
+    let _ = built.1.take(&built.0);
     let mut listeners = Vec::new();
     for given in items(&gateway.spec["listeners"]) {
-        let mut status = listener(world, gateway, given, refusal.is_none().then_some(&mut part));
+        let mut status = listener(world, gateway, given, refusal.is_none().then_some(&mut built));
         status["attachedRoutes"] = counts.get(text(&given["name"])).copied().unwrap_or(0).into();
         listeners.push(status);
     }
+    let (part, _) = built;
     let (address, own) = (gateway.spec["addresses"][0]["value"].clone(), (gateway, &gateway.status));
     let entries = plan::addresses(world, &plan::name_of(Kind::Gateway, &gateway.metadata.key()));
     let accepted = match (
@@ -87,7 +93,7 @@ pub fn gateway(world: &World<'_>, gateway: &Object) -> Plan {
         part: (!part.listeners.is_empty()).then_some(part),
         address,
         status: json!({"addresses": addresses, "listeners": listeners, "conditions": conditions}),
-        warnings: Vec::new(),
+        ..Plan::default()
     }
 }
 
@@ -100,7 +106,7 @@ fn attached<'a>(world: &World<'_>, gateway: &'a Object) -> BTreeMap<&'a str, usi
             let places = parents.flat_map(|parent| {
                 attach::attach(world, gateway, (kind, &route), parent).unwrap_or_default()
             });
-            for name in places.map(|(listener, _)| text(&listener["name"])).collect::<BTreeSet<_>>() {
+            for name in places.map(|listener| text(&listener["name"])).collect::<BTreeSet<_>>() {
                 *counts.entry(name).or_default() += 1;
             }
         }
@@ -109,7 +115,7 @@ fn attached<'a>(world: &World<'_>, gateway: &'a Object) -> BTreeMap<&'a str, usi
 }
 
 /// Adds a valid listener to the part, and returns its status.
-fn listener(world: &World<'_>, gateway: &Object, given: &Value, part: Option<&mut Part>) -> Value {
+fn listener(world: &World<'_>, gateway: &Object, given: &Value, part: Option<&mut (Part, Budget)>) -> Value {
     let (compiled, kinds) = (attach::compiled(gateway, given), attach::kinds(given));
     let mut others = items(&gateway.spec["listeners"])
         .iter()
@@ -120,22 +126,16 @@ fn listener(world: &World<'_>, gateway: &Object, given: &Value, part: Option<&mu
         true => conflicts.then(|| ("ProtocolConflict", "HTTP and HTTPS cannot share a port".to_owned())),
         false => Some(("UnsupportedProtocol", "only HTTP and HTTPS are supported".to_owned())),
     };
-    let pair =
+    let secret =
         compiled.is_tls.then(|| certificate(world, gateway, &given["tls"]["certificateRefs"][0])).transpose();
     let has_other_kinds = items(&given["allowedRoutes"]["kinds"]).len() > kinds.len();
-    let unresolved = pair.clone().err().or_else(|| {
+    let unresolved = secret.clone().err().or_else(|| {
         has_other_kinds
             .then(|| ("InvalidRouteKinds", "only HTTPRoute and GRPCRoute are supported".to_owned()))
     });
     let mut unprogrammed = Some(("Invalid", "see the other conditions".to_owned()));
-    if let (Some(part), None, Ok(pair), false) = (part, &refusal, pair, kinds.is_empty()) {
-        part.certificates.extend(pair.map(|pair| Certificate {
-            door: compiled.door.clone(),
-            hosts: vec![compiled.host.clone()],
-            pair,
-        }));
-        part.listeners.push(compiled);
-        unprogrammed = None;
+    if let (Some(part), None, Ok(secret), false) = (part, &refusal, secret, kinds.is_empty()) {
+        unprogrammed = add(part, compiled, secret.as_deref()).err().map(|(_, why)| ("Invalid", why));
     }
     let own = (
         gateway,
@@ -160,7 +160,32 @@ fn listener(world: &World<'_>, gateway: &Object, given: &Value, part: Option<&mu
     json!({"name": given["name"], "supportedKinds": kinds, "conditions": conditions})
 }
 
-fn certificate(world: &World<'_>, gateway: &Object, reference: &Value) -> Result<[String; 2], Problem> {
+/// Adds a listener with its certificate, unless the part would be too large. Listeners of one port share a copy of a certificate.
+fn add(
+    (part, budget): &mut (Part, Budget),
+    listener: Listener,
+    secret: Option<&Found>,
+) -> Result<(), Problem> {
+    let (door, host) = (listener.door.clone(), listener.host.clone());
+    let pair = secret.map(Found::pair);
+    let known = part
+        .certificates
+        .iter()
+        .position(|known| known.door == door && pair.is_some_and(|pair| known.pair == pair));
+    // The second listener stands for the other fields of a certificate, which are shorter.
+    budget.take((&listener, &listener, pair.filter(|_| known.is_none())))?;
+    match (known, pair) {
+        (Some(at), _) => part.certificates[at].hosts.push(host),
+        (None, Some(pair)) => {
+            part.certificates.push(Certificate { door, hosts: vec![host], pair: pair.map(str::to_owned) })
+        }
+        (None, None) => {}
+    }
+    part.listeners.push(listener);
+    Ok(())
+}
+
+fn certificate(world: &World<'_>, gateway: &Object, reference: &Value) -> Result<Arc<Found>, Problem> {
     if reference["group"] != "" || reference["kind"] != "Secret" {
         return Err(("InvalidCertificateRef", "certificateRefs must name a Secret".to_owned()));
     }

@@ -1,15 +1,22 @@
 //! Plans Ingresses, and the entrance that they share.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use netproxy::views::{Object, items, text};
 use runtime::Key;
 use serde_json::{Value, json};
 
+use super::budget::{self, Budget};
 use super::plan::{self, CONTROLLER, Plan, Problem};
-use super::world::{Kind, World};
+use super::world::{Kind, SETTINGS, World};
 use crate::part::{Backend, Certificate, INGRESS, Listener, Match, Part, PathKind, Route, Rule};
 
 /// The annotation with the seconds that a backend may take to begin its response.
 const TIMEOUT: &str = "kontiki.local/timeout-seconds";
+/// The setting of the cluster for hosts that Ingresses of several namespaces name: `warn` or `refuse`.
+const SHARED_HOSTS: &str = "ingress-shared-hosts";
+/// Number of warnings about the references and hosts of one Ingress. Each becomes an event.
+const WARNINGS_MAX: usize = 16;
 
 fn listeners() -> [Listener; 2] {
     [(80, false), (443, true)].map(|(port, is_tls)| Listener {
@@ -43,16 +50,12 @@ pub fn ingress(world: &World<'_>, ingress: &Object) -> Plan {
     if !is_ours(world, ingress) {
         return Plan::default();
     }
-    let (mut part, mut warnings) = (Part::of(ingress), Vec::new());
-    part.routes = routes(world, ingress, &mut warnings);
-    for tls in items(&ingress.spec["tls"]).iter().filter(|tls| tls["secretName"].is_string()) {
-        let mut hosts: Vec<String> = items(&tls["hosts"]).iter().map(|host| text(host).to_owned()).collect();
-        hosts.extend(hosts.is_empty().then(String::new));
-        match plan::certificate(world, &Key::new(&ingress.metadata.namespace, text(&tls["secretName"]))) {
-            Ok(pair) => part.certificates.push(Certificate { door: (INGRESS.to_owned(), 443), hosts, pair }),
-            Err(problem) => warnings.push(problem),
-        }
-    }
+    let mut compiler = Compiler::new(world, ingress);
+    let part = compiler.part();
+    // An Ingress that has grown too large keeps its earlier rules, unless these may be for a host of another namespace.
+    let keeps_part = part.is_err() && compiler.refused.is_empty();
+    let mut warnings = compiler.warnings;
+    warnings.splice(..0, part.as_ref().err().cloned());
     let balancer = match plan::addresses(world, INGRESS) {
         Ok(entries) => {
             let shown = |entry: &Value| {
@@ -69,41 +72,179 @@ pub fn ingress(world: &World<'_>, ingress: &Object) -> Plan {
             json!({"ingress": []})
         }
     };
-    Plan { part: Some(part), status: json!({"loadBalancer": balancer}), warnings, ..Plan::default() }
+    Plan {
+        part: part.ok(),
+        keeps_part,
+        status: json!({"loadBalancer": balancer}),
+        warnings,
+        ..Plan::default()
+    }
 }
 
-fn routes(world: &World<'_>, ingress: &Object, warnings: &mut Vec<Problem>) -> Vec<Route> {
-    let timeout = ingress.metadata.annotations.get(TIMEOUT).map(|text| text.parse::<u32>()).transpose();
-    warnings.extend(
-        timeout.is_err().then(|| ("InvalidAnnotation", format!("{TIMEOUT} must be a number of seconds"))),
-    );
-    let timeout_ms = timeout.unwrap_or_default().map(|seconds| u64::from(seconds) * 1000);
-    let mut rule = |kind, path: &str, given: &Value| {
-        let backend = backend(world, ingress, &given["service"]).unwrap_or_else(|problem| {
-            warnings.push(problem);
+/// Compiles one Ingress.
+struct Compiler<'a> {
+    world: &'a World<'a>,
+    ingress: &'a Object,
+    budget: Budget,
+    timeout_ms: Option<u64>,
+    /// The hosts that are left out because other namespaces have them.
+    refused: BTreeSet<&'a str>,
+    warnings: Vec<Problem>,
+}
+
+impl<'a> Compiler<'a> {
+    fn new(world: &'a World<'a>, ingress: &'a Object) -> Self {
+        let timeout = ingress.metadata.annotations.get(TIMEOUT).map(|text| text.parse::<u32>()).transpose();
+        let invalid =
+            timeout.is_err().then(|| ("InvalidAnnotation", format!("{TIMEOUT} must be a number of seconds")));
+        let timeout_ms = timeout.unwrap_or_default().map(|seconds| u64::from(seconds) * 1000);
+        Self {
+            world,
+            ingress,
+            budget: Budget::default(),
+            timeout_ms,
+            refused: BTreeSet::new(),
+            warnings: Vec::from_iter(invalid),
+        }
+    }
+
+    fn part(&mut self) -> Result<Part, Problem> {
+        let settings = self.world.get(Kind::Settings, &Key::new("kube-system", SETTINGS));
+        let is_exclusive = settings
+            .is_some_and(|found| found.data.get(SHARED_HOSTS).is_some_and(|value| value.trim() != "warn"));
+        let contested = self.contested(is_exclusive);
+        let (routes, certificates) = (self.routes()?, self.certificates()?);
+        budget::checked(Part { routes, certificates, contested, is_exclusive, ..Part::of(self.ingress) })
+    }
+
+    fn warn(&mut self, problem: Problem) {
+        if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&problem) {
+            self.warnings.push(problem);
+        }
+    }
+
+    /// Returns the hosts that other namespaces have, and warns about all that they name.
+    fn contested(&mut self, refuses: bool) -> Vec<String> {
+        let (world, metadata, spec) = (self.world, &self.ingress.metadata, &self.ingress.spec);
+        let routed = items(&spec["rules"]).iter().map(|rule| text(&rule["host"]));
+        let named = routed
+            .chain(secured(self.ingress).flat_map(hosts_of))
+            .chain(spec["defaultBackend"].is_object().then_some(""));
+        let (name, mut contested) = (plan::name_of(Kind::Ingress, &metadata.key()), Vec::new());
+        for host in named.collect::<BTreeSet<_>>() {
+            let Some(rival) = world.rival(host, &metadata.namespace) else { continue };
+            let yields = world.claims.yields(&name, host, rival);
+            contested.extend(yields.then(|| host.to_owned()));
+            self.refused.extend((yields && refuses).then_some(host));
+            self.warn(conflict(host, &rival.by.namespace, (yields, refuses)));
+        }
+        contested
+    }
+
+    fn routes(&mut self) -> Result<Vec<Route>, Problem> {
+        let (spec, mut routes, mut hosts) = (&self.ingress.spec, Vec::new(), Vec::new());
+        for given in items(&spec["rules"]) {
+            let host = text(&given["host"]);
+            if self.refused.contains(host) {
+                continue;
+            }
+            let places = self.places(host)?;
+            let rules = items(&given["http"]["paths"]).iter().map(|path| match text(&path["pathType"]) {
+                "Exact" => self.rule(PathKind::Exact, text(&path["path"]), &path["backend"]),
+                _ => self.rule(PathKind::Prefix, text(&path["path"]).trim_end_matches('/'), &path["backend"]),
+            });
+            routes.push(Route { places: places.into(), rules: rules.collect::<Result<_, _>>()? });
+            hosts.push(host);
+        }
+        if let given @ Value::Object(_) = &spec["defaultBackend"] {
+            hosts.extend((!self.refused.contains("")).then_some(""));
+            let mut places = Vec::new();
+            for host in hosts.into_iter().collect::<BTreeSet<_>>() {
+                places.extend(self.places(host)?);
+            }
+            routes.push(Route { places, rules: vec![self.rule(PathKind::Fallback, "", given)?] });
+        }
+        Ok(routes)
+    }
+
+    fn places(&mut self, host: &str) -> Result<[(Listener, String); 2], Problem> {
+        self.budget.take(listeners().map(|listener| (listener, host.to_owned())))
+    }
+
+    fn rule(&mut self, kind: PathKind, path: &str, given: &Value) -> Result<Rule, Problem> {
+        let backend = backend(self.world, self.ingress, &given["service"]).unwrap_or_else(|problem| {
+            self.warn(problem);
             Backend { weight: 1, ..Backend::default() }
         });
-        Rule {
+        self.budget.take(Rule {
             matches: vec![Match { kind, path: path.to_owned(), ..Match::default() }],
             backends: vec![backend],
-            timeout_ms,
+            timeout_ms: self.timeout_ms,
             ..Rule::default()
+        })
+    }
+
+    /// One for each Secret, however often it is named. The first usable Secret of a host counts.
+    fn certificates(&mut self) -> Result<Vec<Certificate>, Problem> {
+        let (mut certificates, mut positions, mut taken) =
+            (Vec::new(), BTreeMap::new(), self.refused.clone());
+        for tls in secured(self.ingress) {
+            let name = text(&tls["secretName"]);
+            let found = plan::certificate(self.world, &Key::new(&self.ingress.metadata.namespace, name));
+            let Ok(secret) = found.map_err(|problem| self.warn(problem)) else { continue };
+            for host in hosts_of(tls).filter(|host| taken.insert(host)) {
+                let at = *positions.entry(name).or_insert(certificates.len());
+                if at == certificates.len() {
+                    let pair = self.budget.take(secret.pair())?.map(str::to_owned);
+                    certificates.push(Certificate {
+                        door: (INGRESS.to_owned(), 443),
+                        hosts: Vec::new(),
+                        pair,
+                    });
+                }
+                certificates[at].hosts.push(self.budget.take(host)?.to_owned());
+            }
         }
-    };
-    let places = |host: &str| listeners().map(|listener| (listener, host.to_owned())).to_vec();
-    let mut routes = Vec::new();
-    for given in items(&ingress.spec["rules"]) {
-        let rules = items(&given["http"]["paths"]).iter().map(|path| match text(&path["pathType"]) {
-            "Exact" => rule(PathKind::Exact, text(&path["path"]), &path["backend"]),
-            _ => rule(PathKind::Prefix, text(&path["path"]).trim_end_matches('/'), &path["backend"]),
-        });
-        routes.push(Route { places: places(text(&given["host"])), rules: rules.collect() });
+        Ok(certificates)
     }
-    if let given @ Value::Object(_) = &ingress.spec["defaultBackend"] {
-        let places = routes.iter().flat_map(|route| route.places.clone()).chain(places("")).collect();
-        routes.push(Route { places, rules: vec![rule(PathKind::Fallback, "", given)] });
+}
+
+/// The entries of `spec.tls` that name a Secret.
+fn secured(ingress: &Object) -> impl Iterator<Item = &Value> {
+    items(&ingress.spec["tls"]).iter().filter(|tls| tls["secretName"].is_string())
+}
+
+fn hosts_of(tls: &Value) -> impl Iterator<Item = &str> {
+    let hosts = items(&tls["hosts"]);
+    hosts.iter().map(text).chain(hosts.is_empty().then_some(""))
+}
+
+/// The warning about a host that an Ingress of another namespace names too, directly or by a wildcard.
+fn conflict(host: &str, namespace: &str, (yields, refuses): (bool, bool)) -> Problem {
+    let host = if host.is_empty() { "* (rules and certificates without a host)" } else { host };
+    let setting = format!("the cluster setting {SHARED_HOSTS}");
+    match (yields, refuses) {
+        (true, true) => (
+            "HostRefused",
+            format!(
+                "the host {host} is not served for this Ingress, because the namespace {namespace} had it first and {setting} is refuse; choose another host"
+            ),
+        ),
+        (true, false) => (
+            "HostConflict",
+            format!("the namespace {namespace} had the host {host} first; the rules of both are merged"),
+        ),
+        (false, true) => (
+            "HostConflict",
+            format!("an Ingress in the namespace {namespace} also names the host {host}, and is refused"),
+        ),
+        (false, false) => (
+            "HostConflict",
+            format!(
+                "an Ingress in the namespace {namespace} also names the host {host} and can receive its requests; {setting}=refuse prevents this"
+            ),
+        ),
     }
-    routes
 }
 
 fn backend(world: &World<'_>, ingress: &Object, service: &Value) -> Result<Backend, Problem> {

@@ -1,6 +1,7 @@
 //! The result of planning one object, and the references that Ingresses and the Gateway API resolve alike.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{self, Object, items, text};
@@ -8,8 +9,8 @@ use runtime::Key;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::world::{GATEWAY_GROUP, Kind, World};
-use crate::part::{self, Backend, INGRESS, Part};
+use super::world::{Found, GATEWAY_GROUP, Kind, World};
+use crate::part::{Backend, INGRESS, Part};
 
 /// The controller in the classes that Kontiki serves.
 pub const CONTROLLER: &str = "kontiki.local/ingress";
@@ -20,6 +21,8 @@ pub const CLASS: &str = "kontiki";
 #[derive(Default)]
 pub struct Plan {
     pub part: Option<Part>,
+    /// Whether the stored part stays as it is, because the new one is too large.
+    pub keeps_part: bool,
     /// The ports of its entrance, if it has one.
     pub ports: BTreeSet<u16>,
     /// The address that its entrance asks for.
@@ -59,11 +62,7 @@ pub fn backend(world: &World<'_>, key: &Key, port: &Value) -> Result<Backend, Pr
             "has the type ExternalName, which is not supported; use a Service with an EndpointSlice",
         ));
     }
-    let field = if port.is_string() { "name" } else { "port" };
-    let found = items(&service.spec["ports"])
-        .iter()
-        .find(|found| found[field] == *port && found["protocol"] == "TCP");
-    let found = found.ok_or_else(|| missing(&format!("has no TCP port {port}")))?;
+    let found = service.tcp_port(port).ok_or_else(|| missing(&format!("has no TCP port {port}")))?;
     let protocol = text(&found["appProtocol"]).to_lowercase();
     if matches!(protocol.as_str(), "https" | "kubernetes.io/wss") {
         return Err((
@@ -76,13 +75,12 @@ pub fn backend(world: &World<'_>, key: &Key, port: &Value) -> Result<Backend, Pr
 }
 
 /// Resolves a Secret with a certificate and its key.
-pub fn certificate(world: &World<'_>, key: &Key) -> Result<[String; 2], Problem> {
+pub fn certificate(world: &World<'_>, key: &Key) -> Result<Arc<Found>, Problem> {
     let invalid = |why: &str| ("InvalidCertificateRef", format!("cannot use the Secret {key}: {why}"));
     let secret = world
         .get(Kind::Certificate, key)
         .ok_or_else(|| invalid("it does not exist with the type kubernetes.io/tls"))?;
-    let pair = ["tls.crt", "tls.key"].map(|name| secret.data.get(name).cloned().unwrap_or_default());
-    part::certified(&pair).map(|_| pair).map_err(|why| invalid(&why))
+    secret.key_problem().map(invalid).map_or(Ok(secret), Err)
 }
 
 /// Checks that a ReferenceGrant allows a reference to another namespace.

@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::attach;
+use super::budget::{self, Budget};
 use super::plan::{self, CONTROLLER, Plan, Problem, condition};
 use super::world::{Kind, World, target};
 use crate::part::{Backend, Match, Pair, Part, PathKind, Route, Rule};
@@ -20,43 +21,58 @@ pub fn route(world: &World<'_>, kind: Kind, route: &Object) -> Plan {
         let weight = reference["weight"].as_u64().and_then(|weight| weight.try_into().ok()).unwrap_or(1);
         Backend { weight, is_http2: found.is_http2 || kind == Kind::GrpcRoute, ..found }
     };
+    let mut budget = Budget::default();
     let rules: Result<Vec<Rule>, Problem> =
-        items(&route.spec["rules"]).iter().map(|given| rule(given, &mut resolve)).collect();
-    let (old, mut places, mut own) = (items(&route.status["parents"]), Vec::new(), Vec::new());
-    let is_same = |status: &Value, parent: &Value| {
-        status["controllerName"] == CONTROLLER && status["parentRef"] == *parent
-    };
+        items(&route.spec["rules"]).iter().map(|given| budget.take(rule(given, &mut resolve)?)).collect();
+    let (mut places, mut parents) = (Ok(Vec::new()), Vec::new());
     for parent in attach::parents(route) {
-        let Some(gateway) = world
-            .get(Kind::Gateway, &target(parent, route))
-            .filter(|gateway| attach::is_ours(world, gateway))
-        else {
-            continue;
-        };
+        let gateway = world.get(Kind::Gateway, &target(parent, route));
+        let Some(gateway) = gateway.filter(|gateway| attach::is_ours(world, gateway)) else { continue };
         let attached = attach::attach(world, &gateway, (kind, route), parent);
-        let before = (route, old.iter().find(|status| is_same(status, parent)).unwrap_or(&Value::Null));
+        for listener in attached.iter().flatten() {
+            places = places.and_then(|mut places| {
+                let compiled = attach::compiled(&gateway, listener);
+                for host in attach::hosts(route, listener) {
+                    places.push(budget.take((compiled.clone(), host.to_owned()))?);
+                }
+                Ok(places)
+            });
+        }
+        parents.push((parent, attached.err()));
+    }
+    // A route that has become too large loses its part, which may rely on a ReferenceGrant that no longer exists.
+    let part = rules.and_then(|rules| {
+        budget::checked(Part { routes: vec![Route { places: places?, rules }], ..Part::of(route) })
+    });
+    let refusal = part.as_ref().err().map(|(_, why)| ("UnsupportedValue", why.clone()));
+    let status = status(world, route, parents, [refusal, unresolved]);
+    Plan { part: part.ok().filter(|part| !part.routes[0].places.is_empty()), status, ..Plan::default() }
+}
+
+/// The status of a route, or null if it has it already. Each parent comes with the reason why the route is not attached to it.
+fn status(
+    world: &World<'_>,
+    route: &Object,
+    parents: Vec<(&Value, Option<Problem>)>,
+    [refusal, unresolved]: [Option<Problem>; 2],
+) -> Value {
+    let (old, mut own) = (items(&route.status["parents"]), Vec::new());
+    for (parent, detached) in parents {
+        let is_same =
+            |status: &&Value| status["controllerName"] == CONTROLLER && status["parentRef"] == *parent;
+        let before = (route, old.iter().find(is_same).unwrap_or(&Value::Null));
         let conditions = [
-            condition(world, before, "Accepted", attached.as_ref().err().or(rules.as_ref().err())),
+            condition(world, before, "Accepted", detached.as_ref().or(refusal.as_ref())),
             condition(world, before, "ResolvedRefs", unresolved.as_ref()),
         ];
         own.push(json!({"parentRef": parent, "controllerName": CONTROLLER, "conditions": conditions}));
-        places.extend(
-            attached
-                .into_iter()
-                .flatten()
-                .map(|(listener, host)| (attach::compiled(&gateway, listener), host)),
-        );
     }
     // Other controllers have their own entries, and may sort the list.
     let (ours, others): (Vec<Value>, Vec<Value>) =
         old.iter().cloned().partition(|status| status["controllerName"] == CONTROLLER);
     let is_shown = ours.len() == own.len() && own.iter().all(|status| ours.contains(status));
     let parents = [others, own].concat();
-    let part = rules
-        .ok()
-        .filter(|_| !places.is_empty())
-        .map(|rules| Part { routes: vec![Route { places, rules }], ..Part::of(route) });
-    Plan { part, status: if is_shown { Value::Null } else { json!({"parents": parents}) }, ..Plan::default() }
+    if is_shown { Value::Null } else { json!({"parents": parents}) }
 }
 
 fn backend(world: &World<'_>, from: (Kind, &Object), reference: &Value) -> Result<Backend, Problem> {

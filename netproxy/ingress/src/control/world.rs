@@ -1,22 +1,26 @@
 //! The objects that plans read. Each read is recorded, so that a change repeats only the plans that depend on it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use netproxy::model::INGRESS_NAMESPACE;
-use netproxy::views::{NAMESPACES, Object, SERVICES, items, text};
+use netproxy::views::{self, NAMESPACES, Object, SERVICES, items, text};
 use runtime::{Cache, Key, Metadata, Resource, Source, View};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::part::SECRETS;
+use super::claims::{self, Claim, Claims};
+use crate::part::{self, SECRETS};
 
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
+/// The ConfigMap in kube-system with the settings of the cluster.
+pub const SETTINGS: &str = "kontiki-settings";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
+    Settings,
     Namespace,
     Service,
     Certificate,
@@ -31,8 +35,15 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub const BUILT_IN: [Self; 6] =
-        [Self::Namespace, Self::Service, Self::Certificate, Self::Part, Self::IngressClass, Self::Ingress];
+    pub const BUILT_IN: [Self; 7] = [
+        Self::Settings,
+        Self::Namespace,
+        Self::Service,
+        Self::Certificate,
+        Self::Part,
+        Self::IngressClass,
+        Self::Ingress,
+    ];
     pub const CUSTOM: [Self; 5] =
         [Self::GatewayClass, Self::Gateway, Self::HttpRoute, Self::GrpcRoute, Self::Grant];
     /// The kinds whose objects have a plan.
@@ -47,6 +58,7 @@ impl Kind {
 
     pub fn resource(self) -> Resource {
         match self {
+            Self::Settings => Resource::namespaced("", "v1", "configmaps", "ConfigMap"),
             Self::Namespace => NAMESPACES,
             Self::Service => SERVICES,
             Self::Certificate | Self::Part => SECRETS,
@@ -67,6 +79,7 @@ impl Kind {
     pub fn source(self) -> Source {
         let all = Source::all(&self.resource());
         match self {
+            Self::Settings => views::settings(SETTINGS),
             Self::Certificate => all.fields("type=kubernetes.io/tls"),
             Self::Part => all.namespace(INGRESS_NAMESPACE),
             _ => all,
@@ -74,21 +87,61 @@ impl Kind {
     }
 }
 
-/// An object that is found by its namespace, and a route also by its Gateways.
+/// An object that is found by its namespace, and a route also by its Gateways. It keeps what each of thousands of
+/// references to it would compute again.
 #[derive(Debug, Deserialize)]
-pub struct Found(Object);
+#[serde(from = "Object")]
+pub struct Found {
+    object: Object,
+    /// The positions of the TCP ports of a Service, by their names and numbers as JSON.
+    ports: OnceLock<BTreeMap<String, usize>>,
+    key_problem: OnceLock<Option<String>>,
+}
+
+impl From<Object> for Found {
+    fn from(object: Object) -> Self {
+        Self { object, ports: OnceLock::new(), key_problem: OnceLock::new() }
+    }
+}
+
+impl Found {
+    /// The TCP port of a Service with this name or number.
+    pub fn tcp_port(&self, port: &Value) -> Option<&Value> {
+        let all = items(&self.spec["ports"]);
+        let positions = self.ports.get_or_init(|| {
+            let mut positions = BTreeMap::new();
+            for (at, found) in all.iter().enumerate().rev().filter(|(_, found)| found["protocol"] == "TCP") {
+                positions.extend(
+                    ["name", "port"].iter().filter_map(|field| Some((found.get(field)?.to_string(), at))),
+                );
+            }
+            positions
+        });
+        all.get(*positions.get(&port.to_string())?)
+    }
+
+    /// The chain and the key in a Secret.
+    pub fn pair(&self) -> [&str; 2] {
+        ["tls.crt", "tls.key"].map(|name| self.data.get(name).map_or("", String::as_str))
+    }
+
+    /// Why the pair of a Secret cannot be used.
+    pub fn key_problem(&self) -> Option<&str> {
+        self.key_problem.get_or_init(|| part::certified(&self.pair().map(str::to_owned)).err()).as_deref()
+    }
+}
 
 impl Deref for Found {
     type Target = Object;
 
     fn deref(&self) -> &Object {
-        &self.0
+        &self.object
     }
 }
 
 impl View for Found {
     fn metadata(&self) -> &Metadata {
-        &self.0.metadata
+        &self.object.metadata
     }
 
     fn groups(&self) -> Vec<String> {
@@ -108,18 +161,35 @@ pub type Topic = (Kind, String);
 
 pub struct World<'a> {
     pub caches: &'a BTreeMap<Kind, Cache<Found>>,
+    pub claims: &'a Claims,
     pub read: RefCell<BTreeSet<Topic>>,
+    /// Whether an object was not found because it cannot be decoded.
+    pub has_gap: Cell<bool>,
+    /// Whether each listener of a Gateway admits the routes of a namespace.
+    pub admitted: RefCell<BTreeMap<(Key, String), Vec<bool>>>,
     pub now: jiff::Timestamp,
 }
 
 impl World<'_> {
+    /// The first claim of another namespace that overlaps a host.
+    pub fn rival(&self, host: &str, namespace: &str) -> Option<&Claim> {
+        let topics = claims::overlapping(host);
+        let rival = topics.iter().filter_map(|topic| self.claims.rival(topic, namespace)).min();
+        self.read.borrow_mut().extend(topics.map(|topic| (Kind::Part, topic)));
+        rival
+    }
+
     fn cache(&self, kind: Kind, topic: String) -> &Cache<Found> {
         self.read.borrow_mut().insert((kind, topic));
         &self.caches[&kind]
     }
 
     pub fn get(&self, kind: Kind, key: &Key) -> Option<Arc<Found>> {
-        self.cache(kind, key.to_string()).get(key)
+        let cache = self.cache(kind, key.to_string());
+        let is_unreadable = cache.is_unreadable(key);
+        let found = cache.get(key);
+        self.has_gap.set(self.has_gap.get() || (found.is_none() && is_unreadable));
+        found
     }
 
     pub fn group(&self, kind: Kind, group: &str) -> Vec<Arc<Found>> {
@@ -149,8 +219,15 @@ impl Readers {
 
     /// The plans that a change of an object concerns.
     pub fn of(&self, kind: Kind, object: &Found) -> Vec<Key> {
+        self.of_topics(
+            kind,
+            object.groups().into_iter().chain([object.metadata.key().to_string(), String::new()]).collect(),
+        )
+    }
+
+    pub fn of_topics(&self, kind: Kind, topics: Vec<String>) -> Vec<Key> {
         let mut plans = Vec::new();
-        for topic in object.groups().into_iter().chain([object.metadata.key().to_string(), String::new()]) {
+        for topic in topics {
             let first = ((kind, topic), Key::default());
             plans.extend(
                 self.of_topic

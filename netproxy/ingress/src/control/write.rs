@@ -58,6 +58,7 @@ impl Writer<'_> {
 
     pub async fn part(&self, plan: &Plan, present: Option<&Object>) -> Written {
         match plan.part.as_ref().map(Part::encode) {
+            _ if plan.keeps_part => Ok(()),
             wanted if wanted.as_ref() == present.and_then(|secret| secret.data.get(KEY)) => Ok(()),
             Some(wanted) => {
                 self.apply(

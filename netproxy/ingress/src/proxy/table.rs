@@ -1,16 +1,16 @@
 //! The listeners, certificates and rules of all parts, by door and host. A changed part costs as much as the hosts that it names.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::hash::Hash;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, RwLock, RwLockReadGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use http::request::Parts;
 use rustls::sign::CertifiedKey;
 
 use super::edit;
-use crate::part::{self, Door, INGRESS, Match, Part, PathKind, Rule};
+use crate::part::{self, Door, INGRESS, MATCHES_MAX, Match, Part, PathKind, Route, Rule};
 
 /// A rule, and the number of its requests.
 pub type Counted = (Rule, AtomicU64);
@@ -32,9 +32,17 @@ struct Site {
 pub type Found = (Arc<Counted>, usize);
 
 struct Entry<T> {
-    /// The age and the name of the part.
-    owner: Arc<(String, String)>,
+    owner: Arc<Owner>,
     value: T,
+}
+
+/// The part of an entry. The oldest is the lowest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Owner {
+    age: String,
+    name: String,
+    namespace: String,
+    is_exclusive: bool,
 }
 
 fn key(host: &str) -> String {
@@ -59,24 +67,37 @@ fn prune<K: Hash + Eq, V>(map: &mut HashMap<K, V>, key: &K, change: impl FnOnce(
 }
 
 fn without<T>(entries: &mut Vec<Entry<T>>, name: &str) -> bool {
-    entries.retain(|entry| entry.owner.1 != name);
+    entries.retain(|entry| entry.owner.name != name);
     entries.is_empty()
 }
 
 impl Table {
     fn read(&self) -> RwLockReadGuard<'_, HashMap<Door, Site>> {
-        self.0.read().expect("no writer panics")
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replaces the part with this name.
-    pub fn replace(&self, name: &str, old: &Part, new: Part) {
+    /// Replaces the part with this name. A leader of an earlier version may have written one with too many matches.
+    pub fn replace(&self, name: &str, old: &Part, mut new: Part) {
+        if new.matches() > MATCHES_MAX {
+            tracing::warn!(
+                part = name,
+                limit = MATCHES_MAX,
+                "the rules of a route have too many matches, leaving them out"
+            );
+            new.routes.clear();
+        }
+        let owner = Arc::new(Owner {
+            age: new.age.clone(),
+            name: name.to_owned(),
+            namespace: new.namespace().to_owned(),
+            is_exclusive: new.is_exclusive,
+        });
         let certified: Vec<_> = new
             .certificates
             .iter()
             .filter_map(|given| Some((given, part::certified(&given.pair).ok()?)))
             .collect();
-        let (owner, mut sites) =
-            (Arc::new((new.age, name.to_owned())), self.0.write().expect("no writer panics"));
+        let mut sites = self.0.write().unwrap_or_else(PoisonError::into_inner);
         remove(&mut sites, name, old);
         for listener in new.listeners {
             sites.entry(listener.door).or_default().listeners.insert(key(&listener.host), listener.is_tls);
@@ -85,28 +106,36 @@ impl Table {
             for host in &given.hosts {
                 let entries =
                     sites.entry(given.door.clone()).or_default().certificates.entry(key(host)).or_default();
-                entries.push(Entry { owner: owner.clone(), value: value.clone() });
-                entries.sort_by(|one, other| one.owner.cmp(&other.owner));
+                let at = entries.partition_point(|entry| entry.owner <= owner);
+                entries.insert(at, Entry { owner: owner.clone(), value: value.clone() });
             }
         }
-        for route in new.routes {
-            let rules: Vec<Arc<Counted>> =
-                route.rules.into_iter().map(|rule| Arc::new((rule, 0.into()))).collect();
-            for (listener, host) in route.places {
-                let hosts =
-                    sites.entry(listener.door).or_default().rules.entry(key(&listener.host)).or_default();
-                let entries = hosts.entry(key(&host)).or_default();
-                for rule in &rules {
-                    entries.extend(
-                        (0..rule.0.matches.len())
-                            .map(|index| Entry { owner: owner.clone(), value: (rule.clone(), index) }),
-                    );
-                }
-                entries.sort_by_key(|Entry { owner, value: (rule, index) }| {
-                    (Reverse(precedence(&rule.0.matches[*index])), owner.clone())
-                });
+        for route in &mut new.routes {
+            let mut found = Vec::new();
+            for rule in route.rules.drain(..).map(|rule| Arc::<Counted>::new((rule, 0.into()))) {
+                found.extend((0..rule.0.matches.len()).map(|index| (rule.clone(), index)));
+            }
+            for (listener, host) in &route.places {
+                let entries = found.iter().map(|value| Entry { owner: owner.clone(), value: value.clone() });
+                entries_at(&mut sites, (&listener.door, &listener.host, host)).extend(entries);
             }
         }
+        let rank =
+            |Entry { value: (rule, index), .. }: &Entry<Found>| Reverse(precedence(&rule.0.matches[*index]));
+        for place in places(&new.routes) {
+            entries_at(&mut sites, place)
+                .sort_by(|one, other| rank(one).cmp(&rank(other)).then_with(|| one.owner.cmp(&other.owner)));
+        }
+    }
+
+    /// The number of entries for rules, and for certificates.
+    pub fn size(&self) -> (usize, usize) {
+        let sites = self.read();
+        let rules = sites.values().flat_map(|site| site.rules.values()).flat_map(HashMap::values);
+        (
+            rules.map(Vec::len).sum(),
+            sites.values().flat_map(|site| site.certificates.values()).map(Vec::len).sum(),
+        )
     }
 
     /// Whether a door has TLS; `None` if it has no listener.
@@ -124,8 +153,12 @@ impl Table {
         let sites = self.read();
         let site = sites.get(door)?;
         let hosts = site.rules.get(keys(door, host).find(|key| site.listeners.contains_key(*key))?)?;
-        let mut fallback = None;
-        for Entry { value, .. } in keys(door, host).filter_map(|key| hosts.get(key)).flatten() {
+        let (mut fallback, mut keeper) = (None, None);
+        for Entry { owner, value } in keys(door, host).filter_map(|key| hosts.get(key)).flatten() {
+            if keeper.is_some_and(|namespace| namespace != &owner.namespace) {
+                continue;
+            }
+            keeper = keeper.or(owner.is_exclusive.then_some(&owner.namespace));
             let wanted = &value.0.0.matches[value.1];
             if wanted.kind == PathKind::Fallback {
                 fallback.get_or_insert(value);
@@ -135,6 +168,26 @@ impl Table {
         }
         fallback.cloned()
     }
+}
+
+/// The doors, listeners and hosts of routes. Each comes once, because thousands of routes can have the same.
+fn places(routes: &[Route]) -> BTreeSet<(&Door, &str, &str)> {
+    let places = routes.iter().flat_map(|route| &route.places);
+    places.map(|(listener, host)| (&listener.door, listener.host.as_str(), host.as_str())).collect()
+}
+
+fn entries_at<'a>(
+    sites: &'a mut HashMap<Door, Site>,
+    (door, listener, host): (&Door, &str, &str),
+) -> &'a mut Vec<Entry<Found>> {
+    sites
+        .entry(door.clone())
+        .or_default()
+        .rules
+        .entry(key(listener))
+        .or_default()
+        .entry(key(host))
+        .or_default()
 }
 
 fn remove(sites: &mut HashMap<Door, Site>, name: &str, old: &Part) {
@@ -154,9 +207,9 @@ fn remove(sites: &mut HashMap<Door, Site>, name: &str, old: &Part) {
             });
         }
     }
-    for (listener, host) in old.routes.iter().flat_map(|route| &route.places) {
-        change(&listener.door, &|site| {
-            prune(&mut site.rules, &key(&listener.host), |hosts| {
+    for (door, listener, host) in places(&old.routes) {
+        change(door, &|site| {
+            prune(&mut site.rules, &key(listener), |hosts| {
                 prune(hosts, &key(host), |entries| without(entries, name));
                 hosts.is_empty()
             });

@@ -1,0 +1,52 @@
+//! Limits a part while it is built. Its lists are products of the lists in objects, so a small object can ask for a large part.
+
+use std::io;
+
+use serde::Serialize;
+
+use super::plan::Problem;
+use crate::part::{BYTES_MAX, MATCHES_MAX, Part};
+
+/// The reason of the event about an object that is too large.
+pub const TOO_LARGE: &str = "SyncFailed";
+
+/// The bytes that a part can still take.
+pub struct Budget(usize);
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self(BYTES_MAX)
+    }
+}
+
+impl Budget {
+    /// Counts a piece before it is added to the part. After one piece was too large, all are.
+    pub fn take<T: Serialize>(&mut self, piece: T) -> Result<T, Problem> {
+        let why = "the compiled rules and certificates exceed the limit of 1 MiB; divide them among several objects";
+        serde_json::to_writer(self, &piece).map(|()| piece).map_err(|_| (TOO_LARGE, why.to_owned()))
+    }
+}
+
+impl io::Write for Budget {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let left = self.0.checked_sub(bytes.len());
+        self.0 = left.unwrap_or(0);
+        left.map(|_| bytes.len()).ok_or_else(|| io::ErrorKind::FileTooLarge.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Checks a finished part, which also has the punctuation between its pieces.
+pub fn checked(part: Part) -> Result<Part, Problem> {
+    let matches = part.matches();
+    if matches > MATCHES_MAX {
+        let why = format!(
+            "listeners times hosts times matches are {matches}, and the limit is {MATCHES_MAX}; name fewer listeners with sectionName, or fewer hosts"
+        );
+        return Err((TOO_LARGE, why));
+    }
+    Budget::default().take(part)
+}

@@ -1,0 +1,113 @@
+//! Finds the plans that a change concerns, and computes them. It sends no requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use netproxy::model::INGRESS_NAMESPACE;
+use runtime::{Cache, Change, Key, Queue};
+
+use super::claims::Claims;
+use super::plan::{self, CLASS, Plan};
+use super::world::{Found, Kind, Readers, World};
+use super::write::SOURCE;
+use super::{gateways, ingresses, routes};
+use crate::part::{INGRESS, Part};
+
+pub struct Planner {
+    pub caches: BTreeMap<Kind, Cache<Found>>,
+    indexes: Arc<Mutex<Indexes>>,
+}
+
+#[derive(Default)]
+struct Indexes {
+    readers: Readers,
+    claims: Claims,
+}
+
+/// The plan for one key of the queue.
+pub struct Planned {
+    pub kind: Kind,
+    /// The name of the part and of the entrance.
+    pub name: String,
+    pub plan: Plan,
+    /// The object, its entrance and its part.
+    pub present: [Option<Arc<Found>>; 3],
+    /// Whether the plan relies on no cache that is not filled yet, and on no unreadable object.
+    pub is_complete: bool,
+}
+
+impl Planner {
+    /// Empty caches whose changes queue the plans that they concern.
+    pub fn new(queue: &Queue) -> Self {
+        let (mut caches, indexes) = (BTreeMap::new(), Arc::<Mutex<Indexes>>::default());
+        queue.add(queued(Kind::IngressClass, &Key::default()));
+        for kind in Kind::BUILT_IN.into_iter().chain(Kind::CUSTOM) {
+            let (cache, queue, indexes) = (Cache::new(), queue.clone(), Arc::clone(&indexes));
+            cache.on_change(move |change| {
+                concerned(kind, change, &indexes).into_iter().for_each(|key| queue.add(key))
+            });
+            caches.insert(kind, cache);
+        }
+        Self { caches, indexes }
+    }
+
+    /// `filled` has the kinds whose first list has been read. Returns `None` for a key that names no kind with plans.
+    pub fn plan(&self, queued: &Key, filled: &[Kind]) -> Option<Planned> {
+        let kind = Kind::PLANNED.into_iter().find(|kind| kind.resource().kind == queued.namespace)?;
+        let (namespace, name) = queued.name.split_once('/').unwrap_or(("", &queued.name));
+        let key = Key::new(namespace, name);
+        let own = Key::new(INGRESS_NAMESPACE, plan::name_of(kind, &key));
+        // While this lock is held, a change waits to look for its readers, and so finds this plan.
+        let Indexes { readers, claims } = &mut *lock(&self.indexes);
+        let (read, has_gap, admitted) = Default::default();
+        let world =
+            World { caches: &self.caches, claims, read, has_gap, admitted, now: jiff::Timestamp::now() };
+        let present = [world.get(kind, &key), world.get(Kind::Service, &own), world.get(Kind::Part, &own)];
+        let plan = match (kind, &present[0]) {
+            (Kind::IngressClass, _) => Some(ingresses::entrance(&world)),
+            (_, None) => None,
+            (Kind::Ingress, Some(object)) => Some(ingresses::ingress(&world, object)),
+            (Kind::GatewayClass, Some(object)) => Some(gateways::class(&world, object)),
+            (Kind::Gateway, Some(object)) => Some(gateways::gateway(&world, object)),
+            (_, Some(object)) => Some(routes::route(&world, kind, object)),
+        };
+        let read = world.read.into_inner();
+        let is_complete = !world.has_gap.get() && read.iter().all(|(kind, _)| filled.contains(kind));
+        readers.set(queued, if plan.is_some() { read } else { BTreeSet::new() });
+        Some(Planned { kind, name: own.name, plan: plan.unwrap_or_default(), present, is_complete })
+    }
+}
+
+/// A plan that panics has only read the indexes.
+fn lock(indexes: &Mutex<Indexes>) -> MutexGuard<'_, Indexes> {
+    indexes.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// All IngressClasses have one plan, that of their entrance.
+fn queued(kind: Kind, key: &Key) -> Key {
+    Key::new(
+        kind.resource().kind,
+        if kind == Kind::IngressClass { CLASS.to_owned() } else { key.to_string() },
+    )
+}
+
+/// Records the claims of a changed part, and returns the plans that a change concerns.
+fn concerned(kind: Kind, change: &Change<'_, Found>, indexes: &Mutex<Indexes>) -> Vec<Key> {
+    let (name, mut keys) = (&change.latest().metadata.name, Vec::new());
+    if kind == Kind::Part && name.starts_with(INGRESS) {
+        let part = change.new.and_then(|secret| Part::decode(secret));
+        let Indexes { readers, claims } = &mut *lock(indexes);
+        keys = readers.of_topics(kind, claims.set(name, part.as_ref()));
+    }
+    for object in change.old.into_iter().chain(change.new) {
+        keys.extend(lock(indexes).readers.of(kind, object));
+        keys.extend(Kind::PLANNED.contains(&kind).then(|| queued(kind, &object.metadata.key())));
+        let source = object
+            .metadata
+            .annotations
+            .get(SOURCE)
+            .filter(|_| object.metadata.namespace == INGRESS_NAMESPACE);
+        keys.extend(source.and_then(|source| source.split_once('/')).map(|(kind, key)| Key::new(kind, key)));
+    }
+    keys
+}

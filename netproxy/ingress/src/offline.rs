@@ -1,0 +1,137 @@
+//! The controller and the table of a proxy without an API server and without sockets, for tests and fuzzing.
+
+use std::collections::BTreeMap;
+
+use futures::FutureExt as _;
+use netproxy::model::INGRESS_NAMESPACE;
+use netproxy::views::{Object, text};
+use runtime::{Key, Metadata, Queue};
+use serde_json::Value;
+
+use crate::control::{Found, Kind, Planned, Planner};
+use crate::part::{BYTES_MAX, INGRESS, KEY, Part};
+use crate::proxy::table::Table;
+
+#[cfg(test)]
+mod tests;
+
+/// Objects, the parts that they compile to, and a table with these.
+pub struct Offline {
+    planner: Planner,
+    queue: Queue,
+    table: Table,
+    revision: u64,
+    /// The result of the last plan of each object, by `KIND/NAMESPACE/NAME`.
+    pub outcomes: BTreeMap<String, Outcome>,
+    /// The number of plans so far.
+    pub plans: usize,
+}
+
+/// What the controller reports about an object.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// The fields of its status.
+    pub status: Value,
+    /// The reasons and messages of its events.
+    pub warnings: Vec<(&'static str, String)>,
+}
+
+impl Default for Offline {
+    fn default() -> Self {
+        let queue = Queue::new();
+        Self {
+            planner: Planner::new(&queue),
+            queue,
+            table: Table::default(),
+            revision: 0,
+            outcomes: BTreeMap::new(),
+            plans: 0,
+        }
+    }
+}
+
+impl Offline {
+    /// Creates or replaces an object. It must have the defaults that the API server adds.
+    ///
+    /// # Panics
+    /// The controller does not read its kind, or its metadata is invalid.
+    pub fn apply(&mut self, object: &Value) {
+        let decoded = runtime::client::decode(&object.to_string()).expect("an object");
+        self.insert(kind(text(&object["kind"])), decoded);
+    }
+
+    /// Deletes an object.
+    pub fn delete(&mut self, kind_name: &str, namespace: &str, name: &str) {
+        self.planner.caches[&kind(kind_name)].remove(&Key::new(namespace, name));
+    }
+
+    /// Executes plans until none is due.
+    ///
+    /// # Panics
+    /// A part is too large for a Secret, or cannot be read back, or the table lacks something of it.
+    pub fn settle(&mut self) {
+        let filled: Vec<Kind> = self.planner.caches.keys().copied().collect();
+        while self.queue.depth() > 0 {
+            let key = self.queue.next().now_or_never().expect("a key is due");
+            let Planned { name, plan, present: [.., old], .. } =
+                self.planner.plan(&key, &filled).expect("a kind with plans");
+            if !plan.keeps_part {
+                self.store(&name, old.as_deref(), plan.part.as_ref());
+            }
+            self.outcomes.insert(key.to_string(), Outcome { status: plan.status, warnings: plan.warnings });
+            self.plans += 1;
+            self.queue.done(&key);
+        }
+        let sizes = self.planner.caches[&Kind::Part].all().into_iter().map(|secret| {
+            let part = Part::decode(&secret).expect("it was read before");
+            (
+                part.matches(),
+                part.certificates.iter().map(|certificate| certificate.hosts.len()).sum::<usize>(),
+            )
+        });
+        assert_eq!(self.table.size(), sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1)));
+    }
+
+    /// The Service that a request to the entrance of the Ingresses goes to, as `NAMESPACE/NAME`.
+    pub fn backend(&self, host: &str, path: &str) -> Option<String> {
+        let (request, ()) = http::Request::get(path).body(()).ok()?.into_parts();
+        let (rule, _) = self.table.rule(&(INGRESS.to_owned(), 80), host, &request)?;
+        Some(rule.0.backends.first()?.service.clone())
+    }
+
+    fn insert(&mut self, kind: Kind, mut object: Object) {
+        self.revision += 1;
+        object.metadata.resource_version = self.revision.to_string();
+        self.planner.caches[&kind].insert(object.into());
+    }
+
+    /// Writes a part as the controller does, and reads it as a proxy does.
+    fn store(&mut self, name: &str, old: Option<&Found>, new: Option<&Part>) {
+        let encoded = new.map(Part::encode);
+        if encoded.as_ref() == old.and_then(|secret| secret.data.get(KEY)) {
+            return;
+        }
+        let old = old.and_then(|secret| Part::decode(secret)).unwrap_or_default();
+        let metadata = Metadata {
+            namespace: INGRESS_NAMESPACE.to_owned(),
+            name: name.to_owned(),
+            ..Metadata::default()
+        };
+        let Some(encoded) = encoded else {
+            self.table.replace(name, &old, Part::default());
+            return self.planner.caches[&Kind::Part].remove(&metadata.key());
+        };
+        assert!(encoded.trim_end_matches('=').len() * 3 / 4 <= BYTES_MAX, "a part fits into a Secret");
+        let secret =
+            Object { metadata, data: BTreeMap::from([(KEY.to_owned(), encoded)]), ..Object::default() };
+        let read = Part::decode(&secret).expect("a part can be read back");
+        assert!(read.encode() == secret.data[KEY], "a part is read as it was written");
+        self.table.replace(name, &old, read);
+        self.insert(Kind::Part, secret);
+    }
+}
+
+fn kind(name: &str) -> Kind {
+    let mut all = Kind::BUILT_IN.into_iter().chain(Kind::CUSTOM);
+    all.find(|kind| kind.resource().kind == name).expect("a kind that the controller reads")
+}

@@ -1,0 +1,250 @@
+//! Hosts that several namespaces name, and objects that would compile to too much.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::json;
+
+use super::*;
+use crate::control::ingress_class;
+
+const GROUP: &str = "gateway.networking.k8s.io";
+
+/// A cluster with the Service `web` in the namespaces `a`, `b` and `c`.
+fn cluster(shared_hosts: &str) -> Offline {
+    let mut cluster = Offline::default();
+    cluster.apply(&ingress_class());
+    set(&mut cluster, shared_hosts);
+    for namespace in ["a", "b", "c"] {
+        let (metadata, port) =
+            (json!({"namespace": namespace, "name": "web"}), json!({"port": 80, "protocol": "TCP"}));
+        cluster.apply(&json!({"kind": "Service", "metadata": metadata, "spec": {"ports": [port]}}));
+    }
+    cluster
+}
+
+fn set(cluster: &mut Offline, shared_hosts: &str) {
+    let metadata = json!({"namespace": "kube-system", "name": "kontiki-settings"});
+    cluster.apply(
+        &json!({"kind": "ConfigMap", "metadata": metadata, "data": {"ingress-shared-hosts": shared_hosts}}),
+    );
+    cluster.settle();
+}
+
+/// Creates the Secret `tls`, with a comment of this length behind the certificate. Returns the certificate.
+fn secret(cluster: &mut Offline, namespace: &str, padding: usize) -> Vec<u8> {
+    let made = rcgen::generate_simple_self_signed(["x.example".to_owned()]).unwrap();
+    let [chain, key] = [made.cert.pem() + &"#".repeat(padding), made.signing_key.serialize_pem()]
+        .map(|pem| STANDARD.encode(pem));
+    let metadata = json!({"namespace": namespace, "name": "tls"});
+    cluster
+        .apply(&json!({"kind": "Secret", "metadata": metadata, "data": {"tls.crt": chain, "tls.key": key}}));
+    made.cert.der().to_vec()
+}
+
+fn backend() -> Value {
+    json!({"service": {"name": "web", "port": {"number": 80}}})
+}
+
+/// An Ingress from its namespace and its name, which is also the year of its creation, and from words: `HOST/PATH`, `tls=HOST`
+/// or `default`.
+fn ingress(key: &str, words: &str) -> Value {
+    let (namespace, name) = key.split_once('/').unwrap();
+    let (mut rules, mut tls) = (Vec::new(), Vec::new());
+    for word in words.split_whitespace() {
+        tls.extend(word.strip_prefix("tls=").map(|host| json!({"hosts": [host], "secretName": "tls"})));
+        let paths = |path| json!({"paths": [{"path": format!("/{path}"), "pathType": "Prefix", "backend": backend()}]});
+        rules.extend(word.split_once('/').map(|(host, path)| json!({"host": host, "http": paths(path)})));
+    }
+    let metadata = json!({"namespace": namespace, "name": name, "creationTimestamp": format!("{name:0>4}-01-01T00:00:00Z")});
+    let spec = json!({"rules": rules, "tls": tls, "defaultBackend": words.contains("default").then(backend)});
+    json!({"kind": "Ingress", "metadata": metadata, "spec": spec})
+}
+
+fn apply(cluster: &mut Offline, key: &str, words: &str) {
+    cluster.apply(&ingress(key, words));
+    cluster.settle();
+}
+
+fn reasons(cluster: &Offline, key: &str) -> String {
+    let warnings = &cluster.outcomes[&format!("Ingress/{key}")].warnings;
+    warnings.iter().map(|(reason, _)| *reason).collect::<Vec<_>>().join(" ")
+}
+
+/// The namespace that answers `HOST/PATH`.
+fn answers(cluster: &Offline, url: &str) -> String {
+    let (host, path) = url.split_at(url.find('/').unwrap());
+    cluster.backend(host, path).map_or("none".to_owned(), |service| service.replace("/web", ""))
+}
+
+#[test]
+fn a_host_of_another_namespace_is_shared_with_warnings_or_refused() {
+    for (first, second, url, shared, refused) in [
+        ("x.example/", "x.example/login", "x.example/login", "b", "a"),
+        ("*.example/", "x.example/login", "x.example/login", "b", "a"),
+        ("x.example/shop", "*.example/login", "x.example/login", "b", "none"),
+        ("*.example/", "*.example/login", "y.example/login", "b", "a"),
+        ("default", "/login", "y.example/login", "b", "a"),
+    ] {
+        let mut cluster = cluster("warn");
+        apply(&mut cluster, "a/2001", first);
+        apply(&mut cluster, "b/2002", &format!("{second} own.test/"));
+        for (setting, answer, reason) in [
+            ("warn", shared, "HostConflict"),
+            ("refuse", refused, "HostRefused"),
+            ("warn", shared, "HostConflict"),
+        ] {
+            set(&mut cluster, setting);
+            let found = [
+                answers(&cluster, url),
+                reasons(&cluster, "a/2001"),
+                reasons(&cluster, "b/2002"),
+                answers(&cluster, "own.test/"),
+            ];
+            assert_eq!(found, [answer, "HostConflict", reason, "b"], "{first}, then {second}: {setting}");
+        }
+    }
+}
+
+#[test]
+fn different_hosts_and_the_same_namespace_cause_no_warning() {
+    let mut cluster = cluster("refuse");
+    let all = [
+        ("a/2001", "x.example/"),
+        ("a/2002", "x.example/login *.example/"),
+        ("b/2003", "y.x.example/ example/ /other"),
+    ];
+    all.iter().for_each(|(key, words)| apply(&mut cluster, key, words));
+    assert_eq!(all.map(|(key, _)| reasons(&cluster, key)), ["", "", ""]);
+}
+
+#[test]
+fn the_oldest_claim_keeps_a_host_and_not_the_oldest_ingress() {
+    let mut cluster = cluster("refuse");
+    apply(&mut cluster, "b/2001", "own.test/");
+    apply(&mut cluster, "a/2002", "x.example/");
+    apply(&mut cluster, "b/2001", "own.test/ x.example/login");
+    apply(&mut cluster, "c/2003", "x.example/login");
+    apply(&mut cluster, "a/2004", "x.example/shop");
+    cluster.delete("Ingress", "a", "2002");
+    cluster.settle();
+    assert_eq!(["x.example/shop", "x.example/login"].map(|url| answers(&cluster, url)), ["a", "none"]);
+    cluster.delete("Ingress", "a", "2004");
+    cluster.settle();
+    assert_eq!([answers(&cluster, "x.example/login"), reasons(&cluster, "c/2003")], ["b", "HostRefused"]);
+}
+
+/// Parts of an earlier version do not say which namespace has a host.
+#[test]
+fn of_two_ingresses_that_have_a_host_the_older_keeps_it() {
+    let (mut earlier, mut cluster) = (cluster("warn"), cluster("refuse"));
+    apply(&mut earlier, "b/2002", "x.example/login");
+    apply(&mut cluster, "a/2001", "x.example/");
+    let secret = earlier.planner.caches[&Kind::Part].all().pop().unwrap();
+    cluster.store(&secret.metadata.name, None, Part::decode(&secret).as_ref());
+    apply(&mut cluster, "b/2002", "x.example/login");
+    assert_eq!([answers(&cluster, "x.example/login"), reasons(&cluster, "b/2002")], ["a", "HostRefused"]);
+}
+
+#[test]
+fn refusal_also_covers_certificates_and_rules_without_a_host() {
+    let mut cluster = cluster("warn");
+    let [own, other] = ["a", "b"].map(|namespace| secret(&mut cluster, namespace, 0));
+    apply(&mut cluster, "a/2001", "x.example/shop tls=*.example");
+    apply(&mut cluster, "b/2002", "/login tls=x.example");
+    for (setting, certificate, answer) in [("warn", other, "b"), ("refuse", own, "none")] {
+        set(&mut cluster, setting);
+        assert_eq!(
+            *cluster.table.certificate(&(INGRESS.to_owned(), 443), "x.example").unwrap().cert[0],
+            *certificate
+        );
+        assert_eq!(["x.example/login", "y.test/login"].map(|url| answers(&cluster, url)), [answer, "b"]);
+    }
+}
+
+#[test]
+fn a_further_ingress_for_a_host_does_not_repeat_the_plans_of_the_others() {
+    let mut cluster = cluster("warn");
+    (0..100).for_each(|at| apply(&mut cluster, &format!("n{at}/{}", 2000 + at), "x.example/"));
+    let before = cluster.plans;
+    apply(&mut cluster, "a/3000", "x.example/");
+    assert!(cluster.plans - before <= 3, "{} plans", cluster.plans - before);
+}
+
+/// Each entry of `tls` got its own copy of the Secret before the size was checked, which took all memory of the leader.
+#[test]
+fn a_secret_is_copied_once_and_an_ingress_that_is_too_large_keeps_its_rules() {
+    let mut cluster = cluster("warn");
+    let hosts: String = (0..3000).map(|at| format!(" tls=h{at}.example")).collect();
+    secret(&mut cluster, "a", 500_000);
+    apply(&mut cluster, "a/2001", &format!("x.example/ {hosts}"));
+    assert_eq!((reasons(&cluster, "a/2001").as_str(), cluster.table.size()), ("", (2, 3000)));
+    secret(&mut cluster, "a", 900_000);
+    apply(&mut cluster, "a/2001", &format!("y.example/ {hosts}"));
+    let found =
+        [reasons(&cluster, "a/2001"), answers(&cluster, "x.example/"), answers(&cluster, "y.example/")];
+    assert_eq!(found, ["SyncFailed", "a", "none"]);
+}
+
+#[test]
+fn an_ingress_has_few_warnings() {
+    let mut cluster = cluster("warn");
+    let mut ingress = ingress("a/2001", "");
+    ingress["spec"]["tls"] =
+        (0..3000).map(|at| json!({"secretName": format!("missing-{}", at / 2)})).collect();
+    cluster.apply(&ingress);
+    cluster.settle();
+    assert_eq!(cluster.outcomes["Ingress/a/2001"].warnings.len(), 16);
+}
+
+/// A Gateway with 64 listeners, which `listener` completes.
+fn gateway(cluster: &mut Offline, name: &str, listener: impl Fn(u16) -> Value) {
+    cluster.apply(&json!({"kind": "GatewayClass", "metadata": {"name": "c"}, "spec": {"controllerName": "kontiki.local/ingress"}}));
+    let named = |at| {
+        let mut listener = listener(at);
+        listener["name"] = format!("l{at}").into();
+        listener
+    };
+    let spec = json!({"gatewayClassName": "c", "listeners": (0..64).map(named).collect::<Vec<_>>()});
+    cluster.apply(&json!({"kind": "Gateway", "metadata": {"namespace": "a", "name": name}, "spec": spec}));
+    cluster.settle();
+}
+
+#[test]
+fn listeners_whose_certificates_do_not_fit_are_not_programmed() {
+    let mut cluster = cluster("warn");
+    secret(&mut cluster, "a", 300_000);
+    let tls = json!({"certificateRefs": [{"group": "", "kind": "Secret", "name": "tls"}]});
+    gateway(
+        &mut cluster,
+        "g",
+        |at| json!({"protocol": "HTTPS", "port": 443 + at / 16, "hostname": format!("h{at}"), "tls": tls}),
+    );
+    let listeners = cluster.outcomes["Gateway/a/g"].status["listeners"].as_array().unwrap();
+    let programmed =
+        listeners.iter().filter(|listener| listener["conditions"][2]["status"] == "True").count();
+    assert_eq!((programmed, cluster.table.size().1), (32, 32));
+    assert!(text(&listeners[63]["conditions"][2]["message"]).contains("limit of 1 MiB"));
+}
+
+#[test]
+fn a_route_that_multiplies_too_far_is_refused_and_loses_its_rules() {
+    let mut cluster = cluster("warn");
+    (0..32).for_each(|at| {
+        gateway(&mut cluster, &format!("g{at}"), |at| json!({"protocol": "HTTP", "port": 80 + at}))
+    });
+    for (gateways, matches, entries, message) in
+        [(1, 8, 8192, ""), (3, 128, 0, "listeners times hosts times matches"), (32, 1, 0, "limit of 1 MiB")]
+    {
+        let parents: Vec<_> = (0..gateways)
+            .map(|at| json!({"group": GROUP, "kind": "Gateway", "name": format!("g{at}")}))
+            .collect();
+        let hosts: Vec<_> = (0..16).map(|at| format!("h{at}.example")).collect();
+        let spec = json!({"parentRefs": parents, "hostnames": hosts, "rules": [{"matches": vec![json!({}); matches]}]});
+        cluster
+            .apply(&json!({"kind": "HTTPRoute", "metadata": {"namespace": "a", "name": "r"}, "spec": spec}));
+        cluster.settle();
+        let accepted = &cluster.outcomes["HTTPRoute/a/r"].status["parents"][0]["conditions"][0];
+        assert_eq!((cluster.table.size().0, accepted["status"] == "True"), (entries, message.is_empty()));
+        assert!(text(&accepted["message"]).contains(message), "{accepted}");
+    }
+}
