@@ -35,11 +35,16 @@ impl Applied {
             .iter()
             .map(|service| Change {
                 service: service.clone(),
-                old: self.frontends.get(service).cloned().unwrap_or_default(),
+                old: self.of(service),
                 new: frontends(service),
             })
             .filter(|change| change.old != change.new)
             .collect()
+    }
+
+    /// The frontends of a Service that the kernel has.
+    pub fn of(&self, service: &ServiceId) -> Vec<Frontend> {
+        self.frontends.get(service).cloned().unwrap_or_default()
     }
 
     /// Records changes that the kernel has accepted.

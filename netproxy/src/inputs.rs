@@ -6,12 +6,15 @@ use std::time::{Duration, SystemTime};
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use runtime::Key;
+use runtime::{Key, panics};
 
 use crate::dns::{self, Resolver, Zone};
 use crate::model::{self, Exposure, Frontend, ServiceId, State};
 
-/// The state that follows from the watched objects.
+/// The name of the proxy in the count of panics.
+pub const COMPONENT: &str = "service-proxy";
+
+/// The state that follows from the watched objects. An object whose conversion panics keeps its earlier state.
 pub struct Inputs {
     state: State,
     resolver: Arc<Resolver>,
@@ -57,9 +60,10 @@ impl Inputs {
     /// Adds or replaces a Service; `None` removes it.
     pub fn set_service(&mut self, key: &Key, service: Option<&Service>) {
         let id = ServiceId { namespace: key.namespace.clone(), name: key.name.clone() };
-        let records = service.map(dns::records_of_service);
+        let convert = || (service.map(dns::records_of_service), service.and_then(model::service));
+        let Some((records, service)) = panics::contain(COMPONENT, key, convert) else { return };
         self.resolver.update(|zone| zone.set_service(&id, records));
-        self.changed.extend(self.state.set_service(id, service.and_then(model::service)));
+        self.changed.extend(self.state.set_service(id, service));
     }
 
     /// Follows the Node object of this node.
@@ -84,7 +88,15 @@ impl Inputs {
     pub fn set_slice(&mut self, key: &Key, slice: Option<&EndpointSlice>) {
         let cause = slice.and_then(cause).filter(|cause| *cause > self.started);
         self.causes.extend(cause.filter(|_| self.causes.len() < CAUSES_MAX));
-        let converted = slice.and_then(|slice| Some((model::slice(slice)?, dns::records_of_slice(slice))));
+        let convert = || {
+            let limited = model::limited(slice?);
+            if limited.is_some() {
+                tracing::warn!(slice = %key, "an EndpointSlice has too many addresses and ports, leaving out addresses");
+            }
+            let slice = limited.as_ref().or(slice)?;
+            Some((model::slice(slice)?, dns::records_of_slice(slice)))
+        };
+        let Some(converted) = panics::contain(COMPONENT, key, convert) else { return };
         let owner = converted.as_ref().map(|(slice, _)| &slice.service);
         if let Some(previous) = self.slice_owners.remove(key).filter(|previous| Some(previous) != owner) {
             self.resolver.update(|zone| zone.set_slice(&previous, &key.name, Vec::new()));

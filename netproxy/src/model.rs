@@ -4,6 +4,7 @@
 //! The model is pure. A change of one Service or of one of its EndpointSlices recomputes only that Service.
 
 mod input;
+mod limits;
 mod range;
 mod state;
 
@@ -11,6 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 pub use input::{BALANCER_CONDITION, Endpoint, Hints, INGRESS_NAMESPACE, Slice, protocol, service, slice};
+pub use limits::limited;
 pub use range::Range;
 pub use state::{Exposure, State};
 

@@ -5,16 +5,18 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use kube::Client;
+use runtime::panics;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::balancer::{self, Exposures};
 use crate::compile::nftables::{Networks, TABLE};
 use crate::diff::Applied;
 use crate::dns::{self, Clients, Resolver, Sockets, Zone};
 use crate::health::Health;
-use crate::inputs::Inputs;
+use crate::inputs::{COMPONENT, Inputs};
 use crate::kernel::{self, Ipvs, Presence};
 use crate::metrics::Metrics;
 use crate::mode::{self, Choice, ProxyMode};
@@ -65,30 +67,17 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
         } else {
             options.upstreams.clone()
         };
-        let zone = Zone::new(&options.domain).served_at(Vec::from_iter(options.dns_address)).incomplete();
         let pods = options.pod_cidrs.iter().filter_map(|range| Range::parse(range)).collect();
         let resolver = Arc::new(
-            Resolver::new(zone, upstreams).only_for(Clients::Local(pods)).counted_in(options.metrics.dns()),
+            Resolver::new(empty_zone(&options), upstreams)
+                .only_for(Clients::Local(pods))
+                .counted_in(options.metrics.dns()),
         );
-        let client = runtime::Client::new(client);
-        let resolving = resolve(&options, client.clone(), resolver.clone(), stop.clone())?;
-        let changes = Changes::watch(&client, &options.node);
-        let (mode, exposures) = (plane.mode(), Exposures::default());
-        let announcing =
-            balancer::announce(client, options.node.clone(), options.addresses[0], mode, exposures.clone());
-        // A task of its own, so that a large change of the rules does not delay its heartbeats.
-        let _announcing = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(announcing));
-        let outputs = (options.has_services.then(|| Health::serve(mode, options.metrics.clone())), exposures);
-        let proxying = async {
-            match plane {
-                Choice::Ipvs(plane) => Proxy::new(&options, resolver, plane, outputs).follow(changes).await,
-                Choice::Nftables => {
-                    let plane = NftablesPlane::open(networks(&options, kernel::Nft.has_slots().await))?;
-                    Proxy::new(&options, resolver, plane, outputs).follow(changes).await;
-                }
-            }
-            Ok(())
-        };
+        let resolving = resolve(&options, resolver.clone(), stop.clone())?;
+        let (client, mut first) = (runtime::Client::new(client), Some(plane));
+        // The rules stay in the kernel and the resolver answers while the proxy waits for its next attempt.
+        let proxying =
+            panics::retrying(COMPONENT, || proxy(&options, client.clone(), resolver.clone(), first.take()));
         tokio::select! {
             result = resolving => result,
             result = proxying => result,
@@ -97,23 +86,67 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
     })
 }
 
+fn empty_zone(options: &Options) -> Zone {
+    Zone::new(&options.domain).served_at(Vec::from_iter(options.dns_address)).incomplete()
+}
+
+/// Fills the zone and the kernel from the beginning. Only the first attempt is given a plane.
+async fn proxy(
+    options: &Options,
+    client: runtime::Client,
+    resolver: Arc<Resolver>,
+    plane: Option<Choice<IpvsPlane>>,
+) -> io::Result<()> {
+    let plane = plane.map_or_else(|| open_plane(options), Ok)?;
+    resolver.update(|zone| *zone = empty_zone(options));
+    let settings = options.dns_address.map(|_| dns::follow_settings(client.clone(), resolver.clone()));
+    let changes = Changes::watch(&client, &options.node);
+    let (mode, exposures) = (plane.mode(), Exposures::default());
+    let (node, address, exposed) = (options.node.clone(), options.addresses[0], exposures.clone());
+    let announce = move || balancer::announce(client.clone(), node.clone(), address, mode, exposed.clone());
+    // A task of its own, so that a large change of the rules does not delay its heartbeats.
+    let _announcing = AbortOnDropHandle::new(tokio::spawn(panics::retrying("load-balancer", announce)));
+    let outputs = (options.has_services.then(|| Health::serve(mode, options.metrics.clone())), exposures);
+    let proxying = async {
+        match plane {
+            Choice::Ipvs(plane) => Proxy::new(options, resolver, plane, outputs).follow(changes).await,
+            Choice::Nftables => {
+                let plane = NftablesPlane::open(networks(options, kernel::Nft.has_slots().await))?;
+                Proxy::new(options, resolver, plane, outputs).follow(changes).await;
+            }
+        }
+        Ok(())
+    };
+    tokio::select! {
+        result = proxying => result,
+        Some(()) = OptionFuture::from(settings) => Ok(()),
+    }
+}
+
 /// Answers DNS queries, unless another program does.
 fn resolve(
     options: &Options,
-    client: runtime::Client,
     resolver: Arc<Resolver>,
     stop: CancellationToken,
 ) -> io::Result<BoxFuture<'static, io::Result<()>>> {
     if options.dns_address.is_none() {
         return Ok(Box::pin(std::future::pending()));
     }
-    let serving = dns::serve(resolver.clone(), Sockets::bind(options.dns_listen)?, stop);
-    Ok(Box::pin(async move {
-        tokio::select! {
-            result = serving => result,
-            () = dns::follow_settings(client, resolver) => Ok(()),
+    let (address, mut first) = (options.dns_listen, Some(Sockets::bind(options.dns_listen)?));
+    Ok(Box::pin(panics::retrying("dns", move || {
+        let (resolver, stop) = (resolver.clone(), stop.clone());
+        let mut sockets = first.take();
+        async move {
+            // Queries of the last attempt keep its socket until they are answered.
+            while sockets.is_none() {
+                tokio::time::sleep(RETRY).await;
+                sockets = Sockets::bind(address)
+                    .inspect_err(|error| tracing::warn!(%error, "cannot listen for DNS queries, retrying"))
+                    .ok();
+            }
+            dns::serve(resolver, sockets.expect("the loop ends with sockets"), stop).await
         }
-    }))
+    })))
 }
 
 /// Checks whether this machine supports `mode`, so that a server can report it before it starts other components.
@@ -235,7 +268,11 @@ impl<P: Plane> Proxy<P> {
     async fn apply_changes(&mut self) -> io::Result<()> {
         let began = Instant::now();
         let frontends = |id: &ServiceId| match self.health {
-            Some(_) => self.inputs.frontends(id, &self.node),
+            Some(_) => {
+                let computed = || self.inputs.frontends(id, &self.node);
+                panics::contain(COMPONENT, format_args!("{}/{}", id.namespace, id.name), computed)
+                    .unwrap_or_else(|| self.applied.of(id))
+            }
             None => Vec::new(),
         };
         let changes = self.applied.changes(self.inputs.changed(), frontends);

@@ -119,7 +119,8 @@ async fn follow<K: Object>(mut watch: Watch<K>, update: Update<K>, sender: mpsc:
         let mut changes = Vec::new();
         match event {
             Event::Listed(objects) => {
-                let listed: BTreeSet<Key> = objects.iter().map(key_of).collect();
+                let listed: BTreeSet<Key> =
+                    objects.iter().map(key_of).chain(watch.unreadable().keys().cloned()).collect();
                 changes.extend(known.difference(&listed).cloned().map(|key| change(key, None, update)));
                 changes
                     .extend(objects.into_iter().map(|object| change(key_of(&object), Some(object), update)));

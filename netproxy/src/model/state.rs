@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use super::limits::{backends_max, limit_addresses};
 use super::{Backends, Endpoint, Family, Frontend, Guard, Hints, Port, Protocol, Service, ServiceId, Slice};
 
 type Socket = (IpAddr, Protocol, u16);
@@ -64,6 +65,13 @@ impl State {
         service.hosted.retain(|address| self.addresses.contains(address));
         service.external.extend(&service.hosted);
         service.balancer.extend(&service.hosted);
+        if limit_addresses(&mut service) {
+            tracing::warn!(
+                namespace = id.namespace,
+                name = id.name,
+                "a Service has too many addresses, ports and source ranges, leaving out addresses"
+            );
+        }
         for (socket, claim) in claims(&service) {
             let all = self.claims.entry(socket).or_insert_with(|| Vec::with_capacity(1));
             changed.extend(all.first().map(|(_, owner)| owner.clone()));
@@ -118,16 +126,41 @@ impl State {
     /// Returns the frontends of one Service on `node`, one per port and address family. An unknown Service has none.
     pub fn frontends(&self, id: &ServiceId, node: &str) -> Vec<Frontend> {
         let Some(service) = self.services.get(id) else { return Vec::new() };
+        let mut by_port = BTreeMap::<_, Vec<&Endpoint>>::new();
+        for endpoint in
+            self.slices.get(id).into_iter().flat_map(BTreeMap::values).flat_map(|slice| &slice.endpoints)
+        {
+            let family = Family::of(endpoint.address.ip());
+            by_port
+                .entry((endpoint.port_name.as_str(), endpoint.protocol, family))
+                .or_default()
+                .push(endpoint);
+        }
+        if by_port.values().any(|endpoints| endpoints.len() > backends_max(service)) {
+            tracing::warn!(
+                namespace = id.namespace,
+                name = id.name,
+                "a Service has too many addresses, ports and backends, leaving out backends"
+            );
+        }
         let mut frontends = Vec::new();
         for port in &service.ports {
             for family in [Family::V4, Family::V6] {
-                frontends.extend(self.frontend(service, port, family, node));
+                let endpoints =
+                    by_port.get(&(port.name.as_str(), port.protocol, family)).map_or(&[][..], Vec::as_slice);
+                frontends.extend(self.frontend(service, (port, family), endpoints, node));
             }
         }
         frontends
     }
 
-    fn frontend(&self, service: &Service, port: &Port, family: Family, node: &str) -> Option<Frontend> {
+    fn frontend(
+        &self,
+        service: &Service,
+        (port, family): (&Port, Family),
+        endpoints: &[&Endpoint],
+        node: &str,
+    ) -> Option<Frontend> {
         let owned = |addresses: &[IpAddr], wanted: &[Claim]| -> Vec<IpAddr> {
             let owns = |address: &IpAddr| {
                 let (claim, owner) = &self.claims[&(*address, port.protocol, port.port)][0];
@@ -136,7 +169,7 @@ impl State {
             addresses.iter().copied().filter(owns).collect()
         };
         service.cluster.iter().find(|address| Family::of(**address) == family)?;
-        let (all, local) = self.backends(service, port, family, node);
+        let (all, local) = self.backends(service, (port, family), endpoints, node);
         let chosen = |only_local: bool| match (only_local, all.is_empty(), local.is_empty()) {
             (_, true, _) => Backends::Reject,
             (false, false, _) => Backends::To(all.clone()),
@@ -163,8 +196,8 @@ impl State {
     fn backends(
         &self,
         service: &Service,
-        port: &Port,
-        family: Family,
+        (port, family): (&Port, Family),
+        endpoints: &[&Endpoint],
         node: &str,
     ) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
         if service.is_ingress {
@@ -172,30 +205,14 @@ impl State {
             let own = Vec::from_iter(own.zip(port.node_port).map(SocketAddr::from));
             return (own.clone(), own);
         }
-        let endpoints: Vec<&Endpoint> = self.endpoints(service, port, family).collect();
         let local: Vec<&Endpoint> =
             endpoints.iter().copied().filter(|endpoint| endpoint.node.as_deref() == Some(node)).collect();
-        let near = hinted(&endpoints, node, |hints| &hints.nodes)
-            .or_else(|| hinted(&endpoints, &self.zone, |hints| &hints.zones));
-        (usable(&near.unwrap_or(endpoints)), usable(&local))
-    }
-
-    fn endpoints<'a>(
-        &'a self,
-        service: &'a Service,
-        port: &'a Port,
-        family: Family,
-    ) -> impl Iterator<Item = &'a Endpoint> {
-        self.slices
-            .get(&service.id)
-            .into_iter()
-            .flat_map(BTreeMap::values)
-            .flat_map(|slice| &slice.endpoints)
-            .filter(move |endpoint| {
-                endpoint.port_name == port.name
-                    && endpoint.protocol == port.protocol
-                    && Family::of(endpoint.address.ip()) == family
-            })
+        let near = hinted(endpoints, node, |hints| &hints.nodes)
+            .or_else(|| hinted(endpoints, &self.zone, |hints| &hints.zones));
+        let limited = |endpoints| {
+            usable(endpoints).into_iter().take(backends_max(service)).collect::<Box<[_]>>().into_vec()
+        };
+        (limited(near.as_deref().unwrap_or(endpoints)), limited(&local))
     }
 }
 

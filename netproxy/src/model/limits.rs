@@ -1,0 +1,133 @@
+//! Bounds what one Service or EndpointSlice costs. Their lists multiply: each port has each address, and each of these has each
+//! backend, in the memory of the proxy and in the kernel of every node.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+
+use super::Service;
+
+/// Addresses times ports, of a Service or of a slice. A slice with 1,000 endpoints and 100 ports fits, and so does a Service
+/// with 10,000 ports and ten addresses.
+const SOCKETS_MAX: usize = 100_000;
+/// Addresses times ports times backends of a Service. One with 5,000 pods can have 100 addresses and ports.
+const PATHS_MAX: usize = 500_000;
+
+/// Removes the external addresses that do not fit, those of load balancers last. Returns whether there were any.
+pub(super) fn limit_addresses(service: &mut Service) -> bool {
+    let ports = service.ports.len().max(1);
+    let room = (SOCKETS_MAX / ports).saturating_sub(service.cluster.len());
+    // An address without all of its source ranges would admit other clients than the Service names.
+    let guarded = room.min(SOCKETS_MAX / ports / service.source_ranges.len().max(1));
+    let (mut seen, mut kept) = (BTreeSet::<IpAddr>::new(), BTreeSet::new());
+    for (addresses, room) in [(&service.balancer, guarded), (&service.external, room)] {
+        for address in addresses {
+            if seen.insert(*address) && kept.len() < room {
+                kept.insert(*address);
+            }
+        }
+    }
+    for addresses in [&mut service.balancer, &mut service.external, &mut service.hosted] {
+        let mut left = kept.clone();
+        addresses.retain(|address| left.remove(address));
+    }
+    if service.balancer.is_empty() {
+        service.source_ranges.clear();
+    }
+    kept.len() < seen.len()
+}
+
+/// The number of backends that each port of a Service can have.
+pub(super) fn backends_max(service: &Service) -> usize {
+    (PATHS_MAX / (service.ports.len() * (service.cluster.len() + service.external.len())).max(1)).max(1)
+}
+
+/// Returns a copy of a slice with the endpoints that fit, the ready ones first. `None` if all fit.
+pub fn limited(slice: &EndpointSlice) -> Option<EndpointSlice> {
+    let mut room = (SOCKETS_MAX / slice.ports.as_ref().map_or(0, Vec::len).max(1)).max(1);
+    if slice.endpoints.iter().flatten().map(|endpoint| endpoint.addresses.len()).sum::<usize>() <= room {
+        return None;
+    }
+    let mut limited = slice.clone();
+    let endpoints = limited.endpoints.get_or_insert_default();
+    endpoints.sort_by_key(|endpoint| {
+        endpoint.conditions.as_ref().is_some_and(|conditions| conditions.ready == Some(false))
+    });
+    endpoints.retain_mut(|endpoint| {
+        endpoint.addresses.truncate(room);
+        room -= endpoint.addresses.len();
+        !endpoint.addresses.is_empty()
+    });
+    Some(limited)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::model::{Backends, Port, Protocol, Range, ServiceId, State, slice};
+
+    fn addresses(first: u32, count: u32) -> Vec<IpAddr> {
+        (first..first + count).map(|number| Ipv4Addr::from(0x0a00_0000 + number).into()).collect()
+    }
+
+    fn service(ports: u16, external: u32) -> Service {
+        let port = |port| Port { name: format!("p{port}"), protocol: Protocol::Tcp, port, node_port: None };
+        let id = ServiceId { namespace: "a".into(), name: "web".into() };
+        let (cluster, external, ports) =
+            (addresses(0, 1), addresses(1, external), (1..=ports).map(port).collect());
+        Service { id, cluster, external, ports, ..Service::default() }
+    }
+
+    /// The first endpoint is not ready.
+    fn endpoints(ports: u16, count: u32) -> EndpointSlice {
+        let ports: Vec<_> =
+            (1..=ports).map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
+        let endpoint = |(at, address)| json!({"addresses": [address], "conditions": {"ready": at > 0}});
+        let endpoints: Vec<_> = addresses(1 << 16, count).into_iter().enumerate().map(endpoint).collect();
+        let metadata =
+            json!({"name": "web-1", "namespace": "a", "labels": {"kubernetes.io/service-name": "web"}});
+        serde_json::from_value(
+            json!({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints}),
+        )
+        .unwrap()
+    }
+
+    #[test]
+    fn the_lists_of_a_service_do_not_multiply_without_bound() {
+        for (ports, external, pods, expected) in [(10, 9, 1000, (9, 999)), (100, 50_000, 1000, (999, 5))] {
+            let (mut state, service) = (State::default(), service(ports, external));
+            let id = service.id.clone();
+            state.set_service(id.clone(), Some(service));
+            state.set_slice(slice(&endpoints(ports, pods)).unwrap());
+            let frontends = state.frontends(&id, "node");
+            let Backends::To(backends) = &frontends[0].outside else { panic!("no backends") };
+            assert_eq!(
+                (frontends.len(), (frontends[0].external.len(), backends.len())),
+                (ports.into(), expected)
+            );
+        }
+    }
+
+    #[test]
+    fn an_address_is_never_served_without_its_source_ranges() {
+        let mut service = service(1000, 2);
+        service.balancer = addresses(2, 1);
+        service.source_ranges =
+            addresses(0, 101).into_iter().map(|address| Range::around(address, 32)).collect();
+        assert!(limit_addresses(&mut service));
+        assert_eq!((service.external, service.balancer), (addresses(1, 1), Vec::new()));
+    }
+
+    #[test]
+    fn a_large_slice_keeps_ready_endpoints() {
+        assert!(limited(&endpoints(100, 1000)).is_none());
+        let kept = limited(&endpoints(20_000, 1000)).unwrap().endpoints.unwrap();
+        assert_eq!(kept.len(), 5);
+        assert!(kept.iter().all(|endpoint| endpoint.conditions.as_ref().unwrap().ready == Some(true)));
+    }
+}
