@@ -41,6 +41,7 @@ use apiserver::{ApiServer, Remotes, RequestHeader};
 use futures::FutureExt as _;
 use jiff::SignedDuration;
 use raft_store::Store;
+use runtime::panics::{restarting, retrying};
 use rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
@@ -113,6 +114,8 @@ pub struct Extras {
     /// The receiver of traces.
     pub collector: Option<apiserver::Collector>,
     pub is_without_page: bool,
+    /// Whether this server runs no controllers while it leads.
+    pub is_without_controllers: bool,
 }
 
 /// An API server for the tests of an operator, which make its certificates and write the status of workloads themselves.
@@ -212,6 +215,7 @@ impl Server {
             features: config.features.clone(),
             ports,
             is_for_tests: config.test.is_some(),
+            is_paused: config.extras.is_without_controllers,
             scheduler: config.scheduler.clone().unwrap_or_default(),
             node_grace: config.node_grace.unwrap_or(controllers::NODE_GRACE),
         };
@@ -220,7 +224,8 @@ impl Server {
         spawn_routes(&mut tasks, &api, (&config, peers.is_some()), &cluster, &stop);
         if let (Some(token), Some(dir)) = (prepared.server_token, config.data_dir.clone()) {
             let client = client::local(&api, administrator(), "kontiki", None);
-            let following = async move { token.follow(client, &dir).await };
+            let following =
+                async move { retrying("server-token", || token.follow(client.clone(), &dir)).await };
             tasks.spawn(stop.clone().run_until_cancelled_owned(following).map(drop));
         }
         if let Some((keys, requests)) = prepared.keys {
@@ -232,7 +237,10 @@ impl Server {
         let (sender, failed) = tokio::sync::mpsc::channel(4);
         let node = config.node.as_ref().map(|node| (node.name.clone(), node.runtime_endpoint.clone()));
         if let Some(peers) = peers {
-            tasks.spawn(prepared.backups.run(stop.clone()));
+            let (backups, stopping) = (prepared.backups, stop.clone());
+            tasks.spawn(async move {
+                restarting("backups", stopping, |stop| backups.run(stop)).await.unwrap_or(())
+            });
             let watching = report_exclusion(peers, store.clone(), sender.clone());
             tasks.spawn(stop.clone().run_until_cancelled_owned(watching).map(drop));
         }
@@ -341,7 +349,7 @@ fn spawn_routes(
         encrypts: false,
         always_tunnels: false,
     };
-    tasks.spawn(netproxy::routes::run(client, options, stop.clone()));
+    node::spawn_routes(tasks, client, options, stop);
 }
 
 /// The identity of this process as a client of its own API.

@@ -19,6 +19,8 @@ use crate::pod::spec;
 const QUEUE_MAX: usize = 1024;
 /// Number of events whose repetitions are counted. The oldest one is forgotten first.
 const REMEMBERED_MAX: usize = 4096;
+/// Bytes of a message. It holds the output of a probe, and can quote any part of a pod.
+const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 /// The type of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,8 +46,11 @@ struct Record {
 impl Recorder {
     /// Starts the task that writes the events.
     pub fn new(client: Client, node_name: String) -> Self {
-        let (queue, records) = mpsc::channel(QUEUE_MAX);
-        tokio::spawn(write(client, node_name, records));
+        let (queue, mut records) = mpsc::channel(QUEUE_MAX);
+        tokio::spawn(async move {
+            let mut attempts = ::runtime::panics::Attempts::of("events");
+            while attempts.run("", write(client.clone(), node_name.clone(), &mut records)).await.is_none() {}
+        });
         Recorder { queue }
     }
 
@@ -81,6 +86,7 @@ impl Recorder {
     }
 
     fn record(&self, about: ObjectReference, severity: Severity, reason: &str, message: String) {
+        let message = message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned();
         let record = Record { about, severity, reason: reason.to_owned(), message, at: Timestamp::now() };
         if self.queue.try_send(record).is_err() {
             tracing::debug!(reason, "event queue is full, dropped an event");
@@ -128,7 +134,7 @@ impl History {
     }
 }
 
-async fn write(client: Client, node_name: String, mut records: mpsc::Receiver<Record>) {
+async fn write(client: Client, node_name: String, records: &mut mpsc::Receiver<Record>) {
     let node_name: Arc<str> = node_name.into();
     let mut history = History::default();
     while let Some(record) = records.recv().await {

@@ -26,6 +26,7 @@ mod settings;
 mod shared;
 mod state;
 mod statics;
+mod tree;
 mod turns;
 mod uninstall;
 mod usage;
@@ -39,6 +40,7 @@ pub use uninstall::{UninstallError, uninstall};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::runtime::panics::retrying;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
@@ -105,6 +107,8 @@ pub async fn run_with(
         }
     };
     let (stop, host_stopping) = (shutdown.child_token(), options.host_stopping.clone());
+    // After a panic, the workers of this agent must end before those of the next one begin.
+    let _ending = stop.clone().drop_guard();
     let shared = tokio::select! {
         shared = shared(::runtime::Client::new(client), runtime, options, &stop) => Arc::new(shared),
         () = stop.cancelled() => return Ok(()),
@@ -123,7 +127,8 @@ pub async fn run_with(
     Ok(())
 }
 
-/// Runs all parts of the agent.
+/// Runs all parts of the agent. Most start again on their own after a panic. One in the supervisor, the server or the plugins
+/// ends the agent, because their state is spread over many tasks; the caller then starts another.
 async fn work(shared: &Arc<Shared>, pods: &Pods, server: Option<server::Server>, stop: &CancellationToken) {
     let port = server.as_ref().map(server::Server::port);
     let serving = async {
@@ -136,9 +141,13 @@ async fn work(shared: &Arc<Shared>, pods: &Pods, server: Option<server::Server>,
         let node = node::sync::register(shared, port).await;
         labels.send_replace(Some(node.metadata.labels.clone().unwrap_or_default()));
         tokio::join!(
-            node::labels::follow(Arc::clone(shared), labels, stop.clone()),
-            node::sync::run(Arc::clone(shared), node, port, stop.clone()),
-            volumes::reclaim::run(Arc::clone(shared), stop.clone()),
+            retrying("node-labels", || node::labels::follow(
+                Arc::clone(shared),
+                labels.clone(),
+                stop.clone()
+            )),
+            retrying("node-status", || node::sync::run(Arc::clone(shared), node.clone(), port, stop.clone())),
+            retrying("volume-reclaim", || volumes::reclaim::run(Arc::clone(shared), stop.clone())),
             Box::pin(plugins::discovery::run(shared)),
         );
     };
@@ -154,11 +163,16 @@ async fn work(shared: &Arc<Shared>, pods: &Pods, server: Option<server::Server>,
         serving,
         of_the_cluster,
         of_the_pods,
-        statics::mirror::run(Arc::clone(shared), views.clone(), stop.clone()),
-        logs::rotate::run(shared.runtime.as_ref(), &shared.options.kubelet, pods.clone(), stop.clone()),
-        usage::rates::run(shared.options.metrics.clone(), stop.clone()),
-        Box::pin(pressure::evict::run(shared, pods)),
-        hardware::cpusets::run(shared),
+        retrying("static-pods", || statics::mirror::run(Arc::clone(shared), views.clone(), stop.clone())),
+        retrying("log-rotation", || logs::rotate::run(
+            shared.runtime.as_ref(),
+            &shared.options.kubelet,
+            pods.clone(),
+            stop.clone()
+        )),
+        retrying("usage", || usage::rates::run(shared.options.metrics.clone(), stop.clone())),
+        retrying("eviction", || Box::pin(pressure::evict::run(shared, pods))),
+        retrying("cpu-sets", || hardware::cpusets::run(shared)),
         shared.devices.listen(&device_plugins),
     );
 }

@@ -15,6 +15,10 @@ pub(super) struct ExtraFlags {
     /// Do not serve the web page at /ui/.
     #[arg(long)]
     no_ui: bool,
+    /// Run no controllers, scheduler or ingress controller while this server leads, so that an object that crashes them can be
+    /// deleted. Unlike --disable, it removes nothing.
+    #[arg(long)]
+    no_controllers: bool,
 }
 
 impl ExtraFlags {
@@ -23,6 +27,7 @@ impl ExtraFlags {
             holder: self.kms_endpoint.clone(),
             collector: self.tracing_endpoint.clone(),
             is_without_page: self.no_ui,
+            is_without_controllers: self.no_controllers,
         }
     }
 }

@@ -2,6 +2,7 @@
 //! refuses them in any other term.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use access::UserInfo;
 use access::pki::Authority;
@@ -9,6 +10,7 @@ use apiserver::ApiServer;
 use controllers::Controller;
 use futures::future::{OptionFuture, join_all};
 use raft_store::Store;
+use runtime::panics::{restarting, retrying};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -16,6 +18,9 @@ use super::certificates::{Signer, TokenSigner};
 use super::{client, joining, network};
 use crate::config::cluster::ClusterSettings;
 use crate::config::features::{Feature, Features};
+
+/// Time between two warnings of a leader that runs no controllers.
+const PAUSED_WARNING_EVERY: Duration = Duration::from_secs(60);
 
 /// What the controllers need: the keys that sign certificates and tokens, their metrics, and the settings of the cluster.
 #[derive(Clone)]
@@ -25,6 +30,8 @@ pub(super) struct Parts {
     pub(super) metrics: controllers::Metrics,
     /// Whether only the controllers run that tests of an operator rely on.
     pub(super) is_for_tests: bool,
+    /// Whether nothing runs, because of `--no-controllers`.
+    pub(super) is_paused: bool,
     pub(super) features: Option<Features>,
     /// The ports of this server.
     pub(super) ports: Vec<u16>,
@@ -45,20 +52,29 @@ pub(super) fn spawn(
     stop: &CancellationToken,
 ) {
     let (api, store, stop, parts) = (api.clone(), store.clone(), stop.clone(), parts.clone());
+    if parts.is_paused {
+        tracing::warn!(
+            "--no-controllers is set: while this server leads, the cluster has no controllers and no scheduler"
+        );
+    }
     tasks.spawn(async move {
         let mut leadership = store.leadership();
         loop {
             let term = *leadership.borrow_and_update();
             let until = stop.child_token();
-            let running =
-                term.map(|term| tokio::spawn(lead(api.clone(), term.0, parts.clone(), until.clone())));
+            let running = term.map(|term| {
+                let (api, parts) = (api.clone(), parts.clone());
+                tokio::spawn(restarting("leader", until.clone(), move |until| {
+                    lead(api.clone(), term.0, parts.clone(), until)
+                }))
+            });
             let stopped = tokio::select! {
                 () = stop.cancelled() => true,
                 changed = leadership.changed() => changed.is_err(),
             };
             until.cancel();
             if let Some(running) = running {
-                // A panic in a controller has been logged already; the next term starts the controllers again.
+                // It fails only if the runtime shuts down.
                 let _ = running.await;
             }
             if stopped {
@@ -69,6 +85,10 @@ pub(super) fn spawn(
 }
 
 async fn lead(api: ApiServer, term: u64, parts: Parts, until: CancellationToken) {
+    if parts.is_paused {
+        until.run_until_cancelled(warn_paused()).await;
+        return;
+    }
     let manager = {
         let api = api.clone();
         move |name: &str| client::local(&api, identity(name), "kube-controller-manager", Some(term))
@@ -99,13 +119,24 @@ async fn lead(api: ApiServer, term: u64, parts: Parts, until: CancellationToken)
         .features
         .map(|features| tokio::spawn(network::lead(networker, features, parts.ports, until.clone())));
     let approver = client::local(&api, approver, "kontiki-node-approver", Some(term));
-    let approving = joining::approve(approver, parts.cluster, parts.server_names);
+    let approving = retrying("node-approver", || {
+        joining::approve(approver.clone(), parts.cluster.clone(), parts.server_names.clone())
+    });
     let approving = until.clone().run_until_cancelled_owned(approving);
     tokio::join!(
         join_all(controllers.into_iter().chain(scheduling)),
         approving,
         OptionFuture::from(networking)
     );
+}
+
+async fn warn_paused() {
+    loop {
+        tracing::warn!(
+            "this server leads with --no-controllers: no pod is created, scheduled or replaced until it restarts without the flag"
+        );
+        tokio::time::sleep(PAUSED_WARNING_EVERY).await;
+    }
 }
 
 /// The identity of a component, or of the service account that upstream gives to a controller.

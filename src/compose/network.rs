@@ -9,6 +9,7 @@ use futures::future::{BoxFuture, join_all};
 use netproxy::model::Family;
 use netproxy::policy::{self, POLICIES};
 use netproxy::views::{Caches, Object};
+use runtime::panics::restarting;
 use runtime::{Client, Resource, Source};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
@@ -56,16 +57,20 @@ pub(super) async fn lead(
     server_ports: Vec<u16>,
     stop: CancellationToken,
 ) {
+    let (client, ports) = (&client, &server_ports);
     let mut tasks = vec![match features.has(Feature::Ingress) {
-        true => ingress::control(client.clone(), stop.clone()),
+        true => restarting("ingress", stop.clone(), |stop| ingress::control(client.clone(), stop))
+            .map(drop)
+            .boxed(),
         false => ingress::remove(client.clone()).boxed(),
     }];
+    let assign = |stop| netproxy::balancer::assign(client.clone(), ports.clone(), stop);
     tasks.extend(
         features
             .has(Feature::Servicelb)
-            .then(|| netproxy::balancer::assign(client.clone(), server_ports, stop.clone())),
+            .then(|| restarting("load-balancer", stop.clone(), assign).map(drop).boxed()),
     );
-    tasks.extend(features.has(Feature::NetworkPolicy).then(|| let_nodes_read_pods(client).boxed()));
+    tasks.extend(features.has(Feature::NetworkPolicy).then(|| let_nodes_read_pods(client.clone()).boxed()));
     stop.run_until_cancelled(join_all(tasks)).await;
 }
 

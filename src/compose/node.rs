@@ -10,6 +10,7 @@ use access::{UserInfo, users};
 use apiserver::ApiServer;
 use futures::FutureExt as _;
 use k8s::k8s_openapi::api::core::v1 as core;
+use runtime::panics::{restarting, retrying};
 use runtime::{Event, Resource, Source, Watch};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -171,7 +172,8 @@ pub(super) fn spawn(
     let own = netproxy::routes::OwnNode { name: node.name.clone(), client: clients.agent.clone() };
     tasks.spawn(async move {
         let _running = running;
-        if let Err(error) = nodeagent::run(clients.agent, options, cancel).await {
+        let start = |stop| nodeagent::run(clients.agent.clone(), options.clone(), stop);
+        if let Some(Err(error)) = restarting("node-agent", cancel, start).await {
             report(&failure, Failure::new(Code::Other, "the node agent failed").why(causes(&error))).await;
         }
     });
@@ -184,7 +186,7 @@ pub(super) fn spawn(
             encrypts: cluster.pod_encryption,
             always_tunnels: node.always_tunnels,
         };
-        tasks.spawn(netproxy::routes::run(clients.proxy.clone(), routes, stop.clone()));
+        spawn_routes(tasks, clients.proxy.clone(), routes, stop);
     }
     if clients.is_separate {
         return Ok(shutdown);
@@ -210,6 +212,17 @@ pub(super) fn spawn(
     Ok(shutdown)
 }
 
+/// Starts the routes to the pods of other nodes.
+pub(super) fn spawn_routes(
+    tasks: &mut JoinSet<()>,
+    client: kube::Client,
+    options: netproxy::routes::Options,
+    stop: &CancellationToken,
+) {
+    let start = move |stop| netproxy::routes::run(client.clone(), options.clone(), stop);
+    tasks.spawn(restarting("routes", stop.clone(), start).map(drop));
+}
+
 /// Checks that the kernel supports a mode of the service proxy.
 pub(super) fn check_mode(mode: netproxy::ProxyMode) -> Result<(), Failure> {
     netproxy::usable(mode).map_err(|error| {
@@ -229,15 +242,18 @@ fn spawn_features(
     let enforces = node.features.has(Feature::NetworkPolicy);
     let families = if enforces { cluster.cluster_cidr.families() } else { Vec::new() };
     let (enforcing, gate) = network::policies(client.clone(), &node.name, families);
-    let options = ingress::Options {
-        addresses: addresses.to_vec(),
-        logs_requests: node.features.ingress_access_log,
-        metrics: metrics.proxy.clone(),
+    let (addresses, logs_requests, metrics) =
+        (addresses.to_vec(), node.features.ingress_access_log, metrics.proxy.clone());
+    let serve = move || {
+        ingress::serve(
+            client.clone(),
+            ingress::Options { addresses: addresses.clone(), logs_requests, metrics: metrics.clone() },
+        )
     };
     for task in node
         .features
         .has(Feature::Ingress)
-        .then(|| ingress::serve(client, options))
+        .then(|| retrying("ingress-proxy", serve).boxed())
         .into_iter()
         .chain([enforcing])
     {

@@ -104,6 +104,7 @@ impl Renewal {
     /// Renews certificates for as long as it is polled.
     pub(super) async fn run(mut self) {
         let Some(dir) = self.dir.clone() else { return };
+        let mut attempts = runtime::panics::Attempts::of("certificate-renewal");
         loop {
             // At the times at which Leases are renewed, so that an idle server wakes up once for both.
             tokio::time::sleep(apiserver::until_renewal(Timestamp::now(), CHECK_EVERY)).await;
@@ -111,7 +112,8 @@ impl Renewal {
             if now < self.due && !any_rotated(&dir) {
                 continue;
             }
-            match self.renew(&dir, now) {
+            let Some(renewed) = attempts.run("", async { self.renew(&dir, now) }).await else { continue };
+            match renewed {
                 Ok(due) => {
                     self.due = due;
                     tracing::info!(next = %due, "renewed the certificates of this server");

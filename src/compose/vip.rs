@@ -20,11 +20,15 @@ const ANNOUNCED: Duration = Duration::from_secs(3);
 
 /// Holds the address while this server leads, until `stop`.
 pub(super) async fn keep(vip: Vip, store: Store, stop: CancellationToken) {
+    runtime::panics::retrying("vip", || follow(&vip, &store, &stop)).await;
+}
+
+async fn follow(vip: &Vip, store: &Store, stop: &CancellationToken) {
     let mut leadership = store.leadership();
     let mut since = None;
     loop {
         let may_hold = store.term().is_some() && store.in_contact(SILENCE_MAX) && !stop.is_cancelled();
-        since = if may_hold { hold(&vip, since) } else { release(&vip, since) };
+        since = if may_hold { hold(vip, since) } else { release(vip, since) };
         if stop.is_cancelled() {
             return;
         }

@@ -17,7 +17,7 @@ use apiserver::ApiServer;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use raft_store::{Interest, Key, Store, View};
-use runtime::{Client, PatchKind, Resource};
+use runtime::{Client, PatchKind, Resource, panics};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
@@ -141,10 +141,11 @@ impl Keys {
         let answering = async {
             while let Some((request, answer)) = requests.recv().await {
                 // The command may have been interrupted.
-                let _ = answer.send(self.answer(request, &api, &client).await);
+                let answered = panics::contained("keys", "", self.answer(request, &api, &client)).await;
+                let _ = answered.map(|answered| answer.send(answered));
             }
         };
-        tokio::join!(self.follow(&client), answering);
+        tokio::join!(panics::retrying("keys", || self.follow(&client)), answering);
     }
 
     async fn follow(&self, client: &Client) {

@@ -56,6 +56,8 @@ pub struct HostProcess {
     ingress_access_log: bool,
     #[arg(long, env = "KONTIKI_KMS_ENDPOINT")]
     kms_endpoint: Option<compose::Holder>,
+    #[arg(long, env = "KONTIKI_NO_CONTROLLERS")]
+    no_controllers: bool,
 }
 
 /// What the host's process reports to `create` and `start`, one JSON value per line.
@@ -136,7 +138,11 @@ impl HostProcess {
             access: compose::Access::default(),
             administrator: compose::Administrator::Privileged,
             accept_unreadable_secrets: false,
-            extras: compose::Extras { holder: self.kms_endpoint.clone(), ..compose::Extras::default() },
+            extras: compose::Extras {
+                holder: self.kms_endpoint.clone(),
+                is_without_controllers: self.no_controllers,
+                ..compose::Extras::default()
+            },
             scheduler: self
                 .scheduler_config
                 .as_deref()

@@ -5,22 +5,18 @@
 //! or changes what users added.
 
 use crate::admission::service_addresses;
-use crate::catalog::{Kind, Translated};
-use crate::context::{Annotations, Context, Warnings};
+use crate::catalog::Kind;
+use crate::context::Context;
 use crate::registry;
 use crate::remote::FRONT_PROXY_NAME;
 use crate::request::info::RequestInfo;
 use crate::request::options::{FieldValidation, WriteOptions};
-use crate::request::query::Query;
 use crate::state::State;
 use crate::status::{ApiError, ApiResult};
-use crate::storage::empties::SentEmpty;
 use crate::upkeep::api_services::front_proxy;
 use crate::upkeep::flow_objects;
 use access::bootstrap::{Reconciled, reconcile};
-use access::{UserInfo, groups, users};
 use futures::StreamExt;
-use http::{HeaderMap, HeaderValue, Method};
 use kinds::flowcontrol::bootstrap as flow;
 use kinds::networking::service_cidr;
 use kinds::tree;
@@ -28,7 +24,7 @@ use mvcc::{Entry, Key, Operation, Outcome, Precondition, Revision, Transaction};
 use schema::Tree;
 use serde_json::json;
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Objects created at the same time: enough to share flushes of the log, few enough not to delay requests.
@@ -159,7 +155,7 @@ async fn create(server: &Arc<State>, mut object: Tree) -> ApiResult<()> {
     );
     schema::decode::conform(&kind.schema, &mut object)
         .map_err(|error| ApiError::Internal(error.to_string()))?;
-    schema::default::apply(&kind.schema, &mut object);
+    schema::default::built_in(&kind.schema, &mut object);
     kind.strategy.default(&mut object);
     if let Some(entry) = server.store.view().get(&key) {
         let stored = server.codec.tree(kind, &entry, entry.revision)?;
@@ -241,31 +237,7 @@ fn context(server: &Arc<State>, kind: &Kind, object: &Tree) -> Context {
         resource: kind.resource.plural.clone(),
         ..RequestInfo::default()
     };
-    let mut headers = HeaderMap::new();
-    headers.insert(http::header::USER_AGENT, HeaderValue::from_static("kube-apiserver"));
-    Context {
-        audit_id: http::HeaderValue::from_static(""),
-        visit: None,
-        staging: None,
-        trace: None,
-        server: server.clone(),
-        catalog: server.catalog(),
-        method: Method::POST,
-        info: Arc::new(info),
-        query: Query::default(),
-        accept: crate::context::accept(&headers),
-        headers,
-        user: Arc::new(UserInfo::authenticated(users::APISERVER, &[groups::MASTERS])),
-        fence: None,
-        upgrade: None,
-        beginning: None,
-        warnings: Warnings::default(),
-        annotations: Annotations::default(),
-        translated: Translated::default(),
-        empties: SentEmpty::default(),
-        sent: OnceLock::new(),
-        now: crate::clock::now(&server.seams),
-    }
+    Context::of_server(server, info)
 }
 
 /// The ConfigMap from which aggregated API servers read whose certificates they accept.

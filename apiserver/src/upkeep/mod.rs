@@ -22,12 +22,22 @@ pub(crate) fn start(server: &Arc<State>) {
     custom::start(server);
     admission::follow_types(server);
     api_services::start(server);
-    tokio::spawn(expiry::run(server.clone()));
-    tokio::spawn(settings::run(server.clone()));
-    tokio::spawn(ages::run(server.clone()));
+    spawn(server, "event-expiry", expiry::run);
+    spawn(server, "settings", settings::run);
+    spawn(server, "revision-ages", ages::run);
     server.identities.start(&server.stopping);
-    tokio::spawn(flow_table::run(server.clone()));
-    tokio::spawn(presence::run(server.clone()));
-    tokio::spawn(flow_objects::run(server.clone()));
-    tokio::spawn(repair::run(server.clone()));
+    spawn(server, "flow-control", flow_table::run);
+    spawn(server, "server-lease", presence::run);
+    spawn(server, "flow-objects", flow_objects::run);
+    spawn(server, "address-repair", repair::run);
+}
+
+/// Starts a task, and starts it again after each panic.
+fn spawn<F: Future<Output = ()> + Send + 'static>(
+    server: &Arc<State>,
+    name: &'static str,
+    run: fn(Arc<State>) -> F,
+) {
+    let server = server.clone();
+    tokio::spawn(panics::retrying(name, move || run(server.clone())));
 }

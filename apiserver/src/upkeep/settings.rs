@@ -18,7 +18,8 @@ pub(crate) async fn run(server: Arc<State>) {
         drop(view);
         let gates = server.catalog().gates;
         if std::mem::replace(&mut prepared, gates) != gates {
-            tokio::spawn(prepare(server.clone(), gates));
+            let server = server.clone();
+            tokio::spawn(panics::retrying("settings", move || prepare(server.clone(), gates)));
         }
         let Ok(mut watcher) = watcher else { continue };
         if matches!(

@@ -84,7 +84,11 @@ async fn patch(
 
 /// Updates the status and the lease until `shutdown`.
 pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: CancellationToken) {
-    tokio::spawn(lease::run(shared.objects.client().clone(), node.clone(), shutdown.clone()));
+    let (client, leased, stop) = (shared.objects.client().clone(), node.clone(), shutdown.clone());
+    let renewing = ::runtime::panics::retrying("node-lease", move || {
+        lease::run(client.clone(), leased.clone(), stop.clone())
+    });
+    let _renewing = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(renewing));
     shared.recorder.node(&node, Severity::Normal, "Starting", "Starting kubelet.");
     let mut stored = node.status.clone().unwrap_or_default();
     let mut cidrs = pod_cidrs(&shared, &node);

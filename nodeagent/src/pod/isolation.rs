@@ -62,7 +62,7 @@ async fn handler(shared: &Shared, name: &str) -> Result<String, String> {
 /// Returns the first of the ids of the node that a pod's user namespace uses. `pods` contains the directories of all pods.
 /// The ids of a pod never change, because files of its volumes may belong to them.
 fn assign(pods: &Path, uid: &str) -> std::io::Result<u32> {
-    let _one = ASSIGNING.lock().expect("no panic while held");
+    let _one = ASSIGNING.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     if let Some(first) = assigned(&pods.join(uid)) {
         return Ok(first);
     }

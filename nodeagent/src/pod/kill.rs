@@ -4,6 +4,8 @@
 //! of the pod applies once. The order concerns the stop signal: a sidecar gets it after the main containers and the
 //! sidecars behind it have ended.
 
+use std::collections::BTreeSet;
+
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
 
@@ -57,9 +59,9 @@ fn predecessors(pod: &Pod, observed: &Observed, container: &Container) -> Vec<St
     let is_this = |init: &Spec| init.name == container.name && spec::is_sidecar(init);
     let Some(position) = inits.iter().position(is_this) else { return Vec::new() };
     let later = inits[position + 1..].iter().filter(|init| spec::is_sidecar(init));
-    let names: Vec<&str> =
+    let names: BTreeSet<&str> =
         later.chain(spec::main_containers(pod)).map(|container| container.name.as_str()).collect();
-    let before = observed.running().filter(|other| names.contains(&other.name.as_str()));
+    let before = observed.running().filter(|other| names.contains(other.name.as_str()));
     before.map(|other| other.id.clone()).collect()
 }
 

@@ -6,9 +6,11 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
 use super::backoff::Backoff;
-use super::resources::{Amounts, Totals};
+use super::resources::{self, Amounts, Totals};
+use super::spec;
 
 /// The reason why a container does not run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,4 +122,25 @@ impl Memory {
         self.sizes.retain(|id, _| is_known(id));
         self.replaced.retain(|id| is_known(id));
     }
+}
+
+/// Restores the probe results and sizes from the last reported status, so that a restart of the agent leaves a ready pod
+/// ready.
+pub fn seed(pod: &Pod, stored: &PodStatus) -> Memory {
+    let mut memory = Memory::default();
+    for status in spec::container_statuses(stored) {
+        let id =
+            status.container_id.as_deref().and_then(|id| id.split_once("://")).map(|(_, id)| id.to_owned());
+        let Some(id) = id else { continue };
+        if status.started == Some(true) {
+            memory.started.insert(id.clone(), true);
+        }
+        if status.resources.is_some() {
+            memory.sizes.insert(id.clone(), resources::amounts(pod, status.resources.as_ref()));
+        }
+        if status.ready {
+            memory.ready.insert(id, true);
+        }
+    }
+    memory
 }

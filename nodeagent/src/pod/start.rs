@@ -209,15 +209,18 @@ async fn environment(round: &Round, container: &Container) -> Result<Environment
     for name in references.config_maps {
         let found = objects.config_map(namespace, &name).await.map_err(|error| error.to_string())?;
         sources.config_maps.insert(name, found);
+        sources.check_size()?;
     }
     for name in references.secrets {
         let found = objects.secret(namespace, &name).await.map_err(|error| error.to_string())?;
         sources.secrets.insert(name, found);
+        sources.check_size()?;
     }
     let pod_dir = round.shared.options.pod_dir(spec::uid(&round.pod));
     for (volume, path) in references.files {
         let text = env_files::read(&round.pod, &pod_dir, &volume, &path)?;
         sources.files.insert((volume, path), text);
+        sources.check_size()?;
     }
     let ips = round.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
     let place = round.shared.place(&round.pod, &ips);

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ::runtime::{Event, Resource, Source, Watch};
+use ::runtime::{Event, Resource, Source, Watch, panics};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tokio::sync::{Notify, mpsc, watch};
@@ -39,6 +39,8 @@ struct Supervisor {
     sources: Sources,
     /// The objects that show static pods in the API, by uid.
     mirrors: BTreeMap<String, Pod>,
+    /// Uids of pods that exist and cannot be decoded. Their containers are left as they are.
+    unreadable: BTreeSet<String>,
     finished: (mpsc::UnboundedSender<String>, mpsc::UnboundedReceiver<String>),
     states: HashMap<String, Vec<(String, i32)>>,
     /// Whether directories of an earlier agent were searched for pods that no longer exist.
@@ -69,6 +71,7 @@ pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: Ca
         resizes: Waiting::default(),
         sources,
         mirrors: BTreeMap::new(),
+        unreadable: BTreeSet::new(),
         finished: mpsc::unbounded_channel(),
         states: HashMap::new(),
         swept: false,
@@ -83,6 +86,7 @@ pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: Ca
             () = shutdown.cancelled() => return,
             known = known(&mut labels), if !is_registered => is_registered = known,
             event = events.next(), if is_registered => {
+                supervisor.unreadable = events.unreadable().values().cloned().collect();
                 supervisor.on_event(event);
                 supervisor.accept_resizes();
             }
@@ -115,39 +119,42 @@ const PAUSES: [Duration; 4] =
 /// Lists all sandboxes and containers of the node after each event. The receiver gets only the newest list.
 fn watch_runtime(shared: Arc<Shared>, shutdown: CancellationToken) -> mpsc::Receiver<Inventory> {
     let (sender, receiver) = mpsc::channel(1);
-    tokio::spawn(async move {
-        let label = (NODE_LABEL.to_owned(), shared.options.node_name.clone());
-        let mut pauses = PAUSES[1..].iter().copied();
-        loop {
-            let began = Instant::now();
-            let inventory = shared.runtime.inventory(label.clone()).await;
-            shared.options.metrics.listed(began.elapsed());
-            match inventory {
-                Ok(inventory) => {
-                    if sender.send(inventory).await.is_err() {
-                        return;
-                    }
+    let start = move || list_runtime(Arc::clone(&shared), sender.clone(), shutdown.clone());
+    tokio::spawn(panics::retrying("runtime-list", start));
+    receiver
+}
+
+async fn list_runtime(shared: Arc<Shared>, sender: mpsc::Sender<Inventory>, shutdown: CancellationToken) {
+    let label = (NODE_LABEL.to_owned(), shared.options.node_name.clone());
+    let mut pauses = PAUSES[1..].iter().copied();
+    loop {
+        let began = Instant::now();
+        let inventory = shared.runtime.inventory(label.clone()).await;
+        shared.options.metrics.listed(began.elapsed());
+        match inventory {
+            Ok(inventory) => {
+                if sender.send(inventory).await.is_err() {
+                    return;
                 }
-                Err(error) => tracing::debug!(%error, "failed to list sandboxes and containers"),
             }
-            let again = async {
-                match pauses.next() {
-                    Some(pause) => tokio::time::sleep(pause).await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                () = again => {}
-                () = shared.runtime.changed() => {
-                    // A starting pod causes several events. One list after a short pause covers them all.
-                    tokio::time::sleep(PAUSES[0]).await;
-                    pauses = PAUSES[1..].iter().copied();
-                }
+            Err(error) => tracing::debug!(%error, "failed to list sandboxes and containers"),
+        }
+        let again = async {
+            match pauses.next() {
+                Some(pause) => tokio::time::sleep(pause).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = again => {}
+            () = shared.runtime.changed() => {
+                // A starting pod causes several events. One list after a short pause covers them all.
+                tokio::time::sleep(PAUSES[0]).await;
+                pauses = PAUSES[1..].iter().copied();
             }
         }
-    });
-    receiver
+    }
 }
 
 impl Supervisor {
@@ -155,7 +162,8 @@ impl Supervisor {
     fn on_event(&mut self, event: Event<Pod>) {
         match event {
             Event::Listed(pods) => {
-                let listed: BTreeSet<String> = pods.iter().map(|pod| spec::uid(pod).to_owned()).collect();
+                let listed: BTreeSet<String> =
+                    pods.iter().map(|pod| spec::uid(pod).to_owned()).chain(self.unreadable.clone()).collect();
                 self.mirrors.retain(|uid, _| listed.contains(uid));
                 pods.into_iter().for_each(|pod| self.on_pod(pod));
                 let is_gone = |(uid, handle): &(&String, &Handle)| {
@@ -201,7 +209,11 @@ impl Supervisor {
         }
         let allocated = allocation::of_status(&pod);
         let pod = self.resizes.hold(pod, &allocated);
-        let refused = self.refusal(&pod);
+        let refused = panics::contain("pod-admission", spec::full_name(&pod), || self.refusal(&pod))
+            .unwrap_or_else(|| {
+                let message = "the admission of the node agent panicked; see its log".to_owned();
+                Some(super::status::Forced { reason: "UnexpectedAdmissionError".to_owned(), message })
+            });
         if let Some(refused) = &refused {
             self.shared.recorder.pod(&pod, Severity::Warning, &refused.reason, refused.message.clone());
         }
@@ -368,7 +380,8 @@ impl Supervisor {
         if !std::mem::replace(&mut self.swept, true) {
             uids.extend(directories(&self.shared.options.pods_dir.join("pods")));
         }
-        for uid in uids.into_iter().filter(|uid| !self.handles.contains_key(uid)).collect::<Vec<_>>() {
+        uids.retain(|uid| !self.handles.contains_key(uid) && !self.unreadable.contains(uid));
+        for uid in uids {
             let pod = Arc::new(remembered(&uid, inventory));
             tracing::info!(pod = spec::full_name(&pod), "pod no longer exists, removing its remains");
             self.assign(

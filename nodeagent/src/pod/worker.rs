@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ::runtime::panics::{self, Attempts};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use tokio::sync::{Notify, mpsc, watch};
@@ -17,13 +18,13 @@ use tokio_util::sync::CancellationToken;
 use super::backoff::Backoff;
 use super::ending::{self, Ending, deadline, overdue};
 use super::execute::{Round, Update};
-use super::memory::{Failed, Memory, Waiting};
+use super::memory::{self, Failed, Memory, Waiting};
 use super::observe::{Cache, observe};
 use super::observed::{Container, Observed, State};
 use super::plan::{self, Action, Goal, Plan};
 use super::report::{self, Report};
 use super::status::{self, Forced};
-use super::{reset, resize, resources, spec};
+use super::{reset, resize, spec};
 use crate::events::Severity;
 use crate::hardware;
 use crate::metrics::Work;
@@ -32,6 +33,8 @@ use crate::probe::task::{Assignment, Task, Verdict};
 use crate::probe::{self, Kind};
 use crate::shared::Shared;
 
+/// The name of the workers in the count of panics.
+const COMPONENT: &str = "pod-worker";
 /// Longest time between two observations; upstream's period.
 const RESYNC: Duration = Duration::from_secs(60);
 /// Pause after a failed observation or round.
@@ -97,12 +100,15 @@ struct Worker {
     /// When this worker began.
     began: Instant,
     hold_until: Option<Timestamp>,
+    /// Number of rounds in a row that have panicked.
+    panics: u32,
     shutdown: CancellationToken,
 }
 
 /// A round in progress.
 struct Running {
-    handle: JoinHandle<Result<(), ()>>,
+    /// The result is `None` after a panic.
+    handle: JoinHandle<Option<Result<(), ()>>>,
     cancelled: CancellationToken,
     goal: Goal,
     grace: i64,
@@ -130,23 +136,22 @@ pub async fn run(assigned: Assigned) {
             () = assigned.shutdown.cancelled() => return,
         }
     }
-    while let Err(error) = tokio::spawn(run_worker(assigned.clone())).await
-        && error.is_panic()
-    {
-        let pod = spec::full_name(&assigned.target.borrow().pod);
-        tracing::error!(%error, pod, "pod worker failed, starting a new one");
-        tokio::time::sleep(super::execute::std_duration(PAUSE)).await;
-    }
+    let (name, mut attempts) = (spec::full_name(&assigned.target.borrow().pod), Attempts::of(COMPONENT));
+    while attempts.run(&name, Box::pin(run_worker(assigned.clone()))).await.is_none()
+        && !assigned.shutdown.is_cancelled()
+    {}
 }
 
 async fn run_worker(assigned: Assigned) {
     let pod = Arc::clone(&assigned.target.borrow().pod);
     let stored = pod.status.clone().unwrap_or_default();
-    let memory = seed(&pod, &stored);
+    let memory = memory::seed(&pod, &stored);
     let report = Report { stored: stored.clone(), ..Report::default() };
     let (reports, receiver) = watch::channel(report);
-    let reporter = report::run(assigned.shared.objects.client().clone(), pod, receiver);
-    tokio::spawn(reporter);
+    let client = assigned.shared.objects.client().clone();
+    tokio::spawn(panics::retrying("pod-status", move || {
+        report::run(client.clone(), Arc::clone(&pod), receiver.clone())
+    }));
     let worker = Worker {
         memory,
         shared: assigned.shared,
@@ -165,30 +170,10 @@ async fn run_worker(assigned: Assigned) {
         reports,
         began: Instant::now(),
         hold_until: None,
+        panics: 0,
         shutdown: assigned.shutdown,
     };
     worker.live().await;
-}
-
-/// Restores the probe results and sizes from the last reported status, so that a restart of the agent leaves a ready pod
-/// ready.
-fn seed(pod: &Pod, stored: &PodStatus) -> Memory {
-    let mut memory = Memory::default();
-    for status in spec::container_statuses(stored) {
-        let id =
-            status.container_id.as_deref().and_then(|id| id.split_once("://")).map(|(_, id)| id.to_owned());
-        let Some(id) = id else { continue };
-        if status.started == Some(true) {
-            memory.started.insert(id.clone(), true);
-        }
-        if status.resources.is_some() {
-            memory.sizes.insert(id.clone(), resources::amounts(pod, status.resources.as_ref()));
-        }
-        if status.ready {
-            memory.ready.insert(id, true);
-        }
-    }
-    memory
 }
 
 /// Whether a running container has a new image, and no probe decides about the readiness of the pod.
@@ -206,7 +191,7 @@ fn replaces_unprobed(pod: &Pod, observed: &Observed) -> bool {
 enum Wake {
     Target,
     Runtime,
-    Round(Result<(), ()>),
+    Round(Option<Result<(), ()>>),
     Update(Update),
     Verdict(Verdict),
     Time,
@@ -263,9 +248,7 @@ impl Worker {
                     }
                     self.memory.starting.clear();
                     stale = true;
-                    if result.is_err() {
-                        self.hold_until = Some(Timestamp::now() + PAUSE);
-                    }
+                    self.after_round(result);
                 }
             }
             while let Ok(update) = self.updates.1.try_recv() {
@@ -433,7 +416,8 @@ impl Worker {
         };
         let goal = self.goal;
         let silent_until = replaces_unprobed(&pod, &self.observed).then(|| now + REPLACEMENT_MAX);
-        let handle = tokio::spawn(round.run(plan.actions));
+        let handle =
+            tokio::spawn(panics::contained(COMPONENT, spec::full_name(&pod), round.run(plan.actions)));
         let work = match goal {
             Goal::Run if self.observed.sandboxes.is_empty() => Work::Create,
             Goal::Run => Work::Sync,
@@ -479,7 +463,7 @@ impl Worker {
         let deadline = wait.map_or(resync, |wait| resync.min(tokio::time::Instant::now() + wait));
         let round = async {
             match &mut self.round {
-                Some(round) => (&mut round.handle).await.unwrap_or(Err(())),
+                Some(round) => (&mut round.handle).await.ok().flatten(),
                 None => std::future::pending().await,
             }
         };
@@ -492,6 +476,15 @@ impl Worker {
             Some(verdict) = self.verdicts.1.recv() => Wake::Verdict(verdict),
             () = self.wake.notified() => Wake::Runtime,
             () = tokio::time::sleep_until(deadline) => Wake::Time,
+        }
+    }
+
+    fn after_round(&mut self, result: Option<Result<(), ()>>) {
+        self.panics = if result.is_none() { self.panics.saturating_add(1) } else { 0 };
+        match result {
+            Some(Ok(())) => {}
+            Some(Err(())) => self.hold_until = Some(Timestamp::now() + PAUSE),
+            None => self.hold_until = Some(Timestamp::now() + panics::pause(self.panics)),
         }
     }
 

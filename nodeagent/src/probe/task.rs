@@ -34,6 +34,7 @@ impl Drop for Task {
 }
 
 /// Everything that a task needs.
+#[derive(Clone)]
 pub struct Assignment {
     /// The pod, for events.
     pub pod: Arc<Pod>,
@@ -49,7 +50,7 @@ pub struct Assignment {
 }
 
 pub fn spawn(assignment: Assignment) -> Task {
-    Task(tokio::spawn(run(assignment)))
+    Task(tokio::spawn(::runtime::panics::retrying("probe", move || run(assignment.clone()))))
 }
 
 async fn run(assignment: Assignment) {

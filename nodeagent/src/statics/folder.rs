@@ -30,7 +30,10 @@ pub async fn follow(
 ) {
     let mut folder = Folder { path, node, files: BTreeMap::new() };
     loop {
-        let work = tokio::task::spawn_blocking(move || (folder.read(), folder));
+        let work = tokio::task::spawn_blocking(move || {
+            let read = ::runtime::panics::contain("static-pods", "", || folder.read());
+            (read.unwrap_or_else(|| Err(std::io::Error::other("the decoder panicked"))), folder)
+        });
         let Ok((read, same)) = work.await else { return };
         folder = same;
         match read {

@@ -49,7 +49,7 @@ pub fn read(text: &[u8], source: &Path, node: &str, now: Timestamp) -> Result<Ma
     let name = tree["metadata"]["name"].as_str().filter(|name| !name.is_empty());
     let name = name.ok_or("invalid pod: name is needed for the pod")?.to_owned();
     let uid = hash(&tree, source, node);
-    schema::default::apply(schema, &mut tree);
+    schema::default::built_in(schema, &mut tree);
     strategy.default(&mut tree);
     complete(&mut tree, &format!("{name}-{}", node.to_lowercase()), &uid, node, now);
     let errors = strategy.validate(&tree);

@@ -16,8 +16,10 @@ use schema::Tree;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
+/// The name of these tasks in the count of panics.
+const COMPONENT: &str = "api-services";
 /// Name of APIServices in the store.
 const RESOURCE: &str = "apiservices.apiregistration.k8s.io";
 /// Pause before the next attempt when the store could not be watched or written.
@@ -27,8 +29,10 @@ const LOOK: Duration = Duration::from_millis(200);
 
 /// Reads all APIServices, and starts to follow them.
 pub(super) fn start(server: &Arc<State>) {
-    let after = load(server);
-    tokio::spawn(run(server.clone(), after));
+    let (server, mut after) = (server.clone(), panics::contain(COMPONENT, "", || load(server)));
+    tokio::spawn(panics::retrying(COMPONENT, move || {
+        run(server.clone(), after.take().unwrap_or_else(|| load(&server)))
+    }));
 }
 
 /// Reads the APIServices of the present view. Those that have not changed are kept.
@@ -94,7 +98,7 @@ fn remote(server: &State, object: &Tree, known: Option<&Origin>) -> Origin {
 }
 
 async fn run(server: Arc<State>, mut after: Revision) {
-    let mut tended: HashMap<Arc<str>, JoinHandle<()>> = HashMap::new();
+    let mut tended: HashMap<Arc<str>, AbortOnDropHandle<()>> = HashMap::new();
     let mut defined = server.defined.subscribe();
     let mut leadership = server.store.leadership();
     // The definitions and APIServices that are already there are looked at first.
@@ -126,17 +130,13 @@ async fn run(server: Arc<State>, mut after: Revision) {
 }
 
 /// Runs one task for each other server.
-fn tend(server: &Arc<State>, tended: &mut HashMap<Arc<str>, JoinHandle<()>>) {
+fn tend(server: &Arc<State>, tended: &mut HashMap<Arc<str>, AbortOnDropHandle<()>>) {
     let registered = server.registered.load_full();
-    tended.retain(|name, task| {
-        let remains = registered.remotes.iter().any(|service| service.name == *name);
-        if !remains {
-            task.abort();
-        }
-        remains
-    });
+    tended.retain(|name, _| registered.remotes.iter().any(|service| service.name == *name));
     for service in &registered.remotes {
-        let start = || tokio::spawn(tend_one(server.clone(), service.name.clone()));
+        let (server, name) = (server.clone(), service.name.clone());
+        let tending = panics::retrying(COMPONENT, move || tend_one(server.clone(), name.clone()));
+        let start = || AbortOnDropHandle::new(tokio::spawn(tending));
         tended.entry(service.name.clone()).or_insert_with(start);
     }
 }

@@ -65,6 +65,7 @@ async fn once(server: &Arc<State>, client: &Local) {
         plan()
     } else {
         // A panic in the task has been logged by the panic hook; the next check follows.
+        let plan = || panics::contain("address-repair", "", plan).unwrap_or_default();
         tokio::task::spawn_blocking(plan).await.unwrap_or_default()
     };
     for repair in repairs {
