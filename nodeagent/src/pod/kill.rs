@@ -13,6 +13,9 @@ use super::memory::Failed;
 use super::observed::{Container, Observed};
 use super::spec;
 
+/// Longest grace period, 68 years. The API allows periods that fit neither into a gRPC timeout nor into the runtime's clock.
+const GRACE_SECONDS_MAX: i64 = i32::MAX as i64;
+
 /// A container to stop.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kill {
@@ -75,7 +78,7 @@ pub fn grace(pod: &Pod, container: Option<&Spec>, cause: Cause) -> SignedDuratio
     });
     let deleting = pod.metadata.deletion_grace_period_seconds.is_some();
     let seconds = own.filter(|_| !deleting).unwrap_or_else(|| spec::grace_seconds(pod));
-    SignedDuration::from_secs(seconds.max(0))
+    SignedDuration::from_secs(seconds.clamp(0, GRACE_SECONDS_MAX))
 }
 
 #[cfg(test)]
@@ -103,5 +106,6 @@ mod tests {
         check(None, Some(5), Cause::Probe(Failed::Startup), 60);
         check(Some(1), Some(5), liveness, 1);
         check(None, Some(5), Cause::Reset, 0);
+        check(Some(i64::MAX), None, Cause::Normal, GRACE_SECONDS_MAX);
     }
 }
