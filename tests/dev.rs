@@ -183,3 +183,39 @@ fn a_cluster_that_is_stopped_at_once_leaves_no_files() {
         assert!(!folder.exists(), "{} is left", folder.display());
     }
 }
+
+/// An operator starts a server without controllers to delete an object that crashes them.
+#[tokio::test]
+async fn an_object_can_be_deleted_before_any_controller_sees_it() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (data, log) = (folder.path().join("data"), folder.path().join("log"));
+    let data = ["--data-dir", data.to_str().context("a path in UTF-8")?];
+    let dev =
+        Dev::logging(&[&data[..], &["--no-controllers"]].concat(), std::fs::File::create(&log)?.into())?;
+    let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+    let (jobs, pods) = ("/apis/batch/v1/namespaces/default/jobs", "/api/v1/namespaces/default/pods");
+    for name in ["bad", "good"] {
+        let template =
+            json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "a", "image": "a"}]}});
+        post(&mut api, jobs, &json!({"metadata": {"name": name}, "spec": {"template": template}})).await?;
+    }
+    let options = json!({"propagationPolicy": "Background"});
+    assert_eq!(api.send(Method::DELETE, &format!("{jobs}/bad"), Some(&options)).await?.0, StatusCode::OK);
+    assert!(!page(&mut api, "kube-controller-manager").await?.contains("workqueue_depth{"));
+    let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-scheduler";
+    assert_eq!(api.send(Method::GET, lease, None).await?.0, StatusCode::NOT_FOUND);
+    drop((api, dev));
+    assert!(std::fs::read_to_string(&log)?.contains("--no-controllers is set"));
+
+    let dev = Dev::start(&data)?;
+    let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+    for _ in 0..300 {
+        let (_, list) = api.send(Method::GET, pods, None).await?;
+        if let [pod] = list["items"].as_array().map_or(&[][..], Vec::as_slice) {
+            assert_eq!(pod["metadata"]["labels"]["job-name"], "good");
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    anyhow::bail!("the controllers did not create one pod after the restart")
+}

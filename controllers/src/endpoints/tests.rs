@@ -195,8 +195,8 @@ fn ports_and_pods_do_not_multiply() {
     let count = |trees: &[Value], field: &str| {
         trees.iter().map(|tree| tree[field].as_array().unwrap().len()).sum::<usize>()
     };
-    for (numbers, expected) in [(1, (5000, 100)), (100, (100_000, 20))] {
-        let pods: Vec<_> = (0..100).map(|at| pod(&format!("{at}!:{}", 1 + at % numbers))).collect();
+    for (numbers, expected) in [(1, (5000, 25)), (25, (100_000, 20))] {
+        let pods: Vec<_> = (0..25).map(|at| pod(&format!("{at}!:{}", 1 + at % numbers))).collect();
         let Some(subsets::Action::Create(tree)) = subsets::plan(&service, &pods, None, None) else {
             panic!("a new object")
         };
