@@ -10,6 +10,8 @@ use super::view::{Container, Pod, ResourceList};
 const DEFAULT_CPU: i64 = 100;
 /// Bytes of memory that the scores assume for a container without a request.
 const DEFAULT_MEMORY: i64 = 200 * 1024 * 1024;
+/// Larger requests of a pod count as this, 4 PiB, so that the sums of a node fit into 64 bits.
+const REQUEST_MAX: i64 = 1 << 52;
 
 /// Amounts of resources by name. CPU is in thousandths, everything else in whole units.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,7 +21,7 @@ impl Amounts {
     pub(crate) fn of(list: &ResourceList) -> Amounts {
         let amounts = list.iter().map(|(name, text)| {
             let amount = if name == "cpu" {
-                quantity::millis(text).and_then(|millis| i64::try_from(millis).ok())
+                quantity::millis(text).map(|millis| i64::try_from(millis).unwrap_or(i64::MAX))
             } else {
                 quantity::whole(text)
             };
@@ -32,22 +34,27 @@ impl Amounts {
         self.0.get(name).copied().unwrap_or(0)
     }
 
+    /// Thousands of the largest pods can name one node. The sum then wraps, and is right again when they are subtracted.
     pub(crate) fn add(&mut self, other: &Amounts) {
-        for (name, amount) in &other.0 {
-            *self.0.entry(name.clone()).or_default() += amount;
-        }
+        self.combine(other, i64::wrapping_add);
     }
 
     pub(crate) fn subtract(&mut self, other: &Amounts) {
-        for (name, amount) in &other.0 {
-            *self.0.entry(name.clone()).or_default() -= amount;
-        }
+        self.combine(other, i64::wrapping_sub);
+    }
+
+    fn include(&mut self, other: &Amounts) {
+        self.combine(other, i64::saturating_add);
     }
 
     fn raise_to(&mut self, other: &Amounts) {
+        self.combine(other, i64::max);
+    }
+
+    fn combine(&mut self, other: &Amounts, with: impl Fn(i64, i64) -> i64) {
         for (name, amount) in &other.0 {
             let mine = self.0.entry(name.clone()).or_default();
-            *mine = (*mine).max(*amount);
+            *mine = with(*mine, *amount);
         }
     }
 }
@@ -82,24 +89,25 @@ fn with_defaults(container: &Container) -> Amounts {
 fn total(pod: &Pod, requests: &dyn Fn(&Container) -> Amounts) -> Amounts {
     let mut running = Amounts::default();
     for container in &pod.spec.containers {
-        running.add(&requests(container));
+        running.include(&requests(container));
     }
     let (mut sidecars, mut starting) = (Amounts::default(), Amounts::default());
     for container in &pod.spec.init_containers {
         let mut amount = requests(container);
         if container.restart_policy == "Always" {
-            running.add(&amount);
-            sidecars.add(&amount);
+            running.include(&amount);
+            sidecars.include(&amount);
             amount = sidecars.clone();
         } else {
-            amount.add(&sidecars);
+            amount.include(&sidecars);
         }
         starting.raise_to(&amount);
     }
     running.raise_to(&starting);
     // Requests at the level of the pod replace those of its containers.
     running.0.extend(Amounts::of(&pod.spec.resources.requests).0);
-    running.add(&Amounts::of(&pod.spec.overhead));
+    running.include(&Amounts::of(&pod.spec.overhead));
+    running.0.values_mut().for_each(|amount| *amount = REQUEST_MAX.min(*amount));
     running
 }
 

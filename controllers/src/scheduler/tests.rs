@@ -360,3 +360,15 @@ fn claims_choose_the_node_of_their_volume() {
     snapshot.storage.claims.insert(runtime::Key::new("a", "c"), claim("11Gi"));
     assert!(result(&waiting, &snapshot).contains("2 node(s) did not have enough free storage"));
 }
+
+/// The sum of the containers overflowed, so that the pod fitted everywhere and freed the room of others.
+#[test]
+fn huge_requests_do_not_overflow() {
+    let container = json!({ "image": "web", "resources": { "requests": { "memory": "5E", "cpu": "5E" } } });
+    let (huge, nodes) = (pod("h", json!({ "containers": [container, container] })), [node("a1", json!({}))]);
+    let mut snapshot = Snapshot::default();
+    snapshot.put_node(Arc::clone(&nodes[0]));
+    assert!(result(&huge, &snapshot).contains("1 Insufficient cpu, 1 Insufficient memory"));
+    snapshot.place(huge, "a1");
+    assert!(result(&pod("w", cpu("1")), &snapshot).contains("1 Insufficient cpu"));
+}
