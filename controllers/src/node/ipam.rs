@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use runtime::{
@@ -43,6 +43,21 @@ impl Pool {
         length.max(self.prefix)
     }
 
+    /// Whether `other` is a part of this range.
+    fn contains(self, other: Pool) -> bool {
+        let unused = if self.ipv6 { 0 } else { 96 };
+        self.ipv6 == other.ipv6
+            && self.prefix <= other.prefix
+            && (self.base ^ other.base).leading_zeros() >= unused + self.prefix
+    }
+
+    /// Whether a range is in this pool, but not one of those that are assigned from it.
+    fn is_odd(self, range: Pool) -> bool {
+        let host_bits = if self.ipv6 { 128 } else { 32 } - range.prefix.min(self.node_prefix());
+        self.contains(range)
+            && (range.prefix != self.node_prefix() || range.base.trailing_zeros() < host_bits)
+    }
+
     /// The ranges for nodes with their positions, in ascending order from a position on.
     fn ranges(self, from: u128) -> impl Iterator<Item = (u128, String)> {
         let bits = if self.ipv6 { 128 } else { 32 };
@@ -69,6 +84,8 @@ struct Assigned {
     ranges: BTreeSet<String>,
     /// For each pool, the position before which no range is free.
     searched: BTreeMap<usize, u128>,
+    /// The ranges of another size that nodes have from elsewhere. A new range must not overlap them.
+    odd: BTreeMap<String, Vec<Pool>>,
 }
 
 impl Assigned {
@@ -85,14 +102,30 @@ impl Assigned {
         let mut ranges = Vec::new();
         for (number, pool) in pools.iter().enumerate() {
             let from = self.searched.entry(number).or_default();
-            let (at, range) =
-                pool.ranges(*from).find(|(_, range)| !self.ranges.contains(range) && !is_taken(range))?;
+            let overlaps = |range: Pool| {
+                self.odd.values().flatten().any(|odd| odd.contains(range) || range.contains(*odd))
+            };
+            let is_free = |range: &str| {
+                !self.ranges.contains(range) && !is_taken(range) && !Pool::parse(range).is_some_and(overlaps)
+            };
+            let (at, range) = pool.ranges(*from).find(|(_, range)| is_free(range))?;
             *from = at;
             ranges.push(range);
         }
         self.ranges.extend(ranges.clone());
         self.by_node.insert(node.to_owned(), ranges.clone());
         Some(ranges)
+    }
+
+    /// Records the ranges that a node has now.
+    fn observe(&mut self, node: &str, pools: &[Pool], ranges: &[String]) {
+        let ranges = ranges.iter().filter_map(|range| Pool::parse(range));
+        let odd: Vec<Pool> = ranges.filter(|range| pools.iter().any(|pool| pool.is_odd(*range))).collect();
+        if odd.is_empty() {
+            self.odd.remove(node);
+        } else {
+            self.odd.insert(node.to_owned(), odd);
+        }
     }
 
     fn release(&mut self, node: &str) {
@@ -108,20 +141,27 @@ struct Ipam {
     recorder: Recorder,
     nodes: Cache<Node>,
     pools: Vec<Pool>,
-    assigned: Mutex<Assigned>,
+    assigned: Arc<Mutex<Assigned>>,
 }
 
 pub(crate) fn start(starter: &mut Starter<'_>, nodes: &Cache<Node>, cidrs: &[String]) {
     let queue = Queue::new();
-    let changed = queue.clone();
-    nodes.on_change(move |change| changed.add(change.latest().metadata().key()));
+    let pools: Vec<Pool> = cidrs.iter().filter_map(|cidr| Pool::parse(cidr)).collect();
+    let assigned = Arc::<Mutex<Assigned>>::default();
+    let (changed, known, observed) = (queue.clone(), pools.clone(), assigned.clone());
+    nodes.on_change(move |change| {
+        let key = change.latest().metadata().key();
+        let ranges = change.new.map_or(&[][..], |node| &node.spec.pod_cidrs);
+        lock(&observed).observe(&key.name, &known, ranges);
+        changed.add(key);
+    });
     let client = starter.client("node-controller");
     let controller = Arc::new(Ipam {
         recorder: starter.recorder(&client, "cidrAllocator"),
         client,
         nodes: nodes.clone(),
-        pools: cidrs.iter().filter_map(|cidr| Pool::parse(cidr)).collect(),
-        assigned: Mutex::default(),
+        pools,
+        assigned,
     });
     // One worker, so that two nodes do not get the same range.
     starter.work(controller, queue, 1, vec![nodes.synced()]);
@@ -134,7 +174,9 @@ impl Reconcile for Ipam {
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let Some(node) = self.nodes.get(key) else {
-            self.lock().release(&key.name);
+            if !self.nodes.is_unreadable(key) {
+                lock(&self.assigned).release(&key.name);
+            }
             return Ok(Next::Change);
         };
         if !node.spec.pod_cidrs.is_empty() || !node.spec.pod_cidr.is_empty() || self.pools.is_empty() {
@@ -157,12 +199,13 @@ impl Reconcile for Ipam {
 
 impl Ipam {
     fn ranges_for(&self, node: &Node) -> Option<Vec<String>> {
-        self.lock().allocate(&node.metadata.name, &self.pools, &|range| !self.nodes.group(range).is_empty())
+        lock(&self.assigned)
+            .allocate(&node.metadata.name, &self.pools, &|range| !self.nodes.group(range).is_empty())
     }
+}
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Assigned> {
-        self.assigned.lock().expect("no holder panics")
-    }
+fn lock(assigned: &Mutex<Assigned>) -> std::sync::MutexGuard<'_, Assigned> {
+    assigned.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -174,6 +217,7 @@ mod tests {
         let expect =
             expect.map(|ranges| ranges.iter().map(|range| (*range).to_owned()).collect::<Vec<String>>());
         let (mut assigned, is_taken) = (Assigned::default(), |range: &str| taken.contains(&range));
+        assigned.observe("other", &pools, &Vec::from_iter(taken.iter().map(|range| (*range).to_owned())));
         assert_eq!(assigned.allocate("a", &pools, &is_taken), expect);
         assert!(expect.is_none() || assigned.allocate("b", &pools, &is_taken) != expect);
         assigned.release("a");
@@ -190,5 +234,14 @@ mod tests {
             Some(&["10.244.0.0/24", "fd00:10:244:1::/64"]),
         );
         check(&["10.244.0.0/23"], &["10.244.0.0/24", "10.244.1.0/24"], None);
+    }
+
+    #[test]
+    fn a_range_overlaps_none_that_a_node_has_from_elsewhere() {
+        check(&["10.244.0.0/16"], &["10.244.0.128/25", "10.244.1.7/24"], Some(&["10.244.2.0/24"]));
+        check(&["10.244.0.0/16"], &["10.244.0.0/22"], Some(&["10.244.4.0/24"]));
+        check(&["fd00:10:244::/56"], &["fd00:10:244::/63"], Some(&["fd00:10:244:2::/64"]));
+        // No host sets routes for these.
+        check(&["10.244.0.0/16"], &["0.0.0.0/0", "::/0"], Some(&["10.244.0.0/24"]));
     }
 }
