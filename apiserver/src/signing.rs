@@ -1,9 +1,39 @@
 //! Parses CertificateSigningRequests for the controllers that approve and sign
-//! them.
+//! them, and names what admission shares with the hosts that join.
 
 use kinds::certificates::{request, signers};
 use kinds::tree;
 use schema::Tree;
+use serde::{Deserialize, Serialize};
+
+/// The groups of the users with a token for worker nodes: without and with a limit for the number of nodes.
+pub const TOKEN_GROUPS: [&str; 2] =
+    ["system:bootstrappers:kontiki:agents", "system:bootstrappers:kontiki:counted"];
+/// The annotation of a Node with the id of the key with which its host can join again.
+pub const HOST_KEY: &str = "kontiki.local/host-key";
+/// The ConfigMap in kube-system that has the [`ServerNames`] of each server under its member id.
+pub const SERVERS: &str = "kontiki-servers";
+/// A part of every refusal of a name that another host has.
+pub const IS_TAKEN: &str = "belongs to another host";
+/// A part of the refusals that end when the node stops being Ready.
+pub const IS_READY: &str = "whose node is Ready";
+
+/// The names of a server, which no worker node can have.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServerNames {
+    /// The name of its node, if it has one.
+    pub node: Option<String>,
+    /// The host names and addresses in its certificates.
+    pub names: Vec<String>,
+}
+
+impl ServerNames {
+    /// Reads an entry of the ConfigMap [`SERVERS`]. Its server replaces an entry that cannot be read.
+    pub fn parse(text: &str) -> Self {
+        serde_json::from_str(text).unwrap_or_default()
+    }
+}
 
 /// A parsed request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +48,11 @@ pub struct Request {
     pub refusal: Option<String>,
     /// The request in DER.
     pub der: Vec<u8>,
+}
+
+/// The id of the key that has signed a request.
+pub(crate) fn key_id(request: &request::Request) -> String {
+    access::pki::RequestKey::id_in(&request.der).expect("the request was parsed before")
 }
 
 /// Parses the request of a CertificateSigningRequest and verifies that its sender has the private key.

@@ -2,8 +2,9 @@
 //! the signer to approve or sign. The signer of client certificates never issues
 //! one for `system:masters`.
 
-use super::{Operation, Review};
+use super::{Operation, Review, joining};
 use crate::clock;
+use crate::signing::TOKEN_GROUPS;
 use crate::status::{ApiError, ApiResult};
 use access::groups;
 use access::rbac::Attributes;
@@ -29,12 +30,15 @@ pub(super) fn complete(review: &Review<'_>, csr: &mut Tree, old: Option<&Tree>) 
 }
 
 /// Fails unless the writer has the permission for the change.
-pub(super) fn validate(review: &Review<'_>, csr: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn validate(review: &mut Review<'_>, csr: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     if !is_request(review) {
         return Ok(());
     }
     match (review.operation, review.sub, old) {
-        (Operation::Create, Subresource::None, _) => restrict_subject(review, csr),
+        (Operation::Create, Subresource::None, _) => {
+            restrict_subject(review, csr)?;
+            restrict_token(review, csr)
+        }
         (Operation::Update, Subresource::Approval, Some(old)) => authorize(review, "approve", old),
         (Operation::Update, Subresource::Status, Some(old)) => {
             let changes = ["status.certificate", "status.conditions"];
@@ -97,6 +101,34 @@ fn restrict_subject(review: &Review<'_>, csr: &Tree) -> ApiResult<()> {
         return Err(refuse(review, csr, text));
     }
     Ok(())
+}
+
+/// Restricts the names of the nodes that join with a token.
+fn restrict_token(review: &mut Review<'_>, csr: &Tree) -> ApiResult<()> {
+    let has_token = TOKEN_GROUPS.iter().any(|group| review.context.user.in_group(group));
+    if !has_token || tree::str_at(csr, "spec.signerName") != signers::KUBELET_CLIENT {
+        return Ok(());
+    }
+    let request =
+        request::parse(csr).map_err(|text| refuse(review, csr, format!("failed to parse CSR: {text}")))?;
+    joining::refusal(review, &request).map_or(Ok(()), |text| Err(refuse(review, csr, text)))
+}
+
+/// A part of NodeRestriction: a node requests the certificates of nodes for its own name only.
+pub(super) fn restrict_node(review: &Review<'_>, csr: &Tree, node: &str) -> ApiResult<()> {
+    if !is_request(review)
+        || review.operation != Operation::Create
+        || ![signers::KUBELET_CLIENT, signers::KUBELET_SERVING]
+            .contains(&tree::str_at(csr, "spec.signerName"))
+    {
+        return Ok(());
+    }
+    let request =
+        request::parse(csr).map_err(|text| refuse(review, csr, format!("unable to parse csr: {text}")))?;
+    if request.common_name.strip_prefix("system:node:") == Some(node) {
+        return Ok(());
+    }
+    Err(refuse(review, csr, format!("can only create a node CSR with CN=system:node:{node}")))
 }
 
 fn refuse(review: &Review<'_>, csr: &Tree, text: String) -> ApiError {

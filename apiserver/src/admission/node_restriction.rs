@@ -1,7 +1,7 @@
 //! Restricts the writes of node agents to their own node and its pods. The rules
 //! are in the access crate.
 
-use super::{Operation, Review};
+use super::{Operation, Review, certificates};
 use crate::permissions::Snapshot;
 use crate::status::{ApiError, ApiResult, GroupResource};
 use crate::storage::objects::Objects;
@@ -12,9 +12,7 @@ use schema::Tree;
 
 pub(super) fn admit(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let context = review.context;
-    if access::node::identity(&context.user).is_none() {
-        return Ok(());
-    }
+    let Some(node) = access::node::identity(&context.user) else { return Ok(()) };
     let permissions = context.server.permissions();
     let objects = Restricted { objects: review.objects(), permissions: &permissions };
     let name = match context.info.path_name.as_str() {
@@ -39,7 +37,8 @@ pub(super) fn admit(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> A
     restriction::admit(&objects, &context.user, &write).map_err(|refusal| match refusal {
         Refusal::Forbidden(forbidden) => ApiError::Denied(forbidden),
         Refusal::NotFound { resource, name } => ApiError::not_found(&GroupResource::new("", resource), &name),
-    })
+    })?;
+    certificates::restrict_node(review, object, node)
 }
 
 /// Gives the rules access to stored objects and current permissions.

@@ -20,6 +20,8 @@ pub(crate) enum Form {
     MetadataMessage,
     /// The cells of a Table row, with placeholders for ages.
     Cells,
+    /// JSON of what nodes see of a pod of another node, without resourceVersion.
+    PodFacts,
 }
 
 /// The key of a form. A revision identifies one version of one object, so the key needs no uid.

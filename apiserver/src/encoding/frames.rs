@@ -20,6 +20,8 @@ pub(crate) struct FrameKey {
     pub(crate) accepted: Accepted,
     /// Set for Tables only.
     pub(crate) table: Option<TableFrame>,
+    /// Whether it has only what nodes see of a pod of another node.
+    pub(crate) is_reduced: bool,
 }
 
 /// The part of the key that only frames with Tables have.

@@ -1,6 +1,7 @@
 //! GET of a collection: selects the revision and the items, and splits lists into pages.
 
 use super::custom;
+use super::pod_facts;
 use super::propose::{linearizable, view_at_least};
 use super::resume::Token;
 use crate::catalog::Kind;
@@ -160,6 +161,15 @@ pub(super) async fn list(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply
     if kind.translation.is_some() && !accepted.shape.is_metadata() {
         items = conversion::all(&context.server, kind, items).await.map_err(refused)?;
     }
+    if let Some(node) =
+        pod_facts::Reader::of(context, kind, selection.options.fields.required("spec.nodeName"))
+    {
+        return Ok(context.reply(
+            200,
+            accepted,
+            node.list(context.renderer(kind, accepted)?, &items, &meta)?,
+        ));
+    }
     if chunks::fits(accepted, &items) {
         return chunks::list(context, kind, accepted, items, &meta);
     }
@@ -219,7 +229,7 @@ async fn view(context: &Context, selection: &Selection, token: Option<&Token>) -
         return Ok((history::view(context, &selection.resource, namespace, name).await?, false));
     }
     if let Some(token) = token {
-        return Ok((resumed_view(context, token).await?, options.revision.is_empty()));
+        return Ok((resumed_view(context, selection, token).await?, options.revision.is_empty()));
     }
     if options.revision.is_empty() {
         return Ok((linearizable(context).await?, true));
@@ -238,21 +248,30 @@ async fn view(context: &Context, selection: &Selection, token: Option<&Token>) -
     if !exact {
         return Ok((newest, true));
     }
-    let old = context.server.store.view_at(Revision(revision)).map_err(|_| ApiError::Expired {
+    let old = old_view(context, selection, Revision(revision)).ok_or_else(|| ApiError::Expired {
         text: "The resourceVersion for the provided list is too old.".into(),
         resume: None,
     })?;
     Ok((old, true))
 }
 
-async fn resumed_view(context: &Context, token: &Token) -> ApiResult<View> {
+/// The view at a revision, unless it is compacted or the user may not read that far back.
+fn old_view(context: &Context, selection: &Selection, revision: Revision) -> Option<View> {
+    let is_allowed = history::Horizon::of(context, &selection.resource).includes(context, revision);
+    is_allowed.then(|| context.server.store.view_at(revision).ok()).flatten()
+}
+
+async fn resumed_view(context: &Context, selection: &Selection, token: &Token) -> ApiResult<View> {
     let Ok(revision) = u64::try_from(token.revision) else {
         return linearizable(context).await;
     };
     view_at_least(context, revision).await?;
     let server = &context.server;
-    let old =
-        if server.ages.is_expired(revision) { None } else { server.store.view_at(Revision(revision)).ok() };
+    let old = if server.ages.is_expired(revision) {
+        None
+    } else {
+        old_view(context, selection, Revision(revision))
+    };
     old.ok_or_else(|| ApiError::Expired {
         text: "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token results in an inconsistent list - objects that were created, modified, or deleted between the time the first chunk was returned and now may show up in the list.".into(),
         resume: Some(Token { revision: -1, start: token.start.clone(), passed: None }.encode()),

@@ -15,6 +15,7 @@ mod list;
 mod managed;
 mod owners;
 mod patch;
+mod pod_facts;
 mod pods;
 pub(crate) mod propose;
 mod resume;
@@ -27,7 +28,7 @@ mod token;
 mod update;
 mod watch;
 
-pub(crate) use body::{decode as decode_body, read as read_body, read_within};
+pub(crate) use body::{decode as decode_body};
 pub(crate) use create::{check_namespace, create_tree};
 pub(crate) use managed::on_create as record_creator;
 pub(crate) use resume::Token;

@@ -3,6 +3,7 @@
 
 use super::get::revision;
 use super::list::Selection;
+use super::pod_facts;
 use super::propose::{linearizable, view_at_least};
 use super::socket;
 use crate::catalog::Kind;
@@ -11,6 +12,7 @@ use crate::custom::conversion;
 use crate::encoding::frames::{FrameKey, TableFrame};
 use crate::encoding::negotiate::{Accepted, Format, Offer, Shape};
 use crate::encoding::reply::Reply;
+use crate::history::Horizon;
 use crate::metrics::activity::{Cut, Watch};
 use crate::request::options::ListOptions;
 use crate::status::{ApiError, ApiResult};
@@ -44,22 +46,25 @@ pub(super) async fn watch(context: &Context, kind: &Arc<Kind>) -> ApiResult<Repl
     context.renderer(kind, accepted)?;
     let limit = timeout(context, selection.options.timeout_seconds);
     let silent = matches!(accepted.shape, Shape::PartialList(_));
-    let start = start(context, &selection).await?;
+    let horizon = Horizon::of(context, &selection.resource);
+    let start = start(context, &selection, &horizon).await?;
     let (sender, receiver) = mpsc::channel(FRAMES_MAX);
     let stream = Stream {
         reported: reported(context, &sender),
         context: context.clone(),
         kind: kind.clone(),
         accepted,
+        node: pod_facts::Reader::of(context, kind, selection.options.fields.required("spec.nodeName")),
         selection,
+        horizon,
         sender,
         deadline: Instant::now() + limit,
         first: true,
     };
-    tokio::spawn(async move {
+    tokio::spawn(panics::contained("request", "watch", async move {
         // A watch with the accepted format of a partial list gets a stream without events, as in upstream.
         if silent { stream.wait().await } else { stream.run(start).await }
-    });
+    }));
     if let Some(upgrade) = &context.upgrade {
         return Ok(socket::serve(&context.headers, upgrade.clone(), accepted.format, receiver));
     }
@@ -105,7 +110,7 @@ enum Start {
     Error(ApiError),
 }
 
-async fn start(context: &Context, selection: &Selection) -> ApiResult<Start> {
+async fn start(context: &Context, selection: &Selection, horizon: &Horizon) -> ApiResult<Start> {
     let options = &selection.options;
     let requested = match options.revision.as_str() {
         "" => None,
@@ -121,6 +126,11 @@ async fn start(context: &Context, selection: &Selection) -> ApiResult<Start> {
         },
         (_, None) => Ok(Start::After(linearizable(context).await?.revision())),
         (_, Some(0)) => Ok(Start::After(context.server.store.view().revision())),
+        (_, Some(requested)) if !horizon.includes(context, Revision(requested)) => {
+            let store = &context.server.store;
+            let oldest = Some(store.oldest()).filter(|oldest| oldest.0 > requested);
+            Ok(Start::Error(too_old(Revision(requested), oldest.unwrap_or_else(|| store.revision()))))
+        }
         (_, Some(requested)) => Ok(Start::After(Revision(requested))),
     }
 }
@@ -133,6 +143,9 @@ struct Stream {
     kind: Arc<Kind>,
     accepted: Accepted,
     selection: Selection,
+    /// Set for a node that watches the pods of other nodes.
+    node: Option<pod_facts::Reader>,
+    horizon: Horizon,
     sender: mpsc::Sender<Result<Bytes, std::convert::Infallible>>,
     reported: Arc<Watch>,
     deadline: Instant,
@@ -318,6 +331,9 @@ impl Stream {
         if !self.selection.in_scope(change.key()) {
             return Ok(());
         }
+        if !self.horizon.admits(&self.context, change) {
+            return Err(Ended);
+        }
         if self.selection.translated().is_none() {
             return self.send_known(change).await;
         }
@@ -361,7 +377,13 @@ impl Stream {
         let mut renderer = self.context.renderer(&self.kind, self.accepted)?;
         // A watch lasts long: ages in tables refer to the time of the event.
         renderer.now = crate::clock::now(&self.context.server.seams);
-        let make = || renderer.event(word, Content::Entry(entry, revision), self.first);
+        let is_reduced = self.node.as_ref().is_some_and(|node| node.hides(entry));
+        let make = || match is_reduced {
+            true => {
+                renderer.event(word, Content::Tree(&pod_facts::of(renderer, entry, revision)?), self.first)
+            }
+            false => renderer.event(word, Content::Entry(entry, revision), self.first),
+        };
         if !shared {
             return make();
         }
@@ -371,7 +393,7 @@ impl Stream {
             second: renderer.now.as_second(),
         });
         let (kind, accepted) = (self.kind.id, self.accepted);
-        let key = FrameKey { revision: revision.0, word, kind, accepted, table };
+        let key = FrameKey { revision: revision.0, word, kind, accepted, table, is_reduced };
         self.context.server.frames.get(revision.0, key, make)
     }
 

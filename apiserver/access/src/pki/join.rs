@@ -26,6 +26,8 @@ pub use agent::AgentToken;
 
 const PREFIX: &str = "KT1";
 const SECRET_BYTES: usize = 16;
+/// The first four bytes of the secret of a token whose uses are sealed. 96 random bits remain.
+const SEALED: &str = "5ea1ed00";
 
 /// A token that authorizes servers to join the cluster.
 #[derive(Clone, PartialEq, Eq)]
@@ -50,6 +52,20 @@ impl JoinToken {
         let mut secret = [0; SECRET_BYTES];
         aws_lc_rs::rand::fill(&mut secret).expect("the operating system has randomness");
         JoinToken { pin: self.pin.clone(), secret: hex(&secret) }
+    }
+
+    /// Like [`Self::another`], for a token whose uses are sealed. The token itself says so, because any stored mark could be
+    /// removed together with the seal.
+    #[must_use]
+    pub fn another_sealed(&self) -> JoinToken {
+        let mut token = self.another();
+        token.secret.replace_range(..SEALED.len(), SEALED);
+        token
+    }
+
+    /// Whether the token comes from [`Self::another_sealed`].
+    pub fn is_sealed(&self) -> bool {
+        self.secret.starts_with(SEALED)
     }
 
     /// A name for the token that does not reveal its secret.

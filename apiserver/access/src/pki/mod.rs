@@ -27,7 +27,7 @@ pub use kubeconfig::{Kubeconfig, kubeconfig};
 pub use material::{Identity, Material, ROTATE, any_rotated, is_rotated, renewal, serving_names};
 pub use peer::PeerMaterial;
 pub use renewable::Renewable;
-pub use request::CertificateRequest;
+pub use request::{CertificateRequest, RequestKey};
 pub use tls::{client_config, server_config};
 pub use trust::{ClientIdentity, connect_error, trusting};
 pub use unverified::unverified;
