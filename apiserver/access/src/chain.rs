@@ -1,7 +1,7 @@
 //! The chain of authorizers: members of `system:masters` are always allowed; then Node and RBAC decide, or the
 //! authorizers that are configured.
 
-use crate::node::{self, Graph};
+use crate::node::{self, Graph, Relations};
 use crate::rbac::{self, Attributes, Decision, Forbidden, Roles};
 use crate::user::UserInfo;
 
@@ -21,6 +21,19 @@ pub enum Mode {
 impl Mode {
     /// The authorizers that are used if none are configured.
     pub const DEFAULT: &'static [Mode] = &[Mode::Node, Mode::Rbac];
+}
+
+/// Why a request is allowed, from the widest reason to the narrowest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Basis {
+    /// The user has the permission in the whole cluster.
+    Cluster,
+    /// A RoleBinding in the namespace of the request grants it.
+    Namespace,
+    /// The user is a node, and the permission does not depend on any object.
+    Node,
+    /// The user is a node, and the object is related to it at present.
+    Relation,
 }
 
 /// The authorizers of a request, with the pinned view of the store that they read.
@@ -60,6 +73,25 @@ impl<'a> Authorizer<'a> {
             }
         }
         Decision::NoOpinion(reasons.join("\n"))
+    }
+
+    /// Returns the widest reason for which the request is allowed; `None` if it is not.
+    pub fn basis(&self, user: &UserInfo, attributes: &Attributes) -> Option<Basis> {
+        let is_granted = |attributes: &Attributes| {
+            let mut modes = self.modes.iter().filter(|mode| **mode != Mode::Node);
+            modes.any(|mode| self.ask(*mode, user, attributes).is_allowed())
+        };
+        if user.is_privileged() || is_granted(&attributes.clone().in_namespace("")) {
+            Some(Basis::Cluster)
+        } else if is_granted(attributes) {
+            Some(Basis::Namespace)
+        } else if !self.authorize(user, attributes).is_allowed() {
+            None
+        } else if node::authorize(&Relations::default(), user, attributes).is_allowed() {
+            Some(Basis::Node)
+        } else {
+            Some(Basis::Relation)
+        }
     }
 
     fn ask(&self, mode: Mode, user: &UserInfo, attributes: &Attributes) -> Decision {

@@ -21,7 +21,7 @@ pub mod tokens;
 mod user;
 
 pub use authorization::authorizers;
-pub use chain::{Authorizer, Mode};
+pub use chain::{Authorizer, Basis, Mode};
 pub use user::{UserInfo, groups, users};
 
 /// One Kubernetes object as a JSON tree.

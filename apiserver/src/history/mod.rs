@@ -1,11 +1,14 @@
 //! Reads of the past: objects and lists with the parameter `at`, the reports about one object with `history`, and the changes
-//! of the whole cluster. They need the same permissions as reads of the present.
+//! of the whole cluster. They need the same permissions as reads of the present, and `reach` decides how far back these hold.
 
 mod fields;
+mod horizon;
 mod moment;
 mod object;
+pub(crate) mod reach;
 mod timeline;
 
+pub(crate) use horizon::Horizon;
 pub(crate) use moment::Moment;
 pub(crate) use object::report;
 pub(crate) use timeline::changes;
@@ -17,8 +20,10 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use mvcc::{ChangeKind, Revision, View};
 use raft_store::past::{FLEETING, Mark, Reader, Record, Scope};
+use reach::Reach;
 use schema::Tree;
 use serde_json::json;
+use std::collections::BTreeMap;
 
 /// Refuses the parameters of the history where they would be ignored: the client would take the present for the past.
 pub(crate) fn check_query(context: &Context, is_read: bool) -> ApiResult<()> {
@@ -50,7 +55,8 @@ pub(crate) fn view<'a>(
         (resource.to_owned(), namespace.map(str::to_owned), name.map(str::to_owned));
     read(context, move |context, reader| {
         let scope = Scope { resource: &resource, namespace: namespace.as_deref(), name: name.as_deref() };
-        view_at(reader, scope, Moment::of(context, "at")?.unwrap_or(Moment::Now))
+        let reach = Reach::of_request(context, reader)?;
+        view_at(reader, &reach, scope, Moment::of(context, "at")?.unwrap_or(Moment::Now))
     })
     .boxed()
 }
@@ -67,9 +73,18 @@ pub(crate) async fn read<T: Send + 'static>(
     context.scan(move |context| work(context, &mut context.server.store.past().reader())).await
 }
 
-fn view_at(reader: &mut Reader, scope: Scope<'_>, moment: Moment) -> ApiResult<View> {
+/// Beyond its reach, a user finds no objects, as before the first namespace of a name.
+fn view_at(reader: &mut Reader, reach: &Reach, scope: Scope<'_>, moment: Moment) -> ApiResult<View> {
     let revision = revision_of(reader, scope.resource, moment)?;
-    reader.view_at(&[scope], revision).map_err(unreadable)?.ok_or_else(|| too_old(reader, scope.resource))
+    let view = reader
+        .view_at(&[scope], revision)
+        .map_err(unreadable)?
+        .ok_or_else(|| too_old(reader, scope.resource))?;
+    Ok(if reach.covers(view.revision()) {
+        view
+    } else {
+        View::default().rewritten(view.revision(), &BTreeMap::new())
+    })
 }
 
 pub(crate) fn revision_of(reader: &Reader, resource: &str, moment: Moment) -> ApiResult<Revision> {
@@ -121,7 +136,7 @@ pub(crate) fn described(record: &Record) -> Tree {
     let mvcc::Origin { user, client, request, .. } = record.origin.as_deref().cloned().unwrap_or_default();
     json!({
         "revision": record.revision.0, "time": time(record.time_us), "change": change,
-        "user": *user, "client": *client, "request": *request,
+        "user": *user, "client": *client, "request": reach::shown(&request),
     })
 }
 

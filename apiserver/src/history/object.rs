@@ -1,6 +1,7 @@
 //! The reports about one object: its versions, the difference between two moments, and the last writer of each field.
 
 use super::fields::{self, Contest, Difference, Path};
+use super::reach::Reach;
 use super::{Moment, described, limit, since, unreadable, view_at};
 use crate::catalog::Kind;
 use crate::context::Context;
@@ -23,7 +24,8 @@ const FIELDS_MAX: usize = 50;
 pub(crate) async fn report(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply> {
     let kind = context.catalog.stored_as(&kind.stored_as).unwrap_or(kind).clone();
     let report = super::read(context, move |context, reader| {
-        let object = Object { context, kind: &kind, key: context.key(&kind) };
+        let reach = Reach::of_request(context, reader)?;
+        let object = Object { context, kind: &kind, key: context.key(&kind), reach };
         let mut report = match context.query.text("history") {
             "versions" => object.versions(reader),
             "diff" => object.diff(reader),
@@ -40,6 +42,7 @@ struct Object<'a> {
     context: &'a Context,
     kind: &'a Kind,
     key: Key,
+    reach: Reach,
 }
 
 impl Object<'_> {
@@ -63,7 +66,7 @@ impl Object<'_> {
         let from =
             from.ok_or_else(|| ApiError::BadRequest("history=diff needs the parameter from".into()))?;
         let mut side = |moment| -> ApiResult<(Tree, Tree)> {
-            let view = view_at(reader, Scope::of(&self.key), moment)?;
+            let view = view_at(reader, &self.reach, Scope::of(&self.key), moment)?;
             let entry = view.entry(&self.key);
             Ok((json!({"revision": view.revision().0, "exists": entry.is_some()}), self.tree(entry)?))
         };
@@ -119,6 +122,10 @@ impl Object<'_> {
         let (mut contests, mut left) = (BTreeMap::<Path, Contest>::new(), most);
         let mut step = |record: &Record| {
             let older = self.tree(record.previous()?.as_ref()).map_err(std::io::Error::other)?;
+            if !self.reach.covers(record.revision) {
+                newer = older;
+                return Ok(true);
+            }
             let found = match record.kind {
                 mvcc::ChangeKind::Updated => fields::differences(&self.kind.schema, &older, &newer),
                 _ => Vec::new(),

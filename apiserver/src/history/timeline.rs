@@ -1,14 +1,19 @@
-//! The changes of all objects between two moments. A user sees those of the objects that the user may list.
+//! The changes of all objects between two moments. A user sees those of the objects that the user may list, as far
+//! as that permission reaches.
 
+use super::reach::{Reach, granted};
 use super::{Moment, described, limit, revision_of, since, unreadable};
 use crate::context::Context;
 use crate::status::{ApiError, ApiResult};
+use access::Basis;
 use access::rbac::Attributes;
 use mvcc::{Key, Revision};
 use raft_store::past::{Reader, Record};
 use schema::Tree;
 use serde_json::json;
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
 
 const CHANGES_DEFAULT: usize = 200;
 const CHANGES_MAX: usize = 5000;
@@ -27,7 +32,8 @@ fn page(context: &Context, reader: &Reader) -> ApiResult<Tree> {
         Some(found) => found?,
     };
     let (most, namespace) = (limit(context, CHANGES_DEFAULT, CHANGES_MAX)?, context.query.text("namespace"));
-    let (mut changes, mut resume, mut examined, mut decided) = (Vec::new(), None, 0, HashMap::new());
+    let (mut changes, mut resume, mut examined) = (Vec::new(), None, 0);
+    let mut sight = Sight { context, reader: None, decided: HashMap::new() };
     let mut visit = |record: &Record| {
         let Key { resource, namespace: own, name } = &record.key;
         if record.revision <= after {
@@ -40,9 +46,7 @@ fn page(context: &Context, reader: &Reader) -> ApiResult<Tree> {
         examined += 1;
         let place = if &**resource == "namespaces" { name } else { own };
         if (namespace.is_empty() || **place == *namespace)
-            && *decided
-                .entry((resource.clone(), own.clone()))
-                .or_insert_with(|| may_list(context, &record.key))
+            && sight.includes(record).map_err(std::io::Error::other)?
         {
             let mut change = described(record);
             (change["resource"], change["namespace"], change["name"]) =
@@ -55,7 +59,33 @@ fn page(context: &Context, reader: &Reader) -> ApiResult<Tree> {
     Ok(json!({"since": since(reader.oldest()), "revision": until.0, "changes": changes, "continue": resume}))
 }
 
-fn may_list(context: &Context, key: &Key) -> bool {
-    let (plural, group) = key.resource.split_once('.').unwrap_or((&key.resource, ""));
-    context.check(&Attributes::resource("list", group, plural).in_namespace(&key.namespace)).is_ok()
+/// The changes that the user may see.
+struct Sight<'a> {
+    context: &'a Context,
+    /// Reads the lifetimes of namespaces while the other reader visits the changes.
+    reader: Option<Reader>,
+    /// By resource and namespace.
+    decided: HashMap<(Arc<str>, Arc<str>), Option<Reach>>,
+}
+
+impl Sight<'_> {
+    fn includes(&mut self, record: &Record) -> ApiResult<bool> {
+        let (context, Key { resource, namespace, .. }) = (self.context, &record.key);
+        let reach = match self.decided.entry((resource.clone(), namespace.clone())) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => {
+                let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+                let list = Attributes::resource("list", group, plural).in_namespace(namespace);
+                unknown.insert(match granted(context, &list) {
+                    Some(Basis::Cluster) => Some(Reach::All),
+                    Some(Basis::Namespace) => {
+                        let reader = self.reader.get_or_insert_with(|| context.server.store.past().reader());
+                        Some(Reach::in_namespace(context, reader, namespace)?)
+                    }
+                    Some(Basis::Node | Basis::Relation) | None => None,
+                })
+            }
+        };
+        Ok(reach.as_ref().is_some_and(|reach| reach.covers(record.revision)))
+    }
 }

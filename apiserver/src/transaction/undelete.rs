@@ -4,8 +4,10 @@
 use super::{Item, commit};
 use crate::catalog::Kind;
 use crate::context::Context;
+use crate::history::reach::{self, Reach};
 use crate::history::{self, Moment, too_old, unreadable};
 use crate::status::{ApiError, ApiResult};
+use access::Basis;
 use access::rbac::Attributes;
 use kinds::tree;
 use mvcc::{ChangeKind, Entry, Key, Revision, View};
@@ -31,11 +33,15 @@ struct Found {
     revision: Revision,
     objects: Vec<Tree>,
     warnings: Vec<String>,
+    /// Whether this is a namespace whose tenants get its history back.
+    continues: bool,
 }
 
 /// Undeletes the object that the parameters `resource`, `namespace` and `name` identify.
 pub(crate) async fn undelete(context: &Context) -> ApiResult<Tree> {
-    let Found { revision, objects, warnings } = history::read(context, find).await?;
+    let Found { revision, objects, warnings, continues } = history::read(context, find).await?;
+    let continuing = continues.then(|| reach::continuing(context, revision));
+    let context = continuing.as_ref().unwrap_or(context);
     let mut report = commit(context, &objects.into_iter().map(Item::Create).collect::<Vec<_>>()).await?;
     (report["revision"], report["warnings"]) = (json!(revision.0), json!(warnings));
     Ok(report)
@@ -51,7 +57,7 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<Found> {
         let text = "the parameters resource (such as deployments.apps), name and, if the resource has one, namespace are needed";
         ApiError::BadRequest(text.into())
     })?;
-    context.check(&permission("get", kind).in_namespace(namespace).named(name))?;
+    let reach = Reach::of(context, reader, &permission("get", kind).in_namespace(namespace).named(name))?;
     let key = Key::new(resource, namespace, name);
     if let Some(entry) = reader.now().entry(&key) {
         let (resource, name) = (kind.group_resource.clone(), name.to_owned());
@@ -63,7 +69,7 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<Found> {
     let missing = || ApiError::not_found(&kind.group_resource, name);
     let revision = match Moment::of(context, "at")? {
         Some(moment) => history::revision_of(reader, resource, moment)?,
-        None => before_deletion(context, reader, &key)?.ok_or_else(missing)?,
+        None => before_deletion(context, reader, &reach, &key)?.ok_or_else(missing)?,
     };
     let contents = if resource == "namespaces" { contents(context) } else { Vec::new() };
     let within =
@@ -71,18 +77,12 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<Found> {
     let scopes: Vec<Scope<'_>> = within.chain([Scope::of(&key)]).collect();
     let view =
         reader.view_at(&scopes, revision).map_err(unreadable)?.ok_or_else(|| too_old(reader, resource))?;
-    let mut found = Found { revision: view.revision(), objects: Vec::new(), warnings: Vec::new() };
-    found.add(context, reader.now(), view.entry(&key).ok_or_else(missing)?)?;
-    for kind in contents {
-        let entries = view.list(&kind.stored_as, Some(name), None);
-        for (at, entry) in entries.filter(|entry| !is_derived(&view, entry)).enumerate() {
-            if at == 0 {
-                context.check(&permission("list", kind).in_namespace(name))?;
-            }
-            if context.server.codec.deleted(&entry.object)?.is_none() && !has_controller(context, entry)? {
-                found.add(context, reader.now(), entry)?;
-            }
-        }
+    let main = view.entry(&key).filter(|_| reach.covers(view.revision())).ok_or_else(missing)?;
+    let mut found =
+        Found { revision: view.revision(), objects: Vec::new(), warnings: Vec::new(), continues: false };
+    found.add(context, reader.now(), main)?;
+    if resource == "namespaces" {
+        found.add_contents(context, reader, &view, name)?;
     }
     Ok(found)
 }
@@ -92,9 +92,17 @@ fn permission(verb: &str, kind: &Kind) -> Attributes {
 }
 
 /// The last revision before the object was marked for deletion, or removed without a mark.
-fn before_deletion(context: &Context, reader: &mut Reader, key: &Key) -> ApiResult<Option<Revision>> {
+fn before_deletion(
+    context: &Context,
+    reader: &mut Reader,
+    reach: &Reach,
+    key: &Key,
+) -> ApiResult<Option<Revision>> {
     let mut found = None;
     let mut visit = |record: &Record| {
+        if !reach.covers(record.revision) {
+            return Ok(found.is_none());
+        }
         let Some(previous) = record.previous()?.filter(|_| record.kind != ChangeKind::Created) else {
             return Ok(false);
         };
@@ -136,6 +144,44 @@ fn has_controller(context: &Context, entry: &Entry) -> ApiResult<bool> {
 }
 
 impl Found {
+    fn add_contents(
+        &mut self,
+        context: &Context,
+        reader: &mut Reader,
+        view: &View,
+        namespace: &str,
+    ) -> ApiResult<()> {
+        let contents = contents(context);
+        // The history contains more than what comes back, so the user must be able to read all of it already.
+        self.continues = contents
+            .iter()
+            .all(|kind| reach::granted(context, &permission("list", kind)) == Some(Basis::Cluster));
+        if !self.continues {
+            let why = "that needs the permission to list every resource in all namespaces";
+            self.warnings.push(format!("namespaces/{namespace} comes back without its history: {why}"));
+        }
+        for kind in contents {
+            let entries = view.list(&kind.stored_as, Some(namespace), None);
+            for (at, entry) in entries.filter(|entry| !is_derived(view, entry)).enumerate() {
+                if at == 0 {
+                    let list = permission("list", kind).in_namespace(namespace);
+                    if !Reach::of(context, reader, &list)?.covers(view.revision()) {
+                        return Err(reach::refusal(
+                            context,
+                            &list,
+                            "a RoleBinding does not cover a deleted namespace",
+                        ));
+                    }
+                }
+                if context.server.codec.deleted(&entry.object)?.is_none() && !has_controller(context, entry)?
+                {
+                    self.add(context, reader.now(), entry)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn add(&mut self, context: &Context, now: &View, entry: &Entry) -> ApiResult<()> {
         let (mut object, Key { resource, name, .. }) =
             (context.server.codec.stored_tree(&entry.object)?, &entry.object.key);
