@@ -258,13 +258,13 @@ fn built() -> Command {
 
 pub use dev::test_program;
 
-/// Prints the result of a command to stdout.
+/// Prints the result of a command to stdout, with control characters as escape sequences of JSON.
 ///
 /// # Errors
 /// stdout cannot be written to.
 pub fn answer(text: &str) -> Result<(), Failure> {
     use std::io::Write;
-    match writeln!(std::io::stdout(), "{text}") {
+    match writeln!(std::io::stdout(), "{}", crate::terminal::lines(text)) {
         // The reader, for example `head`, has all that it wants.
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
             Err(Failure::new(Code::Other, "cannot write to stdout").why(error))

@@ -6,6 +6,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::terminal;
+
 /// Exit codes are a stable interface: see docs/cli.md.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(u8)]
@@ -97,10 +99,10 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "error: {}", self.what)?;
+        write!(f, "error: {}", terminal::message(&self.what))?;
         for (name, text) in [("why", &self.why), ("fix", &self.fix)] {
             if let Some(text) = text {
-                write!(f, "\n  {name}   {}", text.replace('\n', "\n        "))?;
+                write!(f, "\n  {name}   {}", terminal::message(text))?;
             }
         }
         Ok(())
@@ -144,5 +146,14 @@ mod tests {
             "error: kontiki local needs root\n  why   it creates namespaces\n  fix   run it with sudo"
         );
         assert_eq!(failure.code(), 8);
+    }
+
+    #[test]
+    fn what_a_server_has_answered_is_shown_as_text() {
+        let failure = Failure::new(Code::Other, "a\x1b[2J\nerror: b").why("c\rd").fix("e\u{9b}");
+        assert_eq!(
+            failure.to_string(),
+            "error: a\\u001b[2J\n        error: b\n  why   c\\u000dd\n  fix   e\\u009b"
+        );
     }
 }

@@ -13,6 +13,7 @@ mod keys;
 mod local;
 mod progress;
 mod status;
+mod terminal;
 mod upgrade;
 
 use std::io::Write;

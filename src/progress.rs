@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
+use crate::terminal;
+
 /// Interval between two frames of the spinner.
 const TICK: Duration = Duration::from_millis(80);
 
@@ -33,7 +35,7 @@ impl Progress {
     /// Begins a step; `name` is shown while it runs.
     pub fn step(&self, name: &str) -> Running<'_> {
         let bar = (self.terminal && !self.quiet).then(|| {
-            let bar = ProgressBar::new_spinner().with_message(name.to_owned());
+            let bar = ProgressBar::new_spinner().with_message(terminal::line(name));
             bar.set_style(
                 ProgressStyle::with_template(" {spinner} {msg} {elapsed}").expect("a constant template"),
             );
@@ -47,6 +49,7 @@ impl Progress {
         if self.quiet {
             return;
         }
+        let text = terminal::message(text);
         let line = if self.terminal {
             format!(" {mark} {text:<60} {:>9}", human(took))
         } else {

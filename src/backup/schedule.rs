@@ -89,7 +89,7 @@ impl Backups {
     }
 
     /// Follows the schedule. After `stop`, it writes a last frame.
-    pub async fn run(self, stop: CancellationToken) {
+    pub async fn run(&self, stop: CancellationToken) {
         let (mut open, mut is_last) = (None, false);
         loop {
             let (began, state, server) = (Timestamp::now(), self.store.frozen(), self.server());

@@ -4,11 +4,14 @@ use std::io::IsTerminal;
 
 use clap::{Args, ValueEnum};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 use crate::failure::{Code, Failure};
+use crate::terminal;
 
 /// The crates of this project, as targets of log messages.
-const OWN: [&str; 17] = [
+const OWN: [&str; 19] = [
     "kontiki",
     "access",
     "allocator",
@@ -18,10 +21,12 @@ const OWN: [&str; 17] = [
     "cron",
     "k8s",
     "kinds",
+    "listener",
     "mvcc",
     "netproxy",
     "ingress",
     "nodeagent",
+    "panics",
     "raft_store",
     "runtime",
     "schema",
@@ -75,10 +80,12 @@ impl LogFlags {
             })?,
             _ => EnvFilter::new(filter(self.quiet, self.verbose)),
         };
+        // Its trace messages contain the data of exec sessions and of watched Secrets.
+        let filter = filter.add_directive("tungstenite=off".parse().expect("a valid directive"));
         let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
         match self.log_format {
             Format::Json => log.json().flatten_event(true).init(),
-            Format::Text => log.with_ansi(self.has_colours()).init(),
+            Format::Text => log.with_ansi(self.has_colours()).fmt_fields(SafeFields).init(),
         }
         Ok(())
     }
@@ -91,6 +98,17 @@ impl LogFlags {
             Color::Never => false,
             Color::Auto => std::io::stderr().is_terminal() && !set("NO_COLOR") && !dumb,
         }
+    }
+}
+
+/// Formats fields as text. They contain names and errors that users wrote, and the library escapes only the message.
+struct SafeFields;
+
+impl<'a> FormatFields<'a> for SafeFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'a>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&terminal::message(&text))
     }
 }
 
@@ -136,5 +154,19 @@ mod tests {
                 assert!(EnvFilter::builder().parse(filter(quiet, verbose)).is_ok(), "{quiet} {verbose}");
             }
         }
+    }
+
+    #[test]
+    fn fields_are_logged_as_text() {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        let log = tracing_subscriber::fmt()
+            .with_ansi(false)
+            .without_time()
+            .with_target(false)
+            .fmt_fields(SafeFields);
+        let log = log.with_writer(std::sync::Mutex::new(writer)).finish();
+        tracing::subscriber::with_default(log, || tracing::warn!(name = %"r\x1b[2J\n WARN b", "a"));
+        let text = std::io::read_to_string(reader).expect("read");
+        assert_eq!(text, " WARN a name=r\\u001b[2J\n         WARN b\n");
     }
 }

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::backup::{Shown, directory};
 use super::keys::Keys;
 use super::member::{Connection, Output};
+use super::table::safe;
 use crate::backup::folder::{self, Loaded};
 use crate::backup::moment::Moment;
 use crate::backup::request::{Request, Restored};
@@ -77,24 +78,7 @@ impl Restore {
         let request =
             Request::Restore { from: self.from.clone(), at: self.at, selection, dry_run: self.dry_run };
         let restored: Restored = run(self.connection.members()?.backups(&request))?;
-        let Restored { revision, time, previous_revision, objects, warnings } = &restored;
-        let mut lines =
-            vec![format!("revision {revision} of {time:.0}, compared with revision {previous_revision}:")];
-        let mut counts = Vec::new();
-        for (effect, sign, words) in [
-            (Effect::Returns, '+', "come back"),
-            (Effect::Changes, '~', "change"),
-            (Effect::Goes, '-', "go"),
-            (Effect::Stays, '=', "stay as they are"),
-        ] {
-            let before = lines.len();
-            lines.extend(
-                objects.iter().filter(|(_, own)| **own == effect).map(|(name, _)| format!("  {sign} {name}")),
-            );
-            counts.push(format!("{} {words}", lines.len() - before));
-        }
-        lines.extend(warnings.iter().map(|warning| format!("  ! {warning}")).chain([counts.join(", ")]));
-        Ok((json!(restored), lines.join("\n")))
+        Ok((json!(restored), report(&restored)))
     }
 
     /// The directory gets its name only when it is complete.
@@ -131,5 +115,48 @@ impl Restore {
             );
         }
         Ok((json!({"revision": revision, "time": time, "objects": objects}), text))
+    }
+}
+
+/// Names and warnings contain what users wrote.
+fn report(restored: &Restored) -> String {
+    let Restored { revision, time, previous_revision, objects, warnings } = restored;
+    let mut lines =
+        vec![format!("revision {revision} of {time:.0}, compared with revision {previous_revision}:")];
+    let mut counts = Vec::new();
+    for (effect, sign, words) in [
+        (Effect::Returns, '+', "come back"),
+        (Effect::Changes, '~', "change"),
+        (Effect::Goes, '-', "go"),
+        (Effect::Stays, '=', "stay as they are"),
+    ] {
+        let before = lines.len();
+        lines.extend(
+            objects.iter().filter(|(_, own)| **own == effect).map(|(name, _)| format!("  {sign} {name}")),
+        );
+        counts.push(format!("{} {words}", lines.len() - before));
+    }
+    lines.extend(warnings.iter().map(|warning| format!("  ! {warning}")).chain([counts.join(", ")]));
+    lines.iter().map(|line| safe(line)).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_and_warnings_are_shown_as_text() {
+        let restored = Restored {
+            revision: 1,
+            time: jiff::Timestamp::UNIX_EPOCH,
+            previous_revision: 2,
+            objects: [("roles/r\x1b[2J\n  - pods/p".to_owned(), Effect::Returns)].into(),
+            warnings: vec!["a\rb".to_owned()],
+        };
+        let text = report(&restored);
+        assert_eq!(
+            text.lines().skip(1).take(2).collect::<Vec<_>>(),
+            ["  + roles/r [2J   - pods/p", "  ! a b"]
+        );
     }
 }

@@ -4,9 +4,11 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::Value;
 
+pub(super) use crate::terminal::line as safe;
+
 /// Rows below a head, in columns.
 pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
-    let mut all: Vec<Vec<String>> = vec![head.iter().map(|word| (*word).to_owned()).collect()];
+    let mut all: Vec<Vec<String>> = vec![head.iter().map(|word| safe(word)).collect()];
     all.extend(rows.into_iter().map(|row| row.iter().map(|cell| safe(cell)).collect()));
     let width = |column| {
         all.iter()
@@ -24,10 +26,6 @@ pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) 
         cells.collect::<String>().trim_end().to_owned()
     };
     all.iter().map(line).collect::<Vec<_>>().join("\n")
-}
-
-pub(super) fn safe(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }
 
 /// A string without its quotes, and `-` for nothing.
