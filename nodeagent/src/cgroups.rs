@@ -19,7 +19,7 @@ mod tree;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::OnceCell;
@@ -226,7 +226,7 @@ impl Cgroups {
     ) -> io::Result<()> {
         let sum = |pods: &BTreeMap<String, i128>| resources::shares(pods.values().sum());
         let (before, mut shares) = {
-            let mut pods = self.burstable.lock().expect("no panic while held");
+            let mut pods = self.burstable.lock().unwrap_or_else(PoisonError::into_inner);
             let before = sum(&pods);
             change(&mut pods);
             (before, sum(&pods))
@@ -238,7 +238,7 @@ impl Cgroups {
         loop {
             let limits = Limits { cpu_shares: Some(shares), ..Limits::default() };
             self.apply(&self.names.level(Qos::Burstable), &limits).await?;
-            let newest = sum(&self.burstable.lock().expect("no panic while held"));
+            let newest = sum(&self.burstable.lock().unwrap_or_else(PoisonError::into_inner));
             if newest == shares {
                 return Ok(());
             }

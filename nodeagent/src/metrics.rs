@@ -208,6 +208,7 @@ impl Metrics {
             out.family(name, "gauge", "Remaining lifetime of the serving certificate.");
             out.sample(name, "", expiry.duration_since(Timestamp::now()).as_secs());
         }
+        ::runtime::panics::write(out);
     }
 
     /// Returns where a probe of a container counts its results.

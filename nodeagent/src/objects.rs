@@ -4,7 +4,7 @@
 //! container contains them. Tokens are cached until four fifths of their lifetime have passed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use ::runtime::failure::is_not_found;
 use ::runtime::{Cache, Client, Resource, Source, Typed};
@@ -97,19 +97,19 @@ impl Objects {
 
     /// Returns the end of the token that [`Objects::token`] has returned.
     pub fn token_expiry(&self, key: &TokenKey) -> Option<Timestamp> {
-        self.tokens.lock().expect("no panic while held").get(key).map(|token| token.expires_at)
+        self.tokens.lock().unwrap_or_else(PoisonError::into_inner).get(key).map(|token| token.expires_at)
     }
 
     /// Returns a token for a pod, from the cache unless it is due for renewal.
     pub async fn token(&self, key: TokenKey, now: Timestamp) -> Result<String, kube::Error> {
-        let known = self.tokens.lock().expect("no panic while held").get(&key).cloned();
+        let known = self.tokens.lock().unwrap_or_else(PoisonError::into_inner).get(&key).cloned();
         if let Some(token) = known.as_ref().filter(|token| now < token.refresh_at) {
             return Ok(token.token.clone());
         }
         match self.request(&key, now).await {
             Ok(token) => {
                 let text = token.token.clone();
-                self.tokens.lock().expect("no panic while held").insert(key, token);
+                self.tokens.lock().unwrap_or_else(PoisonError::into_inner).insert(key, token);
                 Ok(text)
             }
             // The old token is still valid. The next update of the volume tries again.
@@ -149,13 +149,13 @@ impl Objects {
 
     /// Returns the time at which the first of a pod's tokens has to be renewed.
     pub fn token_refresh_at(&self, pod_uid: &str) -> Option<Timestamp> {
-        let tokens = self.tokens.lock().expect("no panic while held");
+        let tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
         tokens.iter().filter(|(key, _)| key.pod_uid == pod_uid).map(|(_, token)| token.refresh_at).min()
     }
 
     /// Removes the tokens of a pod.
     pub fn forget(&self, pod_uid: &str) {
-        self.tokens.lock().expect("no panic while held").retain(|key, _| key.pod_uid != pod_uid);
+        self.tokens.lock().unwrap_or_else(PoisonError::into_inner).retain(|key, _| key.pod_uid != pod_uid);
     }
 }
 

@@ -53,7 +53,7 @@ pub async fn uninstall(options: &Options) -> Result<usize, UninstallError> {
     // Other networks keep their addresses beside those of this one.
     let addresses = options.cni_state_dir.join(cni::NETWORK);
     for directory in [&options.pods_dir, &options.logs_dir, &addresses] {
-        ignore_missing(std::fs::remove_dir_all(directory)).map_err(failed(directory))?;
+        crate::tree::remove(directory).map_err(failed(directory))?;
     }
     if let Some(links) = &options.log_links_dir {
         remove_links(links, &options.logs_dir).map_err(failed(links))?;

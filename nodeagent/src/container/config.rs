@@ -9,7 +9,7 @@ use proto::cri::{
 };
 
 use super::env::Environment;
-use super::expand::expand;
+use super::expand::expand_words;
 use super::sandbox::Isolation;
 use super::{NODE_LABEL, labels, security};
 use crate::pod::spec;
@@ -37,9 +37,6 @@ pub struct Parts<'a> {
 /// Returns the configuration, or the reason why the container cannot be created.
 pub fn config(pod: &Pod, container: &Container, parts: Parts<'_>) -> Result<ContainerConfig, String> {
     let lookup = |name: &str| parts.environment.get(name).map(str::to_owned);
-    let expanded = |list: &Option<Vec<String>>| -> Vec<String> {
-        list.iter().flatten().map(|word| expand(word, lookup)).collect()
-    };
     let envs = parts
         .environment
         .iter()
@@ -56,8 +53,8 @@ pub fn config(pod: &Pod, container: &Container, parts: Parts<'_>) -> Result<Cont
             user_specified_image: container.image.clone().unwrap_or_default(),
             ..ImageSpec::default()
         }),
-        command: expanded(&container.command),
-        args: expanded(&container.args),
+        command: expand_words(container.command.as_deref(), lookup)?,
+        args: expand_words(container.args.as_deref(), lookup)?,
         working_dir: container.working_dir.clone().unwrap_or_default(),
         envs: envs.collect(),
         mounts: mapped(parts.mounts, &security_context),

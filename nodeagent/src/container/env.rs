@@ -6,8 +6,14 @@ use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, Pod, Secret
 
 use super::downward::{self, Place};
 use super::env_file;
-use super::expand::expand;
+use super::expand::{BYTES_MAX, expand};
 use crate::pod::spec;
+
+/// Bytes of the objects and files that the environment of a container refers to, and of the files that are searched for its
+/// variables.
+const SOURCE_BYTES_MAX: usize = 64 << 20;
+/// Bytes that a variable or a key needs besides its name and its value.
+const VARIABLE_BYTES: usize = 64;
 
 /// The objects that the environment refers to, by name. `None` stands for an object that does not exist.
 #[derive(Debug, Clone, Default)]
@@ -16,6 +22,27 @@ pub struct Sources {
     pub secrets: BTreeMap<String, Option<Secret>>,
     /// Content of files, by volume and path.
     pub files: BTreeMap<(String, String), Option<String>>,
+}
+
+impl Sources {
+    /// Fails if the sources are too large to read another one.
+    pub fn check_size(&self) -> Result<(), String> {
+        let maps = self.config_maps.values().flatten();
+        let texts =
+            maps.clone().flat_map(|map| map.data.iter().flatten()).map(|(key, text)| key.len() + text.len());
+        let secrets = self.secrets.values().flatten().map(|secret| &secret.data);
+        let binary = maps.map(|map| &map.binary_data).chain(secrets).flatten().flatten();
+        let values = texts.chain(binary.map(|(key, bytes)| key.len() + bytes.0.len()));
+        let sizes = values.chain(self.files.values().flatten().map(String::len));
+        check_sources(sizes.map(|bytes| bytes + VARIABLE_BYTES).sum())
+    }
+}
+
+fn check_sources(bytes: usize) -> Result<(), String> {
+    match bytes > SOURCE_BYTES_MAX {
+        true => Err(format!("the sources of the environment exceed {} MiB", SOURCE_BYTES_MAX >> 20)),
+        false => Ok(()),
+    }
 }
 
 /// Names of the objects that a container's environment refers to.
@@ -45,23 +72,42 @@ pub fn references(container: &Container) -> References {
 
 /// Variables in the order in which they first appear. A later definition replaces the value.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Environment(Vec<(String, String)>);
+pub struct Environment {
+    variables: Vec<(String, String)>,
+    positions: BTreeMap<String, usize>,
+    /// The size of all definitions in the specification, also of replaced ones.
+    bytes: usize,
+}
 
 impl Environment {
-    fn set(&mut self, name: &str, value: String) {
-        match self.0.iter_mut().find(|(other, _)| other == name) {
-            Some((_, old)) => *old = value,
-            None => self.0.push((name.to_owned(), value)),
+    fn set(&mut self, name: &str, value: String) -> Result<(), String> {
+        self.bytes += name.len() + value.len() + VARIABLE_BYTES;
+        if self.bytes > BYTES_MAX {
+            return Err(too_large(name));
         }
+        match self.positions.get(name) {
+            Some(position) => self.variables[*position].1 = value,
+            None => self.push(name.to_owned(), value),
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, name: String, value: String) {
+        self.positions.insert(name.clone(), self.variables.len());
+        self.variables.push((name, value));
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+        self.positions.get(name).map(|position| self.variables[*position].1.as_str())
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &(String, String)> {
-        self.0.iter()
+        self.variables.iter()
     }
+}
+
+fn too_large(name: &str) -> String {
+    format!("the environment exceeds {} MiB at the variable {name:.100}", BYTES_MAX >> 20)
 }
 
 /// Returns the environment, or an error that names the missing object or key.
@@ -74,23 +120,29 @@ pub fn environment(
 ) -> Result<Environment, String> {
     let service_env = service_environment(pod, services);
     let mut env = Environment::default();
+    let files =
+        container.env.iter().flatten().filter_map(|var| var.value_from.as_ref()?.file_key_ref.as_ref());
+    let texts =
+        files.filter_map(|file| sources.files.get(&(file.volume_name.clone(), file.path.clone()))?.as_ref());
+    check_sources(texts.map(String::len).sum())?;
     add_env_from(container, sources, &mut env)?;
     for var in container.env.iter().flatten() {
         let value = match &var.value_from {
             None => {
                 let lookup =
                     |name: &str| env.get(name).map(str::to_owned).or_else(|| service_env.get(name).cloned());
-                Some(expand(var.value.as_deref().unwrap_or_default(), lookup))
+                let value = expand(var.value.as_deref().unwrap_or_default(), BYTES_MAX, lookup);
+                Some(value.ok_or_else(|| too_large(&var.name))?)
             }
             Some(source) => from_source(pod, container, place, sources, source)?,
         };
         if let Some(value) = value {
-            env.set(&var.name, value);
+            env.set(&var.name, value)?;
         }
     }
     for (name, value) in service_env {
         if env.get(&name).is_none() {
-            env.set(&name, value);
+            env.push(name, value);
         }
     }
     Ok(env)
@@ -117,7 +169,7 @@ fn add_env_from(container: &Container, sources: &Sources, env: &mut Environment)
         for (key, value) in pairs {
             let name = format!("{prefix}{key}");
             if is_name(&name) {
-                env.set(&name, value);
+                env.set(&name, value)?;
             }
         }
     }
@@ -412,5 +464,29 @@ mod tests {
                 "MY_DB_SERVICE_PORT_HTTP=80",
             ]
         );
+    }
+
+    #[test]
+    fn a_small_specification_cannot_make_a_large_environment() {
+        let doubled =
+            (0..60).map(|at| json!({"name": format!("V{}", at + 1), "value": format!("$(V{at})$(V{at})")}));
+        check(
+            json!({"name": "c", "env": doubled.collect::<Vec<_>>()}),
+            "error: the environment exceeds 16 MiB at the variable V21",
+        );
+
+        let large: ConfigMap = of(json!({"metadata": {}, "data": {"k": "x".repeat(1 << 20)}}));
+        let mut sources =
+            Sources { config_maps: [("m".into(), Some(large.clone()))].into(), ..Sources::default() };
+        let repeated = |count| {
+            let from =
+                (0..count).map(|at| json!({"prefix": format!("P{at}"), "configMapRef": {"name": "m"}}));
+            let pod = pod(json!({"name": "c", "envFrom": from.collect::<Vec<_>>()}));
+            environment(&pod, &spec::main_containers(&pod)[0], &Place::default(), &sources, &[]).is_ok()
+        };
+        assert_eq!([repeated(15), repeated(10_000)], [true, false]);
+        assert_eq!(sources.check_size(), Ok(()));
+        sources.config_maps.extend((0..64).map(|at| (at.to_string(), Some(large.clone()))));
+        assert_eq!(sources.check_size(), Err("the sources of the environment exceed 64 MiB".into()));
     }
 }

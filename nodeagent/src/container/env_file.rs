@@ -8,8 +8,9 @@
 pub fn value(text: &str, name: &str) -> Result<Option<String>, String> {
     let mut rest = text;
     while !rest.is_empty() {
-        let line = text[..text.len() - rest.len()].matches('\n').count() + 1;
-        let entry = next(&mut rest).map_err(|problem| format!("line {line}: {problem}"))?;
+        let before = &text[..text.len() - rest.len()];
+        let line = || before.matches('\n').count() + 1;
+        let entry = next(&mut rest).map_err(|problem| format!("line {}: {problem}", line()))?;
         if let Some((_, value)) = entry.filter(|(found, _)| *found == name) {
             return Ok(Some(value.replace("\r\n", "\n")).filter(|value| !value.is_empty()));
         }
@@ -73,6 +74,7 @@ mod tests {
         check("A='x\nK=\nz'\nK='two\nlines'\nbroken", Ok(Some("two\nlines")));
         check("K='first'\nK='second'", Ok(Some("first")));
         check("", Ok(None));
+        check(&"\n".repeat(1 << 20), Ok(None));
         check("A='1'", Ok(None));
         check("K=''", Ok(None));
         check("K= 'v'", Ok(None));

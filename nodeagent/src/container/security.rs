@@ -252,7 +252,13 @@ fn check_non_root(
         (Some(0), _) | (None, "" | "root") => {
             Err(format!("container has runAsNonRoot and image will run as root {}", who()))
         }
-        (Some(_), _) => Ok(()),
+        (Some(1..=0x7fff_ffff), _) => Ok(()),
+        // A runtime that keeps 32 bits could make root of it.
+        (Some(uid), _) => Err(format!(
+            "container has runAsNonRoot and image has an invalid user id ({uid}), which must be from 1 to {} {}",
+            i32::MAX,
+            who()
+        )),
         (None, name) => Err(format!(
             "container has runAsNonRoot and image has non-numeric user ({name}), cannot verify user is non-root {}",
             who()
@@ -271,11 +277,11 @@ fn seccomp(
     match wanted.map(|wanted| (wanted.type_.as_str(), wanted.localhost_profile.as_deref())) {
         None | Some(("Unconfined", _)) => Ok(profile(ProfileType::Unconfined)),
         Some(("RuntimeDefault", _)) => Ok(profile(ProfileType::RuntimeDefault)),
-        Some(("Localhost", Some(file))) => Ok(SecurityProfile {
+        Some(("Localhost", Some(file))) if !file.is_empty() => Ok(SecurityProfile {
             profile_type: ProfileType::Localhost.into(),
             localhost_ref: seccomp_dir.join(file).to_string_lossy().into_owned(),
         }),
-        Some(("Localhost", None)) => {
+        Some(("Localhost", _)) => {
             Err("localhostProfile must be set if seccompProfile type is Localhost.".to_owned())
         }
         Some((other, _)) => Err(format!("unknown seccomp profile type {other:?}")),
@@ -338,5 +344,38 @@ mod tests {
             (NamespaceMode::Pod, IDS_PER_POD, &own.gids)
         );
         assert_eq!(users(of(pod, &Isolation::default())).mode(), NamespaceMode::Node);
+    }
+
+    fn with_image(security: Value, uid: Option<i64>) -> Result<LinuxContainerSecurityContext, String> {
+        let pod = json!({"spec": {"containers": [{"name": "c", "securityContext": security}]}});
+        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let image = Image { uid: uid.map(|value| Int64Value { value }), ..Image::default() };
+        let (container, profiles) = (&spec::main_containers(&pod)[0], std::path::Path::new("/seccomp"));
+        of_container(&pod, container, Some(&image), profiles, &Isolation::default())
+    }
+
+    #[test]
+    fn a_container_runs_as_the_user_of_its_image() {
+        let user = |security, uid| {
+            with_image(security, uid).map(|context| context.run_as_user.map(|user| user.value))
+        };
+        assert_eq!(user(json!({}), Some(1000)), Ok(Some(1000)));
+        assert_eq!(user(json!({"runAsNonRoot": true}), Some(1000)), Ok(Some(1000)));
+        // The kernel's ids have 32 bits, so the last two are root as well.
+        for root in [None, Some(0), Some(1 << 32), Some(-(1 << 32))] {
+            assert!(user(json!({"runAsNonRoot": true}), root).is_err(), "{root:?}");
+        }
+    }
+
+    #[test]
+    fn a_local_seccomp_profile_needs_a_name() {
+        for name in [Value::Null, json!("")] {
+            let refused =
+                with_image(json!({"seccompProfile": {"type": "Localhost", "localhostProfile": name}}), None);
+            assert_eq!(
+                refused,
+                Err("localhostProfile must be set if seccompProfile type is Localhost.".into())
+            );
+        }
     }
 }

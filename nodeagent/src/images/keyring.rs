@@ -30,10 +30,14 @@ pub struct Credential {
     pub hash: String,
 }
 
+/// Bytes of all pull secrets of a pod, which can name a large one many times.
+const SECRET_BYTES_MAX: usize = 4 << 20;
+
 /// The credentials of several secrets.
 #[derive(Default)]
 pub struct Keyring {
     entries: Vec<(Place, Credential)>,
+    bytes: usize,
 }
 
 /// The registry, or a part of it, that an entry is for.
@@ -48,6 +52,10 @@ struct Place {
 impl Keyring {
     /// Adds the entries of a secret. Returns what is wrong with it; correct entries are used nevertheless.
     pub fn add(&mut self, secret: &Secret) -> Result<(), String> {
+        self.bytes += secret.data.iter().flatten().map(|(_, data)| data.0.len()).sum::<usize>();
+        if self.bytes > SECRET_BYTES_MAX {
+            return Err(format!("the pull secrets of the pod exceed {} MiB", SECRET_BYTES_MAX >> 20));
+        }
         let data =
             |key: &str| secret.data.as_ref().and_then(|data| data.get(key)).map(|data| data.0.as_slice());
         let parse = |data: &[u8]| -> Result<Value, String> {
@@ -268,5 +276,25 @@ mod tests {
             .expect_err("an error");
         assert!(error.starts_with("the entry \"a.example\" has an invalid field auth"), "{error}");
         assert_eq!(keyring.matching("b.example/x").len(), 1);
+    }
+
+    #[test]
+    fn errors_quote_no_credential_and_secrets_are_limited() {
+        let with = |text: &str| {
+            let mut secret = secret("s", "dockercfg", ".dockercfg", &json!({}));
+            secret.data.iter_mut().flatten().for_each(|(_, data)| data.0 = text.into());
+            secret
+        };
+        for text in [
+            r#"{"r": {"password": "hidden" x"#,
+            r#"{"r": {"auth": "hidden!"}}"#,
+            r#"{"r": {"auth": "aGlkZGVu"}}"#,
+        ] {
+            let error = Keyring::default().add(&with(text)).expect_err("an error");
+            assert!(!error.contains("hidden") && !error.contains("aGlk"), "{error}");
+        }
+        let (large, mut keyring) =
+            (with(&json!({"r": {"password": "x".repeat(1_000_000)}}).to_string()), Keyring::default());
+        assert_eq!((0..100).filter(|_| keyring.add(&large).is_ok()).count(), 4);
     }
 }

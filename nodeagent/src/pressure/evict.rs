@@ -28,6 +28,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 const COLLECT_EVERY: Duration = Duration::from_mins(5);
 /// Time for an evicted pod to stop before the next one is chosen.
 const STOP_MAX: Duration = Duration::from_secs(30);
+/// Where containerd keeps the files of sandboxes, beside the directory of its images.
+const SANDBOXES: &str = "io.containerd.grpc.v1.cri/sandboxes";
 
 type Known = (Arc<Pod>, Arc<Observed>);
 
@@ -184,8 +186,13 @@ impl Guard<'_> {
                 },
             )
         });
+        let sandboxes = self.images_dir.as_ref().map(|dir| dir.with_file_name(SANDBOXES));
         let read = move || {
-            let meter = Meter { options: &shared.options, written: &written.collect() };
+            let meter = Meter {
+                options: &shared.options,
+                written: &written.collect(),
+                sandboxes: sandboxes.as_deref(),
+            };
             pods.iter().map(|(pod, observed)| (Arc::clone(pod), meter.read(pod, observed))).collect()
         };
         tokio::task::spawn_blocking(read).await.unwrap_or_default()

@@ -1,4 +1,5 @@
-//! The local storage that a pod uses: its emptyDir volumes, its logs, and what its containers have written.
+//! The local storage that a pod uses: its emptyDir volumes, its logs, and what its containers have written, also
+//! to the files that are mounted into them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,6 +10,7 @@ use values::quantity::{self, Format, Quantity};
 use crate::Options;
 use crate::pod::observed::Observed;
 use crate::pod::{resources, spec};
+use crate::tree::TooDeep;
 use crate::usage::disk::{self, Size};
 
 const RESOURCE: &str = "ephemeral-storage";
@@ -18,6 +20,8 @@ pub struct Meter<'a> {
     pub options: &'a Options,
     /// What the runtime reports, by container id.
     pub written: &'a BTreeMap<String, Size>,
+    /// The directory in which the runtime keeps the files of each sandbox.
+    pub sandboxes: Option<&'a Path>,
 }
 
 /// Whether the pod or one of its volumes has a limit.
@@ -47,12 +51,20 @@ pub fn shown(bytes: u64) -> Quantity {
 impl Meter<'_> {
     /// What the pod uses, and upstream's message if that exceeds a limit.
     pub fn read(&self, pod: &Pod, observed: &Observed) -> (Size, Option<String>) {
-        let size = |path: &Path| disk::count(path, u64::MAX).unwrap_or_default();
-        let (mut total, mut excess) = (Size::default(), None);
+        let pod_dir = self.options.pod_dir(spec::uid(pod));
+        let (mut total, mut excess) = (self.shared_files(&pod_dir, observed), None);
         for (volume, limit) in on_disk(pod) {
-            let used = crate::volumes::path(&self.options.pod_dir(spec::uid(pod)), volume)
-                .map(|path| size(&path))
-                .unwrap_or_default();
+            let Some(path) = crate::volumes::path(&pod_dir, volume) else { continue };
+            let used = disk::count(&path, u64::MAX).unwrap_or_else(|(counted, error)| {
+                // Otherwise, the levels below would be storage without a limit.
+                if error.get_ref().is_some_and(|cause| cause.is::<TooDeep>()) {
+                    excess = Some(format!(
+                        "Usage of EmptyDir volume {:?} cannot be measured: {error}. ",
+                        volume.name
+                    ));
+                }
+                counted
+            });
             total = total.plus(used);
             if let Some(limit) = limit.filter(|limit| used.bytes > *limit) {
                 excess = Some(format!(
@@ -65,7 +77,10 @@ impl Meter<'_> {
         let logs = self.options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
         for (_, container) in spec::containers(pod) {
             let written = observed.latest(&container.name).and_then(|latest| self.written.get(&latest.id));
-            let used = size(&logs.join(&container.name)).plus(written.copied().unwrap_or_default());
+            let messages = pod_dir.join("containers").join(&container.name);
+            let used = size(&logs.join(&container.name))
+                .plus(size(&messages))
+                .plus(written.copied().unwrap_or_default());
             total = total.plus(used);
             let limit =
                 resources::whole(container.resources.as_ref().and_then(|own| own.limits.as_ref()), RESOURCE);
@@ -84,5 +99,77 @@ impl Meter<'_> {
             ));
         }
         (total, excess)
+    }
+
+    /// /etc/hosts, /etc/resolv.conf and /etc/hostname, which all containers of the pod can write.
+    fn shared_files(&self, pod_dir: &Path, observed: &Observed) -> Size {
+        let sandboxes =
+            observed.sandboxes.iter().filter_map(|sandbox| Some(self.sandboxes?.join(&sandbox.id)));
+        let files = sandboxes.flat_map(|sandbox| ["resolv.conf", "hostname"].map(|name| sandbox.join(name)));
+        files.chain([pod_dir.join("etc-hosts")]).map(|path| size(&path)).fold(Size::default(), Size::plus)
+    }
+}
+
+fn size(path: &Path) -> Size {
+    disk::count(path, u64::MAX).unwrap_or_else(|(counted, _)| counted)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pod::observed::Sandbox;
+    use crate::tree::tests::nest;
+    use serde_json::json;
+
+    const SCRATCH: &str = "pods/u/volumes/kubernetes.io~empty-dir/scratch";
+
+    /// The reason to evict a pod with a limit of 5 MiB, after a container has written below a directory of the node.
+    fn excess(write: impl FnOnce(&Path)) -> Option<String> {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let mut options = Options::new("n", [10, 0, 0, 1].into());
+        (options.pods_dir, options.logs_dir) = (folder.path().to_owned(), folder.path().join("logs"));
+        for directory in [SCRATCH, "pods/u/containers/c", "sandboxes/s"] {
+            std::fs::create_dir_all(folder.path().join(directory)).expect("created");
+        }
+        let container = json!({"name": "c", "resources": {"limits": {"ephemeral-storage": "5Mi"}}});
+        let spec = json!({"containers": [container], "volumes": [{"name": "scratch", "emptyDir": {}}]});
+        let pod = serde_json::from_value(json!({"metadata": {"name": "p", "uid": "u"}, "spec": spec}))
+            .expect("a pod");
+        let sandbox = Sandbox {
+            id: "s".into(),
+            attempt: 0,
+            ready: true,
+            created: jiff::Timestamp::UNIX_EPOCH,
+            ips: Vec::new(),
+        };
+        let observed = Observed { sandboxes: vec![sandbox], ..Observed::default() };
+        write(folder.path());
+        let sandboxes = folder.path().join("sandboxes");
+        let meter = Meter { options: &options, written: &BTreeMap::new(), sandboxes: Some(&sandboxes) };
+        let excess = meter.read(&pod, &observed).1;
+        crate::tree::remove(folder.path()).expect("removed");
+        excess
+    }
+
+    #[test]
+    fn every_file_that_a_container_can_write_counts() {
+        for file in
+            ["pods/u/etc-hosts", "pods/u/containers/c/0", "sandboxes/s/resolv.conf", "sandboxes/s/hostname"]
+        {
+            let with =
+                |bytes| excess(|node| std::fs::write(node.join(file), vec![1; bytes]).expect("written"));
+            assert_eq!(with(1 << 20), None, "{file}");
+            assert!(with(6 << 20).is_some_and(|message| message.contains("5Mi")), "{file}");
+        }
+    }
+
+    #[test]
+    fn deep_directories_hide_nothing() {
+        let with =
+            |levels, bytes| excess(|node| nest(&node.join(SCRATCH), levels, bytes)).unwrap_or_default();
+        // The path of the file is longer than Linux accepts.
+        assert_eq!(with(450, 1), "");
+        assert!(with(450, 6 << 20).contains("exceeds the total limit"));
+        assert!(with(600, 1).contains("nested more than 512 levels deep"));
     }
 }

@@ -1,5 +1,6 @@
 //! Runs a probe or a lifecycle hook once.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
 
 use super::http::{self, Failure, Purpose, Target};
-use crate::container::expand::expand;
+use crate::container::expand::expand_words;
 use crate::grpc;
 use crate::runtime::Runtime;
 
@@ -65,12 +66,14 @@ impl Subject {
         let timeout = Duration::from_secs(seconds);
         if let Some(exec) = &probe.exec {
             // Only variables whose values are in the specification, as upstream.
-            let lookup = |name: &str| {
-                let variable = self.container.env.iter().flatten().rfind(|variable| variable.name == name);
-                variable.map(|variable| variable.value.clone().unwrap_or_default())
+            let variables = self.container.env.iter().flatten();
+            let values: HashMap<&str, _> =
+                variables.map(|variable| (&*variable.name, &variable.value)).collect();
+            let lookup = |name: &str| values.get(name).map(|value| (*value).clone().unwrap_or_default());
+            return match expand_words(exec.command.as_deref(), lookup) {
+                Ok(command) => self.exec(command, timeout).await,
+                Err(error) => Answer::Unknown(error),
             };
-            let command = exec.command.iter().flatten().map(|word| expand(word, lookup)).collect();
-            return self.exec(command, timeout).await;
         }
         if let Some(action) = &probe.http_get {
             return match Target::new(action, &self.container, &self.pod_ip, Purpose::Probe) {

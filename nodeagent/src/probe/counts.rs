@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
@@ -50,7 +50,7 @@ impl Counts {
     /// Returns the results of a probe. Removes those of pods that `exists` denies, so that only the pods of the node have
     /// results.
     pub fn of(&self, pod: &Pod, container: &str, kind: Kind, exists: impl Fn(&str) -> bool) -> Arc<Results> {
-        let mut known = self.0.lock().expect("no panic while held");
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|(uid, ..), _| uid == spec::uid(pod) || exists(uid));
         let results =
             known.entry((spec::uid(pod).to_owned(), container.to_owned(), kind)).or_insert_with(|| {
@@ -67,7 +67,7 @@ impl Counts {
 
     /// Writes the page.
     pub fn write(&self, out: &mut Text) {
-        let known = self.0.lock().expect("no panic while held").clone();
+        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let labels = |(_, container, kind): &Key, (namespace, name): &(String, String)| {
             let kind = kind.title();
             format!(

@@ -1,10 +1,12 @@
 //! Use of file systems and directories.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use crate::tree::{self, Found, Visitor};
 
 /// How long the size of a directory is reused; upstream's period.
 const KEPT: Duration = Duration::from_secs(60);
@@ -55,39 +57,41 @@ impl Sizes {
     /// many files.
     pub fn of(&self, directory: &Path, now: Instant) -> Option<Size> {
         let is_recent = |at: Instant| now.duration_since(at) < KEPT;
-        if let Some((at, size)) = self.0.lock().expect("no panic while held").get(directory)
+        if let Some((at, size)) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(directory)
             && is_recent(*at)
         {
             return *size;
         }
-        let size = count(directory, FILES_MAX);
-        let mut known = self.0.lock().expect("no panic while held");
+        let size = count(directory, FILES_MAX).ok();
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|_, (at, _)| is_recent(*at));
         known.insert(directory.to_owned(), (now, size));
         size
     }
 }
 
-/// The size of a directory now; `None` if it does not exist or has more than `files_max` files.
-pub fn count(directory: &Path, files_max: u64) -> Option<Size> {
-    let device = std::fs::symlink_metadata(directory).ok()?.dev();
-    let (mut size, mut open) = (Size::default(), vec![directory.to_owned()]);
-    while let Some(path) = open.pop() {
-        // A file may be deleted in the meantime.
-        let Ok(metadata) = std::fs::symlink_metadata(&path) else { continue };
-        if metadata.dev() != device {
-            continue;
+/// The size of a file or a directory now. The error has what was counted until then; a directory with more than `files_max`
+/// files is one.
+pub fn count(directory: &Path, files_max: u64) -> Result<Size, (Size, io::Error)> {
+    let mut counter = Counter { size: Size::default(), device: None, files_max };
+    let walked = tree::walk(directory, &mut counter);
+    walked.map(|()| counter.size).map_err(|error| (counter.size, error))
+}
+
+struct Counter {
+    size: Size,
+    device: Option<u64>,
+    files_max: u64,
+}
+
+impl Visitor for Counter {
+    fn enter(&mut self, found: &Found<'_>) -> io::Result<bool> {
+        if *self.device.get_or_insert(found.stat.st_dev) != found.stat.st_dev {
+            return Ok(false);
         }
-        size.bytes += metadata.blocks() * 512;
-        size.inodes += 1;
-        if size.inodes > files_max {
-            return None;
-        }
-        if metadata.is_dir() {
-            open.extend(std::fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path()));
-        }
+        self.size = self.size.plus(Size { bytes: found.stat.st_blocks.unsigned_abs() * 512, inodes: 1 });
+        if self.size.inodes > self.files_max { Err(io::Error::other("too many files")) } else { Ok(true) }
     }
-    Some(size)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! Import circle with `metrics`: usages are published as metrics, which also read the kernel's counters.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
@@ -29,7 +29,7 @@ struct Reading {
 impl Rates {
     /// Replaces the readings. `times` has the path and the CPU time of every cgroup.
     pub fn update(&self, times: impl IntoIterator<Item = (String, u64)>, now: Instant) {
-        let mut known = self.0.lock().expect("no panic while held");
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let next = times.into_iter().map(|(path, total)| {
             let before = known.get(&path);
             let rate = before.and_then(|before| rate(before, total, now));
@@ -40,7 +40,7 @@ impl Rates {
 
     /// The usage of a cgroup in nanoseconds per second; `None` before its second reading.
     pub fn of(&self, path: &str) -> Option<u64> {
-        self.0.lock().expect("no panic while held").get(path).and_then(|reading| reading.rate)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(path).and_then(|reading| reading.rate)
     }
 }
 

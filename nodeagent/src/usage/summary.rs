@@ -238,6 +238,9 @@ impl<'a> Disks<'a> {
             self.details.images.written.get(&container.id).copied().into_iter().for_each(&mut add);
             self.logs(&container.log_path).into_iter().for_each(&mut add);
         }
+        for written in ["etc-hosts", "containers"] {
+            self.details.sizes.of(&pod_dir.join(written), Instant::now()).into_iter().for_each(&mut add);
+        }
         if !volumes.is_empty() {
             pod["volume"] = volumes.into();
         }

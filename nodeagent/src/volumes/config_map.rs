@@ -46,5 +46,5 @@ pub async fn payload(request: Request<'_>, name: &str, items: Items<'_>) -> Resu
     let mut all: BTreeMap<String, Vec<u8>> =
         data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.into_bytes())).collect();
     all.extend(binary_data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.0)));
-    items.of(all, "config")
+    items.of(request.budget, all, "config")
 }

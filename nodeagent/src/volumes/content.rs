@@ -1,6 +1,7 @@
 //! What volumes with generated files have in common: choosing keys of an object, and writing the files.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use k8s_openapi::api::core::v1::KeyToPath;
 
@@ -10,6 +11,38 @@ use crate::pod::spec;
 
 /// Mode of files for which the volume gives none.
 const DEFAULT_MODE: i32 = 0o644;
+
+/// Content of the generated files of one volume, which the agent holds in memory. An item can repeat a key of 1 MiB.
+const VOLUME_BYTES_MAX: usize = 64 << 20;
+/// Space for the generated files of all volumes of a pod. It counts against none of the pod's limits.
+const POD_BYTES_MAX: usize = 256 << 20;
+/// Space that each file and directory takes besides its content.
+const BLOCK_BYTES: usize = 4096;
+
+/// The bytes of generated files so far, in one volume and in its pod. Tokens are exempt, so that they are always renewed.
+pub struct Budget<'a> {
+    volume: AtomicUsize,
+    pod: &'a AtomicUsize,
+}
+
+impl<'a> Budget<'a> {
+    pub fn new(pod: &'a AtomicUsize) -> Self {
+        Budget { volume: AtomicUsize::new(0), pod }
+    }
+
+    /// Accounts for a file, before its content is copied.
+    pub fn spend(&self, path: &str, bytes: usize) -> Result<(), VolumeError> {
+        let space = bytes + path.split('/').count() * BLOCK_BYTES;
+        let (what, most) = if self.volume.fetch_add(bytes, Relaxed) + bytes > VOLUME_BYTES_MAX {
+            ("the files of the volume", VOLUME_BYTES_MAX)
+        } else if self.pod.fetch_add(space, Relaxed) + space > POD_BYTES_MAX {
+            ("the pod's files from ConfigMaps, Secrets and the downward API", POD_BYTES_MAX)
+        } else {
+            return Ok(());
+        };
+        Err(VolumeError::Source(format!("{what} exceed {} MiB; select fewer keys", most >> 20)))
+    }
+}
 
 /// Where the files of a volume are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,14 +73,21 @@ impl<'a> Items<'a> {
     }
 
     /// The payload of an object with these keys. `what` names the object in upstream's error.
-    pub fn of(&self, all: BTreeMap<String, Vec<u8>>, what: &str) -> Result<Payload, VolumeError> {
+    pub fn of(
+        &self,
+        budget: &Budget<'_>,
+        all: BTreeMap<String, Vec<u8>>,
+        what: &str,
+    ) -> Result<Payload, VolumeError> {
         let Some(chosen) = self.chosen.filter(|chosen| !chosen.is_empty()) else {
+            all.iter().try_for_each(|(key, data)| budget.spend(key, data.len()))?;
             return Ok(all.into_iter().map(|(key, data)| (key, file(data, self.mode))).collect());
         };
         let mut payload = Payload::new();
         for item in chosen {
             match all.get(&item.key) {
                 Some(data) => {
+                    budget.spend(&item.path, data.len())?;
                     payload.insert(item.path.clone(), file(data.clone(), item.mode.unwrap_or(self.mode)));
                 }
                 None if self.optional => {}
@@ -82,5 +122,28 @@ pub fn write(request: Request<'_>, medium: Medium, payload: &Payload) -> Result<
         Some(group) => ownership::change_group(path, group, ownership::Access::ReadOnly)
             .map_err(VolumeError::io("change the group of", path)),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn items_and_volumes_that_repeat_a_key_are_limited() {
+        let files = |used: &AtomicUsize, count: usize, path: &str, bytes: usize| {
+            let item = |at| KeyToPath { key: "k".into(), path: format!("{path}{at}"), mode: None };
+            let chosen: Vec<KeyToPath> = (0..count).map(item).collect();
+            let all = [("k".to_owned(), vec![0; bytes])].into();
+            let payload = Items::new(Some(&chosen), None, 0o644).of(&Budget::new(used), all, "secret");
+            payload.map(|payload| payload.len()).map_err(|error| error.to_string())
+        };
+        let refusal = files(&AtomicUsize::new(0), 50_000, "", 1 << 20);
+        assert_eq!(refusal, Err("the files of the volume exceed 64 MiB; select fewer keys".into()));
+        let used = AtomicUsize::new(0);
+        let volumes = (0..1000).take_while(|_| files(&used, 1, "", 1 << 20) == Ok(1)).count();
+        assert_eq!(volumes, 255);
+        let directories = files(&AtomicUsize::new(0), 100, &"a/".repeat(2000), 0);
+        assert!(directories.is_err_and(|text| text.contains("exceed 256 MiB")));
     }
 }

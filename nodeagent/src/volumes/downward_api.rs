@@ -47,6 +47,7 @@ pub fn payload(
             (None, None) => Ok(String::new()),
         };
         let text = text.map_err(VolumeError::Source)?;
+        request.budget.spend(&item.path, text.len())?;
         payload.insert(item.path.clone(), content::file(text.into_bytes(), item.mode.unwrap_or(mode)));
     }
     Ok(payload)

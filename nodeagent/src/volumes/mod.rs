@@ -25,11 +25,13 @@ mod secret;
 pub mod subpath;
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicUsize;
 
 use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, Secret, Volume as Spec};
 
+use self::content::Budget;
 use crate::container::downward::Place;
 use crate::pod::spec;
 use crate::shared::Shared;
@@ -103,6 +105,7 @@ struct Request<'a> {
     pod: &'a Pod,
     volume: &'a Spec,
     path: &'a Path,
+    budget: &'a Budget<'a>,
 }
 
 /// The reason why a volume could not be set up or released.
@@ -150,8 +153,9 @@ pub fn is_read_only(volume: &Spec) -> bool {
 
 /// Sets up all volumes. Returns the time of the next update.
 pub async fn set_up(context: Context<'_>, pod: &Pod) -> Result<Timestamp, MountFailure> {
+    let used = AtomicUsize::new(0);
     for volume in spec::spec(pod).volumes.iter().flatten() {
-        set_up_one(context, pod, volume).await?;
+        set_up_one(context, pod, volume, &Budget::new(&used)).await?;
     }
     Ok(next_update(context, pod))
 }
@@ -160,9 +164,9 @@ pub async fn set_up(context: Context<'_>, pod: &Pod) -> Result<Timestamp, MountF
 pub async fn update(context: Context<'_>, pod: &Pod) -> Result<Timestamp, MountFailure> {
     let volumes = spec::spec(pod).volumes.iter().flatten();
     // A volume that fails must not keep a token from being renewed.
-    let mut result = Ok(());
+    let (mut result, used) = (Ok(()), AtomicUsize::new(0));
     for volume in volumes.filter(|volume| type_of(volume).is_some_and(Volume::changes)) {
-        result = result.and(set_up_one(context, pod, volume).await);
+        result = result.and(set_up_one(context, pod, volume, &Budget::new(&used)).await);
     }
     result.map(|()| next_update(context, pod))
 }
@@ -187,7 +191,8 @@ pub async fn tear_down(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError
     }
     unmount_below(pod_dir)?;
     // The object of an evicted pod remains, but its space is needed. What is left is removed with the pod's directory.
-    let _ = tokio::fs::remove_dir_all(volumes_dir(pod_dir, empty_dir::EmptyDir.directory())).await;
+    let scratch = volumes_dir(pod_dir, empty_dir::EmptyDir.directory());
+    let _ = tokio::task::spawn_blocking(move || crate::tree::remove(&scratch)).await;
     Ok(())
 }
 
@@ -195,12 +200,7 @@ pub async fn tear_down(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError
 /// does not belong to the pod.
 pub fn remove(pod_dir: &Path) -> Result<(), VolumeError> {
     unmount_below(pod_dir)?;
-    match std::fs::remove_dir_all(pod_dir) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(VolumeError::io("remove", pod_dir)(error))
-        }
-        _ => Ok(()),
-    }
+    crate::tree::remove(pod_dir).map_err(VolumeError::io("remove", pod_dir))
 }
 
 /// The Secret that a source names, if it names one. Only a persistent volume can name another namespace.
@@ -220,11 +220,16 @@ fn type_of(volume: &Spec) -> Option<&'static dyn Volume> {
     TYPES.into_iter().find(|kind| kind.matches(volume))
 }
 
-async fn set_up_one(context: Context<'_>, pod: &Pod, volume: &Spec) -> Result<(), MountFailure> {
+async fn set_up_one(
+    context: Context<'_>,
+    pod: &Pod,
+    volume: &Spec,
+    budget: &Budget<'_>,
+) -> Result<(), MountFailure> {
     let result = match type_of(volume) {
         Some(kind) => {
             let path = kind.path(context.pod_dir, volume);
-            kind.set_up(Request { context, pod, volume, path: &path }).await
+            kind.set_up(Request { context, pod, volume, path: &path, budget }).await
         }
         None => Err(VolumeError::Source(unsupported(volume))),
     };
@@ -288,6 +293,7 @@ mod tests {
 
     #[test]
     fn unsupported_types_are_named() {
+        assert_eq!(path(Path::new("/pod"), &volume(json!({"gitRepo": {"repository": "/r"}}))), None);
         let volume = volume(json!({"glusterfs": {"endpoints": "a", "path": "b"}}));
         assert_eq!(path(Path::new("/pod"), &volume), None);
         assert_eq!(unsupported(&volume), "volumes of type glusterfs are not supported by this node");

@@ -2,12 +2,16 @@
 
 use std::fs::Permissions;
 use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::Pod;
+use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, chownat, fstat, openat};
+use rustix::io::Errno;
 
 use crate::pod::spec;
+use crate::tree::{self, Found, Visitor};
 
 /// Permissions that the group gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,31 +39,71 @@ pub async fn give_to_pod(path: &Path, pod: &Pod) -> io::Result<()> {
 
 /// Changes the group of a directory and of everything in it. New files inherit the group.
 pub fn change_group(path: &Path, group: i64, access: Access) -> io::Result<()> {
-    let group = u32::try_from(group).map_err(io::Error::other)?;
-    visit(path, &|path, metadata| change_one(path, metadata, group, access))
+    let group = i32::try_from(group).and_then(u32::try_from).map_err(io::Error::other)?;
+    tree::walk(path, &mut Change { group: Gid::from_raw(group), access })
 }
 
-fn change_one(path: &Path, metadata: &std::fs::Metadata, group: u32, access: Access) -> io::Result<()> {
-    lchown(path, None, Some(group))?;
-    if metadata.is_symlink() {
-        return Ok(());
+struct Change {
+    group: Gid,
+    access: Access,
+}
+
+impl Visitor for Change {
+    /// A directory is changed last, so that an interrupted change does not look complete. The file is opened first, because
+    /// another pod with the same volume may replace it with a link to a file of the node.
+    fn leave(&mut self, found: &Found<'_>) -> io::Result<()> {
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let file = match openat(found.parent, found.name, flags, Mode::empty()) {
+            Err(Errno::NOENT) => return Ok(()),
+            other => other?,
+        };
+        let mode = fstat(&file)?.st_mode;
+        chownat(&file, "", None, Some(self.group), AtFlags::EMPTY_PATH)?;
+        let added = match (FileType::from_raw_mode(mode), self.access) {
+            (FileType::Symlink, _) => return Ok(()),
+            (FileType::Directory, Access::ReadOnly) => 0o2550,
+            (FileType::Directory, Access::ReadWrite) => 0o2770,
+            (_, Access::ReadOnly) => 0o440,
+            (_, Access::ReadWrite) => 0o660,
+        };
+        // fchmod does not accept a file that was opened as a path.
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        std::fs::set_permissions(path, Permissions::from_mode(mode & 0o7777 | added))
     }
-    let shared = match access {
-        Access::ReadOnly => 0o440,
-        Access::ReadWrite => 0o660,
-    };
-    let directory = if metadata.is_dir() { 0o2110 } else { 0 };
-    let mode = metadata.permissions().mode() & 0o7777;
-    std::fs::set_permissions(path, Permissions::from_mode(mode | shared | directory))
 }
 
-fn visit(path: &Path, act: &dyn Fn(&Path, &std::fs::Metadata) -> io::Result<()>) -> io::Result<()> {
-    let metadata = std::fs::symlink_metadata(path)?;
-    if metadata.is_dir() {
-        for entry in std::fs::read_dir(path)? {
-            visit(&entry?.path(), act)?;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Replaces the file with a link between its discovery and its change.
+    struct Swap<'a>(Change, &'a Path);
+
+    impl Visitor for Swap<'_> {
+        fn leave(&mut self, found: &Found<'_>) -> io::Result<()> {
+            if found.name == c"swapped" {
+                rustix::fs::unlinkat(found.parent, found.name, AtFlags::empty())?;
+                rustix::fs::symlinkat(self.1, found.parent, found.name)?;
+            }
+            self.0.leave(found)
         }
     }
-    // A directory is changed last, so that an interrupted change does not look complete.
-    act(path, &metadata)
+
+    #[test]
+    fn a_link_that_replaces_a_file_is_not_followed() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let [volume, outside] = ["volume", "outside"].map(|name| folder.path().join(name));
+        std::fs::create_dir(&volume).expect("created");
+        for path in [&outside, &volume.join("swapped"), &volume.join("plain")] {
+            std::fs::write(path, "").expect("written");
+            std::fs::set_permissions(path, Permissions::from_mode(0o600)).expect("changed");
+        }
+        let change = Change { group: rustix::process::getegid(), access: Access::ReadWrite };
+        tree::walk(&volume, &mut Swap(change, &outside)).expect("changed");
+        let mode = |path: &Path| std::fs::metadata(path).expect("exists").mode() & 0o7777;
+        assert_eq!(
+            [mode(&outside), mode(&volume.join("plain")), mode(&volume) & 0o2770],
+            [0o600, 0o660, 0o2770]
+        );
+    }
 }

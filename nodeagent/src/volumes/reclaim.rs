@@ -64,10 +64,7 @@ async fn reclaim(shared: &Shared, node: &Node) -> std::io::Result<()> {
 }
 
 async fn remove(directory: PathBuf) -> std::io::Result<()> {
-    match tokio::fs::remove_dir_all(&directory).await {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    tokio::task::spawn_blocking(move || crate::tree::remove(&directory)).await?
 }
 
 /// The directory of a volume. `None` if the name is not that of one volume, so that nothing else is ever deleted.

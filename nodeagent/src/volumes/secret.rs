@@ -42,5 +42,9 @@ pub async fn payload(request: Request<'_>, name: &str, items: Items<'_>) -> Resu
     let Some(Secret { data, .. }) = found else {
         return items.without_object(format!("secret {name:?} not found"));
     };
-    items.of(data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.0)).collect(), "secret")
+    items.of(
+        request.budget,
+        data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.0)).collect(),
+        "secret",
+    )
 }

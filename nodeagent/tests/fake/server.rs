@@ -155,9 +155,15 @@ fn paths_and_their_answers() {
             served.check(request, &text("200 OK", "ok")).await;
         }
         let unknown = text("404 Not Found", "404 page not found\n");
-        for request in
-            ["GET /", "GET /nope", "GET /healthz/nope", "GET /exec/default/web", "GET /containerLogs/a/b/c/d"]
-        {
+        for request in [
+            "GET /",
+            "GET /nope",
+            "GET /healthz/nope",
+            "GET /exec/default/web",
+            "GET /containerLogs/a/b/c/d",
+            "GET /debug/pprof/",
+            "POST /checkpoint/default/web/a",
+        ] {
             served.check(request, &unknown).await;
         }
         let missing = text("404 Not Found", "pod does not exist");
