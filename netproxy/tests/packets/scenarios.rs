@@ -1,5 +1,9 @@
 //! Sequences of changes and requests, which the table of cases cannot express.
 
+use std::net::UdpSocket;
+use std::process::Command;
+use std::time::Duration;
+
 use netproxy::model::Family;
 
 use crate::net::{FAMILIES, Net};
@@ -42,9 +46,49 @@ pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<Strin
             .err()
             .map(|why| format!("affinity outlasts a restart: {why}")),
     );
+    wrong.extend(loopback_is_private(net).err());
     proxied.set("");
     wrong.extend(proxied.leftovers());
     wrong
+}
+
+/// With `route_localnet`, which host ports switch on, the kernel accepts packets of pods for the node's loopback addresses.
+fn loopback_is_private(net: &Net) -> Result<(), String> {
+    let socket = net.inside("node", || UdpSocket::bind("0.0.0.0:0")).expect("a socket");
+    let port = socket.local_addr().expect("an address").port();
+    let shell = |host: &str, script: &str| {
+        let status = net.inside(host, || Command::new("sh").args(["-ec", script]).status());
+        assert!(status.expect("a shell").success(), "{script}");
+    };
+    let accept = |device: &str, on: u8| format!("echo {on} >/proc/sys/net/ipv4/conf/{device}/route_localnet");
+    let send = |host: &str, to: &str| {
+        net.inside(host, || UdpSocket::bind("0.0.0.0:0")?.send_to(to.as_bytes(), (to, port))).expect("sent");
+    };
+    shell("node", &accept("cni0", 1));
+    shell(
+        "a",
+        &format!(
+            "{}; ip addr del 127.0.0.1/8 dev lo; ip route add 127.0.0.0/8 via 10.244.0.1",
+            accept("eth0", 1)
+        ),
+    );
+    // The datagrams take one way, so the second one arrives after the first.
+    let sent = [("a", "127.0.0.2"), ("a", "10.244.0.1"), ("node", "127.0.0.3")];
+    sent.iter().for_each(|(host, to)| send(host, to));
+    socket.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
+    let mut arrived = [(); 2].map(|()| {
+        let mut bytes = [0; 16];
+        let length = socket.recv(&mut bytes).unwrap_or(0);
+        String::from_utf8_lossy(&bytes[..length]).into_owned()
+    });
+    shell("a", &format!("ip route del 127.0.0.0/8; ip addr add 127.0.0.1/8 dev lo; {}", accept("eth0", 0)));
+    shell("node", &accept("cni0", 0));
+    arrived.sort();
+    if arrived == ["10.244.0.1", "127.0.0.3"] {
+        Ok(())
+    } else {
+        Err(format!("loopback is private: got {arrived:?}"))
+    }
 }
 
 /// A removed backend gets no new connections and keeps its existing ones, even if it was the last backend.

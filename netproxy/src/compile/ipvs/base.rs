@@ -1,7 +1,7 @@
 //! The nftables table that complements IPVS. It is the same for all Services, except for the rules of those that IPVS
 //! cannot handle alone.
 
-use crate::compile::nftables::{MASQUERADE_MARK, Networks, Syntax, TABLE, syntax};
+use crate::compile::nftables::{MASQUERADE_MARK, Networks, Syntax, TABLE, loopback_guard, syntax};
 
 /// Returns a script that replaces the whole table by one without Services.
 pub fn base(networks: &Networks) -> String {
@@ -10,6 +10,7 @@ pub fn base(networks: &Networks) -> String {
     script.push_str(&sets(&syntax));
     script.push_str(&services(&syntax));
     script.push_str(&around_ipvs(&syntax, &networks.pods));
+    script.push_str(&loopback_guard(&syntax));
     script
 }
 

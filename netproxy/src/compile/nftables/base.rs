@@ -40,6 +40,20 @@ pub fn syntax(family: Family) -> Syntax {
 /// The name of the proxy's table.
 pub const TABLE: &str = "kontiki";
 
+/// A chain that keeps pods and neighbours from the programs that listen on loopback. The CNI plugin for host ports sets
+/// `route_localnet`, with which the kernel accepts such packets.
+pub fn loopback_guard(Syntax { ip, loopback, .. }: &Syntax) -> String {
+    format!(
+        "table {ip} {TABLE} {{
+  chain filter-loopback {{
+    type filter hook input priority -110;
+    {ip} daddr {loopback} iifname != \"lo\" ct state and (established or related) == 0 ct status and dnat == 0 drop
+  }}
+}}
+"
+    )
+}
+
 /// The sets and chains that exist once for addresses, with the key `to`, and once for node ports, with the key `port`.
 fn shared(networks: &Networks, to: &str, port: &str) -> String {
     let Syntax { ip, address, .. } = syntax(networks.family);
@@ -116,5 +130,5 @@ pub fn base(networks: &Networks) -> String {
 }}
 "
     );
-    script
+    script + &loopback_guard(&syntax(networks.family))
 }
