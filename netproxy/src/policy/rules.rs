@@ -8,6 +8,7 @@
 //! The first packet of a connection is checked as it leaves the node or its bridge. There it has the address of the backend
 //! that either proxy mode has selected, and still the address of its sender.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use runtime::LabelSelector;
@@ -22,6 +23,8 @@ use crate::views::{items, port, text};
 pub const TABLE: &str = "kontiki-policy";
 /// Each direction, with the field of a packet that contains the peer.
 const DIRECTIONS: [(&str, &str); 2] = [("ingress", "saddr"), ("egress", "daddr")];
+/// The number of different selectors and port names in one policy. Each is a set that can contain every pod of the cluster.
+const GROUPS_MAX: usize = 1024;
 
 /// Pods that rules refer to. Each group is one set, however many rules use it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -107,7 +110,7 @@ pub fn pod(address: IpAddr, policies: &[(&Policy, u64)]) -> TableObjects {
     objects
 }
 
-/// Compiles a policy. `set_of` returns the name of a group's set.
+/// Compiles a policy. `set_of` returns the name of a group's set. Groups beyond [`GROUPS_MAX`] allow nothing.
 pub fn policy(
     policy: &Policy,
     number: u64,
@@ -115,12 +118,20 @@ pub fn policy(
     set_of: &mut dyn FnMut(Group) -> String,
 ) -> TableObjects {
     let (ip, mut objects) = (syntax(family).ip, TableObjects::default());
+    let (mut groups, mut is_cut) = (BTreeSet::new(), false);
+    let mut set_of = |group: Group| {
+        let fits = groups.len() < GROUPS_MAX || groups.contains(&group);
+        is_cut |= !fits;
+        groups.extend(fits.then(|| group.clone()));
+        fits.then(|| set_of(group))
+    };
     for (direction, field) in DIRECTIONS {
         let Some(rules) = rules_of(policy, direction) else { continue };
         let (chain, field, mut compiled) =
             (chain_of(policy, number, direction), format!("{ip} {field}"), Vec::new());
         for (index, rule) in rules.iter().enumerate() {
-            let allowed: Vec<String> = rule.ports.iter().filter_map(|port| ports(port, ip, set_of)).collect();
+            let allowed: Vec<String> =
+                rule.ports.iter().filter_map(|port| ports(port, ip, &mut set_of)).collect();
             let verdict = match allowed.as_slice() {
                 [] if rule.ports.is_empty() => "accept".to_owned(),
                 [one] => one.clone(),
@@ -134,12 +145,17 @@ pub fn policy(
                 match &peer.ip_block {
                     Some(found) => compiled
                         .extend(block(found, family, &field).map(|matches| format!("{matches} {verdict}"))),
-                    None => compiled.push(format!("{field} @{} {verdict}", set_of(group(policy, peer)))),
+                    None => compiled
+                        .extend(set_of(group(policy, peer)).map(|set| format!("{field} @{set} {verdict}"))),
                 }
             }
             compiled.extend(rule.peers.is_empty().then_some(verdict));
         }
         objects.chains.insert(chain, compiled);
+    }
+    if is_cut {
+        let policy = policy.metadata.key();
+        tracing::warn!(%policy, limit = GROUPS_MAX, "a NetworkPolicy has too many selectors and port names; the last ones allow nothing");
     }
     objects
 }
@@ -172,12 +188,12 @@ fn block(block: &Value, family: Family, field: &str) -> Option<String> {
 }
 
 /// Returns the rule that accepts one entry of `ports`.
-fn ports(entry: &Value, ip: &str, set_of: &mut dyn FnMut(Group) -> String) -> Option<String> {
+fn ports(entry: &Value, ip: &str, set_of: &mut dyn FnMut(Group) -> Option<String>) -> Option<String> {
     let protocol = protocol(entry["protocol"].as_str())?;
     let numbers = match &entry["port"] {
         Value::Null => String::new(),
         Value::String(name) => {
-            format!("{ip} daddr . th dport @{}", set_of(Group::Port(name.clone(), protocol)))
+            format!("{ip} daddr . th dport @{}", set_of(Group::Port(name.clone(), protocol))?)
         }
         first => match (port(first)?, port(&entry["endPort"])) {
             (first, Some(last)) if last > first => format!("th dport {first}-{last}"),
@@ -185,4 +201,28 @@ fn ports(entry: &Value, ip: &str, set_of: &mut dyn FnMut(Group) -> String) -> Op
         },
     };
     Some(format!("meta l4proto {} {numbers} accept", protocol.name()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn groups_beyond_the_limit_allow_nothing() {
+        let peer = |number: usize| json!({"podSelector": {"matchLabels": {"app": number.to_string()}}});
+        let peers: Vec<Value> = (0..=GROUPS_MAX).chain([0]).map(peer).collect();
+        let rules = json!([{"from": peers}, {"from": [peer(GROUPS_MAX)]}, {"ports": [{"port": "web"}]}]);
+        let large =
+            json!({"metadata": {"name": "p"}, "spec": {"policyTypes": ["Ingress"], "ingress": rules}});
+        let (large, mut groups) = (serde_json::from_value(large).expect("a policy"), BTreeSet::new());
+        let objects = policy(&large, 1, Family::V4, &mut |group| {
+            groups.insert(group);
+            "set".to_owned()
+        });
+        let accepting = objects.chains.values().flatten().filter(|rule| rule.ends_with("accept"));
+        let accepting: Vec<&str> = accepting.map(String::as_str).collect();
+        assert_eq!(groups.len(), GROUPS_MAX);
+        assert_eq!(accepting, ["ip saddr @set accept"; GROUPS_MAX + 1]);
+    }
 }

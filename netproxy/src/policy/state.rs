@@ -37,7 +37,8 @@ pub struct State {
 struct Cluster {
     namespaces: BTreeMap<String, Labels>,
     addresses: BTreeMap<Key, IpAddr>,
-    /// The status of a pod can still show an address that a newer one has got. The newest pod is the last.
+    /// The status of a pod can still show an address that a newer one has got. The newest pod is the last, unless this
+    /// node has one: another node could otherwise lift its policies by reporting its address.
     holders: BTreeMap<IpAddr, Vec<Arc<Pod>>>,
 }
 
@@ -144,7 +145,7 @@ impl State {
         self.cluster.addresses.insert(key.clone(), address);
         let holders = self.cluster.holders.entry(address).or_default();
         holders.push(pod);
-        holders.sort_by_key(|holder| holder.metadata.creation_timestamp);
+        holders.sort_by_key(|holder| (holder.node == self.node, holder.metadata.creation_timestamp));
         self.changed_addresses.insert(address);
     }
 

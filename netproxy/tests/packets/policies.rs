@@ -130,6 +130,8 @@ pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<Strin
     check(&mut enforced, "the label of a namespace", "c>a:a");
     enforced.pod(&Key::new("y", "newer"), "c", false, &addresses("c"));
     check(&mut enforced, "an address that is used again", "c>a:-");
+    enforced.pod(&Key::new("y", "forged"), "c", false, &addresses("a"));
+    check(&mut enforced, "another node reports the address of the pod", "c>a:- b>a:a");
     enforced.policy("a", "", "");
     check(&mut enforced, "no policy", "c>a:a");
     let table = net.on_node("nft", &format!("list table ip {TABLE}"));
