@@ -23,6 +23,9 @@ use tests::hosts::Hosts;
 
 /// The longest time to wait for an event. All of them normally take far less.
 const PATIENCE: Duration = Duration::from_secs(60);
+const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+const AUDIT_LOG: &str = "data/server/audit/audit.log";
 
 /// A server on the first of two hosts.
 struct Cluster {
@@ -86,6 +89,12 @@ impl Cluster {
 
     /// Lets a new node join from the second host, and stops it.
     fn joins(&self, name: &str, token: &str) -> Result<()> {
+        self.runs(name, token, || true)?;
+        Ok(std::fs::remove_dir_all(self.path(name))?)
+    }
+
+    /// Runs a node on the second host until it has joined and `is_done`. It keeps its data.
+    fn runs(&self, name: &str, token: &str, mut is_done: impl FnMut() -> bool) -> Result<()> {
         let (data, log) = (self.path(name), self.path("joins.log"));
         let mut command = self.hosts.command(1, &kontiki()?);
         command.args(["agent", "--join", "https://172.31.7.1:6443", "--token", token, "--name", name]);
@@ -93,14 +102,14 @@ impl Cluster {
         let mut agent = command.stderr(std::fs::File::create(&log)?).spawn()?;
         let began = Instant::now();
         // Written last.
-        while !data.join("agent/ca.crt").exists() && agent.try_wait()?.is_none() && began.elapsed() < PATIENCE
-        {
+        let mut has_joined = || data.join("agent/ca.crt").exists() && is_done();
+        while !has_joined() && agent.try_wait()?.is_none() && began.elapsed() < PATIENCE {
             std::thread::sleep(Duration::from_millis(50));
         }
         let _ = agent.kill();
         agent.wait()?;
-        ensure!(data.join("agent/ca.crt").exists(), "{name}: {}", std::fs::read_to_string(log)?);
-        Ok(std::fs::remove_dir_all(data)?)
+        ensure!(has_joined(), "{name}: {}", std::fs::read_to_string(log)?);
+        Ok(())
     }
 
     /// A socket of this process that listens on the second host.
@@ -111,6 +120,56 @@ impl Cluster {
             Ok(TcpListener::bind(("0.0.0.0", port))?)
         });
         thread.join().map_err(|_| anyhow::anyhow!("the listening thread panicked"))?
+    }
+
+    /// Sends a request as the administrator, and returns the answer if it is a success.
+    async fn must(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {
+        let access = Access::read(&self.path("kubeconfig"))?;
+        let mut api = access.over(self.hosts.connect(0, access.address()).await?).await?;
+        let (status, answer) = api.send(method, path, body).await?;
+        ensure!(status.is_success(), "{path}: {answer}");
+        Ok(answer)
+    }
+
+    /// Asks for the keys as a joining server does, and returns the status code.
+    async fn ask_for_keys(&self, token: &str) -> Result<u16> {
+        let access = Access::read(&self.path("kubeconfig"))?;
+        let mut api = access.over(self.hosts.connect(0, access.address()).await?).await?;
+        let began = Instant::now();
+        loop {
+            let request = Request::post("/kontiki/v1/join").header("host", access.address());
+            let request = request.header("authorization", format!("Bearer {token}")).body(Full::default())?;
+            let answer = api.exchange(request).await?;
+            // A new server answers before it has generated all keys.
+            if answer.status() != StatusCode::SERVICE_UNAVAILABLE {
+                return Ok(answer.status().as_u16());
+            }
+            ensure!(began.elapsed() < PATIENCE, "{:?}", answer.body());
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Replaces an object by an earlier version of it, as an edit, an undelete or a restore does.
+    async fn put_back(&self, collection: &str, earlier: &Value) -> Result<()> {
+        let mut object = earlier.clone();
+        let name = earlier["metadata"]["name"].as_str().context("a name")?;
+        object["metadata"] = json!({"name": name, "annotations": earlier["metadata"]["annotations"]});
+        // The garbage collector may have deleted it.
+        let _ = self.must(Method::DELETE, &format!("{collection}/{name}"), None).await;
+        self.must(Method::POST, collection, Some(&object)).await.map(drop)
+    }
+
+    /// Waits until a file has a line with all these parts, and returns the whole file.
+    fn logged(&self, file: &str, parts: &[&str]) -> Result<String> {
+        let began = Instant::now();
+        loop {
+            let text = std::fs::read_to_string(self.path(file))?;
+            if text.lines().any(|line| parts.iter().all(|part| line.contains(part))) {
+                return Ok(text);
+            }
+            ensure!(began.elapsed() < PATIENCE, "no line with {parts:?} in {file}");
+            std::thread::sleep(Duration::from_millis(50));
+        }
     }
 
     /// A node that another host has, as that host would register it.
@@ -347,6 +406,91 @@ fn a_token_for_servers_has_a_lifetime_and_a_number_of_uses() -> Result<()> {
     let (lists, log) = (lists?, std::fs::read_to_string(cluster.path("second.log"))?);
     ensure!(lists.contains("172.31.7.2:6444") && lists.contains("1/1    (for servers)"), "{lists}\n{log}");
     check("used token", &again?, 8, &["is used up"]);
+    Ok(())
+}
+
+/// The counter of a token was only in its Secret, so an earlier version of the Secret made a used token valid again. Its
+/// uses left no trace in any log.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_use_of_a_token_is_recorded_and_cannot_be_undone() -> Result<()> {
+    if let Some(reason) = Hosts::unfit() {
+        eprintln!("skipped: {reason}");
+        return Ok(());
+    }
+    let cluster = Cluster::start()?;
+    let token = cluster.administer(&["token", "create", "--role", "server", "--uses", "2"])?;
+    let list: Vec<Value> = serde_json::from_str(&cluster.administer(&["token", "list", "-o", "json"])?)?;
+    let listed = list.iter().find(|listed| listed["role"] == "server");
+    let id = listed.and_then(|listed| listed["id"].as_str()).context("the token is listed")?;
+    let read = async |collection| {
+        cluster.must(Method::GET, &format!("{collection}/kontiki-invitation-{id}"), None).await
+    };
+    let (secret, lease) = (read(SECRETS).await?, read(LEASES).await?);
+    for expected in [200, 200, 401] {
+        assert_eq!(cluster.ask_for_keys(&token).await?, expected);
+    }
+    cluster.put_back(SECRETS, &secret).await?;
+    assert_eq!(cluster.ask_for_keys(&token).await?, 401, "the unused Secret");
+    cluster.put_back(LEASES, &lease).await?;
+    assert_eq!(cluster.ask_for_keys(&token).await?, 401, "the unused Secret and Lease");
+    assert_eq!(cluster.ask_for_keys(&cluster.token("join-token")?).await?, 200);
+
+    let limited = cluster.administer(&["token", "create", "--uses", "1"])?;
+    let node_id = limited.split('.').nth(2).context("an id")?;
+    let unused = cluster.must(Method::GET, &format!("{SECRETS}/bootstrap-token-{node_id}"), None).await?;
+    cluster.joins("one", &limited)?;
+    cluster.put_back(SECRETS, &unused).await?;
+    check("used token", &cluster.join("agent", &limited, &["--name", "two"], &[])?, 8, &["limit of 1 nodes"]);
+
+    let mut logs = String::new();
+    for (file, parts) in [
+        ("log", ["sent the keys", id, "172.31.7.1"]),
+        ("log", ["refused a server", id, "used up"]),
+        ("log", ["a node has joined", node_id, "one"]),
+        (AUDIT_LOG, ["/kontiki/v1/join", id, "\"code\":200"]),
+        (AUDIT_LOG, ["/kontiki/v1/join", id, "\"code\":401"]),
+        (AUDIT_LOG, ["/kontiki/v1/join", "kontiki:join-token", "\"code\":200"]),
+        (AUDIT_LOG, ["\"kontiki.local/joining-node\":\"one\"", node_id, "\"code\":201"]),
+    ] {
+        logs += &cluster.logged(file, &parts)?;
+    }
+    for token in [token, limited, cluster.token("join-token")?] {
+        assert!(!logs.contains(token.rsplit('.').next().context("a secret")?), "a token is in a log");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_belongs_to_the_host_that_joined_first() -> Result<()> {
+    if let Some(reason) = Hosts::unfit() {
+        eprintln!("skipped: {reason}");
+        return Ok(());
+    }
+    let cluster = Cluster::start()?;
+    let token = cluster.token("agent-token")?;
+    check("invalid name", &cluster.join("agent", &token, &["--name", "*.default.svc"], &[])?, 2, &["--name"]);
+    // Without a container runtime, the agent does not register its Node.
+    cluster.must(Method::POST, "/api/v1/nodes", Some(&json!({"metadata": {"name": "one"}}))).await?;
+    let is_bound = || {
+        let node = cluster.must(Method::GET, "/api/v1/nodes/one", None);
+        let node = tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(node));
+        node.is_ok_and(|node| node["metadata"]["annotations"]["kontiki.local/host-key"].is_string())
+    };
+    cluster.runs("one", &token, is_bound)?;
+    let output = cluster.join("agent", &token, &["--name", "one"], &[])?;
+    check("another host", &output, 7, &["already has a node one", "another key", "kubectl delete node one"]);
+
+    // The certificate is gone, as if it had expired while the host was off.
+    let certificate = cluster.path("one/agent/client.pem");
+    std::fs::remove_file(&certificate)?;
+    cluster.runs("one", &token, || certificate.exists())?;
+    std::fs::remove_dir_all(cluster.path("one"))?;
+    cluster.must(Method::DELETE, "/api/v1/nodes/one", None).await?;
+    cluster.joins("one", &token)?;
+
+    let servers =
+        cluster.must(Method::GET, "/api/v1/namespaces/kube-system/configmaps/kontiki-servers", None).await?;
+    ensure!(servers["data"]["1"].as_str().is_some_and(|names| names.contains("172.31.7.2")), "{servers}");
     Ok(())
 }
 

@@ -133,7 +133,8 @@ fn list(tokens: &[ListedToken], output: Output) -> Result<(), Failure> {
 }
 
 fn described(ListedToken { role, description, .. }: &ListedToken) -> String {
-    if *role == "server" { format!("(for servers) {description}") } else { description.clone() }
+    let description = super::table::safe(description);
+    if *role == "server" { format!("(for servers) {description}") } else { description }
 }
 
 #[derive(Debug, Args)]

@@ -3,19 +3,26 @@
 //! The leader hears from every member several times per second. A member that has been silent for 15 seconds, the
 //! lifetime of the lease that upstream's API servers renew, is left out until it responds again. A new leader waits for
 //! the same time before it leaves out any member.
+//!
+//! Every server also publishes its names, see [`servers`].
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use apiserver::signing::ServerNames;
 use apiserver::{Advertised, ApiServer, until_renewal};
 use futures::FutureExt as _;
 use jiff::Timestamp;
 use raft_store::{MemberId, Store};
+use runtime::panics::retrying;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+use super::client;
+use super::joining::servers;
 
 /// How long a server may be silent before it is left out.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -31,12 +38,13 @@ const CHECK_INTERVAL_ALONE: Duration = Duration::from_secs(10);
 pub(super) struct Advertising {
     store: Store,
     own: IpAddr,
+    names: ServerNames,
     silent: Arc<Mutex<BTreeSet<MemberId>>>,
 }
 
 impl Advertising {
-    pub(super) fn new(store: &Store, own: IpAddr) -> Self {
-        Self { store: store.clone(), own, silent: Arc::default() }
+    pub(super) fn new(store: &Store, own: IpAddr, names: ServerNames) -> Self {
+        Self { store: store.clone(), own, names, silent: Arc::default() }
     }
 
     /// Returns the endpoints' addresses: the hosts of the members, since every member also serves the API.
@@ -62,7 +70,14 @@ impl Advertising {
     /// Keeps the endpoints up to date while this member leads, until `stop`.
     pub(super) fn spawn(self, tasks: &mut JoinSet<()>, api: &ApiServer, stop: &CancellationToken) {
         let (api, stop) = (api.clone(), stop.clone());
-        tasks.spawn(stop.run_until_cancelled_owned(self.follow(api)).map(drop));
+        let user = access::UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS]);
+        let client = runtime::Client::new(client::local(&api, user, "kontiki", None));
+        let (store, names) = (self.store.clone(), self.names.clone());
+        let publishing =
+            retrying("server-names", move || servers::publish(client.clone(), store.clone(), names.clone()));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(publishing).map(drop));
+        let following = retrying("server-endpoints", move || self.clone().follow(api.clone()));
+        tasks.spawn(stop.run_until_cancelled_owned(following).map(drop));
     }
 
     async fn follow(self, api: ApiServer) {

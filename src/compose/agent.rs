@@ -1,10 +1,11 @@
 //! A worker node without a control plane. It joins a cluster through the API, gets its certificates through
 //! CertificateSigningRequests, and then runs the same components as the node of a server.
 //!
-//! Files in the data directory: the authority and the settings of the cluster, the node's certificates, and the addresses of
-//! all servers, so that the node starts while the one that it joined through is down.
+//! Files in the data directory: the authority and the settings of the cluster, the node's certificates, the key of the
+//! host, and the addresses of all servers, so that the node starts while the one that it joined through is down.
 
 mod certificates;
+mod host_key;
 mod join;
 pub(super) mod servers;
 pub(super) mod transport;
@@ -19,6 +20,7 @@ use futures::FutureExt as _;
 use jiff::Timestamp;
 use k8s::k8s_openapi::api::core::v1::Endpoints;
 use k8s::k8s_openapi::api::core::v1::Node as NodeObject;
+use runtime::panics::retrying;
 use runtime::{Event, Resource, Source, Watch};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -84,6 +86,7 @@ impl Agent {
         let now = Timestamp::now();
         let certificate = Certificate::load(&dir, Purpose::Client, now).ok_or_else(|| expired(&dir))?;
         known.check_name(&certificate, &node.name)?;
+        let host_key = host_key::load_or_create(&dir)?.id();
         let tls = known.tls(&certificate.issued)?;
         let mut addresses = read_servers(&dir);
         addresses.extend(config.join.map(|join| join.server().to_owned()));
@@ -106,14 +109,9 @@ impl Agent {
         let address = node.address;
         let shutdown =
             node::spawn(&mut tasks, clients, (node, &known.cluster, &Metrics::default()), &stop, sender)?;
-        let known = Arc::new(known);
-        let mut keep = |task: futures::future::BoxFuture<'static, ()>| {
-            tasks.spawn(stop.clone().run_until_cancelled_owned(task).map(drop));
-        };
-        keep(known.clone().follow_servers(client.clone(), servers.clone()).boxed());
-        keep(known.clone().renew_client(client.clone(), servers.clone(), name.clone()).boxed());
-        keep(known.renew_serving(client.clone(), (name.clone(), address), serving).boxed());
-        keep(async move { servers.check().await }.boxed());
+        let upkeep =
+            Arc::new(known).keep(client.clone(), servers, (name.clone(), address, host_key), serving);
+        tasks.spawn(stop.clone().run_until_cancelled_owned(upkeep).map(drop));
         Ok(Self { name, socket, client, stop, shutdown, tasks, failed })
     }
 
@@ -251,6 +249,29 @@ impl Known {
             key_pem: issued.key_pem(),
             client_ca_pem: self.authority_pem.clone(),
         }
+    }
+
+    /// Runs the tasks that keep the node a member of its cluster. `host_key` is the id of the key of this host.
+    async fn keep(
+        self: Arc<Self>,
+        client: kube::Client,
+        servers: Arc<Servers>,
+        (name, address, host_key): (String, IpAddr, String),
+        serving: watch::Sender<nodeagent::ServerTls>,
+    ) {
+        tokio::join!(
+            retrying("host-key", || host_key::publish(client.clone(), name.clone(), host_key.clone())),
+            retrying("server-list", || self.clone().follow_servers(client.clone(), servers.clone())),
+            retrying("server-check", || servers.check()),
+            retrying("client-certificate", || self.clone().renew_client(
+                client.clone(),
+                servers.clone(),
+                name.clone()
+            )),
+            retrying("serving-certificate", || {
+                self.clone().renew_serving(client.clone(), (name.clone(), address), serving.clone())
+            }),
+        );
     }
 
     /// Keeps the list of servers up to date, in memory and on disk.

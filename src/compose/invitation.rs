@@ -2,18 +2,34 @@
 //!
 //! A Secret has the limits and counts the uses. It contains no token, but a proof that only a holder of the join token can make.
 //! The right to read or to write Secrets therefore adds no server, and a new join token ends all invitations.
+//!
+//! A proof of the counter alone could be replaced by an earlier one. So each use first writes a Lease, and then a seal into
+//! the Secret: a proof of the counter together with the resourceVersion of the Lease. No write can choose a resourceVersion,
+//! so an edited, recreated or restored copy of either object never fits the other one again. A cluster that is restored from
+//! a backup does repeat old versions; it has another authority for its peers, which the seal also covers.
+
+use std::path::Path;
+use std::time::Duration;
 
 use access::pki::JoinToken;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use k8s::k8s_openapi::api::core::v1::Secret;
-use runtime::{Client, PatchKind, Resource};
+use runtime::{Client, Metadata, PatchKind, Resource};
 use serde_json::{Value, json};
+
+use super::joining::counted::{lease, write_lease};
 
 const NAMESPACE: &str = "kube-system";
 pub(super) const TYPE: &str = "kontiki/server-invitation";
+/// The beginning of the names of the Secret and of the Lease.
 pub(super) const PREFIX: &str = "kontiki-invitation-";
+/// The key of the Secret, and the annotation of the Lease, with the number of uses so far.
+const USED: &str = "used";
+/// How often, and after which pause, a seal that does not fit is read again: another server may be between its two writes.
+const READS_MAX: usize = 10;
+const READ_PAUSE: Duration = Duration::from_millis(200);
 
 /// The content of the Secret.
 pub(super) struct Invitation {
@@ -23,30 +39,35 @@ pub(super) struct Invitation {
     pub(super) description: String,
 }
 
-impl Invitation {
-    /// The invitation in a Secret, and its proof.
-    pub(super) fn of(secret: &Secret) -> Option<(Self, String)> {
-        let text = |key: &str| String::from_utf8(secret.data.as_ref()?.get(key)?.0.clone()).ok();
-        let invitation = Self {
-            expires: text("expiration").map(|time| time.parse()).transpose().ok()?,
-            uses: text("uses")?.parse().ok()?,
-            used: text("used")?.parse().ok()?,
-            description: text("description").unwrap_or_default(),
-        };
-        Some((invitation, text("proof")?))
-    }
+/// What proofs are made with.
+pub(super) struct Issuer {
+    join: JoinToken,
+    /// The certificate of the peers' authority.
+    cluster: String,
+}
 
-    /// The Secret that makes `token` valid in the cluster of `join`.
-    pub(super) fn secret(&self, token: &JoinToken, join: &JoinToken) -> Value {
-        let mut data = json!({
-            "uses": self.uses.to_string(), "used": self.used.to_string(), "description": self.description,
-            "proof": join.vouch(token, &self.terms()),
-        });
-        if let Some(expires) = self.expires {
-            data["expiration"] = json!(expires);
-        }
-        let metadata = json!({"name": format!("{PREFIX}{}", token.id()), "namespace": NAMESPACE});
-        json!({"apiVersion": "v1", "kind": "Secret", "type": TYPE, "metadata": metadata, "stringData": data})
+/// The result of an attempt to use a token.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Redeemed {
+    /// This use was counted.
+    Counted { used: usize, uses: usize },
+    /// The token is not one of this cluster, or was revoked.
+    Unknown,
+    /// The token was valid once, and this is why it is not any more.
+    Ended(&'static str),
+}
+
+impl Invitation {
+    /// The invitation in a Secret and its Lease.
+    pub(super) fn of(secret: &Secret, lease: Option<&Metadata>) -> Option<Self> {
+        let counted = lease.and_then(|lease| lease.annotations.get(USED)?.parse().ok());
+        Some(Self {
+            expires: text(secret, "expiration").map(|time| time.parse()).transpose().ok()?,
+            uses: text(secret, "uses")?.parse().ok()?,
+            // A server of an older version counts in the Secret only.
+            used: text(secret, USED)?.parse::<usize>().ok()?.max(counted.unwrap_or(0)),
+            description: text(secret, "description").unwrap_or_default(),
+        })
     }
 
     pub(super) fn is_usable(&self, now: Timestamp) -> bool {
@@ -58,27 +79,98 @@ impl Invitation {
     }
 }
 
-/// Counts one use of a token. Returns whether it was valid.
-///
-/// # Errors
-/// The API does not answer, or another server has counted a use at the same time. The joining server then asks again.
-pub(super) async fn redeem(
-    client: &Client,
-    token: &JoinToken,
-    join: &JoinToken,
-) -> Result<bool, kube::Error> {
-    let (secrets, name) = (Resource::of::<Secret>(), format!("{PREFIX}{}", token.id()));
-    let secret: Secret = match client.get(&secrets, NAMESPACE, &name).await {
-        Err(error) if runtime::failure::is_not_found(&error) => return Ok(false),
-        found => found?,
-    };
-    let is_valid = |(invitation, proof): &(Invitation, String)| {
-        join.has_vouched(token, &invitation.terms(), proof) && invitation.is_usable(Timestamp::now())
-    };
-    let Some((invitation, _)) = Invitation::of(&secret).filter(is_valid) else { return Ok(false) };
-    let patch = json!({
-        "metadata": {"resourceVersion": secret.metadata.resource_version},
-        "data": {"used": STANDARD.encode((invitation.used + 1).to_string())},
-    });
-    client.patch(&secrets, (NAMESPACE, &name, ""), PatchKind::Merge, &patch).await.map(|_| true)
+impl Issuer {
+    /// The issuer of the server with this data directory.
+    pub(super) fn read(join: JoinToken, dir: &Path) -> std::io::Result<Self> {
+        Ok(Self { join, cluster: std::fs::read_to_string(dir.join("pki/peer-ca.crt"))? })
+    }
+
+    /// Stores an invitation, and returns its token.
+    pub(super) async fn invite(
+        &self,
+        client: &Client,
+        invitation: &Invitation,
+    ) -> Result<JoinToken, kube::Error> {
+        let token = self.join.another_sealed();
+        let mut data = json!({
+            "uses": invitation.uses.to_string(), USED: "0", "description": invitation.description,
+            "proof": self.join.vouch(&token, &invitation.terms()),
+        });
+        if let Some(expires) = invitation.expires {
+            data["expiration"] = json!(expires);
+        }
+        let metadata = json!({"name": name(&token), "namespace": NAMESPACE});
+        let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": TYPE, "metadata": metadata, "stringData": data});
+        let created = client.create(&Resource::of::<Secret>(), (NAMESPACE, "", ""), &secret).await?.metadata;
+        self.count(client, &token, 0, (&created.uid, None)).await.map(|()| token)
+    }
+
+    /// Counts one use of a token, if it is valid.
+    ///
+    /// # Errors
+    /// The API does not answer, or another server has counted a use at the same time. The joining server then asks again.
+    pub(super) async fn redeem(&self, client: &Client, token: &JoinToken) -> Result<Redeemed, kube::Error> {
+        for _ in 0..READS_MAX {
+            let secret: Secret = match client.get(&Resource::of::<Secret>(), NAMESPACE, &name(token)).await {
+                Err(error) if runtime::failure::is_not_found(&error) => return Ok(Redeemed::Unknown),
+                found => found?,
+            };
+            let lease = lease(client, &name(token)).await?;
+            let proves = |key, terms: &str| {
+                self.join.has_vouched(token, terms, &text(&secret, key).unwrap_or_default())
+            };
+            let invitation =
+                Invitation::of(&secret, lease.as_ref()).filter(|found| proves("proof", &found.terms()));
+            let Some(invitation) = invitation else { return Ok(Redeemed::Unknown) };
+            if !invitation.is_usable(Timestamp::now()) {
+                return Ok(Redeemed::Ended("it has expired or is used up"));
+            }
+            // A token of an older version gets its Lease with its first use.
+            if lease.as_ref().map_or(!token.is_sealed(), |lease| proves("seal", &self.sealed(lease))) {
+                let (used, uid) = (invitation.used + 1, secret.metadata.uid.unwrap_or_default());
+                self.count(client, token, used, (&uid, lease.as_ref())).await?;
+                return Ok(Redeemed::Counted { used, uses: invitation.uses });
+            }
+            tokio::time::sleep(READ_PAUSE).await;
+        }
+        Ok(Redeemed::Ended("its Secret or its Lease was changed or restored"))
+    }
+
+    /// Writes the number of uses. The write of the Lease decides between two servers that count at the same time.
+    async fn count(
+        &self,
+        client: &Client,
+        token: &JoinToken,
+        used: usize,
+        (secret_uid, lease): (&str, Option<&Metadata>),
+    ) -> Result<(), kube::Error> {
+        let name = name(token);
+        let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": name, "uid": secret_uid});
+        let mut metadata = json!({"annotations": {USED: used.to_string()}});
+        // Without its Lease, a token of an older version would be valid again.
+        if token.is_sealed() {
+            metadata["ownerReferences"] = json!([owner]);
+        }
+        let lease = write_lease(client, (&name, lease), metadata).await?;
+        let seal = self.join.vouch(token, &self.sealed(&lease));
+        let patch: Value =
+            json!({"data": {USED: STANDARD.encode(used.to_string()), "seal": STANDARD.encode(seal)}});
+        client
+            .patch(&Resource::of::<Secret>(), (NAMESPACE, &name, ""), PatchKind::Merge, &patch)
+            .await
+            .map(drop)
+    }
+
+    /// What the seal proves. The version of the Lease determines its counter.
+    fn sealed(&self, lease: &Metadata) -> String {
+        format!("seal {} {}", lease.resource_version, self.cluster)
+    }
+}
+
+fn name(token: &JoinToken) -> String {
+    format!("{PREFIX}{}", token.id())
+}
+
+fn text(secret: &Secret, key: &str) -> Option<String> {
+    String::from_utf8(secret.data.as_ref()?.get(key)?.0.clone()).ok()
 }

@@ -2,16 +2,18 @@
 //! approval of their serving certificates. [`super::agent`] is the other side.
 
 pub(super) mod counted;
+pub(super) mod servers;
+mod serving;
 
-use std::net::IpAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use access::pki::{AgentToken, Authority, JoinToken, serving_names};
 use apiserver::signing;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k8s::k8s_openapi::api::certificates::v1::CertificateSigningRequest;
-use k8s::k8s_openapi::api::core::v1::{Endpoints, Node};
+use k8s::k8s_openapi::api::core::v1::Node;
 use runtime::{Event, Resource, Source, Watch};
 use serde_json::{Value, json};
 
@@ -19,13 +21,14 @@ use super::agent::SERVING_SIGNER;
 use super::write_private;
 use crate::config::cluster::{self, ClusterSettings};
 use crate::failure::{Failure, Step};
+use serving::Owners;
 
 /// The ConfigMap in kube-system from which joining nodes read the settings and the authority of the cluster.
 pub(super) const CONFIG_MAP: &str = "kontiki-cluster";
 /// The key of the authority's certificate in the ConfigMap.
 pub(super) const AUTHORITY: &str = "ca.crt";
 /// The group of the users with a token for nodes.
-pub const GROUP: &str = "system:bootstrappers:kontiki:agents";
+pub const GROUP: &str = signing::TOKEN_GROUPS[0];
 const ROLE: &str = "kontiki:joining-nodes";
 const RBAC: &str = "rbac.authorization.k8s.io";
 /// The beginning of the names of the Secrets with tokens.
@@ -34,6 +37,8 @@ pub(super) const SECRET_PREFIX: &str = "bootstrap-token-";
 const COUNTED_ROLE: &str = "kontiki:joining-nodes-counted";
 /// The file with the token for nodes, beside the join token of servers.
 pub(super) const TOKEN_FILE: &str = "agent-token";
+/// Interval at which the uses of expired tokens are deleted.
+const FORGET_EVERY: Duration = Duration::from_secs(24 * 3600);
 
 /// Writes the token for nodes into the data directory, and returns the objects that let nodes join.
 ///
@@ -138,22 +143,35 @@ pub fn token_secret(token: &str, description: &str, limits: Limits) -> Value {
 
 /// Approves requests of nodes for serving certificates. Upstream leaves them to the administrator, because only the
 /// environment knows which addresses a node has. Here a node gets its own name, and the addresses of its Node object unless
-/// another node or a server has them.
+/// another node or a server has them. Also counts and logs the nodes that join.
 pub(super) async fn approve(client: kube::Client, cluster: ClusterSettings, server_names: Vec<String>) {
     let client = runtime::Client::new(client);
     let own = cluster.service_cidr.address(1);
     let reserved = serving_names(own, &cluster.cluster_domain, &server_names);
     let requests = Source::all(&Resource::of::<CertificateSigningRequest>());
     let mut watch = Watch::<CertificateSigningRequest>::new(client.clone(), requests);
+    let mut forget = tokio::time::interval(FORGET_EVERY);
     loop {
-        let requests = match watch.next().await {
+        let event = tokio::select! {
+            event = watch.next() => event,
+            _ = forget.tick() => {
+                if let Err(error) = counted::forget_expired(&client).await {
+                    tracing::warn!(%error, "cannot delete the uses of expired tokens");
+                }
+                continue;
+            }
+        };
+        let requests = match event {
             Event::Listed(requests) => requests,
-            Event::Applied(request) => vec![request],
+            Event::Applied(request) => {
+                log_join(&request);
+                vec![request]
+            }
             Event::Deleted(_) => continue,
         };
         for request in requests.into_iter().filter(is_open) {
             let name = request.metadata.name.clone().unwrap_or_default();
-            match approve_one(&client, &name, &request, &reserved).await {
+            match approve_one(&client, &name, &request, (&cluster, &reserved)).await {
                 Ok(None) => {}
                 Ok(Some(why)) => {
                     tracing::warn!(%name, %why, "not approving the certificate request of a node")
@@ -164,6 +182,17 @@ pub(super) async fn approve(client: kube::Client, cluster: ClusterSettings, serv
                 }
             }
         }
+    }
+}
+
+/// Logs a node that has received its certificate for a token. The user is named after the public id of the token.
+fn log_join(request: &CertificateSigningRequest) {
+    let is_signed = request.status.as_ref().is_some_and(|status| status.certificate.is_some());
+    let token = request.spec.username.as_deref().filter(|user| user.starts_with("system:bootstrap:"));
+    if let Some(token) = token.filter(|_| is_signed && request.spec.signer_name == counted::SIGNER)
+        && let Ok(asked) = signing::read(&json!(request))
+    {
+        tracing::info!(node = ?asked.common_name.trim_start_matches("system:node:"), %token, "a node has joined");
     }
 }
 
@@ -178,7 +207,7 @@ async fn approve_one(
     client: &runtime::Client,
     name: &str,
     request: &CertificateSigningRequest,
-    reserved: &[String],
+    (cluster, reserved): (&ClusterSettings, &[String]),
 ) -> Result<Option<String>, kube::Error> {
     let tree = serde_json::to_value(request).map_err(kube::Error::SerdeError)?;
     let asked = match signing::read(&tree) {
@@ -196,9 +225,10 @@ async fn approve_one(
         return Ok(Some(format!("{user} asks for a certificate of {}", asked.common_name)));
     };
     let nodes = client.list::<Node>(&Resource::of::<Node>(), "", &[]).await?.items;
-    let servers = client.get::<Endpoints>(&Resource::of::<Endpoints>(), "default", "kubernetes").await?;
-    if let Some(foreign) = foreign_name(&asked.names, node, &nodes, &servers, reserved) {
-        return Ok(Some(format!("{foreign} is not a name or an address of {node} alone")));
+    let mut servers = servers::names(client).await?;
+    servers.extend_from_slice(reserved);
+    if let Some(why) = (Owners { cluster, servers: &servers, nodes: &nodes }).refusal(node, &asked.names) {
+        return Ok(Some(why));
     }
     let message = "The names and addresses are those of the node.";
     answered(client, name, tree, ("Approved", "AutoApproved", message)).await.map(|()| None)
@@ -217,75 +247,4 @@ async fn answered(
     tree["kind"] = "CertificateSigningRequest".into();
     let place = ("", name, "approval");
     client.update(&Resource::of::<CertificateSigningRequest>(), place, &tree).await.map(drop)
-}
-
-/// The first of the names that does not belong to the node, or not only to it.
-fn foreign_name<'a>(
-    names: &'a [String],
-    node: &str,
-    nodes: &[Node],
-    servers: &Endpoints,
-    reserved: &[String],
-) -> Option<&'a String> {
-    let addresses = |wanted: bool| {
-        let found =
-            nodes.iter().filter(move |found| (found.metadata.name.as_deref() == Some(node)) == wanted);
-        let status = found.filter_map(|node| node.status.as_ref()?.addresses.as_ref()).flatten();
-        status.map(|address| address.address.as_str()).collect::<Vec<_>>()
-    };
-    let (own, others) = (addresses(true), addresses(false));
-    let subsets = servers.subsets.iter().flatten();
-    let servers: Vec<&str> = subsets
-        .flat_map(|subset| subset.addresses.iter().flatten())
-        .map(|address| address.ip.as_str())
-        .collect();
-    names.iter().find(|name| {
-        let is_address = name.parse::<IpAddr>().is_ok();
-        let is_own = if is_address { own.contains(&name.as_str()) } else { *name == node };
-        !is_own
-            || reserved.contains(name)
-            || others.contains(&name.as_str())
-            || servers.contains(&name.as_str())
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn node(name: &str, address: &str) -> Node {
-        serde_json::from_value(json!({
-            "metadata": {"name": name},
-            "status": {"addresses": [
-                {"type": "InternalIP", "address": address}, {"type": "Hostname", "address": "kubernetes"},
-            ]},
-        }))
-        .expect("a node")
-    }
-
-    #[test]
-    fn a_node_gets_a_certificate_for_its_own_names_only() {
-        let nodes =
-            [("a", "10.0.0.1"), ("b", "10.0.0.2"), ("c", "10.0.0.9"), ("d", "10.0.0.2"), ("e", "10.0.0.7")];
-        let nodes = nodes.map(|(name, address)| node(name, address));
-        let servers = json!({"subsets": [{"addresses": [{"ip": "10.0.0.9"}], "ports": []}]});
-        let servers: Endpoints = serde_json::from_value(servers).expect("endpoints");
-        let reserved = serving_names(IpAddr::from([10, 96, 0, 1]), "cluster.local", &["10.0.0.7".to_owned()]);
-        for (node, names, foreign) in [
-            ("a", vec!["a", "10.0.0.1"], None),
-            ("a", vec!["a", "10.0.0.2"], Some("10.0.0.2")),
-            ("a", vec!["b"], Some("b")),
-            ("a", vec!["kubernetes"], Some("kubernetes")),
-            ("kubernetes", vec!["kubernetes"], Some("kubernetes")),
-            // An address that moves between the servers, that of a server, and one that two nodes claim.
-            ("e", vec!["10.0.0.7"], Some("10.0.0.7")),
-            ("c", vec!["10.0.0.9"], Some("10.0.0.9")),
-            ("b", vec!["10.0.0.2"], Some("10.0.0.2")),
-            ("unknown", vec!["10.0.0.3"], Some("10.0.0.3")),
-        ] {
-            let names: Vec<String> = names.into_iter().map(str::to_owned).collect();
-            let found = foreign_name(&names, node, &nodes, &servers, &reserved).map(String::as_str);
-            assert_eq!(found, foreign, "{node} asks for {names:?}");
-        }
-    }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use access::pki::{Identity, Material, Renewable, client_config, serving_names};
 use access::seal::{Keyring, SystemRandom};
 use access::tokens::Signer;
+use apiserver::signing::ServerNames;
 use apiserver::{ApiServer, Config, Kubelet, Tls};
 use raft_store::{Options, Seams, Store};
 use tokio::sync::mpsc;
@@ -77,10 +78,10 @@ impl Prepared {
         api_config.audit = config.audit.open(config.data_dir.as_deref())?;
         api_config.bootstrap_objects.extend(for_nodes(&config, peers.is_some(), &material, &cluster)?);
         let tokens = api_config.signer.clone();
+        let advertising = Advertising::new(&store, config.advertise.ip(), names(&config, &identity));
         let mut renewal = Renewal::new(&config, identity, &material, &api_config);
         let metrics = metrics::Metrics::default();
         api_config.component_metrics = Some(metrics.pages(config.node.is_some()));
-        let advertising = Advertising::new(&store, config.advertise.ip());
         api_config.advertised = advertising.addresses();
         let (backups, (ask_keys, requests)) = (Backups::new(store.clone()), mpsc::channel(1));
         let (peering, mut server_token) = (CancellationToken::new(), None);
@@ -154,12 +155,12 @@ async fn check_node_name(
     }
 }
 
-/// The settings with which an installed cluster is founded. The CIS benchmark asks for them; older clusters keep their behaviour.
+/// The settings with which an installed cluster is founded. They are stricter than the defaults; older clusters keep their behaviour.
 fn first_settings(config: &ServerConfig, store: &Store) -> Option<serde_json::Value> {
     let is_founded =
         config.administrator == Administrator::ByRole && store.revision().0 == 0 && store.term().is_some();
     let metadata = serde_json::json!({"namespace": "kube-system", "name": apiserver::SETTINGS_NAME});
-    let data = serde_json::json!({"extend-token-expiration": "false"});
+    let data = serde_json::json!({"bind-node-names": "true", "extend-token-expiration": "false"});
     is_founded.then(
         || serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}),
     )
@@ -205,6 +206,13 @@ fn identity(config: &ServerConfig, cluster: &ClusterSettings) -> Identity {
         Administrator::Privileged => Identity::privileged(names),
         Administrator::ByRole => Identity::installed(names),
     }
+}
+
+/// The names that no worker node can have because of this server.
+fn names(config: &ServerConfig, identity: &Identity) -> ServerNames {
+    let mut names = identity.serving_names.clone();
+    names.extend(config.node.iter().map(|node| node.address.to_string()));
+    ServerNames { node: config.node.as_ref().map(|node| node.name.clone()), names }
 }
 
 fn material(config: &ServerConfig, identity: &Identity) -> Result<Material, Failure> {

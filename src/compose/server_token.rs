@@ -15,7 +15,8 @@ use k8s::k8s_openapi::api::core::v1::Secret;
 use runtime::{DeleteOptions, Event, Resource, Source, Watch};
 use serde_json::{Value, json};
 
-use super::{invitation, joining, write_private};
+use super::invitation::{Issuer, Redeemed};
+use super::{joining, write_private};
 use crate::failure::{Failure, Step};
 use crate::keys::file::KeyFile;
 
@@ -44,16 +45,16 @@ impl Accepted {
         self.current().is(shown)
     }
 
-    /// Counts one use of a token from `kontiki token create --role server`. Returns whether it was valid.
+    /// Counts one use of a token from `kontiki token create --role server`, if it is valid. `dir` is the data directory.
     ///
     /// # Errors
     /// That is not known yet.
-    pub(super) async fn redeem(&self, shown: &str) -> Result<bool, String> {
-        let Some(token) = JoinToken::parse(shown) else { return Ok(false) };
-        let client = self.client.get().ok_or("the server is starting")?;
-        invitation::redeem(client, &token, &self.current())
-            .await
-            .map_err(|error| runtime::failure::message(&error))
+    pub(super) async fn redeem(&self, token: JoinToken, dir: &Path) -> Result<Redeemed, String> {
+        let client = self.client.get().ok_or("the server is starting")?.clone();
+        let issuer = Issuer::read(self.current(), dir).map_err(|error| error.to_string())?;
+        // A client that disconnects between the two writes would end the token.
+        let redeemed = tokio::spawn(async move { issuer.redeem(&client, &token).await });
+        redeemed.await.map_err(|error| error.to_string())?.map_err(|error| runtime::failure::message(&error))
     }
 
     fn current(&self) -> JoinToken {
@@ -61,7 +62,7 @@ impl Accepted {
     }
 
     /// Accepts the newest token for as long as it is polled. `dir` is the data directory of this server.
-    pub(super) async fn follow(self, client: kube::Client, dir: &Path) {
+    pub(super) async fn follow(&self, client: kube::Client, dir: &Path) {
         let client = self.client.get_or_init(|| runtime::Client::new(client)).clone();
         let source = Source::all(&Resource::of::<Secret>()).fields(&format!("metadata.name={NAME}"));
         let mut secrets = Watch::<Secret>::new(client.clone(), source);

@@ -1,6 +1,7 @@
 //! The tokens with which worker nodes join, as the administrator of a server manages them. Each is a bootstrap token in a
 //! Secret. Those for servers are invitations.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,13 +10,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use k8s::k8s_openapi::api::core::v1::{Endpoints, Secret};
-use runtime::{DeleteOptions, PatchKind, Resource};
+use runtime::{DeleteOptions, Metadata, PatchKind, Resource};
 use serde::Serialize;
 use serde_json::json;
 
 use super::administration::{administrator_tls, read_key};
-use super::invitation::{self, Invitation};
-use super::joining::counted::{self, Uses};
+use super::invitation::{self, Invitation, Issuer};
+use super::joining::counted::{self, LEASE_PREFIX, LEASES, Uses};
 use super::joining::{self, Limits, SECRET_PREFIX};
 use super::{agent, peers, server_token};
 use crate::failure::{Code, Failure, Step};
@@ -102,12 +103,12 @@ impl Tokens {
         uses: u32,
         description: &str,
     ) -> Result<JoinToken, Failure> {
-        let (token, expires) = (self.join.another(), lifetime.map(|lifetime| Timestamp::now() + lifetime));
+        let expires = lifetime.map(|lifetime| Timestamp::now() + lifetime);
         let invitation =
             Invitation { expires, uses: uses as usize, used: 0, description: description.to_owned() };
-        let (secrets, secret) = (Resource::of::<Secret>(), invitation.secret(&token, &self.join));
-        let created = self.client.create(&secrets, (NAMESPACE, "", ""), &secret).await;
-        created.map(|_| token).map_err(|error| refused("create the token", &error))
+        let issuer =
+            Issuer::read(self.join.clone(), &self.dir).step("cannot read the authority of the peers")?;
+        issuer.invite(&self.client, &invitation).await.map_err(|error| refused("create the token", &error))
     }
 
     /// The URL at which other hosts reach a server.
@@ -131,8 +132,13 @@ impl Tokens {
         let query = [("fieldSelector", "type=bootstrap.kubernetes.io/token")];
         let found = self.client.list::<Secret>(&Resource::of::<Secret>(), NAMESPACE, &query).await;
         let found = found.map_err(|error| refused("list the tokens", &error))?;
+        let leases = self.client.list_metadata(&LEASES, NAMESPACE).await;
+        let leases = leases.map_err(|error| refused("list the tokens", &error))?.items.into_iter();
+        let leases: BTreeMap<String, Metadata> =
+            leases.map(|lease| (lease.metadata.name.clone(), lease.metadata)).collect();
         let tokens = found.items.into_iter().filter_map(|secret| {
-            let uses = Uses::of(&secret);
+            let id = secret.metadata.name.as_ref()?.trim_start_matches(SECRET_PREFIX);
+            let uses = Uses::of(&secret, leases.get(&format!("{LEASE_PREFIX}{id}")));
             let data = secret.data?;
             let text = |key: &str| data.get(key).map(|value| String::from_utf8_lossy(&value.0).into_owned());
             let groups = text("auth-extra-groups").unwrap_or_default();
@@ -148,15 +154,15 @@ impl Tokens {
                 description: text("description").unwrap_or_default(),
             })
         });
-        Ok(tokens.chain(self.invitations().await?).collect())
+        Ok(tokens.chain(self.invitations(&leases).await?).collect())
     }
 
-    async fn invitations(&self) -> Result<Vec<ListedToken>, Failure> {
+    async fn invitations(&self, leases: &BTreeMap<String, Metadata>) -> Result<Vec<ListedToken>, Failure> {
         let selector = format!("type={}", invitation::TYPE);
         let query = [("fieldSelector", &*selector)];
         let found = self.client.list::<Secret>(&Resource::of::<Secret>(), NAMESPACE, &query).await;
         let listed = |secret: &Secret| {
-            let (invitation, _) = Invitation::of(secret)?;
+            let invitation = Invitation::of(secret, leases.get(secret.metadata.name.as_ref()?))?;
             Some(ListedToken {
                 id: secret.metadata.name.as_ref()?.strip_prefix(invitation::PREFIX)?.to_owned(),
                 role: "server",
@@ -240,6 +246,14 @@ impl Tokens {
         };
         let prefix = if known.role == "server" { invitation::PREFIX } else { SECRET_PREFIX };
         let (name, secrets) = (format!("{prefix}{id}"), Resource::of::<Secret>());
+        if known.role == "server" {
+            // Any write breaks the seal, so the token stays revoked if its Secret is restored.
+            let patch = json!({"metadata": {"annotations": {"revoked": Timestamp::now()}}});
+            let broken = self.client.patch(&LEASES, (NAMESPACE, &name, ""), PatchKind::Merge, &patch).await;
+            if let Some(error) = broken.err().filter(|error| !runtime::failure::is_not_found(error)) {
+                return Err(refused("revoke the token", &error));
+            }
+        }
         let own = AgentToken::of(&self.join);
         // The servers would create the Secret of their own token again.
         let result = if own.bootstrap_token().starts_with(&format!("{id}.")) {

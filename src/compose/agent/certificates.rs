@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use access::groups;
-use access::pki::{CertificateRequest, Issued, is_rotated};
+use access::pki::{CertificateRequest, Issued, RequestKey, is_rotated};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -60,7 +60,7 @@ impl Certificate {
         (until > now).then_some(Self { issued, path })
     }
 
-    /// Requests a certificate and stores it.
+    /// Requests a certificate for a new key and stores it.
     ///
     /// # Errors
     /// The API refuses the request, or does not sign it in time.
@@ -68,10 +68,21 @@ impl Certificate {
         client: &runtime::Client,
         dir: &Path,
         purpose: Purpose,
+        subject: (&str, &[String]),
+    ) -> Result<Self, RequestError> {
+        let key = RequestKey::generate().map_err(|error| RequestError::Refused(error.to_string()))?;
+        Self::request_for(client, dir, (purpose, &key), subject).await
+    }
+
+    /// Like [`Self::request`], for an existing key.
+    pub(super) async fn request_for(
+        client: &runtime::Client,
+        dir: &Path,
+        (purpose, key): (Purpose, &RequestKey),
         (node, names): (&str, &[String]),
     ) -> Result<Self, RequestError> {
         let user = format!("system:node:{node}");
-        let request = CertificateRequest::create(&user, groups::NODES, names)
+        let request = CertificateRequest::with_key(key, &user, groups::NODES, names)
             .map_err(|error| RequestError::Refused(error.to_string()))?;
         let signing = signed(client, purpose, &request.request_pem);
         let certificate =

@@ -6,13 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::pki::AgentToken;
+use apiserver::label_names::subdomain_problems;
+use apiserver::signing::{IS_READY, IS_TAKEN};
 use k8s::k8s_openapi::api::core::v1::ConfigMap;
 use runtime::Resource;
 use rustls::{CertificateError, Error as TlsError};
 
 use super::certificates::{Certificate, Purpose, RequestError};
 use super::servers::Servers;
-use super::transport;
+use super::{host_key, transport};
 use crate::compose::skew::{self, Joining};
 use crate::compose::{clock, joining, node_name, write_private};
 use crate::config::cluster;
@@ -26,6 +28,9 @@ const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// How long a server that answers may take to create its first objects.
 const STARTING_MAX: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a node whose host has lost its data may still be Ready: the default grace period, with a margin.
+const READY_MAX: Duration = Duration::from_secs(60);
+const READY_PAUSE: Duration = Duration::from_secs(5);
 const NEW_TOKEN: &str = "copy the file agent-token from the data directory of a server, or create a token with: \
                          kontiki token create";
 
@@ -60,6 +65,11 @@ impl Target {
     /// # Errors
     /// No server answers, the token is not accepted, or the cluster has a node of this name.
     pub(super) async fn join(&self, dir: &Path, (name, address): (&str, IpAddr)) -> Result<(), Failure> {
+        if let Some(problem) = subdomain_problems(name).first() {
+            return Err(Failure::new(Code::Usage, format!("{name:?} cannot be the name of a node"))
+                .why(problem)
+                .fix("choose another name with --name"));
+        }
         let tls = self.token.client().step("cannot use the token")?;
         let servers = Servers::new(vec![self.server.clone()], tls);
         self.wait_for(&servers).await?;
@@ -77,18 +87,7 @@ impl Target {
         {
             return Err(taken);
         }
-        Certificate::request(&api, dir, Purpose::Client, (name, &[])).await.map_err(|error| match error {
-            RequestError::Api(error) => self.refused(&error),
-            RequestError::File(failure) => failure,
-            RequestError::Refused(why) => {
-                Failure::new(Code::Permission, "the cluster refuses a certificate for this node")
-                    .why(why)
-                    .fix(NEW_TOKEN)
-            }
-            error => Failure::new(Code::TimedOut, "the cluster has not issued a certificate for this node")
-                .why(error)
-                .fix("see the requests: kubectl get certificatesigningrequests"),
-        })?;
+        self.certificate(&api, dir, name).await?;
         for (key, file) in [(cluster::FILE, cluster::FILE), (joining::AUTHORITY, AUTHORITY)] {
             let text = data.get(key).ok_or_else(|| {
                 Failure::new(Code::Other, "the settings of the cluster are incomplete")
@@ -97,6 +96,46 @@ impl Target {
             write_private(&dir.join(file), text)?;
         }
         Ok(())
+    }
+
+    /// Gets the first client certificate. A Ready node of this name has the address of this host, so it is probably this
+    /// host before it lost its data, and is not Ready for long.
+    async fn certificate(&self, api: &runtime::Client, dir: &Path, name: &str) -> Result<(), Failure> {
+        let (key, deadline) = (host_key::load_or_create(dir)?, tokio::time::Instant::now() + READY_MAX);
+        loop {
+            match Certificate::request_for(api, dir, (Purpose::Client, &key), (name, &[])).await {
+                Ok(_) => return Ok(()),
+                Err(error)
+                    if error.to_string().contains(IS_READY) && tokio::time::Instant::now() < deadline =>
+                {
+                    tracing::info!(node = name, "a Ready node has this name, waiting until it is not Ready");
+                    tokio::time::sleep(READY_PAUSE).await;
+                }
+                Err(error) => return Err(self.no_certificate(name, error)),
+            }
+        }
+    }
+
+    fn no_certificate(&self, name: &str, error: RequestError) -> Failure {
+        match error {
+            RequestError::Api(_) if error.to_string().contains(IS_TAKEN) => {
+                Failure::new(Code::Conflict, format!("the cluster already has a node {name}"))
+                    .why(error)
+                    .fix("choose another name with --name, or free this one and start again")
+            }
+            RequestError::Api(error) => self.refused(&error),
+            RequestError::File(failure) => failure,
+            RequestError::Refused(why) => {
+                Failure::new(Code::Permission, "the cluster refuses a certificate for this node")
+                    .why(why)
+                    .fix(NEW_TOKEN)
+            }
+            RequestError::TimedOut => {
+                Failure::new(Code::TimedOut, "the cluster has not issued a certificate for this node")
+                    .why(error)
+                    .fix("see the requests: kubectl get certificatesigningrequests")
+            }
+        }
     }
 
     /// Reads the settings of the cluster. A server that has just started may not have created the token and its permissions

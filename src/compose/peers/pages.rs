@@ -1,19 +1,31 @@
 //! The pages of a server for clients that present the cluster's join token. The token already grants full control of
 //! the cluster, because a server that joins with it receives every key, so the pages hide nothing.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-use apiserver::OwnPages;
+use access::UserInfo;
+use access::pki::JoinToken;
+use apiserver::{OwnAnswer, OwnPages};
 use futures::FutureExt as _;
 use http::{Method, header};
 use raft_store::{MemberId, MembershipError, Store};
+use tokio::time::Instant;
 
 use super::contacts::Contacts;
 use super::{join, members, requests, upgrade};
 use crate::backup::schedule::Backups;
+use crate::compose::invitation::Redeemed;
 use crate::compose::server_token::Accepted;
 use crate::keys::rotation::Asked;
+
+/// The users that logs name for the join token and, followed by its public id, for a token from `kontiki token create`.
+const JOIN_USER: &str = "kontiki:join-token";
+const INVITED_USER: &str = "kontiki:server-token:";
+/// Any client can send an unknown token, so the server logs one at this interval. The audit log has all of them.
+const REFUSAL_LOGGED_EVERY: Duration = Duration::from_secs(10);
 
 /// Builds the handler for all pages.
 pub(super) fn pages(
@@ -23,44 +35,100 @@ pub(super) fn pages(
     keys: tokio::sync::mpsc::Sender<Asked>,
     contacts: Arc<Contacts>,
 ) -> OwnPages {
-    Arc::new(move |parts| {
+    let pages = Arc::new(Pages { token, dir, backups, keys, contacts, refusal_logged: Mutex::default() });
+    Arc::new(move |parts, peer| {
         let page = Page::of(&parts.method, parts.uri.path())?;
         let shown = parts.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let shown = shown.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default().to_owned();
-        let (is_known, token) = (token.is(&shown), token.clone());
-        let (dir, store, contacts) = (dir.clone(), backups.store.clone(), contacts.clone());
-        let (backups, keys, uri) = (backups.clone(), keys.clone(), parts.uri.clone());
+        let (pages, query) = (pages.clone(), parts.uri.query().unwrap_or_default().to_owned());
         let answer = async move {
-            match page {
-                Page::Join if !is_known => match join::page(&dir, &store) {
-                    // Only an answer with the keys counts as a use.
-                    (200, keys) => match token.redeem(&shown).await {
-                        Ok(true) => (200, keys),
-                        Ok(false) => unknown(),
-                        Err(why) => (503, format!("cannot check the token: {why}\n")),
-                    },
-                    _ => (503, "not ready yet\n".to_owned()),
-                },
-                _ if !is_known => unknown(),
-                Page::Backups => requests::backups(uri.query().unwrap_or_default(), backups, dir).await,
-                Page::Keys => requests::keys(uri.query().unwrap_or_default(), keys).await,
-                Page::Join => join::page(&dir, &store),
-                Page::Members => members::page(&store, &contacts).await,
-                Page::Remove(member) => removed(&store, member).await,
-                Page::TransferLeader => members::transfer(&store).await,
-                Page::FeatureLevel => upgrade::page(&store).await,
-                Page::CommitUpgrade => upgrade::commit(&store).await,
-            }
+            let ((status, text), user) = pages.answer(page, (&shown, peer), &query).await;
+            OwnAnswer { status, text, user }
         };
         Some(answer.boxed())
     })
 }
 
-fn unknown() -> (u16, String) {
+struct Pages {
+    token: Accepted,
+    dir: PathBuf,
+    backups: Backups,
+    keys: tokio::sync::mpsc::Sender<Asked>,
+    contacts: Arc<Contacts>,
+    /// When the last unknown token was logged.
+    refusal_logged: Mutex<Option<Instant>>,
+}
+
+/// A status code with its text, and the user that the audit log names.
+type Answer = ((u16, String), Option<UserInfo>);
+
+impl Pages {
+    /// `shown` is the token of the client, and `peer` its address.
+    async fn answer(&self, page: Page, (shown, peer): (&str, Option<IpAddr>), query: &str) -> Answer {
+        let from = peer.map(tracing::field::display);
+        if !self.token.is(shown) {
+            return match JoinToken::parse(shown).filter(|_| page == Page::Join) {
+                Some(token) => self.invited(token, peer).await,
+                None => self.unknown(peer),
+            };
+        }
+        let store = &self.backups.store;
+        let answer = match page {
+            Page::Backups => requests::backups(query, self.backups.clone(), self.dir.clone()).await,
+            Page::Keys => requests::keys(query, self.keys.clone()).await,
+            Page::Join => join::page(&self.dir, store),
+            Page::Members => members::page(store, &self.contacts).await,
+            Page::Remove(member) => removed(store, member).await,
+            Page::TransferLeader => members::transfer(store).await,
+            Page::FeatureLevel => upgrade::page(store).await,
+            Page::CommitUpgrade => upgrade::commit(store).await,
+        };
+        if page == Page::Join && answer.0 == 200 {
+            tracing::info!(from, token = %JOIN_USER, "sent the keys of the cluster to a server that joins");
+        }
+        (answer, Some(UserInfo::authenticated(JOIN_USER, &[])))
+    }
+
+    /// Answers a server that joins with a token from `kontiki token create`.
+    async fn invited(&self, token: JoinToken, peer: Option<IpAddr>) -> Answer {
+        // Only an answer with the keys counts as a use.
+        let (200, keys) = join::page(&self.dir, &self.backups.store) else {
+            return ((503, "not ready yet\n".to_owned()), None);
+        };
+        let (from, user) = (peer.map(tracing::field::display), format!("{INVITED_USER}{}", token.id()));
+        let answer = match self.token.redeem(token, &self.dir).await {
+            Ok(Redeemed::Counted { used, uses }) => {
+                tracing::info!(from, token = %user, used, uses, "sent the keys of the cluster to a server that joins");
+                (200, keys)
+            }
+            Ok(Redeemed::Ended(why)) => {
+                tracing::warn!(from, token = %user, why, "refused a server that asked to join");
+                refusal()
+            }
+            Ok(Redeemed::Unknown) => return self.unknown(peer),
+            Err(why) => return ((503, format!("cannot check the token: {why}\n")), None),
+        };
+        (answer, Some(UserInfo::authenticated(&user, &[])))
+    }
+
+    fn unknown(&self, peer: Option<IpAddr>) -> Answer {
+        let mut logged = self.refusal_logged.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged.is_none_or(|at| at.elapsed() >= REFUSAL_LOGGED_EVERY) {
+            *logged = Some(Instant::now());
+            tracing::warn!(
+                from = peer.map(tracing::field::display),
+                "refused a request with an unknown join token"
+            );
+        }
+        (refusal(), None)
+    }
+}
+
+fn refusal() -> (u16, String) {
     (401, "the join token is not that of this cluster\n".to_owned())
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Page {
     Backups,
     Keys,
