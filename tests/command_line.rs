@@ -9,6 +9,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tests::api::Access;
 use tests::cluster::{Dev, kontiki, kubectl};
 use tests::local::{Local, free_port};
 
@@ -40,6 +41,29 @@ fn a_log_that_is_not_on_a_terminal_has_no_colours() {
     assert!(plain.contains(" DEBUG "), "{plain}");
     assert!(!plain.contains('\u{1b}'), "colour codes in a file");
     assert!(log(&["-v", "--color", "always"]).contains('\u{1b}'), "--color always");
+}
+
+/// Users attach such logs to their reports. A token that is refused may be valid elsewhere.
+#[tokio::test]
+async fn the_most_verbose_log_has_no_token() -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (path, tokens) = (folder.path().join("log"), folder.path().join("tokens.csv"));
+    std::fs::write(&tokens, "accepted0123456789,jane,u1\n")?;
+    let flags = ["-vvv", "--token-auth-file", &tokens.to_string_lossy()];
+    let dev = Dev::logging(&flags, Stdio::from(std::fs::File::create(&path)?))?;
+    let mut api = Access::read(&dev.kubeconfig)?.connect().await?;
+    for token in ["accepted0123456789", "abcdef.refuse0123456789"] {
+        let review = serde_json::json!({"spec": {"token": token}});
+        api.send(http::Method::POST, "/apis/authentication.k8s.io/v1/tokenreviews", Some(&review)).await?;
+        let request = http::Request::get("/api/v1/namespaces/marked").header("host", "localhost");
+        api.exchange(request.header("authorization", format!("Bearer {token}")).body(Default::default())?)
+            .await?;
+    }
+    drop((api, dev));
+    let log = std::fs::read_to_string(path)?;
+    assert!(log.contains("namespaces/marked"), "the requests are logged");
+    assert_eq!(log.lines().find(|line| line.contains("0123456789")), None);
+    Ok(())
 }
 
 /// `-v` is for those who report a problem of kontiki. The messages of libraries would hide its own.
