@@ -25,6 +25,8 @@ struct Inner {
     objects: Mutex<BTreeMap<String, Value>>,
     revision: Mutex<u64>,
     changes: broadcast::Sender<(String, Value)>,
+    /// All changes so far, for watches that begin after their list.
+    past: Mutex<Vec<(String, Value)>>,
     is_down: AtomicBool,
 }
 
@@ -35,6 +37,7 @@ impl Api {
             objects: Mutex::default(),
             revision: Mutex::new(1),
             changes,
+            past: Mutex::default(),
             is_down: AtomicBool::new(false),
         }))
     }
@@ -89,7 +92,7 @@ impl Api {
         if grace == 0 {
             self.0.objects.lock().expect("lock").remove(path);
             object["metadata"]["resourceVersion"] = json!(self.next().to_string());
-            let _ = self.0.changes.send((path.to_owned(), json!({"type": "DELETED", "object": object})));
+            self.publish(path, json!({"type": "DELETED", "object": object}));
             return;
         }
         object["metadata"]["deletionTimestamp"] = json!("2026-07-01T10:00:00Z");
@@ -106,8 +109,14 @@ impl Api {
     fn store(&self, path: &str, mut object: Value, kind: &str) -> Value {
         object["metadata"]["resourceVersion"] = json!(self.next().to_string());
         self.0.objects.lock().expect("lock").insert(path.to_owned(), object.clone());
-        let _ = self.0.changes.send((path.to_owned(), json!({"type": kind, "object": object})));
+        self.publish(path, json!({"type": kind, "object": object}));
         object
+    }
+
+    fn publish(&self, path: &str, event: Value) {
+        let mut past = self.0.past.lock().expect("lock");
+        past.push((path.to_owned(), event.clone()));
+        let _ = self.0.changes.send((path.to_owned(), event));
     }
 
     async fn answer(&self, request: Request<kube::client::Body>) -> Response<Body> {
@@ -121,7 +130,8 @@ impl Api {
         let path = parts.uri.path().to_owned();
         let query = parts.uri.query().unwrap_or_default().to_owned();
         if parts.method == Method::GET && query.contains("watch=true") {
-            return self.watch(path);
+            let from = query.split('&').find_map(|part| part.strip_prefix("resourceVersion="));
+            return self.watch(path, from.and_then(|from| from.parse().ok()).unwrap_or(u64::MAX));
         }
         if parts.method == Method::POST && path.ends_with("/token") {
             let status = json!({"token": "a.b.c", "expirationTimestamp": "2099-01-01T00:00:00Z"});
@@ -136,8 +146,8 @@ impl Api {
         let object = path.strip_suffix("/status").unwrap_or(&path).to_owned();
         match parts.method {
             Method::GET if is_collection(&path) => {
-                let items = self.all(&path);
                 let revision = self.0.revision.lock().expect("lock").to_string();
+                let items = self.all(&path);
                 reply(
                     StatusCode::OK,
                     &json!({"kind": "List", "metadata": {"resourceVersion": revision}, "items": items}),
@@ -165,10 +175,15 @@ impl Api {
         }
     }
 
-    fn watch(&self, collection: String) -> Response<Body> {
+    fn watch(&self, collection: String, from: u64) -> Response<Body> {
         let prefix = format!("{collection}/");
-        let changes = BroadcastStream::new(self.0.changes.subscribe());
-        // Changes between the list and the watch are lost, so the tests make none during that time.
+        // The agent itself makes changes between its list and its watch.
+        let past = self.0.past.lock().expect("lock");
+        let version =
+            |event: &Value| event["object"]["metadata"]["resourceVersion"].as_str()?.parse::<u64>().ok();
+        let missed: Vec<_> =
+            past.iter().filter(|(_, event)| version(event) > Some(from)).cloned().map(Ok).collect();
+        let changes = futures::stream::iter(missed).chain(BroadcastStream::new(self.0.changes.subscribe()));
         let frames = changes.filter_map(move |change| {
             let line = match change {
                 Ok((path, event)) if path.starts_with(&prefix) || matches_all(&collection, &path) => {
