@@ -180,6 +180,7 @@ async fn checked(
     record.set_user(&claimed, &info, &parts.uri, &parts.headers, origin.peer);
     let (user, link) = (user?, parts.extensions.remove::<Link>());
     link.iter().for_each(|link| bind(link, &user, visit.as_deref(), now));
+    record.connection = link.as_ref().map(|link| link.connection.clone());
     may_answer(&server, &info, &query)?;
     let headers = std::mem::take(&mut parts.headers);
     let upgrade = registry::socket::is_asked(&headers).then(|| parts.extensions.get::<OnUpgrade>().cloned());
@@ -242,6 +243,7 @@ async fn admitted(
         impersonate(&mut context, &wanted)?;
         record.set_impersonated(&context.user);
     }
+    record.share = context.share();
     if takes_seats(&context)
         && let Err(TooMany { flows, retry_after }) = take_seats(&mut context, kind, limit, record).await
     {
@@ -256,6 +258,9 @@ async fn admitted(
     let outcome = in_time(limit, dispatch(&context, kind, parts, body, record)).await;
     record.set_annotations(context.annotations.take());
     record.set_sent_object(context.sent.into_inner());
+    if let (Ok(reply), &Method::GET, Some(_)) = (&outcome, &context.method, limit) {
+        context.server.bodies.check_response(&record.share, reply.body())?;
+    }
     outcome
 }
 
@@ -482,9 +487,11 @@ async fn dispatch(
             .await;
     }
     let bodies = &context.server.bodies;
-    record.share = context.share();
     let bytes = bodies.receive(&mut record.share, body.get_or_insert_default(), bodies::BYTES_MAX).await?;
     bodies.admit(&mut record.share, weigh(context, kind, &bytes)).await?;
+    if is_converted(context, kind) {
+        record.share.set_heavy();
+    }
     record.sends(kind, context.content_type(), &bytes);
     let serving = async {
         match route {
@@ -493,6 +500,20 @@ async fn dispatch(
         }
     };
     bodies.run(&record.share, serving).await
+}
+
+/// Whether a read may decode much: a large object or a list, in a format that is neither stored nor cached.
+fn is_converted(context: &Context, kind: &Kind) -> bool {
+    let is_large = || {
+        let view = context.server.store.view();
+        let stored = view.find(&kind.stored_as, context.namespace(), &context.info.path_name);
+        stored.is_some_and(|entry| entry.object.bytes.len() > bodies::PASS_BYTES_MAX)
+    };
+    matches!(&*context.info.verb, "get" | "list")
+        && (context.accept().contains("yaml")
+            || context.accept().contains("as=Table")
+            || context.wants_pretty())
+        && (context.info.verb == "list" || is_large())
 }
 
 /// The weight of the body and of the stored object that a write decodes. A collection is deleted one object at a time.

@@ -4,11 +4,13 @@
 //! other requests of its HTTP/2 connection. The request then waits in a [`queue`] until there is room for the trees that it
 //! builds, by its [`weight`]. A request holds one place in a queue at most, and a transaction holds none while its items
 //! wait, so no request waits for itself. Small requests and the components of this process pass both steps at once.
+//! A large response counts as [`unsent`] until the client has read it.
 
 mod ledger;
 mod queue;
 #[cfg(test)]
 mod tests;
+mod unsent;
 pub(crate) mod weight;
 
 use crate::status::{ApiError, ApiResult};
@@ -18,6 +20,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http_body::Body as _;
 use ledger::{Entry, Ledger};
+use listener::Connection;
 use queue::{Queue, Turn};
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,6 +29,7 @@ use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
+use unsent::Unsent;
 
 /// Size limit of a body, as in upstream.
 pub(crate) const BYTES_MAX: usize = 3 << 20;
@@ -49,13 +53,14 @@ const QUEUE_WEIGHT_MAX: usize = 48 << 20;
 /// Longest time in a queue, which is also that for seats.
 const WAIT_MAX: Duration = Duration::from_secs(15);
 /// One pass over this many bytes is too long for a thread that also serves other requests.
-const PASS_BYTES_MAX: usize = 128 << 10;
+pub(crate) const PASS_BYTES_MAX: usize = 128 << 10;
 
 /// The bodies of one server.
 pub(crate) struct Bodies {
     received: Arc<Ledger>,
     light: Arc<Queue>,
     heavy: Arc<Queue>,
+    unsent: Arc<Unsent>,
     /// One permit for each heavy request that computes.
     processors: Semaphore,
 }
@@ -82,6 +87,11 @@ impl Share {
         Self { tenant, ..Self::default() }
     }
 
+    /// Makes the request run like a heavy one. It keeps no tree while it waits, so it needs no turn.
+    pub(crate) fn set_heavy(&mut self) {
+        self.is_heavy = true;
+    }
+
     /// Runs work that ends early if the bytes of this request have to make room for those of another party.
     async fn unless_revoked<T>(&self, work: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
         match &self.entry {
@@ -97,6 +107,7 @@ impl Default for Bodies {
             received: Ledger::new(RECEIVED_BYTES_MAX),
             light: Queue::new(QUEUE_WEIGHT_MAX),
             heavy: Queue::new(QUEUE_WEIGHT_MAX),
+            unsent: Arc::default(),
             processors: Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)),
         }
     }
@@ -164,7 +175,33 @@ impl Bodies {
                 async { timeout(WAIT_MAX, queue.enter(party(tenant), weight)).await.map_err(|_| crowded()) };
             share.turn = Some(share.unless_revoked(waiting).await?);
         }
+        // The response to a write cannot be refused afterwards, and is about as large as the request.
+        if share.turn.is_some() || share.entry.is_some() {
+            self.check_unsent(share)?;
+        }
         if share.entry.as_ref().is_none_or(Entry::keep) { Ok(()) } else { Err(crowded()) }
+    }
+
+    /// Fails if the response to a read is large, and its party has not read enough of the earlier ones.
+    pub(crate) fn check_response(&self, share: &Share, response: &Body) -> ApiResult<()> {
+        if unsent::bytes_of(response) > SMALL_BYTES { self.check_unsent(share) } else { Ok(()) }
+    }
+
+    fn check_unsent(&self, share: &Share) -> ApiResult<()> {
+        if share.tenant.as_ref().is_none_or(|tenant| self.unsent.has_room(party(tenant))) {
+            return Ok(());
+        }
+        Err(retry("too many large responses to this user have not been read yet; retry later"))
+    }
+
+    /// Counts a large response until its connection has written it.
+    pub(crate) fn send(&self, share: &Share, connection: Option<Connection>, response: Body) -> Body {
+        match (&share.tenant, connection) {
+            (Some(tenant), Some(connection)) if unsent::bytes_of(&response) > SMALL_BYTES => {
+                self.unsent.count(party(tenant), connection, response)
+            }
+            _ => response,
+        }
     }
 
     /// Runs the work of an admitted request. Each step of a heavy one runs while another thread serves the other requests.
@@ -231,12 +268,14 @@ async fn next_piece(body: &mut Body, deadline: Instant) -> ApiResult<Option<Byte
     }
 }
 
-pub(crate) fn too_large(bytes_max: usize) -> ApiError {
+fn too_large(bytes_max: usize) -> ApiError {
     ApiError::TooLarge(format!("Request entity too large: limit is {bytes_max}"))
 }
 
 fn crowded() -> ApiError {
-    let text =
-        "the server has no memory for another large request; retry later, or send fewer at once".into();
-    ApiError::TooManyRequests { text, causes: Vec::new(), retry_after: 1 }
+    retry("the server has no memory for another large request; retry later, or send fewer at once")
+}
+
+fn retry(text: &str) -> ApiError {
+    ApiError::TooManyRequests { text: text.into(), causes: Vec::new(), retry_after: 1 }
 }

@@ -1,3 +1,5 @@
+//! Bodies, parties and queues without a server.
+
 use super::*;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;

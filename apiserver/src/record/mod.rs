@@ -74,6 +74,8 @@ pub(crate) struct Record {
     granted: Option<Granted>,
     /// The memory for the body, which the audit log parses again.
     pub(crate) share: Share,
+    /// `None` for a request of this process and for an item of a transaction.
+    pub(crate) connection: Option<listener::Connection>,
     /// The flow schema and priority level that admitted or rejected the request.
     flows: Option<Arc<Flows>>,
     /// Counts the request as a watch until it ends.
@@ -100,6 +102,7 @@ impl Record {
             shown: None,
             granted: None,
             share: Share::default(),
+            connection: None,
             flows: None,
             watched: None,
             client: None,
@@ -256,6 +259,7 @@ impl Record {
         } else {
             self.write_event(stage, code, failure.as_ref(), None);
         }
+        let reply = reply.map(|body| self.server.bodies.send(&share, self.connection.take(), body));
         // A response of unknown length holds its seats while it is sent.
         match granted.filter(|_| reply.body().size_hint().exact().is_none()) {
             Some(granted) => reply.map(|body| Body::new(Held { body, _kept: for_a_time(granted) })),

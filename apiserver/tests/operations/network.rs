@@ -1,4 +1,5 @@
-//! What holds for clients that come over the network: the lifetime of their credentials, and what the audit log says about them.
+//! What holds for clients that come over the network: the lifetime of their credentials, their share of the memory, and what
+//! the audit log says about them.
 
 use super::{MAPS, TRANSACTIONS, assert_says, limited, map};
 use access::pki::{Authority, Issued, Renewable, trusting};
@@ -31,13 +32,22 @@ struct Client(SendRequest<String>);
 
 impl Server {
     async fn start() -> Self {
-        let authority = Authority::create("kubernetes", Timestamp::now()).unwrap();
-        let own = authority.server("localhost", &["127.0.0.1".to_owned()], Timestamp::now()).unwrap();
-        let (mut config, folder) = (Config::new(Signer::generate()), tempfile::tempdir().unwrap());
+        Self::start_with(EVERYTHING).await
+    }
+
+    async fn start_with(policy: &str) -> Self {
+        let authority = Authority::create("kubernetes", Timestamp::now()).expect("an authority");
+        let own = authority
+            .server("localhost", &["127.0.0.1".to_owned()], Timestamp::now())
+            .expect("a certificate");
+        let (mut config, folder) = (Config::new(Signer::generate()), tempfile::tempdir().expect("a folder"));
         let client_roots = vec![authority.certificate().clone()];
-        config.tls = Some(Tls { certificate: Renewable::of(&own).unwrap(), client_roots });
-        config.audit =
-            Some(Audit::open(Some(EVERYTHING), &folder.path().join("log"), AuditLimits::default()).unwrap());
+        config.tls =
+            Some(Tls { certificate: Renewable::of(&own).expect("a certificate with its key"), client_roots });
+        config.audit = Some(
+            Audit::open(Some(policy), &folder.path().join("log"), AuditLimits::default())
+                .expect("an audit log"),
+        );
         config.own_pages = Some(Arc::new(|parts, _| match parts.uri.path() {
             "/kontiki/keys" => {
                 Some(async { OwnAnswer { status: 200, text: "\"t0p\"".into(), user: None } }.boxed())
@@ -45,39 +55,44 @@ impl Server {
             "/kontiki/fault" => Some(async { panic!("on purpose") }.boxed()),
             _ => None,
         }));
-        config.signer.wait().await.unwrap();
-        let api = ApiServer::new(config, Store::open(Options::in_memory(), Seams::system()).await.unwrap());
+        config.signer.wait().await.expect("a key");
+        let api = ApiServer::new(
+            config,
+            Store::open(Options::in_memory(), Seams::system()).await.expect("a store"),
+        );
         api.bootstrap().await;
-        let (listener, server) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), api.clone());
-        let port = listener.local_addr().unwrap().port();
+        let (listener, server) = (TcpListener::bind("127.0.0.1:0").await.expect("a port"), api.clone());
+        let port = listener.local_addr().expect("an address").port();
         tokio::spawn(async move { server.serve(listener).await });
         Self { api, authority, port, folder }
     }
 
     fn master(&self, name: &str, now: Timestamp) -> Issued {
-        self.authority.client(name, Some(groups::MASTERS), now).unwrap()
+        self.authority.client(name, Some(groups::MASTERS), now).expect("a certificate")
     }
 
     fn connector(&self, issued: Option<&Issued>) -> TlsConnector {
         let identity = issued.map(|issued| (vec![issued.certificate.clone()], issued.key()));
-        TlsConnector::from(Arc::new(trusting([self.authority.certificate().clone()], identity).unwrap()))
+        TlsConnector::from(Arc::new(
+            trusting([self.authority.certificate().clone()], identity).expect("a client"),
+        ))
     }
 
     async fn connect(&self, connector: &TlsConnector) -> Option<Client> {
-        let stream = TcpStream::connect(("127.0.0.1", self.port)).await.unwrap();
-        let stream = connector.connect("127.0.0.1".try_into().unwrap(), stream).await.ok()?;
+        let stream = TcpStream::connect(("127.0.0.1", self.port)).await.expect("the server listens");
+        let stream = connector.connect("127.0.0.1".try_into().expect("a name"), stream).await.ok()?;
         let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await.ok()?;
         tokio::spawn(connection);
         Some(Client(sender))
     }
 
     async fn client(&self, name: &str) -> Client {
-        self.connect(&self.connector(Some(&self.master(name, Timestamp::now())))).await.unwrap()
+        self.connect(&self.connector(Some(&self.master(name, Timestamp::now())))).await.expect("a connection")
     }
 
     async fn audit_log(&self) -> String {
         self.api.flush_audit().await;
-        std::fs::read_to_string(self.folder.path().join("log")).unwrap()
+        std::fs::read_to_string(self.folder.path().join("log")).expect("the audit log")
     }
 }
 
@@ -89,10 +104,13 @@ impl Client {
         headers: &[(&str, &str)],
         body: String,
     ) -> Option<Response<Incoming>> {
-        let (method, path) = line.split_once(' ').unwrap();
+        let (method, path) = line.split_once(' ').expect("a method and a path");
         let request = Request::builder().method(method).uri(format!("https://127.0.0.1{path}"));
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        self.0.send_request(request.header("content-type", "application/json").body(body).unwrap()).await.ok()
+        self.0
+            .send_request(request.header("content-type", "application/json").body(body).expect("a request"))
+            .await
+            .ok()
     }
 
     async fn send(
@@ -220,9 +238,9 @@ async fn an_item_is_measured_and_authorized_before_it_is_parsed() {
         format!(r#"{{"items":[{{"{verb}":{object}}}]}}"#)
     };
     let deep = |levels| items("create", &format!(r#""x":{}{}"#, "[".repeat(levels), "]".repeat(levels)));
-    let nobody = [("impersonate-user", "nobody")];
+    let stranger = [("impersonate-user", "stranger")];
     for (headers, body, code, text) in [
-        (&nobody[..], deep(1000), 403, "cannot create"),
+        (&stranger[..], deep(1000), 403, "cannot create"),
         (&[], deep(2 << 20), 413, "items[0] has more than 3145728 bytes"),
         (&[], items("create", r#""metadata":{"name":"b"}"#), 400, "duplicate field `metadata`"),
     ] {
@@ -237,6 +255,30 @@ async fn an_item_is_measured_and_authorized_before_it_is_parsed() {
         Some((200, Value::Null))
     );
     assert_eq!(admin.send(&format!("GET {MAPS}/a"), &[], "").await.unwrap().1["data"]["a"], "\u{1f600}/");
+}
+
+#[tokio::test]
+async fn a_user_who_does_not_read_responses_gets_no_more_large_ones() {
+    let server =
+        Server::start_with("{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None}]}").await;
+    let (mut ann, large) = (server.client("ann").await, format!("GET {MAPS}/large"));
+    ann.send(&format!("POST {MAPS}"), &[], map("large", &"x".repeat(1_000_000))).await.unwrap();
+    let mut unread = Vec::new();
+    while let Some(response) =
+        ann.begin(&large, &[], String::new()).await.filter(|response| response.status() == 200)
+    {
+        unread.push(response);
+        assert!(unread.len() < 100);
+    }
+    assert!(unread.len() > 64, "{}", unread.len());
+    let code = async |user, line: &str, body: Value| {
+        server.client(user).await.send(line, &[], body).await.unwrap().0
+    };
+    assert_eq!(code("ann", &format!("PUT {MAPS}/large"), map("large", "")).await, 429);
+    assert_eq!(code("ann", &format!("POST {MAPS}"), map("small", "")).await, 201);
+    assert_eq!(code("bob", &large, Value::Null).await, 200);
+    drop(unread);
+    super::until(async || code("ann", &large, Value::Null).await == 200).await;
 }
 
 #[tokio::test]
