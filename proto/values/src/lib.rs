@@ -1,13 +1,16 @@
 //! Values that several components read and write as text: resource quantities, times, durations, and strings as Go prints
-//! them in error messages.
+//! them in error messages. Also the limits for the trees and patterns that they build from the input of users.
 //!
 //! Every function is pure: it takes the time as an argument and does no I/O.
 
+pub mod budget;
+pub mod compilation;
 pub mod csi;
 pub mod duration;
 pub mod go;
 pub mod http_date;
 pub mod metrics;
+pub mod patterns;
 pub mod quantity;
 pub mod time;
 

@@ -1,0 +1,206 @@
+//! The limits of JSON trees: depth, number of values and bytes.
+//!
+//! Each step that builds a tree from a client's input spends a [`Budget`] *before* it allocates, so that a refusal is cheap.
+//! docs/limits.md lists the figures for users.
+//!
+//! The figures describe memory and not text. A value takes about 64 bytes, but a map takes 640 as soon as it has a member, so
+//! it counts as [`MAP`] values. A value also counts one byte for each level above it, because YAML and pretty JSON indent it.
+
+use std::borrow::Cow;
+
+use serde_json::Value as Tree;
+
+/// Number of values that a map with members counts as.
+pub const MAP: usize = 10;
+/// Number of unknown fields, repeated keys and similar findings that are reported for one body, as in upstream.
+pub const FINDINGS_MAX: usize = 100;
+/// Length of a path in a message. Without a limit, each value below a long key would copy the key.
+pub const PATH_BYTES_MAX: usize = 1024;
+
+/// The size of a tree, or a limit for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Size {
+    /// Levels of maps and lists. A scalar has none.
+    pub depth: usize,
+    /// Number of values.
+    pub values: usize,
+    /// Bytes of keys, texts and indentation.
+    pub bytes: usize,
+}
+
+/// Any document that is decoded. The depth is the greatest that `serde_json` reads.
+pub const DOCUMENT: Size = Size { depth: 127, values: 1_000_000, bytes: 16 << 20 };
+/// Levels that a message may put around a stored object. The row of a Table in a watch event has the most.
+const ENVELOPE: usize = 4;
+/// A stored object, with its managedFields. Every reader of documents can read it, also inside of a list or a review.
+pub const OBJECT: Size = Size { depth: DOCUMENT.depth - ENVELOPE, ..DOCUMENT };
+/// What one step may add to its input: aliases, copies, defaults, the result of an expression. The bytes are upstream's limit for
+/// the copies of a JSON patch.
+pub const GROWTH: Size = Size { values: 250_000, bytes: 3 << 20, ..DOCUMENT };
+
+/// The limit that a tree exceeds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Excess {
+    /// It is nested too deeply.
+    #[error("more than {0} levels of maps and lists")]
+    Depth(usize),
+    /// It has too many values.
+    #[error("more than {0} values (a map counts as {MAP})")]
+    Values(usize),
+    /// It is too long.
+    #[error("more than {0} bytes")]
+    Bytes(usize),
+}
+
+/// What has been built so far, and the limit for it. After the first excess of values or bytes, every call fails.
+#[derive(Debug, Clone)]
+pub struct Budget {
+    limit: Size,
+    spent: Size,
+}
+
+impl Size {
+    /// Measures a tree that has been built within a budget, or by `serde_json`.
+    pub fn of(tree: &Tree) -> Self {
+        let mut budget = Budget::new(Self { depth: usize::MAX, values: usize::MAX, bytes: usize::MAX });
+        budget.tree(tree, 0).expect("there is no limit");
+        budget.spent
+    }
+
+    /// Checks a tree against this limit.
+    pub fn check(self, tree: &Tree) -> Result<(), Excess> {
+        Budget::new(self).tree(tree, 0)
+    }
+
+    /// The greater of each figure.
+    #[must_use]
+    pub fn max(self, other: Self) -> Self {
+        Self {
+            depth: self.depth.max(other.depth),
+            values: self.values.max(other.values),
+            bytes: self.bytes.max(other.bytes),
+        }
+    }
+}
+
+impl Budget {
+    /// A budget of which nothing is spent.
+    pub fn new(limit: Size) -> Self {
+        Self { limit, spent: Size::default() }
+    }
+
+    /// Spends values and bytes.
+    #[inline]
+    pub fn spend(&mut self, values: usize, bytes: usize) -> Result<(), Excess> {
+        self.spent.values += values;
+        self.spent.bytes += bytes;
+        if self.spent.values > self.limit.values {
+            return Err(Excess::Values(self.limit.values));
+        }
+        if self.spent.bytes > self.limit.bytes { Err(Excess::Bytes(self.limit.bytes)) } else { Ok(()) }
+    }
+
+    /// Spends a scalar with this many bytes of text. `level` is the number of maps and lists around it.
+    #[inline]
+    pub fn scalar(&mut self, level: usize, bytes: usize) -> Result<(), Excess> {
+        self.spend(1, level + bytes)
+    }
+
+    /// Spends an empty map or list.
+    #[inline]
+    pub fn container(&mut self, level: usize) -> Result<(), Excess> {
+        if level >= self.limit.depth {
+            return Err(Excess::Depth(self.limit.depth));
+        }
+        self.spent.depth = self.spent.depth.max(level + 1);
+        self.spend(1, level)
+    }
+
+    /// Spends a key of a map, which has this many members so far.
+    #[inline]
+    pub fn key(&mut self, key: &str, members: usize) -> Result<(), Excess> {
+        self.spend(if members == 0 { MAP - 1 } else { 0 }, key.len())
+    }
+
+    /// Spends a whole tree. The time that it takes is limited by the budget.
+    pub fn tree(&mut self, tree: &Tree, level: usize) -> Result<(), Excess> {
+        match tree {
+            Tree::Object(members) => self.members(members, level),
+            Tree::Array(items) => {
+                self.container(level)?;
+                items.iter().try_for_each(|item| self.tree(item, level + 1))
+            }
+            Tree::String(text) => self.scalar(level, text.len()),
+            _ => self.scalar(level, 0),
+        }
+    }
+
+    /// Spends a whole map.
+    pub fn members(&mut self, members: &serde_json::Map<String, Tree>, level: usize) -> Result<(), Excess> {
+        self.container(level)?;
+        members.iter().enumerate().try_for_each(|(before, (key, value))| {
+            self.key(key, before)?;
+            self.tree(value, level + 1)
+        })
+    }
+}
+
+/// Leaves out the middle of a text that is longer than `bytes_max`.
+pub fn abridged<'a>(text: impl Into<Cow<'a, str>>, bytes_max: usize) -> Cow<'a, str> {
+    const GAP: &str = "...";
+    let text = text.into();
+    if text.len() <= bytes_max {
+        return text;
+    }
+    let half = bytes_max.saturating_sub(GAP.len()) / 2;
+    let (head, tail) = (text.floor_char_boundary(half), text.ceil_char_boundary(text.len() - half));
+    Cow::Owned([&text[..head], GAP, &text[tail..]].concat())
+}
+
+/// A path for a message, abridged if it is longer than [`PATH_BYTES_MAX`].
+pub fn path(path: String) -> String {
+    abridged(path, PATH_BYTES_MAX).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn nested(depth: usize) -> Tree {
+        (0..depth).fold(json!(1), |inner, _| json!([inner]))
+    }
+
+    #[test]
+    fn maps_with_members_count_more() {
+        assert_eq!(Size::of(&json!("abc")), Size { depth: 0, values: 1, bytes: 3 });
+        assert_eq!(Size::of(&json!([{}, 1])), Size { depth: 2, values: 3, bytes: 2 });
+        assert_eq!(Size::of(&json!({"ab": {"c": "d"}})), Size { depth: 2, values: 2 * MAP + 1, bytes: 7 });
+    }
+
+    #[test]
+    fn a_tree_may_reach_each_limit_and_not_exceed_it() {
+        let tree = json!({"a": ["text", {"b": 1}]});
+        let size = Size::of(&tree);
+        assert_eq!(size.check(&tree), Ok(()));
+        assert_eq!(Size { depth: 2, ..size }.check(&tree), Err(Excess::Depth(2)));
+        assert_eq!(Size { values: 22, ..size }.check(&tree), Err(Excess::Values(22)));
+        assert_eq!(Size { bytes: size.bytes - 1, ..size }.check(&tree), Err(Excess::Bytes(size.bytes - 1)));
+    }
+
+    #[test]
+    fn the_depth_of_documents_is_that_of_serde_json() {
+        let is_read = |depth| serde_json::from_str::<Tree>(&nested(depth).to_string()).is_ok();
+        assert!(is_read(DOCUMENT.depth));
+        assert!(!is_read(DOCUMENT.depth + 1));
+        assert_eq!(DOCUMENT.check(&nested(DOCUMENT.depth)), Ok(()));
+        assert!(DOCUMENT.check(&nested(DOCUMENT.depth + 1)).is_err());
+    }
+
+    #[test]
+    fn long_texts_keep_both_ends() {
+        assert_eq!(abridged("abcdefghi", 9), "abcdefghi");
+        assert_eq!(abridged("abcdefghij", 9), "abc...hij");
+        assert_eq!(abridged("ääääää", 9), "ä...ä");
+    }
+}

@@ -1,0 +1,74 @@
+//! The budget for the patterns and expressions of one object.
+//!
+//! A few bytes of either can take megabytes and milliseconds to compile, and an object can have thousands. The validation of an
+//! object runs [`within`] one budget, from which the compilers [`spend`] the memory of what they build. Expressions and patterns of
+//! stored objects are compiled without a budget: they have passed it, or a release without it has accepted them.
+//!
+//! The budget belongs to the thread, because it would otherwise be an argument of every rule between a kind and its expressions.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+/// The memory of all compiled patterns and expressions of one object.
+pub const BYTES_MAX: usize = 64 << 20;
+
+/// The budget is used up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the patterns and expressions of this object together need more than {} MiB when compiled", BYTES_MAX >> 20)]
+pub struct Exhausted;
+
+#[derive(Default)]
+struct Spent {
+    bytes: usize,
+    /// The sources that [`spend_once`] has counted.
+    sources: BTreeSet<Box<str>>,
+}
+
+thread_local! {
+    static SPENT: RefCell<Option<Spent>> = const { RefCell::new(None) };
+}
+
+/// Runs `work` with a new budget.
+pub fn within<T>(work: impl FnOnce() -> T) -> T {
+    /// Ends the budget, also after a panic.
+    struct Outer(Option<Spent>);
+    impl Drop for Outer {
+        fn drop(&mut self) {
+            SPENT.set(self.0.take());
+        }
+    }
+    let _outer = Outer(SPENT.replace(Some(Spent::default())));
+    work()
+}
+
+/// Spends bytes of the budget, if there is one. With 0, it only asks whether anything is left.
+pub fn spend(bytes: usize) -> Result<(), Exhausted> {
+    SPENT.with_borrow_mut(|spent| {
+        let Some(spent) = spent else { return Ok(()) };
+        spent.bytes = spent.bytes.saturating_add(bytes);
+        if spent.bytes > BYTES_MAX { Err(Exhausted) } else { Ok(()) }
+    })
+}
+
+/// Like [`spend`], for a result that all uses of the same source share.
+pub(crate) fn spend_once(source: &str, bytes: usize) -> Result<(), Exhausted> {
+    let is_new = |spent: &mut Spent| !spent.sources.contains(source) && spent.sources.insert(source.into());
+    spend(if SPENT.with_borrow_mut(|spent| spent.as_mut().is_some_and(is_new)) { bytes } else { 0 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_object_has_its_own_budget() {
+        within(|| {
+            assert_eq!(spend_once("a", BYTES_MAX), Ok(()));
+            assert_eq!(spend_once("a", BYTES_MAX), Ok(()));
+            assert_eq!(spend_once("b", 1), Err(Exhausted));
+            assert_eq!(spend(0), Err(Exhausted));
+        });
+        assert_eq!(spend(usize::MAX), Ok(()), "there is no budget outside of a validation");
+        assert_eq!(within(|| spend(1)), Ok(()));
+    }
+}
