@@ -38,7 +38,7 @@ fn objects(criterion: &mut Criterion) {
     let tree = schema::decode::json(&bytes).expect("a pod").0;
     let mut stored = tree.clone();
     schema::decode::conform(pod_schema, &mut stored).expect("a pod");
-    schema::default::apply(pod_schema, &mut stored);
+    schema::default::built_in(pod_schema, &mut stored);
 
     criterion
         .bench_function("pod: decode", |bencher| bencher.iter(|| schema::decode::json(black_box(&bytes))));
@@ -51,7 +51,7 @@ fn objects(criterion: &mut Criterion) {
     });
     criterion.bench_function("pod: default", |bencher| {
         let default = |mut tree: Tree| {
-            schema::default::apply(pod_schema, &mut tree);
+            schema::default::built_in(pod_schema, &mut tree);
             tree
         };
         bencher.iter_batched(|| tree.clone(), default, BatchSize::SmallInput);

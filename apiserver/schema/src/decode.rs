@@ -15,6 +15,7 @@ mod yaml;
 use std::sync::LazyLock;
 
 use crate::Tree;
+use crate::budget::{Budget, Excess};
 use crate::go::quote;
 use crate::node::Schema;
 
@@ -58,6 +59,9 @@ pub enum TypeError {
     /// A value with a custom encoding (quantity, time, base64) cannot be parsed.
     #[error("{0}")]
     Value(String),
+    /// The fields that Go always prints make the object too large.
+    #[error("the fields that are not set would add {0}")]
+    TooLarge(Excess),
 }
 
 /// A decoded body, with the errors of strict decoding.
@@ -78,6 +82,9 @@ pub fn typed(schema: &Schema, syntax: Syntax, bytes: &[u8]) -> Result<Decoded, D
     };
     let mut conformer = conform::Conformer::default();
     conformer.value(schema, &mut tree, None);
+    if let Some(error @ TypeError::TooLarge(_)) = conformer.error {
+        return Err(error.into());
+    }
     let clean = duplicates.is_empty() && conformer.error.is_none() && conformer.unknown.len() < 2;
     if syntax == Syntax::Json && !clean {
         // Go reports errors in the order of the text. The tree is sorted, so that the text has to be read again.
@@ -91,7 +98,8 @@ pub fn typed(schema: &Schema, syntax: Syntax, bytes: &[u8]) -> Result<Decoded, D
     Ok(Decoded { tree, strict: duplicates.into_iter().chain(unknown).collect() })
 }
 
-/// Reads JSON. Also returns the paths of duplicate fields (`data.a`), where the last value is used.
+/// Reads JSON within [`crate::budget::DOCUMENT`]. Also returns the paths of the first duplicate fields (`data.a`), where the last
+/// value is used.
 pub fn json(bytes: &[u8]) -> Result<(Tree, Vec<String>), DecodeError> {
     scan::read(bytes).map_err(DecodeError::Syntax)
 }
@@ -122,12 +130,13 @@ pub fn conform(schema: &Schema, tree: &mut Tree) -> Result<Vec<String>, TypeErro
 
 /// Converts the metadata of an object whose other fields have no Go type. Returns the paths of the unknown fields
 /// (`metadata.foo`).
-pub(crate) fn metadata(tree: &mut Tree) -> Result<Vec<String>, TypeError> {
+pub(crate) fn metadata(tree: &mut Tree, growth: &mut Budget) -> Result<Vec<String>, TypeError> {
     static OBJECT_META: LazyLock<&Schema> =
         LazyLock::new(|| crate::definition(crate::structural::OBJECT_META).expect("the tables contain it"));
-    let mut conformer = conform::Conformer::default();
+    let mut conformer = conform::Conformer { growth: growth.clone(), ..Default::default() };
     let place = conform::Position { parent: None, step: scan::Step::Key("metadata"), owner: None };
     conformer.value(&OBJECT_META, tree, Some(&place));
+    *growth = conformer.growth;
     match conformer.error {
         Some(error) => Err(error),
         None => Ok(conformer.unknown),

@@ -3,6 +3,7 @@
 //! Most of upstream's defaults depend on other fields and are therefore implemented with the kinds. Static defaults are
 //! constants such as `protocol: TCP` for a container port.
 
+use crate::budget::Excess;
 use crate::node::{Field, Schema, Shape, Struct};
 use crate::{Object, Tree};
 
@@ -11,18 +12,36 @@ use crate::{Object, Tree};
 /// For most required fields, the schemas of built-in kinds have the zero value as the default (`""`, `{}`). Such a
 /// default has no effect, because the tree is already in the form that Go prints. It is applied only to pointer fields,
 /// where a zero differs from a missing value.
-pub fn apply(schema: &Schema, tree: &mut Tree) {
-    if let Some(custom) = &schema.custom {
-        return custom.add_defaults(tree);
+///
+/// # Errors
+/// The defaults of a custom resource exceed [`crate::budget::GROWTH`]. The tree is then unchanged.
+pub fn apply(schema: &Schema, tree: &mut Tree) -> Result<(), DefaultsError> {
+    match &schema.custom {
+        Some(custom) => custom.add_defaults(tree).map_err(DefaultsError),
+        None => {
+            built_in(schema, tree);
+            Ok(())
+        }
     }
+}
+
+/// The defaults of a definition would make an object too large.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the defaults of the definition would add {0} to the object")]
+pub struct DefaultsError(Excess);
+
+/// Like [`apply`], for a built-in kind. Its defaults are few and small.
+pub fn built_in(schema: &Schema, tree: &mut Tree) {
     match (&schema.shape, tree) {
         (Shape::Struct(inner), Tree::Object(object)) => structure(inner, object),
         (Shape::Map(map), Tree::Object(object)) => {
-            object.values_mut().for_each(|value| apply(&map.value, value))
+            object.values_mut().for_each(|value| built_in(&map.value, value))
         }
-        (Shape::List(list), Tree::Array(items)) => items.iter_mut().for_each(|item| apply(&list.item, item)),
-        (Shape::Either { object, .. }, tree @ Tree::Object(_)) => apply(object, tree),
-        (Shape::Either { other, .. }, tree) => apply(other, tree),
+        (Shape::List(list), Tree::Array(items)) => {
+            items.iter_mut().for_each(|item| built_in(&list.item, item))
+        }
+        (Shape::Either { object, .. }, tree @ Tree::Object(_)) => built_in(object, tree),
+        (Shape::Either { other, .. }, tree) => built_in(other, tree),
         _ => {}
     }
 }
@@ -38,7 +57,7 @@ fn structure(inner: &Struct, object: &mut Object) {
             {
                 *value = default.clone();
             }
-            apply(&field.child, value);
+            built_in(&field.child, value);
         }
     }
     for field in &inner.fields {
@@ -72,9 +91,9 @@ mod tests {
         let check = |kind: (&str, &str), body: Tree, expected: Tree| {
             let schema = crate::kind(kind.0, "v1", kind.1).expect("a built-in kind");
             let mut tree = body.clone();
-            apply(schema, &mut tree);
+            built_in(schema, &mut tree);
             assert_eq!(tree, expected, "{body}");
-            apply(schema, &mut tree);
+            built_in(schema, &mut tree);
             assert_eq!(tree, expected, "twice: {body}");
         };
         check(

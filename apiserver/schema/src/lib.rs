@@ -21,7 +21,7 @@ pub mod structural;
 pub use builtin::{definition, kind};
 pub use equality::semantic_equal;
 pub use node::{Child, Field, List, ListKind, Map, PatchStrategy, Schema, Shape, Struct};
-pub use values::{go, quantity, time};
+pub use values::{budget, compilation, go, quantity, time};
 
 /// An object or a part of one.
 pub type Tree = serde_json::Value;

@@ -12,7 +12,7 @@ mod order;
 mod strategic;
 
 pub use go_text::go_text;
-pub use json::{OPERATIONS_MAX, json, json_operation, operations_schema};
+pub use json::{JsonPatcher, OPERATIONS_MAX, json, operations_schema};
 pub use merge::merge;
 pub use strategic::strategic;
 
@@ -32,6 +32,9 @@ pub enum PatchError {
     /// Lists of lists cannot be merged. The response is 422 with this message.
     #[error("{0}")]
     Unprocessable(String),
+    /// The result would be too large or too deep. The response is 422 with this message.
+    #[error("{0}")]
+    TooLarge(String),
     /// An error for which upstream has no status. The response is 500 without a reason and with this message.
     #[error("{0}")]
     Broken(String),
@@ -42,7 +45,7 @@ pub enum PatchError {
 pub fn restore(schema: &Schema, tree: &mut Tree) -> Result<Vec<String>, String> {
     conform(schema, tree).map_err(|error| match error {
         TypeError::Mismatch { kinds, go, .. } => not_restored(kinds, &go),
-        TypeError::Value(text) => text,
+        other => other.to_string(),
     })
 }
 

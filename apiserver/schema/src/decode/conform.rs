@@ -9,11 +9,9 @@
 use super::TypeError;
 use super::leaf;
 use super::scan::Step;
+use crate::budget::{self, Budget, Excess, FINDINGS_MAX, GROWTH, MAP, PATH_BYTES_MAX};
 use crate::node::{Field, Schema, Shape, Struct};
 use crate::{Object, Tree};
-
-/// Maximum number of reported unknown fields, as in upstream.
-pub(super) const PROBLEMS_MAX: usize = 100;
 
 /// The position of a value, with the structs and fields that Go's decoding errors contain.
 #[derive(Clone, Copy)]
@@ -31,14 +29,16 @@ impl Position<'_> {
                 write(parent, steps);
             }
             match position.step {
-                Step::Key(key) if steps.is_empty() => steps.push(key.to_owned()),
-                Step::Key(key) => steps.push(format!(".{key}")),
+                Step::Key(key) if steps.is_empty() => {
+                    steps.push(budget::abridged(key, PATH_BYTES_MAX).into())
+                }
+                Step::Key(key) => steps.push(format!(".{}", budget::abridged(key, PATH_BYTES_MAX))),
                 Step::Index(index) => steps.push(format!("[{index}]")),
             }
         }
         let mut steps = Vec::new();
         write(self, &mut steps);
-        steps.concat()
+        budget::path(steps.concat())
     }
 
     /// Returns the position as in Go's error messages: the innermost struct, then all fields from the root
@@ -64,16 +64,29 @@ impl Position<'_> {
 }
 
 /// Collects the errors of a tree while converting it.
-#[derive(Default)]
 pub(super) struct Conformer {
     pub(super) unknown: Vec<String>,
     pub(super) error: Option<TypeError>,
+    /// Limits the zero values that are added.
+    pub(super) growth: Budget,
+}
+
+impl Default for Conformer {
+    fn default() -> Self {
+        Self { unknown: Vec::new(), error: None, growth: Budget::new(GROWTH) }
+    }
 }
 
 impl Conformer {
     pub(super) fn value(&mut self, schema: &Schema, tree: &mut Tree, at: Option<&Position<'_>>) {
         match (&schema.shape, &mut *tree) {
+            _ if matches!(self.error, Some(TypeError::TooLarge(_))) => {}
             (Shape::Any | Shape::Embedded, _) => {}
+            (Shape::Struct(inner), Tree::Null) => {
+                let mut object = Object::new();
+                self.structure(schema, inner, &mut object, at);
+                *tree = Tree::Object(object);
+            }
             (_, Tree::Null) => *tree = zero(schema),
             (Shape::Struct(inner), Tree::Object(object)) => self.structure(schema, inner, object, at),
             (Shape::Map(map), Tree::Object(object)) => {
@@ -122,19 +135,38 @@ impl Conformer {
                 Some(field) if *field.name == **key => self.field(field, value, &here),
                 _ if inner.preserve_unknown => true,
                 _ => {
-                    if self.unknown.len() < PROBLEMS_MAX {
+                    if self.unknown.len() < FINDINGS_MAX {
                         self.unknown.push(here.path());
                     }
                     false
                 }
             }
         });
+        if let Err(excess) = self.add_unset(inner, object, at) {
+            self.error = Some(TypeError::TooLarge(excess));
+        }
+    }
+
+    /// Adds the fields that Go always prints. An empty item of a list counts as a map with members in any case, because the kind may
+    /// give it defaults.
+    fn add_unset(
+        &mut self,
+        inner: &Struct,
+        object: &mut Object,
+        at: Option<&Position<'_>>,
+    ) -> Result<(), Excess> {
+        if object.is_empty() && (!inner.always.is_empty() || at.is_some_and(|at| at.owner.is_none())) {
+            self.growth.spend(MAP - 1, 0)?;
+        }
         for &index in &inner.always {
             let field = &inner.fields[index];
             if !object.contains_key(&*field.name) {
-                object.insert(String::from(&*field.name), unset(field));
+                let zero = unset(field);
+                self.growth.tree(&zero, 0)?;
+                object.insert(String::from(&*field.name), zero);
             }
         }
+        Ok(())
     }
 
     /// Converts a field, and returns whether it remains in the object.

@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 
 use super::scan::Step;
+use crate::budget::{Budget, GROWTH};
 use crate::node::{Schema, Shape};
 use crate::{Object, Tree};
 
@@ -36,7 +37,7 @@ impl Empties {
         let mut found = Self::default();
         // The decoder of custom resources keeps them.
         if schema.custom.is_none() && holds_any(tree) {
-            found.collect(schema, tree, &mut Vec::new());
+            found.collect(schema, tree, &mut Vec::new(), &mut Budget::new(GROWTH));
         }
         found
     }
@@ -61,7 +62,7 @@ impl Empties {
         tree
     }
 
-    fn collect<'a>(&mut self, schema: &Schema, tree: &'a Tree, way: &mut Vec<Step<'a>>) {
+    fn collect<'a>(&mut self, schema: &Schema, tree: &'a Tree, way: &mut Vec<Step<'a>>, growth: &mut Budget) {
         match (&schema.shape, tree) {
             (Shape::Struct(_), _) if schema.name == SELECTOR => {}
             (Shape::Struct(inner), Tree::Object(object)) => {
@@ -71,9 +72,12 @@ impl Empties {
                     way.push(Step::Key(name));
                     let is_omitted = field.omission.omit_empty && !field.omission.pointer;
                     if is_omitted && is_empty(&field.child, value) {
-                        self.0.push(Empty { way: way.iter().map(owned).collect(), value: value.clone() });
+                        // Those beyond the budget count as missing, which is how they are stored.
+                        if way.iter().all(|step| growth.spend(1, key_bytes(step)).is_ok()) {
+                            self.0.push(Empty { way: way.iter().map(owned).collect(), value: value.clone() });
+                        }
                     } else {
-                        self.collect(&field.child, value, way);
+                        self.collect(&field.child, value, way, growth);
                     }
                     way.pop();
                 }
@@ -81,20 +85,24 @@ impl Empties {
             (Shape::Map(map), Tree::Object(object)) => {
                 for (name, value) in object {
                     way.push(Step::Key(name));
-                    self.collect(&map.value, value, way);
+                    self.collect(&map.value, value, way, growth);
                     way.pop();
                 }
             }
             (Shape::List(list), Tree::Array(items)) => {
                 for (index, item) in items.iter().enumerate() {
                     way.push(Step::Index(index));
-                    self.collect(&list.item, item, way);
+                    self.collect(&list.item, item, way, growth);
                     way.pop();
                 }
             }
             _ => {}
         }
     }
+}
+
+fn key_bytes(step: &Step<'_>) -> usize {
+    if let Step::Key(name) = step { name.len() } else { 0 }
 }
 
 fn owned(step: &Step<'_>) -> Owned {

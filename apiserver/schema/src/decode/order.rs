@@ -3,26 +3,26 @@
 //! This module runs only for bodies with errors. It reads the text a second time, because the tree contains neither the
 //! order of the keys nor the original form of numbers.
 
-use super::conform::{Conformer, PROBLEMS_MAX, Position};
-use super::scan::{Scanner, Step};
+use super::conform::{Conformer, Position};
+use super::scan::{Findings, Scanner, Step};
 use super::{DecodeError, TypeError, duplicate_field, unknown_field};
 use crate::node::{Schema, Shape};
 
 /// Returns the unknown and duplicate fields in Go's order, or the type error that Go reports first.
 pub(super) fn strict(schema: &Schema, bytes: &[u8]) -> Result<Vec<String>, DecodeError> {
-    let mut walk = Walk { scanner: Scanner::new(bytes), complaints: Vec::new(), first: None };
+    let mut walk = Walk { scanner: Scanner::new(bytes), complaints: Findings::default(), first: None };
     match walk.value(schema, None) {
         Err(stop) => Err(stop),
         Ok(()) => match walk.first {
             Some(error) => Err(error.into()),
-            None => Ok(walk.complaints),
+            None => Ok(walk.complaints.texts),
         },
     }
 }
 
 struct Walk<'a> {
     scanner: Scanner<'a>,
-    complaints: Vec<String>,
+    complaints: Findings,
     first: Option<TypeError>,
 }
 
@@ -56,9 +56,9 @@ impl Walk<'_> {
             };
             let preserved = schema.as_struct().is_some_and(|inner| inner.preserve_unknown);
             if child.is_none() && !preserved {
-                self.complain(unknown_field(&here.path()));
+                self.complaints.report(|| unknown_field(&here.path()));
             } else if seen.contains(&key) {
-                self.complain(duplicate_field(&here.path()));
+                self.complaints.report(|| duplicate_field(&here.path()));
             }
             match child {
                 Some(child) => self.value(child, Some(&here))?,
@@ -105,12 +105,6 @@ impl Walk<'_> {
                 self.first.get_or_insert_with(|| spelled(error, text));
                 Ok(())
             }
-        }
-    }
-
-    fn complain(&mut self, complaint: String) {
-        if self.complaints.len() < PROBLEMS_MAX && !self.complaints.contains(&complaint) {
-            self.complaints.push(complaint);
         }
     }
 }

@@ -5,18 +5,39 @@
 
 use std::fmt::Write;
 
+use crate::budget::{self, Budget, DOCUMENT, Excess, FINDINGS_MAX, PATH_BYTES_MAX};
 use crate::{Object, Tree};
-
-/// Maximum nesting depth. Go allows 10,000. All functions over trees are recursive, so that the limit is what fits on a
-/// thread's stack in a debug build.
-const DEPTH_MAX: usize = 1_000;
 
 /// Reads a JSON text, which only whitespace may follow.
 pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
     let mut scanner = Scanner::new(bytes);
     let tree = scanner.value(None)?;
     scanner.end()?;
-    Ok((tree, scanner.duplicates))
+    Ok((tree, scanner.duplicates.texts))
+}
+
+/// The first distinct findings about a text.
+#[derive(Default)]
+pub(super) struct Findings {
+    pub(super) texts: Vec<String>,
+    /// Counts repeated findings too, because their text has to be built before it can be compared.
+    reported: usize,
+}
+
+impl Findings {
+    pub(super) fn report(&mut self, text: impl FnOnce() -> String) {
+        self.reported += 1;
+        if self.texts.len() < FINDINGS_MAX && self.reported <= 10 * FINDINGS_MAX {
+            let text = text();
+            if !self.texts.contains(&text) {
+                self.texts.push(text);
+            }
+        }
+    }
+}
+
+fn too_large(excess: Excess) -> String {
+    format!("the document has {excess}")
 }
 
 /// The position of a value, linked from the inside out. The path is created only if it has to be printed.
@@ -37,7 +58,7 @@ impl Place<'_> {
     pub(super) fn path(&self) -> String {
         let mut path = String::new();
         self.write(&mut path);
-        path
+        budget::path(path)
     }
 
     fn write(&self, path: &mut String) {
@@ -49,7 +70,7 @@ impl Place<'_> {
                 if !path.is_empty() {
                     path.push('.');
                 }
-                path.push_str(key);
+                path.push_str(&budget::abridged(key, PATH_BYTES_MAX));
             }
             Step::Index(index) => write!(path, "[{index}]").expect("a string takes any text"),
         }
@@ -61,12 +82,13 @@ pub(super) struct Scanner<'a> {
     bytes: &'a [u8],
     at: usize,
     depth: usize,
-    duplicates: Vec<String>,
+    budget: Budget,
+    duplicates: Findings,
 }
 
 impl<'a> Scanner<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0, depth: 0, duplicates: Vec::new() }
+        Self { bytes, at: 0, depth: 0, budget: Budget::new(DOCUMENT), duplicates: Findings::default() }
     }
 
     /// Skips whitespace and returns the next byte without consuming it, or 0 at the end.
@@ -101,22 +123,25 @@ impl<'a> Scanner<'a> {
     }
 
     pub(super) fn value(&mut self, place: Option<&Place<'_>>) -> Result<Tree, String> {
-        match self.peek() {
-            b'{' => self.object(place),
-            b'[' => self.array(place),
+        let scalar = match self.peek() {
+            b'{' => return self.object(place),
+            b'[' => return self.array(place),
             b'"' => self.string().map(Tree::String),
             b't' => self.literal("true", Tree::Bool(true)),
             b'f' => self.literal("false", Tree::Bool(false)),
             b'n' => self.literal("null", Tree::Null),
             b'-' | b'0'..=b'9' => self.number(),
             _ => Err(self.unexpected("looking for beginning of value")),
-        }
+        }?;
+        self.budget.scalar(self.depth, scalar.as_str().map_or(0, str::len)).map_err(too_large)?;
+        Ok(scalar)
     }
 
     fn deeper(&mut self) -> Result<(), String> {
-        if self.depth == DEPTH_MAX {
-            return Err(self.unexpected("exceeded max depth"));
-        }
+        self.budget.container(self.depth).map_err(|excess| match excess {
+            Excess::Depth(_) => self.unexpected("exceeded max depth"),
+            other => too_large(other),
+        })?;
         self.depth += 1;
         self.at += 1;
         Ok(())
@@ -128,13 +153,15 @@ impl<'a> Scanner<'a> {
         if self.peek() != b'}' {
             loop {
                 let key = self.key()?;
+                self.budget.key(&key, object.len()).map_err(too_large)?;
                 let value = self.value(Some(&Place { parent: place, step: Step::Key(&key) }))?;
                 match object.entry(key) {
                     serde_json::map::Entry::Vacant(entry) => {
                         entry.insert(value);
                     }
                     serde_json::map::Entry::Occupied(mut entry) => {
-                        self.duplicates.push(Place { parent: place, step: Step::Key(entry.key()) }.path());
+                        self.duplicates
+                            .report(|| Place { parent: place, step: Step::Key(entry.key()) }.path());
                         entry.insert(value);
                     }
                 }

@@ -8,12 +8,11 @@ use std::collections::HashMap;
 
 use granit_parser::{ErrorKind, Event, Marker, Options, Parser, ScalarStyle, ScanError, Span, Tag};
 
+use super::scan::Findings;
+use crate::budget::{self, Budget, DOCUMENT, Excess, GROWTH, PATH_BYTES_MAX};
 use crate::{Object, Tree};
 
-/// Maximum number of values that aliases add to a document. Without a limit, a few lines could expand to gigabytes.
-const ALIASED_VALUES_MAX: usize = 200_000;
-/// Maximum nesting depth, as for JSON.
-const DEPTH_MAX: usize = 1_000;
+const EXCESSIVE_ALIASING: &str = "yaml: document contains excessive aliasing";
 
 /// Reads the first document. The list contains at most one error, which covers all duplicate keys.
 pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
@@ -24,21 +23,27 @@ pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
     let mut reader = Reader {
         parser: Parser::new_from_str_with_options(text.strip_prefix('\u{feff}').unwrap_or(text), options),
         anchors: HashMap::new(),
-        aliased: 0,
+        document: Budget::new(DOCUMENT),
+        anchored: Budget::new(GROWTH),
+        aliased: Budget::new(GROWTH),
         depth: 0,
-        duplicates: Vec::new(),
+        duplicates: Findings::default(),
     };
     let tree = reader.document()?;
-    let complaint = format!("yaml: unmarshal errors:\n{}", reader.duplicates.join("\n"));
-    Ok((tree, if reader.duplicates.is_empty() { Vec::new() } else { vec![complaint] }))
+    let complaint = format!("yaml: unmarshal errors:\n{}", reader.duplicates.texts.join("\n"));
+    Ok((tree, if reader.duplicates.texts.is_empty() { Vec::new() } else { vec![complaint] }))
 }
 
 struct Reader<'a> {
     parser: Parser<'a, granit_parser::StrInput<'a>>,
-    anchors: HashMap<usize, Tree>,
-    aliased: usize,
+    /// The values with an anchor; `None` for one that is too large to keep, which is an error only if an alias names it.
+    anchors: HashMap<usize, Option<Tree>>,
+    /// Limits the result, the copies in `anchors`, and the part of the result that comes from aliases.
+    document: Budget,
+    anchored: Budget,
+    aliased: Budget,
     depth: usize,
-    duplicates: Vec<String>,
+    duplicates: Findings,
 }
 
 impl<'a> Reader<'a> {
@@ -63,6 +68,7 @@ impl<'a> Reader<'a> {
     fn value(&mut self, event: Event<'a>) -> Result<Tree, String> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
+                self.document.scalar(self.depth, text.len()).map_err(too_large)?;
                 Ok(self.anchored(anchor, scalar(&text, style, tag.as_deref())))
             }
             Event::Alias(anchor) => self.alias(anchor),
@@ -83,13 +89,14 @@ impl<'a> Reader<'a> {
     }
 
     fn deeper(&mut self) -> Result<(), String> {
+        self.document.container(self.depth).map_err(too_large)?;
         self.depth += 1;
-        if self.depth > DEPTH_MAX { Err(format!("yaml: exceeded max depth of {DEPTH_MAX}")) } else { Ok(()) }
+        Ok(())
     }
 
     fn anchored(&mut self, anchor: usize, tree: Tree) -> Tree {
         if anchor != 0 {
-            self.anchors.insert(anchor, tree.clone());
+            self.anchors.insert(anchor, self.anchored.tree(&tree, 0).is_ok().then(|| tree.clone()));
         }
         tree
     }
@@ -97,10 +104,11 @@ impl<'a> Reader<'a> {
     fn alias(&mut self, anchor: usize) -> Result<Tree, String> {
         let tree =
             self.anchors.get(&anchor).ok_or_else(|| "yaml: anchor value contains itself".to_owned())?;
-        self.aliased += count(tree);
-        if self.aliased > ALIASED_VALUES_MAX {
-            return Err("yaml: document contains excessive aliasing".to_owned());
-        }
+        let tree = tree.as_ref().ok_or(EXCESSIVE_ALIASING)?;
+        self.aliased
+            .tree(tree, 0)
+            .map_err(|excess| format!("{EXCESSIVE_ALIASING}: its aliases add {excess}"))?;
+        self.document.tree(tree, self.depth).map_err(too_large)?;
         Ok(tree.clone())
     }
 
@@ -123,7 +131,13 @@ impl<'a> Reader<'a> {
                 break;
             }
             let merge = matches!(&event, Event::Scalar(text, ScalarStyle::Plain, _, None) if text == "<<");
-            let key = self.value(event)?;
+            // A key is no value of the result.
+            let key = match event {
+                Event::Scalar(text, style, anchor, tag) => {
+                    self.anchored(anchor, scalar(&text, style, tag.as_deref()))
+                }
+                other => self.value(other)?,
+            };
             let (event, span) = self.next()?;
             let value = self.value(event)?;
             if merge {
@@ -131,10 +145,11 @@ impl<'a> Reader<'a> {
                 continue;
             }
             let key = key_text(key)?;
+            self.document.key(&key, object.len()).map_err(too_large)?;
             if object.contains_key(&key) {
-                let line = span.start.line();
+                let (line, key) = (span.start.line(), budget::abridged(&key, PATH_BYTES_MAX));
                 self.duplicates
-                    .push(format!("  line {line}: key {} already set in map", crate::go::quote(&key)));
+                    .report(|| format!("  line {line}: key {} already set in map", crate::go::quote(&key)));
             }
             object.insert(key, value);
         }
@@ -171,11 +186,10 @@ fn key_text(key: Tree) -> Result<String, String> {
     }
 }
 
-fn count(tree: &Tree) -> usize {
-    match tree {
-        Tree::Array(items) => 1 + items.iter().map(count).sum::<usize>(),
-        Tree::Object(object) => 1 + object.values().map(count).sum::<usize>(),
-        _ => 1,
+fn too_large(excess: Excess) -> String {
+    match excess {
+        Excess::Depth(depth) => format!("yaml: exceeded max depth of {depth}"),
+        other => format!("yaml: the document has {other}"),
     }
 }
 

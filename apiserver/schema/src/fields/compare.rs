@@ -2,6 +2,7 @@
 //!
 //! Equal parts are skipped before any paths are created, so that the cost depends on the size of the differences.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use super::element;
@@ -141,26 +142,20 @@ fn lists(list: &List, old: &[Tree], new: &[Tree]) -> Comparison {
     let mut comparison = Comparison::default();
     let (before, after) = (grouped(list, old), grouped(list, new));
     for (name, olds) in &before {
-        let news = after.iter().find(|(other, _)| other == name).map_or(&[][..], |(_, items)| items);
-        comparison.attach(name, item(list, olds, news));
+        comparison.attach(name, item(list, olds, after.get(name).map_or(&[][..], Vec::as_slice)));
     }
-    for (name, news) in &after {
-        if !before.iter().any(|(other, _)| other == name) {
-            comparison.attach(name, item(list, &[], news));
-        }
+    for (name, news) in after.iter().filter(|(name, _)| !before.contains_key(*name)) {
+        comparison.attach(name, item(list, &[], news));
     }
     comparison
 }
 
-/// Groups items by their identity in the order of their first occurrence. Items without an identity are left out. A
-/// linear search is sufficient, because lists are short.
-fn grouped<'a>(list: &List, items: &'a [Tree]) -> Vec<(Box<str>, Vec<&'a Tree>)> {
-    let mut groups: Vec<(Box<str>, Vec<&'a Tree>)> = Vec::with_capacity(items.len());
+/// Groups items by their identity. Items without an identity are left out.
+fn grouped<'a>(list: &List, items: &'a [Tree]) -> BTreeMap<Box<str>, Vec<&'a Tree>> {
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for tree in items {
-        let Some(name) = element::item(list, tree) else { continue };
-        match groups.iter_mut().find(|(other, _)| *other == name) {
-            Some((_, group)) => group.push(tree),
-            None => groups.push((name, vec![tree])),
+        if let Some(name) = element::item(list, tree) {
+            groups.entry(name).or_default().push(tree);
         }
     }
     groups

@@ -54,24 +54,25 @@ fn published_default(field: &Field) -> Option<Cow<'_, Tree>> {
     field.default.as_ref().map(Cow::Borrowed).or_else(zero)
 }
 
-/// Compares two elements in upstream's order: fields, then keyed items, then items of sets, each by their content.
-pub(super) fn order(a: &str, b: &str) -> Ordering {
-    fn parts(element: &str) -> (u8, &str) {
+/// The place of an element in upstream's order: fields, then keyed items, then items of sets, each by their content.
+pub(super) struct Rank(u8, Tree);
+
+impl Rank {
+    pub(super) fn of(element: &str) -> Self {
+        let value = |text: &str| serde_json::from_str(text).unwrap_or_default();
         match element.split_at_checked(2) {
-            Some(("f:", rest)) => (0, rest),
-            Some(("k:", rest)) => (1, rest),
-            Some(("v:", rest)) => (2, rest),
-            _ => (3, element),
+            Some(("f:", name)) => Self(0, name.into()),
+            Some(("k:", keys)) => Self(1, value(keys)),
+            Some(("v:", item)) => Self(2, value(item)),
+            _ => Self(3, Tree::Null),
         }
     }
-    let ((rank, a_rest), (other, b_rest)) = (parts(a), parts(b));
-    if rank != other || rank == 0 {
-        return rank.cmp(&other).then_with(|| a_rest.cmp(b_rest));
-    }
-    let value = |text: &str| serde_json::from_str::<Tree>(text).unwrap_or_default();
-    match (value(a_rest), value(b_rest)) {
-        (Tree::Object(a), Tree::Object(b)) => pairs_order(&a, &b),
-        (a, b) => value_order(&a, &b),
+
+    pub(super) fn order(&self, other: &Self) -> Ordering {
+        self.0.cmp(&other.0).then_with(|| match (&self.1, &other.1) {
+            (Tree::Object(a), Tree::Object(b)) if self.0 == 1 => pairs_order(a, b),
+            (a, b) => value_order(a, b),
+        })
     }
 }
 
@@ -121,14 +122,12 @@ pub(super) fn json(tree: &Tree) -> String {
 pub(super) fn canonical(text: &str) -> Result<Option<Box<str>>, FieldsError> {
     let refused = || FieldsError(text.to_owned());
     let (kind, rest) = text.split_once(':').filter(|(kind, _)| kind.len() == 1).ok_or_else(refused)?;
+    let read = || decode::json(rest.as_bytes()).map(|(tree, _)| tree).map_err(|_| refused());
     Ok(match kind {
         "f" => Some(text.into()),
         "i" => Some(format!("i:{}", rest.parse::<i64>().map_err(|_| refused())?).into()),
-        "v" => Some(format!("v:{}", json(&serde_json::from_str(rest).map_err(|_| refused())?)).into()),
-        "k" => {
-            let keys: Object = serde_json::from_str(rest).map_err(|_| refused())?;
-            Some(format!("k:{}", json(&Tree::Object(keys))).into())
-        }
+        "v" => Some(format!("v:{}", json(&read()?)).into()),
+        "k" => Some(format!("k:{}", json(&read().ok().filter(Tree::is_object).ok_or_else(refused)?)).into()),
         _ => None,
     })
 }

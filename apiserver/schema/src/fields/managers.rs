@@ -3,6 +3,7 @@
 //! This module determines the managers after a plain write. The time of the write is an argument.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use super::compare::{Comparison, compare};
@@ -46,10 +47,12 @@ impl Manager {
     /// Returns whether two entries belong to the same manager. For server-side apply, the API version makes no
     /// difference.
     pub fn is_same(&self, other: &Self) -> bool {
-        self.operation == other.operation
-            && self.name == other.name
-            && self.subresource == other.subresource
-            && (self.operation == Operation::Apply || self.api_version == other.api_version)
+        self.identity() == other.identity()
+    }
+
+    fn identity(&self) -> (Operation, &str, &str, &str) {
+        let version = if self.operation == Operation::Apply { "" } else { &self.api_version };
+        (self.operation, &self.name, &self.subresource, version)
     }
 }
 
@@ -168,13 +171,26 @@ fn stored(tree: Option<&Tree>) -> Vec<Record> {
     let mut records: Vec<Record> = Vec::new();
     for (index, entry) in tree.and_then(Tree::as_array).into_iter().flatten().enumerate() {
         let Ok((manager, fields)) = decode_head(entry, index) else { return Vec::new() };
-        let record = Record { manager, stored: fields.cloned() };
-        match records.iter_mut().find(|other| other.manager.is_same(&record.manager)) {
-            Some(other) => *other = record,
-            None => records.push(record),
+        records.push(Record { manager, stored: fields.cloned() });
+    }
+    distinct(records, |record| &record.manager)
+}
+
+/// Keeps the last entry of each manager.
+fn distinct<T>(mut entries: Vec<T>, manager: impl Fn(&T) -> &Manager) -> Vec<T> {
+    if entries.len() < 2 {
+        return entries;
+    }
+    let mut is_last = vec![true; entries.len()];
+    let mut places = BTreeMap::new();
+    for (at, entry) in entries.iter().enumerate() {
+        if let Some(earlier) = places.insert(manager(entry).identity(), at) {
+            is_last[earlier] = false;
         }
     }
-    records
+    let mut is_last = is_last.into_iter();
+    entries.retain(|_| is_last.next() == Some(true));
+    entries
 }
 
 pub(super) fn take_managers(object: &mut Tree) -> Option<Tree> {
@@ -327,15 +343,9 @@ fn is_bucket(manager: &Manager) -> bool {
 
 /// Parses `managedFields`. The error is upstream's message.
 pub fn decode_managers(tree: &Tree) -> Result<Vec<Manager>, String> {
-    let mut managers: Vec<Manager> = Vec::new();
-    for (index, entry) in tree.as_array().into_iter().flatten().enumerate() {
-        let manager = decode_manager(entry, index)?;
-        match managers.iter_mut().find(|other| other.is_same(&manager)) {
-            Some(other) => *other = manager,
-            None => managers.push(manager),
-        }
-    }
-    Ok(managers)
+    let entries = tree.as_array().into_iter().flatten().enumerate();
+    let managers = entries.map(|(index, entry)| decode_manager(entry, index)).collect::<Result<_, _>>()?;
+    Ok(distinct(managers, |manager| manager))
 }
 
 fn decode_manager(entry: &Tree, index: usize) -> Result<Manager, String> {

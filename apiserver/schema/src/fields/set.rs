@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, btree_map};
 
-use super::element;
+use super::element::{self, Rank};
 use super::shape;
 use crate::node::{Schema, Struct};
-use crate::{Object, Tree};
+use crate::{Object, Tree, budget};
 
 /// A set of paths. A path can be in the set independently of the paths below it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -80,11 +80,7 @@ impl Set {
         }
         let entry = self.0.entry(element.into()).or_default();
         entry.own |= own;
-        if entry.below.is_empty() {
-            entry.below = below;
-        } else {
-            entry.below = entry.below.union(&below);
-        }
+        entry.below.add(below);
     }
 
     /// Returns whether the set is empty.
@@ -128,7 +124,7 @@ impl Set {
         }
     }
 
-    /// Removes the paths of another set. The cost depends on the size of the other set.
+    /// Removes the paths of another set. The cost depends on the size of the smaller set.
     pub(super) fn subtract(&mut self, other: &Self) {
         self.cut(other, |entry, theirs| {
             entry.own &= !theirs.own;
@@ -136,7 +132,7 @@ impl Set {
         });
     }
 
-    /// Removes the paths of another set and everything below them. The cost depends on the size of the other set.
+    /// Removes the paths of another set and everything below them. The cost depends on the size of the smaller set.
     pub(super) fn subtract_recursively(&mut self, other: &Self) {
         self.cut(other, |entry, theirs| {
             if theirs.own {
@@ -149,6 +145,12 @@ impl Set {
 
     /// Changes the entries that are also in another set, and removes those that become empty.
     fn cut(&mut self, other: &Self, change: impl Fn(&mut Entry, &Entry)) {
+        if self.0.len() < other.0.len() {
+            return self.0.retain(|element, entry| {
+                other.0.get(element).inspect(|theirs| change(entry, theirs));
+                entry.own || !entry.below.is_empty()
+            });
+        }
         for (element, theirs) in &other.0 {
             let Some(entry) = self.0.get_mut(element) else { continue };
             change(entry, theirs);
@@ -161,11 +163,13 @@ impl Set {
     /// Returns whether the set has a path in common with a `fieldsV1` object in canonical form.
     pub(super) fn meets(&self, tree: &Tree) -> bool {
         let Tree::Object(theirs) = tree else { return false };
-        self.0.iter().any(|(element, entry)| {
-            theirs
-                .get(&**element)
-                .is_some_and(|below| (entry.own && is_own(below)) || entry.below.meets(below))
-        })
+        let meet = |entry: &Entry, below: &Tree| (entry.own && is_own(below)) || entry.below.meets(below);
+        if theirs.len() < self.0.len() {
+            return theirs
+                .iter()
+                .any(|(element, below)| self.0.get(&**element).is_some_and(|entry| meet(entry, below)));
+        }
+        self.0.iter().any(|(element, entry)| theirs.get(&**element).is_some_and(|below| meet(entry, below)))
     }
 
     /// Returns the paths that are in both sets.
@@ -262,20 +266,29 @@ impl Set {
         paths
     }
 
-    /// Returns all paths in the order of conflict messages: at each level, the paths that end there come before longer
-    /// ones.
-    pub fn paths_by_level(&self) -> Vec<Vec<Box<str>>> {
-        fn collect(set: &Set, prefix: &[Box<str>], paths: &mut Vec<Vec<Box<str>>>) {
-            let mut entries: Vec<(&Box<str>, &Entry)> = set.0.iter().collect();
-            entries.sort_by(|(a, _), (b, _)| element::order(a, b));
-            let path = |element: &str| [prefix, &[element.into()]].concat();
-            paths.extend(entries.iter().filter(|(_, entry)| entry.own).map(|(element, _)| path(element)));
-            for (element, entry) in entries {
-                collect(&entry.below, &path(element), paths);
+    /// Returns the number of paths.
+    pub(super) fn count(&self) -> usize {
+        self.0.values().map(|entry| usize::from(entry.own) + entry.below.count()).sum()
+    }
+
+    /// Returns the first paths as conflict messages print them, and in their order: at each level, the paths that end there come
+    /// before longer ones.
+    pub fn described(&self, count: usize) -> Vec<String> {
+        fn collect(set: &Set, prefix: &str, count: usize, paths: &mut Vec<String>) {
+            let mut entries: Vec<_> =
+                set.0.iter().map(|(element, entry)| (Rank::of(element), element, entry)).collect();
+            entries.sort_by(|a, b| a.0.order(&b.0));
+            let path = |element: &str| budget::path([prefix, &element::describe(element)].concat());
+            let own = entries.iter().filter(|(.., entry)| entry.own);
+            paths.extend(own.take(count - paths.len()).map(|(_, element, _)| path(element)));
+            for (_, element, entry) in entries {
+                if paths.len() < count && !entry.below.is_empty() {
+                    collect(&entry.below, &path(element), count, paths);
+                }
             }
         }
         let mut paths = Vec::new();
-        collect(self, &[], &mut paths);
+        collect(self, "", count, &mut paths);
         paths
     }
 

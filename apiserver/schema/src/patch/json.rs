@@ -8,11 +8,17 @@ use std::sync::OnceLock;
 use k8s::tables::Omission;
 
 use super::PatchError;
+use crate::Tree;
+use crate::budget::{Budget, DOCUMENT, Excess, GROWTH, Size};
 use crate::node::{Child, Field, List, ListKind, PatchStrategy, Schema, Shape, Struct};
-use crate::{Object, Tree};
 
 /// Maximum number of operations in a patch. The response to larger ones is 413.
 pub const OPERATIONS_MAX: usize = 10_000;
+
+/// Number of values that the operations of a patch may move. Moving takes no memory, but time.
+const MOVED_MAX: usize = 10 * DOCUMENT.values;
+/// Number of list items that count as one moved value when an operation shifts them.
+const SHIFTED: usize = 16;
 
 type Refused<T> = Result<T, PatchError>;
 
@@ -25,15 +31,116 @@ pub fn json(original: &Tree, patch: &Tree) -> Result<Tree, PatchError> {
         )));
     };
     let mut document = original.clone();
-    for operation in operations {
-        json_operation(&mut document, operation)?;
-    }
+    let mut patcher = JsonPatcher::default();
+    operations.iter().try_for_each(|operation| patcher.apply(&mut document, operation))?;
+    DOCUMENT.check(&document).map_err(too_large)?;
     Ok(document)
 }
 
-/// Applies one operation. If it fails, the document is unchanged or `move` has removed the value.
-pub fn json_operation(document: &mut Tree, operation: &Tree) -> Result<(), PatchError> {
-    apply(document, operation.as_object().ok_or(PatchError::Refused)?)
+/// Applies the operations of one patch. It limits what they copy, and no operation makes the document too deep.
+pub struct JsonPatcher {
+    added: Budget,
+    copied: Budget,
+    moved: Budget,
+}
+
+impl Default for JsonPatcher {
+    fn default() -> Self {
+        let moved = Budget::new(Size { values: MOVED_MAX, bytes: usize::MAX, ..DOCUMENT });
+        Self { added: Budget::new(DOCUMENT), copied: Budget::new(GROWTH), moved }
+    }
+}
+
+impl JsonPatcher {
+    /// Applies one operation. If it fails, the document is unchanged or `move` has removed the value.
+    pub fn apply(&mut self, document: &mut Tree, operation: &Tree) -> Result<(), PatchError> {
+        let text = |name: &str| operation.get(name).and_then(Tree::as_str).ok_or(PatchError::Refused);
+        let (path, value) = (text("path")?, operation.get("value").unwrap_or(&Tree::Null));
+        let level = |path: &str| path.matches('/').count();
+        match text("op")? {
+            op @ ("add" | "replace") => {
+                self.added.tree(value, level(path)).map_err(too_large)?;
+                if op == "add" {
+                    self.add(document, path, value.clone())
+                } else {
+                    replace(document, path, value.clone())
+                }
+            }
+            "remove" => self.remove(document, path).map(drop),
+            "move" => {
+                let moved = self.remove(document, text("from")?)?;
+                if level(path) > level(text("from")?) {
+                    self.moved.tree(&moved, level(path)).map_err(moves_too_much)?;
+                }
+                self.add(document, path, moved)
+            }
+            "copy" => {
+                let copied = get(document, text("from")?)?.unwrap_or(&Tree::Null);
+                self.copied.tree(copied, level(path)).map_err(copies_too_much)?;
+                let copied = copied.clone();
+                self.add(document, path, copied)
+            }
+            "test" => test(document, path, value),
+            _ => Err(PatchError::Refused),
+        }
+    }
+
+    fn add(&mut self, document: &mut Tree, path: &str, value: Tree) -> Refused<()> {
+        let (parent, key) = parent(document, path)?;
+        match parent {
+            Tree::Object(object) => {
+                object.insert(key, value);
+            }
+            Tree::Array(items) if key == "-" => items.push(value),
+            Tree::Array(items) => {
+                // The index may be one past the end, so that it is checked against a longer list.
+                let at = index(&key, items.len() + 1)?;
+                self.shift(items.len() - at)?;
+                items.insert(at, value);
+            }
+            _ => return Err(PatchError::Refused),
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, document: &mut Tree, path: &str) -> Refused<Tree> {
+        let (parent, key) = parent(document, path)?;
+        match parent {
+            Tree::Object(object) => object.remove(&key).ok_or(PatchError::Refused),
+            Tree::Array(items) => {
+                let at = index(&key, items.len())?;
+                self.shift(items.len() - at)?;
+                Ok(items.remove(at))
+            }
+            _ => Err(PatchError::Refused),
+        }
+    }
+
+    fn shift(&mut self, items: usize) -> Refused<()> {
+        self.moved.spend(items / SHIFTED, 0).map_err(moves_too_much)
+    }
+}
+
+fn too_large(excess: Excess) -> PatchError {
+    PatchError::TooLarge(format!("the result of the patch would have {excess}"))
+}
+
+fn copies_too_much(excess: Excess) -> PatchError {
+    match excess {
+        Excess::Depth(_) => too_large(excess),
+        _ => PatchError::TooLarge(format!(
+            "the copy operations of the patch add {excess}; send the object instead"
+        )),
+    }
+}
+
+fn moves_too_much(excess: Excess) -> PatchError {
+    match excess {
+        Excess::Depth(_) => too_large(excess),
+        _ => PatchError::TooLarge(format!(
+            "the operations of the patch move {excess}; send the object instead"
+        )),
+    }
 }
 
 /// Returns the schema of a patch, which is used to find unknown and duplicate fields (`[0].foo`).
@@ -67,56 +174,6 @@ fn field(name: &str, child: Child) -> Field {
         strategy: PatchStrategy::default(),
         atomic: None,
         zero: OnceLock::new(),
-    }
-}
-
-fn apply(document: &mut Tree, operation: &Object) -> Refused<()> {
-    let text = |name: &str| operation.get(name).and_then(Tree::as_str);
-    let value = operation.get("value").unwrap_or(&Tree::Null);
-    let path = text("path").ok_or(PatchError::Refused)?;
-    match text("op").unwrap_or("") {
-        "add" => add(document, path, value.clone()),
-        "remove" => remove(document, path).map(drop),
-        "replace" => replace(document, path, value.clone()),
-        "move" => {
-            let moved = remove(document, text("from").ok_or(PatchError::Refused)?)?;
-            add(document, path, moved)
-        }
-        "copy" => {
-            let copied = get(document, text("from").ok_or(PatchError::Refused)?)?.cloned();
-            add(document, path, copied.unwrap_or(Tree::Null))
-        }
-        "test" => test(document, path, value),
-        _ => Err(PatchError::Refused),
-    }
-}
-
-fn add(document: &mut Tree, path: &str, value: Tree) -> Refused<()> {
-    let (parent, key) = parent(document, path)?;
-    match parent {
-        Tree::Object(object) => {
-            object.insert(key, value);
-        }
-        Tree::Array(items) if key == "-" => items.push(value),
-        Tree::Array(items) => {
-            // The index may be one past the end, so that it is checked against a longer list.
-            let at = index(&key, items.len() + 1)?;
-            items.insert(at, value);
-        }
-        _ => return Err(PatchError::Refused),
-    }
-    Ok(())
-}
-
-fn remove(document: &mut Tree, path: &str) -> Refused<Tree> {
-    let (parent, key) = parent(document, path)?;
-    match parent {
-        Tree::Object(object) => object.remove(&key).ok_or(PatchError::Refused),
-        Tree::Array(items) => {
-            let at = index(&key, items.len())?;
-            Ok(items.remove(at))
-        }
-        _ => Err(PatchError::Refused),
     }
 }
 

@@ -3,16 +3,22 @@
 //! The schema contains the strategy and the merge key of each field. Where there is no schema, maps are merged and
 //! lists are replaced.
 
+use std::collections::BTreeSet;
+
 use super::PatchError;
 use super::directives::{
     DELETE_FROM_LIST, PATCH, RETAIN_KEYS, SET_ELEMENT_ORDER, field_of, taken_over, without_directives,
 };
 use super::go_text::{go_list, go_text};
 use super::order::{Places, arrange};
+use crate::budget::{Budget, DOCUMENT, Size};
 use crate::decode::go_kind;
 use crate::decode::json_type;
 use crate::node::{PatchStrategy, Schema, Shape};
 use crate::{Object, Tree};
+
+/// The sum of the items that one list of a patch names more than once. Each repetition takes time for the whole item.
+const MERGED_AGAIN: Size = Size { values: 100_000, ..DOCUMENT };
 
 type Patched<T> = Result<T, PatchError>;
 
@@ -121,7 +127,8 @@ fn item_schema(list: Option<&Schema>) -> Option<&Schema> {
 fn retain_keys(original: &mut Object, patch: &mut Object) -> Patched<()> {
     let Some(keys) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
     let Tree::Array(keys) = keys else { return Err(malformed("invalid patch format of retainKeys")) };
-    let kept = |key: &str| keys.iter().any(|kept| kept.as_str() == Some(key));
+    let keys: BTreeSet<&str> = keys.iter().filter_map(Tree::as_str).collect();
+    let kept = |key: &str| keys.contains(key);
     let directive = |key: &str| key.starts_with(DELETE_FROM_LIST) || key.starts_with(SET_ELEMENT_ORDER);
     if patch.iter().any(|(key, value)| !value.is_null() && !directive(key) && !kept(key)) {
         return Err(malformed("invalid patch format of retainKeys"));
@@ -274,10 +281,14 @@ fn merge_objects(
     let (original, patch) = list_directives(original, patch, merge_key)?;
     let mut merged = original.clone();
     let mut places = Places::of(&merged, Some(merge_key));
+    let (mut patched, mut again) = (vec![false; merged.len()], Budget::new(MERGED_AGAIN));
     for item in &patch {
         key_of(item, merge_key)?;
         match places.at(item) {
             Some(at) => {
+                if std::mem::replace(&mut patched[at], true) {
+                    again.tree(&merged[at], 0).map_err(|_| repeats_too_often(item, merge_key))?;
+                }
                 let (Tree::Object(current), Tree::Object(patch)) = (merged[at].take(), item.clone()) else {
                     unreachable!("all items are objects")
                 };
@@ -286,6 +297,7 @@ fn merge_objects(
             None => {
                 places.put(item, merged.len());
                 merged.push(item.clone());
+                patched.push(true);
             }
         }
     }
@@ -323,6 +335,13 @@ fn list_directives(
     }
     original.retain(|item| deleted.at(item).is_none());
     Ok(if replace { (rest, Vec::new()) } else { (original, rest) })
+}
+
+fn repeats_too_often(item: &Tree, merge_key: &str) -> PatchError {
+    let key = go_text(&item[merge_key]);
+    PatchError::TooLarge(format!(
+        "the patch repeats the list item with {merge_key} {key} too often; name it once"
+    ))
 }
 
 fn malformed(text: &str) -> PatchError {

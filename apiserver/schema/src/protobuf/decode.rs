@@ -5,6 +5,7 @@ use serde_json::{Map, Value as Tree};
 use super::message::{self, Cardinality, Field, Link, Message, Other, Type};
 use super::wire::{Reader, Value};
 use super::{ProtobufError, scalar};
+use crate::budget::{Budget, DOCUMENT, MAP};
 
 /// Maximum nesting depth of messages. The built-in kinds need about 20.
 const DEPTH_MAX: usize = 64;
@@ -18,23 +19,39 @@ pub fn decode(definition: &str, bytes: &[u8]) -> Result<Tree, ProtobufError> {
     let message = message::of_definition(definition)
         .ok_or_else(|| ProtobufError::UnknownMessage(definition.to_owned()))?;
     let mut object = Map::new();
-    read(message, bytes, &mut object, 0)?;
-    Ok(Tree::Object(object))
+    read(message, bytes, &mut object, &mut Place { depth: 0, budget: &mut Budget::new(DOCUMENT) })?;
+    let tree = Tree::Object(object);
+    // Lists and raw JSON add levels that are no messages.
+    DOCUMENT.check(&tree)?;
+    Ok(tree)
+}
+
+/// The level of a message, and the budget of the whole document.
+struct Place<'a> {
+    depth: usize,
+    budget: &'a mut Budget,
+}
+
+impl Place<'_> {
+    fn below(&mut self) -> Place<'_> {
+        Place { depth: self.depth + 1, budget: self.budget }
+    }
 }
 
 fn read(
     message: &'static Message,
     bytes: &[u8],
     into: &mut Map<String, Tree>,
-    depth: usize,
+    at: &mut Place<'_>,
 ) -> Result<(), ProtobufError> {
-    if depth > DEPTH_MAX {
+    if at.depth > DEPTH_MAX {
         return Err(ProtobufError::TooDeep);
     }
     let mut reader = Reader::new(bytes, message.name);
     while let Some((number, value)) = reader.field()? {
-        let Ok(at) = message.fields.binary_search_by_key(&number, |field| field.number) else { continue };
-        take(message, &message.fields[at], value, into, depth)?;
+        let Ok(index) = message.fields.binary_search_by_key(&number, |field| field.number) else { continue };
+        at.budget.spend(if into.is_empty() { MAP - 1 } else { 0 }, 0)?;
+        take(message, &message.fields[index], value, into, at)?;
     }
     Ok(())
 }
@@ -44,23 +61,23 @@ fn take(
     field: &Field,
     value: Value<'_>,
     into: &mut Map<String, Tree>,
-    depth: usize,
+    at: &mut Place<'_>,
 ) -> Result<(), ProtobufError> {
     let malformed = ProtobufError::Malformed { message: message.name };
     match field.cardinality {
         Cardinality::Inline => {
             let (Type::Message(link), Value::Bytes(bytes)) = (field.ty, value) else { return Err(malformed) };
             let inner = link.get().ok_or(malformed)?;
-            read(inner, bytes, into, depth + 1)
+            read(inner, bytes, into, &mut at.below())
         }
         Cardinality::One => {
-            if let Some(tree) = single(message, field, value, depth)? {
+            if let Some(tree) = single(message, field, value, at)? {
                 into.insert(field.name.to_owned(), tree);
             }
             Ok(())
         }
         Cardinality::List => {
-            let item = single(message, field, value, depth)?.unwrap_or(Tree::Null);
+            let item = single(message, field, value, at)?.unwrap_or(Tree::Null);
             match into.entry(field.name).or_insert_with(|| Tree::Array(Vec::new())) {
                 Tree::Array(items) => items.push(item),
                 _ => return Err(malformed),
@@ -69,12 +86,12 @@ fn take(
         }
         Cardinality::WrappedList => {
             let Value::Bytes(bytes) = value else { return Err(malformed) };
-            into.insert(field.name.to_owned(), Tree::Array(wrapped(message, field, bytes, depth)?));
+            into.insert(field.name.to_owned(), Tree::Array(wrapped(message, field, bytes, at)?));
             Ok(())
         }
         Cardinality::Map | Cardinality::MapOfWrappedLists => {
             let Value::Bytes(bytes) = value else { return Err(malformed) };
-            let (key, tree) = entry(message, field, bytes, depth)?;
+            let (key, tree) = entry(message, field, bytes, at)?;
             match into.entry(field.name).or_insert_with(|| Tree::Object(Map::new())) {
                 Tree::Object(entries) => entries.insert(key, tree),
                 _ => return Err(malformed),
@@ -88,24 +105,29 @@ fn single(
     message: &'static Message,
     field: &Field,
     value: Value<'_>,
-    depth: usize,
+    at: &mut Place<'_>,
 ) -> Result<Option<Tree>, ProtobufError> {
     let malformed = ProtobufError::Malformed { message: message.name };
     match (field.ty, value) {
-        (Type::Message(link), Value::Bytes(bytes)) => object(link, bytes, depth).map(Some),
+        (Type::Message(link), Value::Bytes(bytes)) => object(link, bytes, at).map(Some),
         (Type::Either(other, link), Value::Bytes(bytes)) => {
-            either(message, field, (other, link), bytes, depth).map(Some)
+            either(message, field, (other, link), bytes, at).map(Some)
         }
         (Type::Message(_) | Type::Either(..), _) => Err(malformed),
-        (ty, value) => scalar::decode(ty, value, message.name, field.name),
+        (ty, value) => {
+            let scalar = scalar::decode(ty, value, message.name, field.name)?;
+            at.budget.tree(scalar.as_ref().unwrap_or(&Tree::Null), at.depth)?;
+            Ok(scalar)
+        }
     }
 }
 
-fn object(link: &'static Link, bytes: &[u8], depth: usize) -> Result<Tree, ProtobufError> {
+fn object(link: &'static Link, bytes: &[u8], at: &mut Place<'_>) -> Result<Tree, ProtobufError> {
+    at.budget.spend(1, 0)?;
     let mut object = Map::new();
     // A message without fields has no rows in the table.
     if let Some(inner) = link.get() {
-        read(inner, bytes, &mut object, depth + 1)?;
+        read(inner, bytes, &mut object, &mut at.below())?;
     }
     Ok(Tree::Object(object))
 }
@@ -116,8 +138,9 @@ fn either(
     field: &Field,
     (other, link): (Other, &'static Link),
     bytes: &[u8],
-    depth: usize,
+    at: &mut Place<'_>,
 ) -> Result<Tree, ProtobufError> {
+    at.budget.spend(1, 0)?;
     let (mut schema, mut allows, mut items) = (None, false, Vec::new());
     let mut reader = Reader::new(bytes, message.name);
     while let Some((number, value)) = reader.field()? {
@@ -126,11 +149,12 @@ fn either(
             (Other::Texts, 2, Value::Bytes(bytes)) => {
                 let text = std::str::from_utf8(bytes);
                 let not_text = |_| ProtobufError::NotText { message: message.name, field: field.name };
+                at.budget.spend(1, 0)?;
                 items.push(Tree::from(text.map_err(not_text)?));
             }
-            (Other::Schemas, 2, Value::Bytes(bytes)) => items.push(object(link, bytes, depth)?),
+            (Other::Schemas, 2, Value::Bytes(bytes)) => items.push(object(link, bytes, at)?),
             (_, number, Value::Bytes(bytes)) if number == other.schema_number() => {
-                schema = Some(object(link, bytes, depth)?);
+                schema = Some(object(link, bytes, at)?);
             }
             _ => {}
         }
@@ -143,13 +167,13 @@ fn wrapped(
     message: &'static Message,
     field: &Field,
     bytes: &[u8],
-    depth: usize,
+    at: &mut Place<'_>,
 ) -> Result<Vec<Tree>, ProtobufError> {
     let mut items = Vec::new();
     let mut reader = Reader::new(bytes, message.name);
     while let Some((number, value)) = reader.field()? {
         if number == 1 {
-            items.push(single(message, field, value, depth)?.unwrap_or(Tree::Null));
+            items.push(single(message, field, value, at)?.unwrap_or(Tree::Null));
         }
     }
     Ok(items)
@@ -159,7 +183,7 @@ fn entry(
     message: &'static Message,
     field: &Field,
     bytes: &[u8],
-    depth: usize,
+    at: &mut Place<'_>,
 ) -> Result<(String, Tree), ProtobufError> {
     let (mut key, mut tree) = (String::new(), None);
     let mut reader = Reader::new(bytes, message.name);
@@ -172,9 +196,9 @@ fn entry(
                     .to_owned();
             }
             (2, Value::Bytes(bytes)) if field.cardinality == Cardinality::MapOfWrappedLists => {
-                tree = Some(Tree::Array(wrapped(message, field, bytes, depth)?));
+                tree = Some(Tree::Array(wrapped(message, field, bytes, at)?));
             }
-            (2, value) => tree = single(message, field, value, depth)?,
+            (2, value) => tree = single(message, field, value, at)?,
             _ => {}
         }
     }

@@ -45,6 +45,9 @@ pub enum ProtobufError {
     /// The messages are nested more deeply than in any object.
     #[error("proto: message nested too deeply")]
     TooDeep,
+    /// The decoded object exceeds a limit.
+    #[error("proto: the message has {0}")]
+    TooLarge(#[from] crate::budget::Excess),
     /// The table has no such message.
     #[error("no kind {0:?} is registered for protobuf")]
     UnknownMessage(String),

@@ -36,7 +36,7 @@ pub(super) fn decode(
         (Type::Time, Value::Bytes(bytes)) => return time(bytes, false, message),
         (Type::MicroTime, Value::Bytes(bytes)) => return time(bytes, true, message),
         (Type::RawJson, Value::Bytes(bytes)) => match only_field(bytes, 1, message)? {
-            Some(Value::Bytes(raw)) => serde_json::from_slice(raw).map_err(|_| malformed())?,
+            Some(Value::Bytes(raw)) => crate::decode::json(raw).map_err(|_| malformed())?.0,
             _ => return Ok(None),
         },
         _ => return Err(malformed()),

@@ -219,20 +219,24 @@ fn every_kind_is_encoded_and_decoded_with_all_fields() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// JSON schemas contain themselves. With six levels, every form occurs in every place.
+/// Deep enough for every field of every kind.
 const FILL_DEPTH_MAX: usize = 14;
+/// JSON schemas contain themselves in many fields. They count as more levels, or the tree would exceed the limit of a document.
+/// Every form occurs in every place.
+const JSON_SCHEMA_DEPTH: usize = 2;
 
 /// Returns a value with all fields set except kind and apiVersion, which are not part of a message.
 fn filled(schema: &crate::Schema, depth: usize) -> crate::Tree {
     use crate::Shape;
     let is_object = matches!(&schema.shape, Shape::Struct(inner) if inner.fields.iter().any(|field| &*field.name == "metadata"));
+    let step = if schema.name.ends_with("JSONSchemaProps") { JSON_SCHEMA_DEPTH } else { 1 };
     match &schema.shape {
         Shape::Struct(inner) => inner
             .fields
             .iter()
             .filter(|field| !(is_object && matches!(&*field.name, "kind" | "apiVersion")))
             .filter(|_| depth < FILL_DEPTH_MAX)
-            .map(|field| (field.name.to_string(), filled(&field.child, depth + 1)))
+            .map(|field| (field.name.to_string(), filled(&field.child, depth + step)))
             .collect::<crate::Object>()
             .into(),
         Shape::Map(map) => json!({"key": filled(&map.value, depth + 1)}),

@@ -2,10 +2,63 @@
 
 use super::Structural;
 use crate::Tree;
+use crate::budget::{Budget, Excess};
+
+/// Spends what [`apply`] would add. It changes nothing, so that an object gets all of its defaults or none.
+pub(super) fn measure(
+    schema: &Structural,
+    tree: &Tree,
+    level: usize,
+    growth: &mut Budget,
+) -> Result<(), Excess> {
+    match tree {
+        _ if !schema.holds_defaults => Ok(()),
+        Tree::Object(object) => {
+            let mut members = object.len();
+            for (name, property) in
+                schema.properties.iter().filter(|(_, property)| property.default.is_some())
+            {
+                if !object.contains_key(&**name) {
+                    growth.key(name, members)?;
+                    members += 1;
+                    measure_default(property, level + 1, growth)?;
+                }
+            }
+            object
+                .iter()
+                .try_for_each(|(key, value)| measure_element(schema.member(key), value, level + 1, growth))
+        }
+        Tree::Array(items) => items
+            .iter()
+            .try_for_each(|item| measure_element(schema.items.as_deref(), item, level + 1, growth)),
+        _ => Ok(()),
+    }
+}
+
+fn measure_element(
+    schema: Option<&Structural>,
+    value: &Tree,
+    level: usize,
+    growth: &mut Budget,
+) -> Result<(), Excess> {
+    match schema {
+        Some(schema) if is_missing(value, schema) => measure_default(schema, level, growth),
+        Some(schema) => measure(schema, value, level, growth),
+        None => Ok(()),
+    }
+}
+
+/// A default gets the defaults of the schemas below it.
+fn measure_default(schema: &Structural, level: usize, growth: &mut Budget) -> Result<(), Excess> {
+    let Some(default) = &schema.default else { return Ok(()) };
+    growth.tree(default, level)?;
+    measure(schema, default, level, growth)
+}
 
 /// Sets missing fields in the whole tree. A null also counts as missing if the field cannot be null.
 pub(super) fn apply(schema: &Structural, tree: &mut Tree) {
     match tree {
+        _ if !schema.holds_defaults => {}
         Tree::Object(object) => {
             for (name, property) in &schema.properties {
                 if let Some(default) = &property.default

@@ -17,6 +17,7 @@ mod pattern;
 mod prune;
 mod read;
 
+use crate::budget::{Budget, Excess, GROWTH};
 use crate::decode::TypeError;
 use crate::node::ListKind;
 use crate::{Tree, double};
@@ -58,6 +59,8 @@ pub struct Structural {
     pub has_rules: bool,
     /// Whether this schema or one below it describes an embedded object.
     holds_embedded: bool,
+    /// Whether a schema below this one has a default.
+    holds_defaults: bool,
 }
 
 /// A type of JSON.
@@ -158,28 +161,32 @@ impl Structural {
     /// Converts a request body to the form that the schema allows: metadata gets its typed form, and unknown fields and nulls
     /// without a meaning are removed. Returns the paths of the unknown fields in upstream's order.
     pub fn conform(&self, tree: &mut Tree) -> Result<Vec<String>, TypeError> {
+        let mut growth = Budget::new(GROWTH);
         let mut unknown = match tree.get_mut("metadata") {
-            Some(metadata) => crate::decode::metadata(metadata)?,
+            Some(metadata) => crate::decode::metadata(metadata, &mut growth)?,
             None => Vec::new(),
         };
         unknown.extend(prune::root(self, tree));
         prune::nulls(Some(self), tree);
         if self.holds_embedded {
-            meta::conform_embedded(self, tree, &mut unknown)?;
+            meta::conform_embedded(self, tree, &mut unknown, growth)?;
         }
         whole_numbers(tree);
         Ok(unknown)
     }
 
-    /// Sets missing fields to their defaults.
-    pub fn add_defaults(&self, tree: &mut Tree) {
+    /// Sets missing fields to their defaults. If these exceed [`GROWTH`], none is set.
+    pub fn add_defaults(&self, tree: &mut Tree) -> Result<(), Excess> {
+        defaults::measure(self, tree, 0, &mut Budget::new(GROWTH))?;
         defaults::apply(self, tree);
+        Ok(())
     }
 
     /// Converts an object that was stored under an earlier schema. Its metadata was checked when it was written.
     pub fn revive(&self, tree: &mut Tree) {
         self.fit(tree);
-        self.add_defaults(tree);
+        // An object for which later defaults are too large is served without them. It can be read, corrected and deleted.
+        let _ = self.add_defaults(tree);
     }
 
     /// Removes what this version of the resource does not have from an object of another version.

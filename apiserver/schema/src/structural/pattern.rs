@@ -1,27 +1,17 @@
 //! Patterns of strings. Schemas are written for Go's regular expressions, whose syntax differs in details from that of the
 //! crate `regex`.
 
-use std::collections::HashSet;
 use std::iter::Peekable;
 use std::str::Chars;
-use std::sync::{LazyLock, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
-use regex::Regex;
-
-/// Maximum size of a compiled pattern in bytes.
-const BYTES_MAX: usize = 1 << 20;
-/// Most sources that are known to compile, and the longest of them: together at most 1 MiB.
-const KNOWN_MAX: usize = 4096;
-const KNOWN_BYTES_MAX: usize = 256;
-
-/// Sources that compile. Definitions repeat a few patterns hundreds of times, and every update checks all of them.
-static KNOWN: LazyLock<Mutex<HashSet<Box<str>>>> = LazyLock::new(Mutex::default);
+use values::patterns::{self, PatternError};
 
 /// A pattern, which is compiled when it is first used: most definitions have many patterns and few objects.
 #[derive(Debug)]
 pub struct Pattern {
     source: Box<str>,
-    compiled: OnceLock<Option<Regex>>,
+    compiled: OnceLock<Option<Arc<patterns::Pattern>>>,
 }
 
 impl Pattern {
@@ -35,8 +25,8 @@ impl Pattern {
         &self.source
     }
 
-    /// Whether a part of the text matches. A pattern that names a category of Unicode (`\p{L}`) is not checked, because the
-    /// tables of all categories would make the program a megabyte larger.
+    /// Whether a part of the text matches. A pattern that names a category of Unicode (`\p{L}`) and cannot be
+    /// compiled is not checked: Go has other names for some categories, and compiles repetitions of them to less memory.
     pub fn matches(&self, text: &str) -> bool {
         let compiled = self.compiled.get_or_init(|| compile(&self.source).ok());
         compiled.as_ref().map_or_else(|| names_category(&self.source), |pattern| pattern.is_match(text))
@@ -44,20 +34,12 @@ impl Pattern {
 
     /// Why a source is no pattern.
     pub fn problem(source: &str) -> Option<String> {
-        let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
         // Most parts of a schema have no pattern.
-        if source.is_empty() || known().contains(source) {
+        if source.is_empty() {
             return None;
         }
-        let problem = compile(source).err().filter(|_| !names_category(source));
-        if problem.is_none() && source.len() <= KNOWN_BYTES_MAX {
-            let mut known = known();
-            if known.len() >= KNOWN_MAX {
-                known.clear();
-            }
-            known.insert(source.into());
-        }
-        problem
+        let error = patterns::check(&translate(source)).err()?;
+        (matches!(error, PatternError::Exhausted(_)) || !names_category(source)).then(|| error.to_string())
     }
 }
 
@@ -66,15 +48,8 @@ fn names_category(source: &str) -> bool {
 }
 
 /// Compiles a pattern in Go's syntax.
-fn compile(source: &str) -> Result<Regex, String> {
-    let compiled = regex::RegexBuilder::new(&translate(source)).size_limit(BYTES_MAX).build();
-    compiled.map_err(|error| match error {
-        regex::Error::CompiledTooBig(_) => "expression is too large".to_owned(),
-        other => {
-            let text = other.to_string();
-            text.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned()
-        }
-    })
+fn compile(source: &str) -> Result<Arc<patterns::Pattern>, PatternError> {
+    patterns::compile(&translate(source))
 }
 
 /// Converts Go's syntax. `\d` and the like match only ASCII in Go, `{` without a number and `[` in a class stand for
@@ -188,18 +163,6 @@ mod tests {
         assert!(Pattern::problem("(").is_some());
         assert!(Pattern::problem("a{1000}{1000}{1000}").is_some());
         assert!(!Pattern::new("(").matches(""));
-    }
-
-    #[test]
-    fn each_source_is_compiled_once() {
-        let (short, long) = ("^a{7}$", format!("^{}$", "a".repeat(KNOWN_BYTES_MAX)));
-        for source in ["", short, &long, "(a{7}"] {
-            assert_eq!(Pattern::problem(source), Pattern::problem(source));
-        }
-        let known = KNOWN.lock().expect("no test fails while it holds the lock");
-        assert!(known.contains(short), "a pattern that compiles is known");
-        assert!(!known.contains(long.as_str()), "long patterns take too much memory");
-        assert!(!known.contains("(a{7}") && !known.contains(""));
     }
 
     #[test]

@@ -2,9 +2,7 @@
 
 use super::{Additional, Structural};
 use crate::Tree;
-
-/// Maximum number of unknown fields that are reported.
-const PROBLEMS_MAX: usize = 100;
+use crate::budget::{self, FINDINGS_MAX};
 
 /// The position of a value.
 struct Way<'a> {
@@ -20,11 +18,11 @@ enum Step<'a> {
 impl Way<'_> {
     fn path(&self) -> String {
         let above = self.parent.map(Way::path);
-        match (&self.step, above) {
+        budget::path(match (&self.step, above) {
             (Step::Key(key), None) => (*key).to_owned(),
             (Step::Key(key), Some(above)) => format!("{above}.{key}"),
             (Step::Index(index), above) => format!("{}[{index}]", above.unwrap_or_default()),
-        }
+        })
     }
 }
 
@@ -55,7 +53,7 @@ struct Pruner {
 
 impl Pruner {
     fn report(&mut self, way: &Way<'_>) {
-        if self.unknown.len() < PROBLEMS_MAX {
+        if self.unknown.len() < FINDINGS_MAX {
             self.unknown.push(way.path());
         }
     }

@@ -21,7 +21,7 @@ fn tree() -> Structural {
 fn check(spec: Tree, wanted: Tree, unknown: &[&str]) {
     let mut body = json!({"apiVersion": "a/v1", "kind": "Tree", "spec": spec});
     let found = tree().conform(&mut body).expect("well-formed metadata");
-    tree().add_defaults(&mut body);
+    tree().add_defaults(&mut body).expect("small defaults");
     assert_eq!(body["spec"], wanted, "{spec}");
     assert_eq!(found, unknown, "{spec}");
 }

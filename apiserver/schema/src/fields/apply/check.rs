@@ -1,9 +1,11 @@
 //! Checks an applied configuration against its schema: unknown fields, wrong types and duplicate items.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use super::super::element;
 use crate::Tree;
+use crate::budget::{self, FINDINGS_MAX};
 use crate::node::{List, ListKind, Schema, Shape};
 
 /// An error: the path and the message.
@@ -26,7 +28,7 @@ pub(super) fn check(schema: &Schema, config: &Tree) -> Result<(), String> {
 }
 
 fn value(schema: &Schema, tree: &Tree, path: &str, findings: &mut Vec<Finding>) {
-    if tree.is_null() {
+    if tree.is_null() || findings.len() >= FINDINGS_MAX {
         return;
     }
     let wrong = match (&schema.shape, tree) {
@@ -61,7 +63,7 @@ fn value(schema: &Schema, tree: &Tree, path: &str, findings: &mut Vec<Finding>) 
 /// Checks the members of an object. It stops at the first unknown field, as upstream does.
 fn members(schema: &Schema, tree: &Tree, path: &str, findings: &mut Vec<Finding>) {
     for (key, member) in tree.as_object().into_iter().flatten() {
-        let path = format!("{path}.{key}");
+        let path = budget::path(format!("{path}.{key}"));
         match &schema.shape {
             Shape::Map(map) => value(&map.value, member, &path, findings),
             Shape::Struct(inner) => match inner.field(key) {
@@ -78,7 +80,7 @@ fn members(schema: &Schema, tree: &Tree, path: &str, findings: &mut Vec<Finding>
 }
 
 fn list_items(list: &List, items: &[Tree], path: &str, findings: &mut Vec<Finding>) {
-    let mut seen: Vec<Box<str>> = Vec::new();
+    let mut seen = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {
         let place = match (&list.kind, element::item(list, item)) {
             (ListKind::Atomic, _) => format!("[{index}]"),
@@ -88,14 +90,13 @@ fn list_items(list: &List, items: &[Tree], path: &str, findings: &mut Vec<Findin
             }
             (_, Some(name)) => {
                 let shown = element::describe(&name);
-                if seen.contains(&name) {
+                if !seen.insert(name) && findings.len() < FINDINGS_MAX {
                     findings.push((path.to_owned(), format!("duplicate entries for key {shown}")));
                 }
-                seen.push(name);
                 shown
             }
         };
-        value(&list.item, item, &format!("{path}{place}"), findings);
+        value(&list.item, item, &budget::path(format!("{path}{place}")), findings);
     }
 }
 

@@ -1,16 +1,25 @@
 //! Conflicts about fields that another manager owns with another value, and their error messages.
 
+use std::fmt;
+
 use super::super::managers::{Manager, Operation};
 use super::super::set::Set;
 use crate::go::quote;
+
+/// Number of conflicts that an error lists.
+const LISTED_MAX: usize = 1000;
+
+/// The fields that other managers own with other values.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Conflicts(Vec<(Manager, Set)>);
 
 /// A field that another manager owns with another value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Conflict {
     /// The other manager as in the message: `"m" with subresource "status" using apps/v1`.
     pub manager: String,
-    /// The elements of the field's path.
-    pub path: Vec<Box<str>>,
+    /// The path of the field as in the messages.
+    pub field: String,
 }
 
 impl Conflict {
@@ -18,21 +27,31 @@ impl Conflict {
     pub fn message(&self) -> String {
         format!("conflict with {}", self.manager)
     }
-
-    /// Returns the path of the field as in the messages.
-    pub fn field(&self) -> String {
-        Set::describe(&self.path)
-    }
 }
 
-/// Returns the conflicts for the owned fields of some managers.
-pub(super) fn conflicts(mut owned: Vec<(Manager, Set)>) -> Vec<Conflict> {
-    owned.sort_by(|(a, _), (b, _)| identity(a).cmp(&identity(b)));
-    let of_one = |(manager, set): (Manager, Set)| {
-        let name = called(&manager);
-        set.paths_by_level().into_iter().map(move |path| Conflict { manager: name.clone(), path })
-    };
-    owned.into_iter().flat_map(of_one).collect()
+impl Conflicts {
+    /// The conflicts for the owned fields of some managers, if there are any.
+    pub(super) fn of(mut owned: Vec<(Manager, Set)>) -> Option<Self> {
+        owned.retain(|(_, set)| !set.is_empty());
+        owned.sort_by(|(a, _), (b, _)| identity(a).cmp(&identity(b)));
+        (!owned.is_empty()).then_some(Self(owned))
+    }
+
+    /// The conflicts about other fields than these, if there are any.
+    pub(super) fn without(mut self, fields: &Set) -> Option<Self> {
+        self.0.iter_mut().for_each(|(_, set)| set.subtract(fields));
+        Self::of(self.0)
+    }
+
+    /// Returns the first conflicts.
+    pub fn listed(&self) -> Vec<Conflict> {
+        let mut listed = Vec::new();
+        for (manager, set) in self.0.iter().take(LISTED_MAX) {
+            let fields = set.described(LISTED_MAX - listed.len());
+            listed.extend(fields.into_iter().map(|field| Conflict { manager: called(manager), field }));
+        }
+        listed
+    }
 }
 
 fn identity(manager: &Manager) -> (&str, Operation, &str, &str) {
@@ -50,19 +69,23 @@ fn called(manager: &Manager) -> String {
     text
 }
 
-/// Returns the message of the failed apply.
-pub fn message(conflicts: &[Conflict]) -> String {
-    if let [conflict] = conflicts {
-        return format!("Apply failed with 1 conflict: {}: {}", conflict.message(), conflict.field());
-    }
-    let mut lines: Vec<String> = Vec::new();
-    let mut before = None;
-    for conflict in conflicts {
-        if before != Some(&conflict.manager) {
-            lines.push(format!("conflicts with {}:", conflict.manager));
-            before = Some(&conflict.manager);
+/// Prints the message of the failed apply.
+impl fmt::Display for Conflicts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (listed, count) = (self.listed(), self.0.iter().map(|(_, set)| set.count()).sum::<usize>());
+        if let [conflict] = &listed[..] {
+            return write!(f, "Apply failed with 1 conflict: {}: {}", conflict.message(), conflict.field);
         }
-        lines.push(format!("- {}", conflict.field()));
+        let mut lines: Vec<String> = Vec::new();
+        let mut before = None;
+        for conflict in &listed {
+            if before != Some(&conflict.manager) {
+                lines.push(format!("conflicts with {}:", conflict.manager));
+                before = Some(&conflict.manager);
+            }
+            lines.push(format!("- {}", conflict.field));
+        }
+        lines.extend((count > listed.len()).then(|| format!("and {} more", count - listed.len())));
+        write!(f, "Apply failed with {count} conflicts: {}", lines.join("\n"))
     }
-    format!("Apply failed with {} conflicts: {}", conflicts.len(), lines.join("\n"))
 }

@@ -8,7 +8,7 @@ use super::super::compare::compare;
 use super::super::of;
 use super::super::set::Set;
 use super::check;
-use super::{ApplyError, Conflict};
+use super::{ApplyError, Conflicts};
 use crate::node::Schema;
 use crate::{Object, Tree};
 
@@ -27,14 +27,12 @@ pub(super) fn left_over(
     schema: &Schema,
     live: &Tree,
     api_version: &str,
-    conflicts: Vec<Conflict>,
+    conflicts: Conflicts,
 ) -> Result<(), ApplyError> {
     let Some(own) = last_applied_fields(schema, live, api_version) else {
         return Err(ApplyError::Conflicts(conflicts));
     };
-    let left: Vec<Conflict> =
-        conflicts.into_iter().filter(|conflict| !own.contains(&conflict.path)).collect();
-    if left.is_empty() { Ok(()) } else { Err(ApplyError::Conflicts(left)) }
+    conflicts.without(&own).map_or(Ok(()), |left| Err(ApplyError::Conflicts(left)))
 }
 
 /// Returns the fields in the annotation's configuration that still have the same value in the object.

@@ -30,34 +30,34 @@ fn value(schema: &Schema, live: Option<&Tree>, config: Option<&Tree>, atomic: Op
             if !object(live) && !object(config) {
                 return whole();
             }
-            let map = |tree: Option<&Tree>| tree.and_then(Tree::as_object).cloned().unwrap_or_default();
-            let merged = objects(schema, map(live), &map(config));
+            let none = Object::new();
+            let [live, config] = [live, config].map(|tree| tree.and_then(Tree::as_object).unwrap_or(&none));
+            let merged = objects(schema, live, config);
             (!merged.is_empty()).then_some(Tree::Object(merged))
         }
         Form::List(list) => {
-            let items = |tree: Option<&'_ Tree>| -> Vec<Tree> {
-                tree.and_then(Tree::as_array).cloned().unwrap_or_default()
-            };
-            let (live_items, config_items) = (items(live), items(config));
+            let [live_items, config_items] =
+                [live, config].map(|tree| tree.and_then(Tree::as_array).map_or(&[][..], Vec::as_slice));
             if live_items.is_empty() && config_items.is_empty() {
                 return whole();
             }
-            let merged = lists(list, &live_items, &config_items);
+            let merged = lists(list, live_items, config_items);
             (!merged.is_empty()).then_some(Tree::Array(merged))
         }
     }
 }
 
 /// Merges two objects. Keys that are only in `live` remain.
-fn objects(schema: &Schema, mut live: Object, config: &Object) -> Object {
+fn objects(schema: &Schema, live: &Object, config: &Object) -> Object {
+    let kept = live.iter().filter(|(key, _)| !config.contains_key(*key));
+    let mut merged = values::object(kept.map(|(key, value)| (key.clone(), value.clone())));
     for (key, theirs) in config {
         let (child, atomic) = shape::member(schema, key);
-        match value(child, live.get(key), Some(theirs), atomic) {
-            Some(merged) => live.insert(key.clone(), merged),
-            None => live.remove(key),
-        };
+        if let Some(value) = value(child, live.get(key), Some(theirs), atomic) {
+            merged.insert(key.clone(), value);
+        }
     }
-    live
+    merged
 }
 
 /// Returns the items with their identities. Items without an identity cannot be merged and are left out.

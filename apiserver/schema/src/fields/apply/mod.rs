@@ -18,6 +18,8 @@ mod overlay;
 mod prune;
 pub mod scale;
 
+use std::collections::BTreeMap;
+
 use super::compare::compare;
 use super::managers::{
     Manager, Operation, decode_managers, encode_managers, never_owned, put_managers, take_managers,
@@ -26,8 +28,7 @@ use super::of;
 use super::set::Set;
 use crate::node::Schema;
 use crate::{Object, Tree, decode};
-use conflict::conflicts;
-pub use conflict::{Conflict, message};
+pub use conflict::{Conflict, Conflicts};
 pub use overlay::overlay;
 
 /// The manager that owns the existing fields of an object without managers, from the first apply on.
@@ -79,8 +80,8 @@ pub enum ApplyError {
     #[error("{0}")]
     Malformed(String),
     /// Other managers own some of the fields with other values.
-    #[error("{}", message(.0))]
-    Conflicts(Vec<Conflict>),
+    #[error("{0}")]
+    Conflicts(Conflicts),
 }
 
 /// Applies a configuration to the live object, or to an empty one (`decode::zero`) if there is none.
@@ -179,8 +180,7 @@ impl Attempt<'_, '_> {
         check::check(self.schema, self.config).map_err(|why| {
             ApplyError::Malformed(format!("failed to create typed patch object ({}): {why}", self.called()))
         })?;
-        let mut managers: Vec<Manager> =
-            managers.iter().filter_map(|manager| self.reconciled(manager)).collect();
+        let mut managers = self.reconciled(managers);
         let last = managers.iter().position(|manager| manager.is_same(&self.applier(Set::default())));
         let last = last.map(|at| managers.remove(at));
         let mut applier = self.applier(of(self.schema, self.config).recursive_difference(self.apply.reset));
@@ -223,7 +223,10 @@ impl Attempt<'_, '_> {
                 }
             };
             let changes = &comparisons[at].1;
-            let conflict = manager.fields.intersection(&changes.modified.union(&changes.added));
+            let conflict = manager
+                .fields
+                .intersection(&changes.modified)
+                .union(&manager.fields.intersection(&changes.added));
             manager.fields = manager.fields.difference(&conflict).difference(&changes.removed);
             if !conflict.is_empty() {
                 contested.push((manager.clone(), conflict));
@@ -232,23 +235,24 @@ impl Attempt<'_, '_> {
                 kept.push(manager);
             }
         }
-        if !force && !contested.is_empty() {
-            return Err(ApplyError::Conflicts(conflicts(contested)));
+        if !force && let Some(conflicts) = Conflicts::of(contested) {
+            return Err(ApplyError::Conflicts(conflicts));
         }
         *managers = kept;
         Ok(())
     }
 
-    /// Replaces paths inside of values that the current schema treats as atomic. Returns `None` if the manager's
-    /// version is not served.
-    fn reconciled(&self, manager: &Manager) -> Option<Manager> {
-        let fields = if manager.api_version == self.api_version() {
-            manager.fields.reconciled(self.schema)
-        } else {
-            let (schema, _) = self.in_version(self.live, &manager.api_version)?;
-            manager.fields.reconciled(schema)
-        };
-        Some(Manager { fields, ..manager.clone() })
+    /// Replaces paths inside of values that the current schema treats as atomic. Leaves out managers whose version is not
+    /// served.
+    fn reconciled(&self, managers: &[Manager]) -> Vec<Manager> {
+        let own = self.api_version();
+        let mut schemas = BTreeMap::from([(own.as_str(), Some(self.schema))]);
+        let reconciled = managers.iter().filter_map(|manager| {
+            let find = || self.in_version(self.live, &manager.api_version).map(|(schema, _)| schema);
+            let schema = (*schemas.entry(&manager.api_version).or_insert_with(find))?;
+            Some(Manager { fields: manager.fields.reconciled(schema), ..manager.clone() })
+        });
+        reconciled.collect()
     }
 
     /// Returns the manager that owns all fields of an object without managers.

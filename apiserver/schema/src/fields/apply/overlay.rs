@@ -3,6 +3,7 @@
 use super::super::shape::{is_atom, member, resolved};
 use super::{check, merge};
 use crate::Tree;
+use crate::budget::{self, FINDINGS_MAX};
 use crate::node::{Schema, Shape};
 
 /// Merges a configuration into an object. As in upstream, it may not contain values that are owned as a whole, because the
@@ -23,14 +24,17 @@ pub fn overlay(schema: &Schema, object: &Tree, config: &Tree) -> Result<Tree, St
 
 /// Collects the paths of lists, maps and structs that are owned as a whole.
 fn find_atoms(schema: &Schema, atomic: Option<bool>, config: &Tree, path: &str, atoms: &mut Vec<String>) {
-    if matches!(config, Tree::Object(_) | Tree::Array(_)) && is_atom(schema, atomic) {
+    if matches!(config, Tree::Object(_) | Tree::Array(_))
+        && is_atom(schema, atomic)
+        && atoms.len() < FINDINGS_MAX
+    {
         atoms.push(path.to_owned());
     }
     match (&resolved(schema).shape, config) {
         (Shape::Struct(_), Tree::Object(fields)) => {
             for (key, value) in fields {
                 let (child, atomic) = member(schema, key);
-                find_atoms(child, atomic, value, &format!("{path}.{key}"), atoms);
+                find_atoms(child, atomic, value, &budget::path(format!("{path}.{key}")), atoms);
             }
         }
         (Shape::List(list), Tree::Array(items)) => {

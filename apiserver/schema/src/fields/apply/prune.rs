@@ -68,8 +68,7 @@ impl<'a, 's: 'a> Steps<'a, 's> {
     ) -> (Tree, String) {
         let mut owned: BTreeMap<&str, Set> = BTreeMap::new();
         for manager in managers {
-            let set = owned.entry(&manager.api_version).or_default();
-            *set = set.union(&manager.fields);
+            owned.entry(&manager.api_version).or_default().add(manager.fields.clone());
         }
         let first = owned.remove_entry(version);
         let (mut merged, mut pruned, mut at) = (merged.clone(), pruned, version.to_owned());

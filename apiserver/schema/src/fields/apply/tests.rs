@@ -53,7 +53,7 @@ impl Story {
         let live = self.live.clone().unwrap_or_else(|| decode::zero(self.schema()));
         let mut applied = apply(self.schema(), &live, &config, &request)?;
         if applied.changed {
-            crate::default::apply(self.schema(), &mut applied.object);
+            crate::default::built_in(self.schema(), &mut applied.object);
         }
         applied.object["metadata"]["uid"] = json!("u");
         self.live = Some(applied.object);
@@ -81,7 +81,7 @@ impl Story {
         });
         change(&mut new);
         decode::conform(self.schema(), &mut new).expect("of the kind");
-        crate::default::apply(self.schema(), &mut new);
+        crate::default::built_in(self.schema(), &mut new);
         let (time, reset) = (self.tick(), Set::default());
         let api_version = self.api_version();
         let write = Write {
@@ -109,8 +109,7 @@ impl Story {
     fn owners(&self) -> Vec<String> {
         let managers = decode_managers(&self.at("/metadata/managedFields")).expect("managers");
         let shown = managers.iter().map(|manager| {
-            let paths: Vec<String> =
-                manager.fields.paths_by_level().iter().map(|path| Set::describe(path)).collect();
+            let paths: Vec<String> = manager.fields.described(usize::MAX);
             let no_time = if manager.time.is_none() { "!" } else { "" };
             format!("{} {:?}{no_time}: {}", manager.name, manager.operation, paths.join(" "))
         });

@@ -27,7 +27,7 @@ impl Written {
         let schema = crate::kind(group, "v1", kind).expect("a built-in kind");
         let mut new = body;
         crate::decode::conform(schema, &mut new).expect("of the kind");
-        crate::default::apply(schema, &mut new);
+        crate::default::built_in(schema, &mut new);
         let api_version = if group.is_empty() { "v1".to_owned() } else { format!("{group}/v1") };
         self.clock += 1;
         let time = format!("2025-01-01T00:00:{:02}Z", self.clock);
