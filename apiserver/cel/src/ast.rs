@@ -112,6 +112,23 @@ pub(crate) mod operators {
 }
 
 impl Expr {
+    /// The length of the names and literals of this node, without those of its parts.
+    pub(crate) fn text_bytes(&self) -> usize {
+        match &self.kind {
+            Kind::Literal(Literal::Bytes(bytes)) => bytes.len(),
+            Kind::Literal(Literal::String(text))
+            | Kind::Name(text)
+            | Kind::Select { field: text, .. }
+            | Kind::Call { function: text, .. }
+            | Kind::Bind { name: text, .. } => text.len(),
+            Kind::Struct { name, fields } => {
+                name.len() + fields.iter().map(|field| field.name.len()).sum::<usize>()
+            }
+            Kind::Fold(fold) => fold.first.len() + fold.second.as_ref().map_or(0, String::len),
+            Kind::Literal(_) | Kind::List(_) | Kind::Map(_) => 0,
+        }
+    }
+
     /// Calls a function for every direct part of the expression.
     pub(crate) fn for_each_part<'a>(&'a self, visit: &mut dyn FnMut(&'a Expr)) {
         match &self.kind {

@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use values::compilation;
+
 use crate::ast::{Expr, Fold, Kind, Literal, RESULT, operators};
 use crate::environment::Environment;
 use crate::functions::{self, Function, Overload};
@@ -58,10 +60,16 @@ pub(crate) fn check(parsed: Parsed, environment: &Environment) -> Result<Checked
     };
     let mut root = parsed.root;
     checker.check(&mut root);
+    let types = checker.types.iter().map(|of| checker.unifier.resolve(of, true)).collect();
+    // The next call of `Program::compile` fails if the budget is used up.
+    let _ = compilation::spend(checker.unifier.steps() * size_of::<Type>());
+    if checker.unifier.is_exhausted() {
+        checker.issues = Issues::default();
+        checker.issues.report_general("the types of the expression are too large; nest fewer lists and maps");
+    }
     if !checker.issues.is_empty() {
         return Err(checker.issues);
     }
-    let types = checker.types.iter().map(|of| checker.unifier.resolve(of, true)).collect();
     Ok(Checked { root, places: checker.places, types, calls: checker.calls })
 }
 
@@ -111,7 +119,7 @@ impl Checker<'_> {
                 self.unifier.resolve(&self.type_of(body), false)
             }
         };
-        self.types[expr.id as usize] = of;
+        self.types[expr.id as usize] = self.unifier.limited(of);
     }
 
     fn report(&mut self, id: u32, message: String) {

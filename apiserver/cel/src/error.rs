@@ -39,3 +39,9 @@ impl Error {
         self.is_final
     }
 }
+
+impl From<values::budget::Excess> for Error {
+    fn from(excess: values::budget::Excess) -> Self {
+        Self { message: format!("operation cancelled: the value has {excess}").into(), is_final: true }
+    }
+}

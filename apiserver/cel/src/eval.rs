@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use values::patterns::{self, Pattern};
+
 use crate::cost::{self, Charge};
 use crate::error::Error;
 use crate::library;
+use crate::memory::{ITEMS_MAX, Memory};
 use crate::plan::{Call, Loop, Node, Plan, Select, fits, is_of_choice, no_overload};
 use crate::value::{Key, List, Map, Struct, Value};
-
-/// Elements that an evaluation copies into joined lists.
-const JOINED_MAX: usize = 2_000_000;
 
 type Outcome<'a> = Result<Value<'a>, Error>;
 
@@ -28,7 +28,9 @@ pub(crate) struct Machine<'p, 'a> {
     locals: Vec<Local<'p, 'a>>,
     pub(crate) cost: u64,
     limit: u64,
-    joined: usize,
+    memory: Memory,
+    /// The patterns that the evaluation has compiled, by their source.
+    patterns: BTreeMap<Box<str>, Result<Arc<Pattern>, Error>>,
 }
 
 /// Passes on an error that ends the evaluation. Others are returned as part of the result.
@@ -43,7 +45,7 @@ impl<'p, 'a> Machine<'p, 'a> {
     /// `variables` contains the values in the order of [`Plan::variables`].
     pub(crate) fn new(plan: &'p Plan, variables: Vec<Option<Value<'a>>>, limit: u64) -> Self {
         let locals = (0..plan.locals).map(|_| Local::Unset).collect();
-        Self { plan, variables, locals, cost: 0, limit, joined: 0 }
+        Self { plan, variables, locals, cost: 0, limit, memory: Memory::default(), patterns: BTreeMap::new() }
     }
 
     pub(crate) fn run(&mut self) -> Outcome<'a> {
@@ -218,19 +220,57 @@ impl<'p, 'a> Machine<'p, 'a> {
         if !call.charge.is_of_result() {
             self.charge(call.charge.cost(&arguments, None))?;
         }
-        let outcome = soft(invoke(call, &arguments))?;
+        let outcome = soft(self.invoke(call, &arguments))?;
         if call.charge.is_of_result() {
             self.charge(call.charge.cost(&arguments, outcome.as_ref().ok()))?;
         }
-        outcome
+        outcome.and_then(|value| self.memory.result(&value).map(|()| value))
+    }
+
+    fn invoke(&mut self, call: &Call, arguments: &[Value<'a>]) -> Outcome<'a> {
+        let accepts = |parameters: &[crate::types::Type]| {
+            parameters.iter().zip(arguments).all(|(parameter, value)| fits(parameter, value))
+        };
+        if !call.guard.is_empty() && !call.guard.iter().any(|overload| accepts(&overload.parameters)) {
+            return Err(no_overload(call.function, arguments));
+        }
+        match (&call.pattern, arguments) {
+            (Some(pattern), _) => library::search(call.function, pattern, arguments),
+            (None, [_, Value::String(source), ..]) if library::SEARCHES.contains(&call.function) => {
+                library::search(call.function, &*self.pattern(call.function, source)?, arguments)
+            }
+            _ if call.function == "sum" => library::lists::sum(arguments, call.overload),
+            _ => (call.native)(call.function, arguments),
+        }
+    }
+
+    /// Compiles a pattern that is no constant. Each source is compiled and counted once.
+    fn pattern(&mut self, function: &str, source: &str) -> Result<Arc<Pattern>, Error> {
+        if let Some(known) = self.patterns.get(source) {
+            return known.clone();
+        }
+        let compiled = library::pattern_of(function, source);
+        self.memory.spend(
+            compiled.as_ref().map_or_else(|_| patterns::refusal_bytes(source), |pattern| pattern.bytes),
+        )?;
+        self.patterns.insert(source.into(), compiled.clone());
+        compiled
+    }
+
+    /// Evaluates a value that becomes a part of another one.
+    fn part(&mut self, node: &'p Node) -> Outcome<'a> {
+        let value = self.eval(node)?;
+        self.memory.nest(&value)?;
+        Ok(value)
     }
 
     /// Refuses calls whose result would be too large before it is created.
     fn check_growth(&mut self, call: &Call, arguments: &[Value<'a>]) -> Result<(), Error> {
         match arguments {
-            [Value::List(left), Value::List(right)] if call.function == "_+_" => {
-                self.joined += left.len() + right.len();
-                if self.joined > JOINED_MAX { Err(Error::MEMORY) } else { Ok(()) }
+            [Value::List(left), Value::List(right)]
+                if call.function == "_+_" && left.len() + right.len() > ITEMS_MAX =>
+            {
+                Err(Error::MEMORY)
             }
             [Value::Int(count)] if call.charge == Charge::Output => {
                 let count = u64::try_from(*count).unwrap_or_default();
@@ -244,7 +284,7 @@ impl<'p, 'a> Machine<'p, 'a> {
         let mut values = Vec::with_capacity(items.len());
         let mut failure = None;
         for (item, optional) in items {
-            match soft(self.eval(item))? {
+            match soft(self.part(item))? {
                 Ok(Value::Optional(value)) if *optional => values.extend(value.map(|value| (*value).clone())),
                 Ok(value) if *optional => {
                     failure = Some(Error::new(format!(
@@ -279,7 +319,7 @@ impl<'p, 'a> Machine<'p, 'a> {
         let mut map = BTreeMap::new();
         for (key, value, optional) in entries {
             let key = self.eval(key)?;
-            let value = self.eval(value)?;
+            let value = self.part(value)?;
             let wrong = || Error::new(format!("unsupported key type: {}", key.type_name()));
             let new = Key::new(key.clone()).ok_or_else(wrong)?;
             match value {
@@ -296,7 +336,7 @@ impl<'p, 'a> Machine<'p, 'a> {
         let mut values = BTreeMap::new();
         let mut failure = None;
         for (field, value, optional) in fields {
-            match soft(self.eval(value))? {
+            match soft(self.part(value))? {
                 Ok(Value::Optional(value)) if *optional => {
                     values.extend(value.map(|value| (field.clone(), (*value).clone())));
                 }
@@ -374,7 +414,7 @@ impl<'p, 'a> Machine<'p, 'a> {
         let mut values = Vec::with_capacity(parts.len());
         let mut failure = None;
         for (index, part) in parts.iter().enumerate().filter(|_| is_complete || !has_failed) {
-            match soft(self.eval(part))? {
+            match soft(self.part(part))? {
                 Ok(value) => values.push(value),
                 Err(error) if is_complete || index == 1 => failure = Some(error),
                 Err(error) => return Err(error),
@@ -405,22 +445,6 @@ impl<'p, 'a> Machine<'p, 'a> {
             _ => Err(Error::NO_OVERLOAD),
         }
     }
-}
-
-fn invoke<'a>(call: &Call, arguments: &[Value<'a>]) -> Outcome<'a> {
-    let accepts = |parameters: &[crate::types::Type]| {
-        parameters.iter().zip(arguments).all(|(parameter, value)| fits(parameter, value))
-    };
-    if !call.guard.is_empty() && !call.guard.iter().any(|overload| accepts(&overload.parameters)) {
-        return Err(no_overload(call.function, arguments));
-    }
-    if let Some(pattern) = &call.pattern {
-        return library::search(call.function, pattern, arguments);
-    }
-    if call.function == "sum" {
-        return library::lists::sum(arguments, call.overload);
-    }
-    (call.native)(call.function, arguments)
 }
 
 fn not_optional(field: &str, value: &Value<'_>) -> Error {

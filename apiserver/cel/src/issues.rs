@@ -4,12 +4,17 @@ use std::fmt::Write;
 
 /// Errors that are listed; the number of further errors is printed.
 const SHOWN_MAX: usize = 100;
+/// Errors that are kept. They are not found in the order of their places.
+const KEPT_MAX: usize = 10 * SHOWN_MAX;
 /// Longer lines are not quoted.
 const LINE_MAX: usize = 16_384;
 
 /// The errors that one compilation found.
 #[derive(Debug, Default)]
-pub(crate) struct Issues(Vec<Issue>);
+pub(crate) struct Issues {
+    kept: Vec<Issue>,
+    count: usize,
+}
 
 #[derive(Debug)]
 struct Issue {
@@ -20,24 +25,31 @@ struct Issue {
 
 impl Issues {
     pub(crate) fn report(&mut self, at: u32, message: impl Into<String>) {
-        self.0.push(Issue { at: Some(at), message: message.into() });
+        self.push(Issue { at: Some(at), message: message.into() });
     }
 
     /// Reports an error that has no place, such as an exceeded limit.
     pub(crate) fn report_general(&mut self, message: impl Into<String>) {
-        self.0.push(Issue { at: None, message: message.into() });
+        self.push(Issue { at: None, message: message.into() });
+    }
+
+    fn push(&mut self, issue: Issue) {
+        self.count += 1;
+        if self.kept.len() < KEPT_MAX {
+            self.kept.push(issue);
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.kept.is_empty()
     }
 
     /// Returns all errors, ordered by their places.
     pub(crate) fn display(mut self, source: &str) -> String {
-        self.0.sort_by_key(|issue| issue.at.map_or(0, |at| at + 1));
-        let more = self.0.len().saturating_sub(SHOWN_MAX);
+        self.kept.sort_by_key(|issue| issue.at.map_or(0, |at| at + 1));
+        let more = self.count.saturating_sub(SHOWN_MAX);
         let mut lines: Vec<String> =
-            self.0.iter().take(SHOWN_MAX).map(|issue| issue.display(source)).collect();
+            self.kept.iter().take(SHOWN_MAX).map(|issue| issue.display(source)).collect();
         if more > 0 {
             lines.push(format!("{more} more errors were truncated"));
         }

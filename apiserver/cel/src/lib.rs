@@ -52,6 +52,7 @@ mod library;
 pub mod limits;
 mod literal;
 mod macros;
+mod memory;
 mod parser;
 pub mod pattern;
 mod plan;

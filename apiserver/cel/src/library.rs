@@ -1,9 +1,13 @@
 //! The functions that expressions call.
 
+use std::sync::Arc;
+
+use values::patterns::Pattern;
+
 use crate::access;
 use crate::error::Error;
-use crate::pattern;
 use crate::value::Value;
+use crate::{memory, pattern};
 
 pub(crate) mod conversions;
 pub(crate) mod format;
@@ -33,7 +37,7 @@ pub(crate) fn native(function: &str) -> Native {
         "@in" => operators::is_in,
         "size" => operators::size,
         "cel.@mapInsert" => operators::insert,
-        "matches" | "find" | "findAll" => matches_pattern,
+        _ if SEARCHES.contains(&function) => |_, _| Err(Error::NO_OVERLOAD),
         "join" => |_, arguments| strings::join(arguments),
         "format" => |_, arguments| format::format(arguments),
         "format.named" => |_, arguments| formats::named(arguments),
@@ -149,19 +153,19 @@ const GROUPS: [(&[&str], Native); 9] = [
     ),
 ];
 
-/// `matches`, `find` and `findAll` with a pattern that is only known now.
-fn matches_pattern<'a>(function: &'static str, arguments: &[Value<'a>]) -> Result<Value<'a>, Error> {
-    let Some(Value::String(source)) = arguments.get(1) else { return Err(Error::NO_OVERLOAD) };
-    let compiled = pattern::compile(source).map_err(|error| {
-        Error::new(if function == "matches" { error } else { format!("Illegal regex: {error}") })
-    })?;
-    search(function, &compiled, arguments)
+/// The functions whose second argument is a pattern. The evaluation compiles it and calls [`search`].
+pub(crate) const SEARCHES: [&str; 3] = ["matches", "find", "findAll"];
+
+/// Compiles a pattern that is only known during the evaluation.
+pub(crate) fn pattern_of(function: &str, source: &str) -> Result<Arc<Pattern>, Error> {
+    let worded = |error| if function == "matches" { error } else { format!("Illegal regex: {error}") };
+    pattern::compile(source).map_err(|error| Error::new(worded(error)))
 }
 
 /// `matches`, `find` and `findAll` with a compiled pattern.
 pub(crate) fn search<'a>(
     function: &str,
-    pattern: &regex::Regex,
+    pattern: &Pattern,
     arguments: &[Value<'a>],
 ) -> Result<Value<'a>, Error> {
     let Some(Value::String(text)) = arguments.first() else { return Err(Error::NO_OVERLOAD) };
@@ -174,7 +178,7 @@ pub(crate) fn search<'a>(
                 _ => usize::MAX,
             };
             let found = pattern.find_iter(text).take(count).map(|found| Value::text(found.as_str()));
-            Value::List(found.collect::<Vec<_>>().into())
+            memory::list(found)?
         }
     })
 }

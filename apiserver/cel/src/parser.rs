@@ -1,5 +1,7 @@
 //! Turns an expression into a syntax tree. Syntax errors have the texts of upstream's generated parser.
 
+use values::compilation;
+
 use crate::ast::{Entry, Expr, Item, Kind, Literal, Member, operators};
 use crate::issues::Issues;
 use crate::lexer::{self, Lexeme, Token};
@@ -56,6 +58,8 @@ pub(crate) struct Parser<'s> {
     tokens: Vec<Lexeme>,
     at: usize,
     places: Vec<u32>,
+    /// The texts in the nodes that macros have copied. They count as further nodes.
+    copied_bytes: usize,
     nesting: u16,
     issues: Issues,
     /// Whether `cel.bind` is a macro.
@@ -74,7 +78,8 @@ pub(crate) fn parse(source: &str, bindings: bool) -> Result<Parsed, String> {
         return Err(issues.display(source));
     }
     let tokens = lexer::split(source, &mut issues);
-    let mut parser = Parser { source, tokens, at: 0, places: Vec::new(), nesting: 0, issues, bindings };
+    let mut parser =
+        Parser { source, tokens, at: 0, places: Vec::new(), copied_bytes: 0, nesting: 0, issues, bindings };
     let parsed = parser.start();
     if parsed.as_ref().is_ok_and(|root| root.height > HEIGHT_MAX) {
         parser.issues.report_general(format!("the expression has more than {HEIGHT_MAX} nested parts"));
@@ -533,7 +538,10 @@ impl Parser<'_> {
     }
 
     fn renumber(&mut self, expr: &mut Expr) -> Result<(), Stop> {
-        if self.places.len() >= NODES_MAX {
+        self.copied_bytes += expr.text_bytes();
+        // The copies are paid for even if the expression is refused. `Program::compile` reports a budget that is used up.
+        let _ = compilation::spend(size_of::<Expr>() + expr.text_bytes());
+        if self.places.len() + self.copied_bytes / size_of::<Expr>() >= NODES_MAX {
             self.issues.report_general(format!("the expression has more than {NODES_MAX} parts"));
             return Err(Stop);
         }

@@ -4,23 +4,23 @@
 //! translated before the regex crate compiles it.
 
 use std::fmt::Write;
+use std::sync::Arc;
 
-use regex::{Regex, RegexBuilder};
+use regex::Regex;
+use values::patterns::{self, Pattern, PatternError};
 
-/// Memory of a compiled pattern, in bytes.
-const SIZE_MAX: usize = 2 << 20;
 /// Most repetitions of `{n}`.
 const REPEAT_MAX: u32 = 1000;
 
 /// Compiles a pattern as Go understands it, or returns Go's error.
-pub fn compile(pattern: &str) -> Result<Regex, String> {
+pub fn compile(pattern: &str) -> Result<Arc<Pattern>, String> {
     let mut translator =
         Translator { rest: pattern, pattern, out: String::new(), groups: 0, last: Last::Nothing };
     translator.run().map_err(|error| format!("error parsing regexp: {error}"))?;
-    RegexBuilder::new(&translator.out)
-        .size_limit(SIZE_MAX)
-        .build()
-        .map_err(|_| format!("error parsing regexp: expression too large: `{pattern}`"))
+    patterns::compile(&translator.out).map_err(|error| match error {
+        PatternError::Exhausted(exhausted) => exhausted.to_string(),
+        _ => format!("error parsing regexp: expression too large: `{pattern}`"),
+    })
 }
 
 struct Translator<'p> {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use regex::Regex;
+use values::patterns::Pattern;
 
 use crate::ast::{Entry, Expr, Fold, Item, Kind, Literal, RESULT, operators};
 use crate::checker::Checked;
@@ -99,7 +99,7 @@ pub(crate) struct Call {
     pub(crate) overload: &'static str,
     /// Whether all arguments are evaluated even if one fails.
     pub(crate) is_complete: bool,
-    pub(crate) pattern: Option<Regex>,
+    pub(crate) pattern: Option<Arc<Pattern>>,
 }
 
 /// A loop over a list or map.
@@ -322,7 +322,7 @@ impl Planner<'_> {
             return native(found.name, std::slice::from_ref(value)).map(Node::Constant);
         }
         let mut pattern = None;
-        if ["matches", "find", "findAll"].contains(&found.name)
+        if library::SEARCHES.contains(&found.name)
             && let Some(Node::Constant(Value::String(source))) = parts.get(1)
         {
             pattern = Some(pattern::compile(source).map_err(Error::new)?);

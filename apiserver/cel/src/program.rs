@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use values::compilation;
+
 use crate::checker;
 use crate::environment::Environment;
 use crate::error::Error;
@@ -12,6 +14,9 @@ use crate::plan::{self, Plan};
 use crate::types::Type;
 use crate::validator;
 use crate::value::Value;
+
+/// The memory that compiling takes for each part of an expression.
+const NODE_BYTES: usize = 128;
 
 /// Why an expression cannot be used. The text is upstream's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -64,7 +69,11 @@ pub struct Evaluation<'a> {
 
 impl Program {
     pub(crate) fn compile(source: &str, environment: &Environment) -> Result<Self, CompileError> {
+        let spend =
+            |bytes| compilation::spend(bytes).map_err(|error| CompileError::Invalid(error.to_string()));
+        spend(0)?;
         let parsed = parser::parse(source, environment.bindings).map_err(CompileError::Invalid)?;
+        spend(parsed.places.len() * NODE_BYTES)?;
         let checked = checker::check(parsed, environment)
             .map_err(|issues| CompileError::Invalid(issues.display(source)))?;
         let issues = validator::validate(&checked);

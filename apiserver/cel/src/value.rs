@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde_json::Value as Tree;
+use values::budget::{Budget, GROWTH};
 
 use crate::access::Access;
 use crate::error::Error;
@@ -119,9 +120,15 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Converts the value to JSON as upstream does: timestamps, durations and bytes become texts.
+    /// Converts the value to JSON as upstream does: timestamps, durations and bytes become texts. Fails if the result exceeds
+    /// [`GROWTH`].
     pub fn to_json(&self) -> Result<Tree, Error> {
-        convert::to_json(self)
+        self.to_json_within(&mut Budget::new(GROWTH))
+    }
+
+    /// Like [`Self::to_json`], for several values that have one budget.
+    pub fn to_json_within(&self, budget: &mut Budget) -> Result<Tree, Error> {
+        convert::to_json(self, 0, budget)
     }
 
     /// The name of the value's type.

@@ -1,9 +1,16 @@
 //! Type parameters and the types that they stand for.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 
 use crate::functions::Overload;
 use crate::types::Type;
+
+/// Number of lists, maps and parameters that one operation on a type may visit. Types share their parts, so each call of `map` can
+/// double one. The nesting of a single expression needs about half of this.
+const PARTS_MAX: u32 = 1024;
+/// The same for all operations of an expression.
+const STEPS_MAX: u32 = 1_000_000;
 
 /// The types that parameters stand for. Changes of a failed comparison are undone.
 #[derive(Debug, Default)]
@@ -11,9 +18,39 @@ pub(super) struct Unifier {
     bound: HashMap<u32, Type>,
     changes: Vec<(u32, Option<Type>)>,
     next: u32,
+    /// The parts that the present operation has visited, and those of all operations.
+    parts: Cell<u32>,
+    steps: Cell<u32>,
 }
 
 impl Unifier {
+    /// Whether a type was too large. All results since then are meaningless.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.steps.get() > STEPS_MAX
+    }
+
+    /// The work so far.
+    pub(super) fn steps(&self) -> usize {
+        self.steps.get() as usize
+    }
+
+    /// Counts a type that an operation visits. Returns whether the operation may go on.
+    fn visit(&self, of: &Type) -> bool {
+        let has_parts = matches!(of, Type::Parameter(_)) || of.first_parameter().is_some();
+        if has_parts && !self.is_exhausted() {
+            self.parts.update(|parts| parts + 1);
+            self.steps.update(|steps| if self.parts.get() > PARTS_MAX { STEPS_MAX + 1 } else { steps + 1 });
+        }
+        !self.is_exhausted()
+    }
+
+    /// Returns the type, or the type of errors if it is too large.
+    pub(super) fn limited(&self, of: Type) -> Type {
+        self.parts.set(0);
+        // No type contains this parameter, so all parts are visited.
+        if self.contains(&of, &Type::Parameter(u32::MAX)) { Type::Error } else { of }
+    }
+
     /// Returns a type that is not known yet.
     pub(super) fn fresh(&mut self) -> Type {
         self.next += 1;
@@ -36,7 +73,11 @@ impl Unifier {
     /// Like [`Self::is_assignable`], for lists of types.
     pub(super) fn are_assignable(&mut self, from: &[Type], to: &[Type]) -> bool {
         let before = self.changes.len();
-        let fits = from.len() == to.len() && from.iter().zip(to).all(|(from, to)| self.assign(from, to));
+        let fits = from.len() == to.len()
+            && from.iter().zip(to).all(|(from, to)| {
+                self.parts.set(0);
+                self.assign(from, to)
+            });
         if !fits {
             for (parameter, previous) in self.changes.drain(before..).rev() {
                 match previous {
@@ -49,6 +90,9 @@ impl Unifier {
     }
 
     fn assign(&mut self, from: &Type, to: &Type) -> bool {
+        if !self.visit(if matches!(to, Type::Parameter(_)) { to } else { from }) {
+            return false;
+        }
         if let Type::Parameter(parameter) = to {
             let (fits, is_bound) = self.bind(*parameter, to, from);
             if fits || is_bound {
@@ -106,7 +150,7 @@ impl Unifier {
 
     /// Whether a type contains a parameter, directly or through other parameters.
     fn contains(&self, within: &Type, parameter: &Type) -> bool {
-        if within == parameter {
+        if within == parameter || !self.visit(within) {
             return true;
         }
         match within {
@@ -119,8 +163,14 @@ impl Unifier {
 
     /// Replaces all parameters by the types they stand for. `finally` replaces the others by `dyn`.
     pub(super) fn resolve(&self, of: &Type, finally: bool) -> Type {
-        let inner = |of: &Type| self.resolve(of, finally);
+        self.parts.set(0);
+        self.resolved(of, finally)
+    }
+
+    fn resolved(&self, of: &Type, finally: bool) -> Type {
+        let inner = |of: &Type| self.resolved(of, finally);
         match of {
+            _ if !self.visit(of) => Type::Error,
             Type::Parameter(parameter) => match self.bound.get(parameter) {
                 Some(bound) => inner(bound),
                 None if finally => Type::Dyn,

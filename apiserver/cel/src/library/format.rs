@@ -210,21 +210,30 @@ fn show_element(value: &Value<'_>) -> Result<String, String> {
     })
 }
 
+/// Collects the printed parts of a list or map, until they are too long together.
+fn within_length(parts: impl Iterator<Item = Result<String, String>>) -> Result<Vec<String>, String> {
+    let mut length = 0;
+    let counted = parts.map(|part| {
+        length += part.as_ref().map_or(0, String::len) + size_of::<String>();
+        if length > LENGTH_MAX { Err(Error::MEMORY.to_string()) } else { part }
+    });
+    counted.collect()
+}
+
 fn show_list(list: &List<'_>) -> Result<String, String> {
-    let items: Result<Vec<String>, String> =
-        list.iter().map(|item| show_element(&item.map_err(|error| error.to_string())?)).collect();
-    Ok(format!("[{}]", items?.join(", ")))
+    let items =
+        within_length(list.iter().map(|item| show_element(&item.map_err(|error| error.to_string())?)))?;
+    Ok(format!("[{}]", items.join(", ")))
 }
 
 fn show_map(map: &Map<'_>) -> Result<String, String> {
-    let mut entries = Vec::new();
-    for (key, value) in map.entries() {
+    let mut entries = within_length(map.entries().map(|(key, value)| {
         if !matches!(key, Value::String(_) | Value::Bool(_) | Value::Int(_) | Value::Uint(_)) {
             return Err(format!("no formatting function for map key of type {}", key.type_name()));
         }
         let value = value.map_err(|error| error.to_string())?;
-        entries.push(format!("{}:{}", show_element(&key)?, show_element(&value)?));
-    }
+        Ok(format!("{}:{}", show_element(&key)?, show_element(&value)?))
+    }))?;
     entries.sort();
     Ok(format!("{{{}}}", entries.join(", ")))
 }

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use crate::error::Error;
 use crate::library::operators;
+use crate::memory::ITEMS_MAX;
 use crate::value::{List, Value};
 
 /// Nested lists that `flatten` opens at most.
@@ -131,6 +132,7 @@ fn flatten<'a>(list: &List<'a>, depth: i64, items: &mut Vec<Value<'a>>) -> Resul
     for item in list.iter() {
         match item? {
             Value::List(inner) if depth > 0 => flatten(&inner, depth - 1, items)?,
+            _ if items.len() == ITEMS_MAX => return Err(Error::MEMORY),
             item => items.push(item),
         }
     }
@@ -162,7 +164,11 @@ fn sort<'a>(list: &List<'a>, keys: &List<'a>) -> Result<Value<'a>, Error> {
         return Err(Error::new("list elements must have the same type"));
     }
     let mut items: Vec<(Value<'a>, Value<'a>)> = keys.into_iter().zip(list.to_vec()?).collect();
-    items.sort_by(|left, right| left.0.order(&right.0).unwrap_or(Ordering::Equal));
+    // NaN comes last. Without a total order, the sort may panic.
+    let is_nan = |key: &Value<'_>| matches!(key, Value::Double(number) if number.is_nan());
+    items.sort_by(|(left, _), (right, _)| {
+        left.order(right).unwrap_or_else(|_| is_nan(left).cmp(&is_nan(right)))
+    });
     Ok(Value::List(items.into_iter().map(|(_, item)| item).collect::<Vec<_>>().into()))
 }
 

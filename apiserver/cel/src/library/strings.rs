@@ -1,6 +1,7 @@
 //! Functions of texts. Positions count characters.
 
 use crate::error::Error;
+use crate::memory;
 use crate::value::Value;
 
 /// Longest text that a function creates whose cost does not depend on the length of its result, in bytes.
@@ -50,8 +51,8 @@ pub(crate) fn call<'a>(function: &'static str, arguments: &[Value<'a>]) -> Resul
         }
         ("split", [Value::String(separator), rest @ ..]) => {
             let count = if let [Value::Int(count)] = rest { *count } else { -1 };
-            let parts = split(text, separator, usize::try_from(count).unwrap_or(usize::MAX));
-            Value::List(parts.into_iter().map(Value::text).collect::<Vec<_>>().into())
+            let count = usize::try_from(count).unwrap_or(usize::MAX).min(memory::ITEMS_MAX + 1);
+            memory::list(split(text, separator, count).into_iter().map(Value::text))?
         }
         ("substring", [Value::Int(start)]) => {
             let length = text.chars().count() as i64;
@@ -113,21 +114,21 @@ fn last_index_of(text: &str, part: &str, from: i64) -> Result<i64, Error> {
 }
 
 /// Splits a text into at most `count` parts. An empty separator splits it into characters.
-fn split(text: &str, separator: &str, count: usize) -> Vec<String> {
+fn split<'t>(text: &'t str, separator: &str, count: usize) -> Vec<&'t str> {
     if count == 0 {
         return Vec::new();
     }
     if !separator.is_empty() {
-        return text.splitn(count, separator).map(str::to_owned).collect();
+        return text.splitn(count, separator).collect();
     }
     let mut parts = Vec::new();
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
         if parts.len() + 1 == count {
-            parts.push(rest.to_owned());
+            parts.push(rest);
             break;
         }
-        parts.push(first.to_string());
+        parts.push(&rest[..first.len_utf8()]);
         rest = &rest[first.len_utf8()..];
     }
     parts

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as Tree;
+use values::budget::Budget;
 
 use super::{List, Map, Text, Time, Value, duration_text, map};
 use crate::error::Error;
@@ -64,9 +65,9 @@ pub(crate) fn parse_duration(text: &str) -> Option<i64> {
     values::duration::parse(text).ok()?.as_nanos().try_into().ok()
 }
 
-/// Converts a value to JSON.
-pub(super) fn to_json(value: &Value<'_>) -> Result<Tree, Error> {
-    Ok(match value {
+/// Converts a value to JSON within a budget. `level` is the number of lists and maps around it.
+pub(super) fn to_json(value: &Value<'_>, level: usize, budget: &mut Budget) -> Result<Tree, Error> {
+    let scalar: Tree = match value {
         Value::Null => Tree::Null,
         Value::Bool(value) => (*value).into(),
         Value::Int(value) => (*value).into(),
@@ -76,34 +77,44 @@ pub(super) fn to_json(value: &Value<'_>) -> Result<Tree, Error> {
         Value::Bytes(bytes) => STANDARD.encode(bytes).into(),
         Value::Timestamp(time) => time.to_string().into(),
         Value::Duration(nanoseconds) => duration_text(*nanoseconds).into(),
-        Value::List(list) => Tree::Array(list.iter().map(|item| to_json(&item?)).collect::<Result<_, _>>()?),
-        Value::Map(Map::Json(fields) | Map::Object(fields, _) | Map::Typed(fields, _)) => {
-            Tree::Object((*fields).clone())
-        }
-        Value::Map(map) => {
-            let mut fields = serde_json::Map::new();
-            for (key, value) in map.entries() {
-                let Value::String(key) = &key else {
-                    return Err(Error::new(format!(
-                        "map key {key} is of type {}, not string",
-                        key.type_name()
-                    )));
-                };
-                fields.insert(key.to_string(), to_json(&value?)?);
-            }
-            Tree::Object(fields)
-        }
-        Value::Struct(object) => {
-            let fields = object.fields.iter();
-            let fields = fields.map(|(name, value)| Ok((name.to_string(), to_json(value)?)));
-            Tree::Object(fields.collect::<Result<_, Error>>()?)
-        }
-        Value::Optional(Some(value)) => to_json(value)?,
         Value::Quantity(_) | Value::Ip(_) | Value::Cidr(_) | Value::Url(_) | Value::Semver(_) => {
             value.to_string().into()
         }
+        Value::List(list) => {
+            budget.container(level)?;
+            return list.iter().map(|item| to_json(&item?, level + 1, budget)).collect();
+        }
+        Value::Map(Map::Json(fields) | Map::Object(fields, _) | Map::Typed(fields, _)) => {
+            budget.members(fields, level)?;
+            return Ok(Tree::Object((*fields).clone()));
+        }
+        Value::Map(map) => return object(map.entries(), level, budget),
+        Value::Struct(of) => {
+            let fields = of.fields.iter().map(|(name, value)| (Value::text(name.clone()), Ok(value.clone())));
+            return object(fields, level, budget);
+        }
+        Value::Optional(Some(value)) => return to_json(value, level, budget),
         Value::Optional(None) | Value::Type(_) | Value::Format(_) | Value::Access(_) => {
             return Err(Error::new(format!("a value of type {} has no JSON form", value.type_name())));
         }
-    })
+    };
+    budget.tree(&scalar, level)?;
+    Ok(scalar)
+}
+
+fn object<'a>(
+    entries: impl Iterator<Item = (Value<'a>, Result<Value<'a>, Error>)>,
+    level: usize,
+    budget: &mut Budget,
+) -> Result<Tree, Error> {
+    budget.container(level)?;
+    let mut fields = serde_json::Map::new();
+    for (key, value) in entries {
+        let Value::String(key) = &key else {
+            return Err(Error::new(format!("map key {key} is of type {}, not string", key.type_name())));
+        };
+        budget.key(key, fields.len())?;
+        fields.insert(key.to_string(), to_json(&value?, level + 1, budget)?);
+    }
+    Ok(Tree::Object(fields))
 }

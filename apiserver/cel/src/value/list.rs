@@ -57,6 +57,19 @@ impl<'a> List<'a> {
         (0..self.len()).filter_map(|index| self.get(index))
     }
 
+    /// The elements, if an expression has created the list. Those of a JSON value are not included.
+    pub(crate) fn created(&self) -> &[Value<'a>] {
+        match &self.items {
+            Items::Shared(items) => items,
+            Items::Json(..) => &[],
+        }
+    }
+
+    /// Whether an expression has created the list, and no other value shares it.
+    pub(crate) fn is_unique(&self) -> bool {
+        matches!(&self.items, Items::Shared(items) if Arc::strong_count(items) == 1)
+    }
+
     /// Returns all elements.
     pub(crate) fn to_vec(&self) -> Result<Vec<Value<'a>>, Error> {
         match &self.items {

@@ -1,0 +1,79 @@
+//! Limits the memory of an evaluation, which upstream's cost does not describe.
+//!
+//! Values share their parts, so `[a, a]` doubles a value at a constant cost, and some functions return large values cheaply. An
+//! evaluation therefore also counts the bytes that its values would take without sharing. Parts of JSON values count as one value:
+//! they are borrowed, and [`Value::to_json`] has a budget of its own.
+
+use std::sync::Arc;
+
+use crate::error::Error;
+use crate::value::{Map, Text, Value};
+
+/// The sum of all values that one evaluation creates.
+const BYTES_MAX: usize = 64 << 20;
+/// The levels of a created value. Comparing and printing values is recursive. One expression cannot nest more deeply, but the
+/// variables of a policy can.
+const DEPTH_MAX: usize = 512;
+/// Number of elements in the result of one function.
+pub(crate) const ITEMS_MAX: usize = 500_000;
+
+const VALUE_BYTES: usize = size_of::<Value<'_>>();
+/// The smallest node of a map.
+const MAP_BYTES: usize = 22 * VALUE_BYTES;
+
+/// The bytes that an evaluation has created.
+#[derive(Default)]
+pub(crate) struct Memory(usize);
+
+impl Memory {
+    pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), Error> {
+        self.0 += bytes;
+        if self.0 > BYTES_MAX { Err(Error::MEMORY) } else { Ok(()) }
+    }
+
+    /// Counts a value that becomes a part of another one, with everything in it.
+    pub(crate) fn nest(&mut self, value: &Value<'_>) -> Result<(), Error> {
+        self.walk(value, 0)
+    }
+
+    /// Counts the result of a function, unless the function only passes on a value that exists.
+    pub(crate) fn result(&mut self, value: &Value<'_>) -> Result<(), Error> {
+        match value {
+            Value::String(Text::Shared(text)) if Arc::strong_count(text) == 1 => self.spend(text.len()),
+            Value::Bytes(bytes) if Arc::strong_count(bytes) == 1 => self.spend(bytes.len()),
+            Value::Optional(Some(inner)) if Arc::strong_count(inner) == 1 => self.nest(inner),
+            Value::Map(Map::Shared(entries)) if Arc::strong_count(entries) == 1 => {
+                entries.values().try_for_each(|value| self.nest(value).and_then(|()| self.result(value)))
+            }
+            Value::List(list) if list.is_unique() => {
+                list.created().iter().try_for_each(|item| self.nest(item).and_then(|()| self.result(item)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn walk(&mut self, value: &Value<'_>, depth: usize) -> Result<(), Error> {
+        if depth > DEPTH_MAX {
+            return Err(Error::MEMORY);
+        }
+        self.spend(if matches!(value, Value::Map(Map::Shared(_)) | Value::Struct(_)) {
+            MAP_BYTES
+        } else {
+            VALUE_BYTES
+        })?;
+        let mut below = |part: &Value<'_>| self.walk(part, depth + 1);
+        match value {
+            Value::List(list) => list.created().iter().try_for_each(below),
+            Value::Map(Map::Shared(entries)) => entries.values().try_for_each(below),
+            Value::Struct(object) => object.fields.values().try_for_each(below),
+            Value::Optional(Some(inner)) => below(inner),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Collects the elements of a function's result, but stops at [`ITEMS_MAX`].
+pub(crate) fn list<'a>(items: impl Iterator<Item = Value<'a>>) -> Result<Value<'a>, Error> {
+    let items: Vec<_> = items.take(ITEMS_MAX + 1).collect();
+    if items.len() > ITEMS_MAX { Err(Error::MEMORY) } else { Ok(Value::List(items.into())) }
+}
