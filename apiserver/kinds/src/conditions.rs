@@ -1,9 +1,11 @@
 //! Validation of conditions of type `metav1.Condition`: type, status, reason, message and the time of the
 //! last transition.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::validate_label_name;
 use crate::names::pattern;
 use crate::tree::{int_at, list_at, str_at};
@@ -15,13 +17,13 @@ const REASON_TEXT: &str = "a condition reason must start with alphabetic charact
 const REASON_EXAMPLES: [&str; 5] = ["my_name", "MY_NAME", "MyName", "ReasonA,ReasonB", "ReasonA:ReasonB"];
 
 /// Validates the conditions of `status`.
-pub(crate) fn validate(status: &Value, path: &Path) -> Vec<Error> {
+pub(crate) fn validate(status: &Value, path: &Path) -> Errors {
     let conditions = list_at(status, "conditions");
-    let mut errors = Vec::new();
+    let (mut errors, mut seen) = (Errors::new(), BTreeSet::new());
     for (index, condition) in conditions.iter().enumerate() {
         let path = path.index(index);
         let ty = str_at(condition, "type");
-        if conditions[..index].iter().any(|before| str_at(before, "type") == ty) {
+        if !seen.insert(ty) {
             errors.push(field::duplicate(&path.child("type"), ty));
         }
         errors.extend(validate_one(condition, &path));
@@ -29,7 +31,7 @@ pub(crate) fn validate(status: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_one(condition: &Value, path: &Path) -> Vec<Error> {
+fn validate_one(condition: &Value, path: &Path) -> Errors {
     const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
     let mut errors = validate_label_name(str_at(condition, "type"), &path.child("type"));
     let status = str_at(condition, "status");
@@ -51,11 +53,11 @@ fn validate_one(condition: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn reason_errors(reason: &str, path: &Path) -> Vec<Error> {
+fn reason_errors(reason: &str, path: &Path) -> Errors {
     if reason.is_empty() {
-        return vec![field::required(path, "")];
+        return field::required(path, "").into();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     let inside = |c: char| c.is_ascii_alphanumeric() || "_,:".contains(c);
     let is_reason = reason.starts_with(|c: char| c.is_ascii_alphabetic())
         && reason.ends_with(|c: char| c.is_ascii_alphanumeric() || c == '_')

@@ -150,7 +150,7 @@ fn collector_finalizers(strategy: &dyn Strategy, obj: &Value, options: Options) 
         before.iter().copied().filter(|finalizer| *finalizer != ORPHAN && *finalizer != FOREGROUND).collect();
     after.extend(wanted);
 
-    let changed = after.len() != before.len() || after.iter().any(|finalizer| !before.contains(finalizer));
+    let changed = after.len() != before.len() || wanted.is_some_and(|wanted| !before.contains(&wanted));
     changed.then(|| json!(after))
 }
 
@@ -187,7 +187,7 @@ fn timestamp(start: Timestamp, seconds: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::field::Error;
+    use crate::field::Errors;
     use crate::{Resource, Subresource};
 
     /// A kind whose default grace period is ten seconds.
@@ -198,12 +198,12 @@ mod tests {
             crate::resource!("", "v1", "pods")
         }
 
-        fn validate(&self, _obj: &Value) -> Vec<Error> {
-            Vec::new()
+        fn validate(&self, _obj: &Value) -> Errors {
+            Errors::new()
         }
 
-        fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Vec<Error> {
-            Vec::new()
+        fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
+            Errors::new()
         }
 
         fn graceful_period(&self, _obj: &Value, requested: Option<i64>) -> Option<i64> {

@@ -1,23 +1,23 @@
 //! Validation of names of the form `acme.io/foo`: a domain, and a path chosen by the owner of the domain.
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{dns_subdomain, pattern};
 
 const PATH: &str = r"[A-Za-z0-9/\-._~%!$&'()*+,;=:]+";
 
 /// Validates a domain-prefixed path.
-pub(crate) fn validate(value: &str, at: &Path) -> Vec<Error> {
+pub(crate) fn validate(value: &str, at: &Path) -> Errors {
     if value.is_empty() {
-        return vec![field::required(at, "")];
+        return field::required(at, "").into();
     }
     let (domain, path) = match value.split_once('/') {
         Some((domain, path)) if !domain.is_empty() && !path.is_empty() => (domain, path),
         _ => {
             let text = "must be a domain-prefixed path (such as \"acme.io/foo\")";
-            return vec![field::invalid(at, value, text)];
+            return field::invalid(at, value, text).into();
         }
     };
-    let mut errors: Vec<Error> = field::invalid_each(at, domain, dns_subdomain(domain));
+    let mut errors: Errors = field::invalid_each(at, domain, dns_subdomain(domain));
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte);
     if !path.bytes().all(allowed) {
         errors.push(field::invalid(at, path, pattern("Invalid path", PATH, &[])));

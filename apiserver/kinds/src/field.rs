@@ -2,21 +2,26 @@
 //!
 //! The texts are part of the API: clients and tests compare them, so they match upstream's exactly.
 
+mod errors;
+
+use std::collections::BTreeSet;
 use std::fmt;
 
+use schema::budget::{self, Size};
 use serde_json::Value;
 
+pub use errors::Errors;
 pub(crate) use schema::go::is_printable;
 pub use schema::go::{json as go_json, quote};
 
-/// The path of a value in an object, such as `spec.ports[0].name`.
+/// The path of a value in an object, such as `spec.ports[0].name`. A very long path is abridged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Path(String);
 
 impl Path {
     /// A path of one or more dotted names.
     pub fn new(name: &str) -> Path {
-        Path(name.to_owned())
+        Path(budget::path(name.to_owned()))
     }
 
     /// The path of the object itself. Its children are printed without a leading dot.
@@ -26,7 +31,7 @@ impl Path {
 
     /// A field below this one.
     pub fn child(&self, name: &str) -> Path {
-        if self.0.is_empty() { Path(name.to_owned()) } else { Path(format!("{}.{name}", self.0)) }
+        if self.0.is_empty() { Path::new(name) } else { Path(budget::path(format!("{}.{name}", self.0))) }
     }
 
     /// An element of a list.
@@ -36,7 +41,7 @@ impl Path {
 
     /// An entry of a map.
     pub fn key(&self, key: &str) -> Path {
-        Path(format!("{}[{key}]", self.0))
+        Path(budget::path(format!("{}[{key}]", self.0)))
     }
 
     /// The path as text.
@@ -217,6 +222,19 @@ pub struct Error {
 }
 
 impl Error {
+    /// The memory of its parts.
+    fn bytes(&self) -> usize {
+        let value = match &self.bad_value {
+            BadValue::Omitted => 0,
+            BadValue::Text(text) | BadValue::Printed(text) => text.len(),
+            BadValue::Json(value) => {
+                let size = Size::of(value);
+                size.values * size_of::<Value>() + size.bytes
+            }
+        };
+        self.field.len() + self.detail.len() + value
+    }
+
     /// The text without the path: the `message` of a Status cause.
     pub fn body(&self) -> String {
         let mut body = self.ty.title().to_owned();
@@ -245,13 +263,9 @@ impl std::error::Error for Error {}
 
 /// The texts of several errors in one, as they follow `... is invalid: `. A repeated text is printed once.
 pub fn summary(errors: &[Error]) -> String {
-    let mut texts: Vec<String> = Vec::new();
-    for error in errors {
-        let text = error.to_string();
-        if !texts.contains(&text) {
-            texts.push(text);
-        }
-    }
+    let mut seen = BTreeSet::new();
+    let texts: Vec<String> =
+        errors.iter().map(Error::to_string).filter(|text| seen.insert(text.clone())).collect();
     match texts.as_slice() {
         [] => String::new(),
         [single] => single.clone(),
@@ -288,7 +302,7 @@ pub(crate) fn invalid_each(
     path: &Path,
     value: &str,
     texts: impl IntoIterator<Item = impl Into<String>>,
-) -> Vec<Error> {
+) -> Errors {
     texts.into_iter().map(|text| invalid(path, value, text)).collect()
 }
 

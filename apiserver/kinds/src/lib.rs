@@ -93,13 +93,13 @@ pub trait Strategy: Send + Sync {
     }
 
     /// Everything wrong with a new object, metadata included.
-    fn validate(&self, obj: &Tree) -> Vec<field::Error>;
+    fn validate(&self, obj: &Tree) -> field::Errors;
 
     /// Everything wrong with replacing `old` by `new`, metadata included.
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Vec<field::Error>;
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> field::Errors;
 
     /// Like [`Strategy::validate_update`], with warnings about violations that the update does not introduce.
-    fn review_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> (Vec<field::Error>, Vec<String>) {
+    fn review_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> (field::Errors, Vec<String>) {
         (self.validate_update(sub, new, old), Vec::new())
     }
 

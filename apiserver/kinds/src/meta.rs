@@ -2,10 +2,12 @@
 //! managed fields, and the fields that an update may not change. The syntax of the name depends on the kind
 //! and is passed as a [`NameRule`].
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::names::{NameRule, label_rule, label_value, qualified_name};
 use crate::tree::{at, bool_at, carry_over, entries_at, int_at, list_at, same_at, set, str_at, strings_at};
 
@@ -32,7 +34,7 @@ pub(crate) const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 
 /// Validates the metadata of a new object by the rules of the built-in groups, which require qualified
 /// finalizer names.
-pub fn validate(obj: &Value, namespaced: bool, name_rule: NameRule) -> Vec<Error> {
+pub fn validate(obj: &Value, namespaced: bool, name_rule: NameRule) -> Errors {
     let mut errors = validate_plain(obj, namespaced, name_rule);
     let path = Path::new("metadata.finalizers");
     let finalizers = strings_at(obj, "metadata.finalizers").into_iter().enumerate();
@@ -50,12 +52,12 @@ pub(crate) fn validate_legacy_finalizer(name: &str, path: &Path) -> Option<Error
 }
 
 /// Validates the metadata of a new object by the rules that all groups share.
-pub(crate) fn validate_plain(obj: &Value, namespaced: bool, name_rule: NameRule) -> Vec<Error> {
+pub(crate) fn validate_plain(obj: &Value, namespaced: bool, name_rule: NameRule) -> Errors {
     validate_at(obj, "metadata", namespaced, name_rule)
 }
 
 /// Like [`validate_plain`], for metadata at another path.
-pub(crate) fn validate_at(obj: &Value, path: &str, namespaced: bool, name_rule: NameRule) -> Vec<Error> {
+pub(crate) fn validate_at(obj: &Value, path: &str, namespaced: bool, name_rule: NameRule) -> Errors {
     let empty = Value::Null;
     let meta = at(obj, path).unwrap_or(&empty);
     let path = Path::new(path);
@@ -74,8 +76,8 @@ pub(crate) fn validate_at(obj: &Value, path: &str, namespaced: bool, name_rule: 
     errors
 }
 
-fn validate_names(meta: &Value, path: &Path, name_rule: NameRule) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_names(meta: &Value, path: &Path, name_rule: NameRule) -> Errors {
+    let mut errors = Errors::new();
     let (name, generate_name) = (str_at(meta, "name"), str_at(meta, "generateName"));
     if !generate_name.is_empty() {
         let at = path.child("generateName");
@@ -90,19 +92,19 @@ fn validate_names(meta: &Value, path: &Path, name_rule: NameRule) -> Vec<Error> 
     errors
 }
 
-fn validate_namespace(meta: &Value, path: &Path, namespaced: bool) -> Vec<Error> {
+fn validate_namespace(meta: &Value, path: &Path, namespaced: bool) -> Errors {
     let (namespace, path) = (str_at(meta, "namespace"), path.child("namespace"));
     match (namespaced, namespace.is_empty()) {
-        (true, true) => vec![field::required(&path, "")],
+        (true, true) => field::required(&path, "").into(),
         (true, false) => field::invalid_each(&path, namespace, label_rule(namespace, false)),
-        (false, true) => Vec::new(),
-        (false, false) => vec![field::forbidden(&path, "not allowed on this type")],
+        (false, true) => Errors::new(),
+        (false, false) => field::forbidden(&path, "not allowed on this type").into(),
     }
 }
 
 /// Validates the label map at `name` of `parent`.
-pub(crate) fn validate_labels(parent: &Value, name: &str, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(crate) fn validate_labels(parent: &Value, name: &str, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for (key, value) in entries_at(parent, name) {
         errors.extend(validate_label_name(key, path));
         errors.extend(field::invalid_each(path, value, label_value(value)));
@@ -111,13 +113,13 @@ pub(crate) fn validate_labels(parent: &Value, name: &str, path: &Path) -> Vec<Er
 }
 
 /// Validates a label key.
-pub(crate) fn validate_label_name(key: &str, path: &Path) -> Vec<Error> {
+pub(crate) fn validate_label_name(key: &str, path: &Path) -> Errors {
     field::invalid_each(path, key, qualified_name(key))
 }
 
 /// Validates the annotations of `meta`.
-pub(crate) fn validate_annotations(meta: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(crate) fn validate_annotations(meta: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let mut bytes = 0;
     for (key, value) in entries_at(meta, "annotations") {
         bytes += key.len() + value.len();
@@ -129,8 +131,8 @@ pub(crate) fn validate_annotations(meta: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_owners(meta: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_owners(meta: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let mut controller: Option<String> = None;
     for owner in list_at(meta, "ownerReferences") {
         errors.extend(validate_owner(owner, path));
@@ -139,6 +141,7 @@ fn validate_owners(meta: &Value, path: &Path) -> Vec<Error> {
         }
         let name = format!("{}/{}", str_at(owner, "kind"), str_at(owner, "name"));
         match &controller {
+            _ if errors.is_full() => break,
             Some(first) => {
                 let text = format!(
                     "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
@@ -151,8 +154,8 @@ fn validate_owners(meta: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_owner(owner: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_owner(owner: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let api_version = str_at(owner, "apiVersion");
     // Either `group/version` or `version`. With more than one slash, upstream reads no version.
     let version = match api_version.split('/').collect::<Vec<_>>().as_slice() {
@@ -193,9 +196,9 @@ fn print_owners(owners: &[Value]) -> BadValue {
     BadValue::Printed(format!("[{}]", owners.join(",")))
 }
 
-fn validate_finalizers(meta: &Value, path: &Path) -> Vec<Error> {
+fn validate_finalizers(meta: &Value, path: &Path) -> Errors {
     let finalizers = strings_at(meta, "finalizers");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for finalizer in &finalizers {
         errors.extend(validate_label_name(finalizer, path));
     }
@@ -206,8 +209,8 @@ fn validate_finalizers(meta: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_managed_fields(meta: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_managed_fields(meta: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for (index, entry) in list_at(meta, "managedFields").iter().enumerate() {
         let path = path.index(index);
         let operation = str_at(entry, "operation");
@@ -227,8 +230,8 @@ fn validate_managed_fields(meta: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Validates a field manager's name, in an object or in the options of a request.
-pub(crate) fn validate_field_manager(manager: &str, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(crate) fn validate_field_manager(manager: &str, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if manager.len() > FIELD_MANAGER_BYTES_MAX {
         errors.push(field::too_long(path, FIELD_MANAGER_BYTES_MAX));
     }
@@ -245,10 +248,13 @@ pub(crate) fn validate_field_manager(manager: &str, path: &Path) -> Vec<Error> {
 /// Drops owner references that repeat an earlier one, and returns the warning for the client.
 pub fn dedup_owners(obj: &mut Value) -> Option<String> {
     let owners = list_at(obj, "metadata.ownerReferences");
-    let mut kept: Vec<Value> = Vec::with_capacity(owners.len());
+    if owners.len() < 2 {
+        return None;
+    }
+    let (mut kept, mut seen) = (Vec::with_capacity(owners.len()), BTreeSet::new());
     let mut repeated: Vec<&str> = Vec::new();
     for owner in owners {
-        if kept.contains(owner) {
+        if !seen.insert(owner.to_string()) {
             repeated.push(str_at(owner, "uid"));
         } else {
             kept.push(owner.clone());
@@ -266,9 +272,9 @@ pub fn dedup_owners(obj: &mut Value) -> Option<String> {
 }
 
 /// Validates replacing the metadata of `old` by that of `new`.
-pub fn validate_update(new: &Value, old: &Value) -> Vec<Error> {
+pub fn validate_update(new: &Value, old: &Value) -> Errors {
     let path = Path::new("metadata");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if at(old, "metadata.deletionTimestamp").is_some() {
         errors.extend(validate_no_new_finalizers(new, old, &path.child("finalizers")));
     }
@@ -297,20 +303,20 @@ pub fn validate_update(new: &Value, old: &Value) -> Vec<Error> {
     errors
 }
 
-fn validate_no_new_finalizers(new: &Value, old: &Value, path: &Path) -> Vec<Error> {
-    let before = strings_at(old, "metadata.finalizers");
+fn validate_no_new_finalizers(new: &Value, old: &Value, path: &Path) -> Errors {
+    let before = BTreeSet::from_iter(strings_at(old, "metadata.finalizers"));
     let mut extra: Vec<&str> = strings_at(new, "metadata.finalizers")
         .into_iter()
         .filter(|finalizer| !before.contains(finalizer))
         .collect();
     if extra.is_empty() {
-        return Vec::new();
+        return Errors::new();
     }
     extra.sort_unstable();
     extra.dedup();
     let extra: Vec<String> = extra.into_iter().map(field::quote).collect();
     let text = "no new finalizers can be added if the object is being deleted, found new finalizers";
-    vec![field::forbidden(path, format!("{text} []string{{{}}}", extra.join(", ")))]
+    field::forbidden(path, format!("{text} []string{{{}}}", extra.join(", "))).into()
 }
 
 /// Returns an error when the number at `name` of `owner` is negative.

@@ -3,11 +3,12 @@
 //! Fields that are older than upstream's strict rules accept an address in any notation and, on update, any
 //! value that is already stored. Newer fields require the canonical notation.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde_json::Value;
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{port_name, port_number};
 
 const IP_TEXT: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
@@ -99,11 +100,11 @@ pub(crate) enum Strictness {
     Strict,
 }
 
-fn parse_ip(path: &Path, value: &str, strictness: Strictness) -> (Option<IpAddr>, Vec<Error>) {
+fn parse_ip(path: &Path, value: &str, strictness: Strictness) -> (Option<IpAddr>, Errors) {
     let Some(ip) = parse_ip_sloppy(value) else {
-        return (None, vec![field::invalid(path, value, IP_TEXT)]);
+        return (None, field::invalid(path, value, IP_TEXT).into());
     };
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if strictness == Strictness::Strict {
         match value.parse::<IpAddr>() {
             Err(_) => errors.push(field::invalid(path, value, "must not have leading 0s")),
@@ -121,13 +122,13 @@ pub(crate) fn validate_legacy_ip(
     path: &Path,
     value: &str,
     strictness: Strictness,
-    stored: &[&str],
-) -> Vec<Error> {
-    if stored.contains(&value) { Vec::new() } else { parse_ip(path, value, strictness).1 }
+    stored: &BTreeSet<&str>,
+) -> Errors {
+    if stored.contains(value) { Errors::new() } else { parse_ip(path, value, strictness).1 }
 }
 
 /// Validates an address in a newer field, which requires the canonical notation.
-pub(crate) fn validate_ip(path: &Path, value: &str) -> Vec<Error> {
+pub(crate) fn validate_ip(path: &Path, value: &str) -> Errors {
     let (ip, mut errors) = parse_ip(path, value, Strictness::Strict);
     if let (Some(ip), true) = (ip, errors.is_empty())
         && ip.to_string() != value
@@ -137,13 +138,13 @@ pub(crate) fn validate_ip(path: &Path, value: &str) -> Vec<Error> {
     errors
 }
 
-fn parse_cidr(path: &Path, value: &str, strictness: Strictness) -> (Option<(IpAddr, u8)>, Vec<Error>) {
+fn parse_cidr(path: &Path, value: &str, strictness: Strictness) -> (Option<(IpAddr, u8)>, Errors) {
     let Some((ip, length)) = parse_cidr_sloppy(value) else {
-        return (None, vec![field::invalid(path, value, CIDR_TEXT)]);
+        return (None, field::invalid(path, value, CIDR_TEXT).into());
     };
     let cidr = Some((masked(ip, length), length));
     if strictness == Strictness::Sloppy {
-        return (cidr, Vec::new());
+        return (cidr, Errors::new());
     }
     let (address, digits) = value.split_once('/').expect("parsed above");
     let text = match address.parse::<IpAddr>() {
@@ -155,9 +156,9 @@ fn parse_cidr(path: &Path, value: &str, strictness: Strictness) -> (Option<(IpAd
             "must not have an IPv4-mapped IPv6 address"
         }
         Ok(_) if masked(ip, length) != ip => "must not have bits set beyond the prefix length",
-        Ok(_) => return (cidr, Vec::new()),
+        Ok(_) => return (cidr, Errors::new()),
     };
-    (cidr, vec![field::invalid(path, value, text)])
+    (cidr, field::invalid(path, value, text).into())
 }
 
 /// Validates a CIDR in a field that is older than the strict rules. Values in `stored` are accepted.
@@ -165,13 +166,13 @@ pub(crate) fn validate_legacy_cidr(
     path: &Path,
     value: &str,
     strictness: Strictness,
-    stored: &[&str],
-) -> Vec<Error> {
-    if stored.contains(&value) { Vec::new() } else { parse_cidr(path, value, strictness).1 }
+    stored: &BTreeSet<&str>,
+) -> Errors {
+    if stored.contains(value) { Errors::new() } else { parse_cidr(path, value, strictness).1 }
 }
 
 /// Validates a CIDR in a newer field, which requires the canonical notation.
-pub(crate) fn validate_cidr(path: &Path, value: &str) -> Vec<Error> {
+pub(crate) fn validate_cidr(path: &Path, value: &str) -> Errors {
     let (cidr, mut errors) = parse_cidr(path, value, Strictness::Strict);
     if let (Some((ip, length)), true) = (cidr, errors.is_empty())
         && format!("{ip}/{length}") != value
@@ -183,9 +184,9 @@ pub(crate) fn validate_cidr(path: &Path, value: &str) -> Vec<Error> {
 }
 
 /// Validates the address of an endpoint: it must not be unspecified, loopback or link-local.
-pub(crate) fn validate_endpoint_ip(path: &Path, value: &str) -> Vec<Error> {
+pub(crate) fn validate_endpoint_ip(path: &Path, value: &str) -> Errors {
     let Some(ip) = parse_ip_sloppy(value) else {
-        return vec![field::invalid(path, value, "must be a valid IP address")];
+        return field::invalid(path, value, "must be a valid IP address").into();
     };
     let (link_local, link_local_multicast) = match ip {
         IpAddr::V4(ip) => (ip.is_link_local(), ip.octets()[..3] == [224, 0, 0]),
@@ -208,7 +209,7 @@ pub(crate) fn validate_endpoint_ip(path: &Path, value: &str) -> Vec<Error> {
 }
 
 /// Validates a port that is given as a number or a name. An absent port is the number 0.
-pub(crate) fn validate_port(port: Option<&Value>, path: &Path) -> Vec<Error> {
+pub(crate) fn validate_port(port: Option<&Value>, path: &Path) -> Errors {
     match port.and_then(Value::as_str) {
         Some(name) => field::invalid_each(path, name, port_name(name)),
         None => {
@@ -268,7 +269,7 @@ pub(crate) fn cidr_warnings(path: &Path, value: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn texts(errors: Vec<Error>) -> Vec<String> {
+    fn texts(errors: Errors) -> Vec<String> {
         errors.into_iter().map(|error| error.detail).collect()
     }
 
@@ -280,14 +281,16 @@ mod tests {
         assert_eq!(texts(validate_ip(&path, "010.0.0.1")), ["must not have leading 0s"]);
         assert_eq!(texts(validate_ip(&path, "::ffff:1.2.3.4")), ["must not be an IPv4-mapped IPv6 address"]);
         assert_eq!(texts(validate_ip(&path, "FE80::1")), ["must be in canonical form (\"fe80::1\")"]);
-        assert!(validate_legacy_ip(&path, "010.0.0.1", Strictness::Sloppy, &[]).is_empty());
-        assert!(validate_legacy_ip(&path, "rubbish", Strictness::Strict, &["rubbish"]).is_empty());
+        assert!(validate_legacy_ip(&path, "010.0.0.1", Strictness::Sloppy, &BTreeSet::new()).is_empty());
+        assert!(
+            validate_legacy_ip(&path, "rubbish", Strictness::Strict, &BTreeSet::from(["rubbish"])).is_empty()
+        );
     }
 
     #[test]
     fn networks() {
         let path = Path::new("cidr");
-        assert!(validate_legacy_cidr(&path, "10.0.0.1/8", Strictness::Sloppy, &[]).is_empty());
+        assert!(validate_legacy_cidr(&path, "10.0.0.1/8", Strictness::Sloppy, &BTreeSet::new()).is_empty());
         assert_eq!(
             cidr_warnings(&path, "10.0.0.1/8"),
             [

@@ -3,7 +3,7 @@
 pub use schema::selectors::labels::Selector;
 use serde_json::Value;
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta::{validate_label_name, validate_labels};
 use crate::names::label_value;
 use crate::tree::{at, list_at, str_at, strings_at};
@@ -18,13 +18,8 @@ pub(crate) struct Leniency {
 }
 
 /// Validates the label selector at `name` of `parent`. An absent selector is valid.
-pub(crate) fn validate_label_selector(
-    parent: &Value,
-    name: &str,
-    leniency: Leniency,
-    path: &Path,
-) -> Vec<Error> {
-    let Some(selector) = at(parent, name) else { return Vec::new() };
+pub(crate) fn validate_label_selector(parent: &Value, name: &str, leniency: Leniency, path: &Path) -> Errors {
+    let Some(selector) = at(parent, name) else { return Errors::new() };
     let mut errors = validate_labels(selector, "matchLabels", &path.child("matchLabels"));
     for (index, requirement) in list_at(selector, "matchExpressions").iter().enumerate() {
         let path = path.child("matchExpressions").index(index);
@@ -34,8 +29,8 @@ pub(crate) fn validate_label_selector(
 }
 
 /// Validates one entry of `matchExpressions`.
-pub(crate) fn validate_label_requirement(requirement: &Value, leniency: Leniency, path: &Path) -> Vec<Error> {
-    let mut errors: Vec<Error> = validate_operator(requirement, leniency, path).into_iter().collect();
+pub(crate) fn validate_label_requirement(requirement: &Value, leniency: Leniency, path: &Path) -> Errors {
+    let mut errors: Errors = validate_operator(requirement, leniency, path).into_iter().collect();
     errors.extend(validate_label_name(str_at(requirement, "key"), &path.child("key")));
     if !leniency.any_values {
         for (index, value) in strings_at(requirement, "values").into_iter().enumerate() {
@@ -47,8 +42,8 @@ pub(crate) fn validate_label_requirement(requirement: &Value, leniency: Leniency
 }
 
 /// Validates one requirement of a field selector.
-pub(crate) fn validate_field_requirement(requirement: &Value, leniency: Leniency, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(crate) fn validate_field_requirement(requirement: &Value, leniency: Leniency, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if str_at(requirement, "key").is_empty() {
         errors.push(field::required(&path.child("key"), "must be specified"));
     }

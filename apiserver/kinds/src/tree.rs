@@ -3,6 +3,8 @@
 //! The getters never fail: a value that is missing or has a different type reads as absent. Decoding has
 //! already rejected wrong types, so a strategy only has to handle absence.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value};
 
 /// The value at a dotted path, or `None` when it is absent or null.
@@ -163,6 +165,18 @@ fn slot<'a>(tree: &'a mut Value, path: &str) -> &'a mut Value {
         slot = slot.as_object_mut().expect("made an object above").entry(name).or_insert(Value::Null);
     }
     slot
+}
+
+/// Indexes the items of a list by the text at a path. Of several items with the same text, the first counts.
+pub(crate) fn by_text<'a>(
+    items: impl IntoIterator<Item = &'a Value>,
+    path: &str,
+) -> BTreeMap<&'a str, &'a Value> {
+    let mut index = BTreeMap::new();
+    for item in items {
+        index.entry(str_at(item, path)).or_insert(item);
+    }
+    index
 }
 
 #[cfg(test)]

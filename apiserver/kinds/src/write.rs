@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 
-use crate::field::Error;
+use crate::field::Errors;
 use crate::names::path_segment_rule;
 use crate::tree::{at, carry_over, remove, set, str_at};
 use crate::{Gates, Strategy, Subresource, meta};
@@ -39,8 +39,8 @@ pub fn prepare_create(strategy: &dyn Strategy, gates: Gates, obj: &mut Value) {
 
 /// Validates a new object. The rules for the names of all kinds are checked only when the strategy finds no
 /// error.
-pub fn validate_create(strategy: &dyn Strategy, obj: &Value) -> Vec<Error> {
-    let errors = strategy.validate(obj);
+pub fn validate_create(strategy: &dyn Strategy, obj: &Value) -> Errors {
+    let errors = compiling(strategy, || strategy.validate(obj));
     if !errors.is_empty() || !strategy.resource().is_stored() {
         return errors;
     }
@@ -77,7 +77,7 @@ pub fn prepare_update(strategy: &dyn Strategy, gates: Gates, sub: Subresource, n
 /// Validates replacing `old` by `new`. As upstream, this reports an error twice when both the common rules
 /// and the strategy find it: [`crate::field::summary`] drops the repetition from the message, and the causes
 /// keep it.
-pub fn validate_update(strategy: &dyn Strategy, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+pub fn validate_update(strategy: &dyn Strategy, sub: Subresource, new: &Value, old: &Value) -> Errors {
     review_update(strategy, sub, new, old).0
 }
 
@@ -87,10 +87,20 @@ pub fn review_update(
     sub: Subresource,
     new: &Value,
     old: &Value,
-) -> (Vec<Error>, Vec<String>) {
+) -> (Errors, Vec<String>) {
     let mut errors = meta::validate_plain(new, strategy.resource().namespaced, path_segment_rule);
     errors.extend(meta::validate_update(new, old));
-    let (found, warnings) = strategy.review_update(sub, new, old);
+    let (found, warnings) = compiling(strategy, || strategy.review_update(sub, new, old));
     errors.extend(found);
     (errors, warnings)
+}
+
+/// Runs a validation. If the kind has patterns or expressions of its own, they are compiled within one budget.
+fn compiling<T>(strategy: &dyn Strategy, validate: impl FnOnce() -> T) -> T {
+    match strategy.resource().group.as_str() {
+        "admissionregistration.k8s.io" | "apiextensions.k8s.io" | "resource.k8s.io" => {
+            schema::compilation::within(validate)
+        }
+        _ => validate(),
+    }
 }

@@ -69,7 +69,7 @@ fn run(
     old: Option<&Tree>,
     answer: Option<&Tree>,
 ) -> (Vec<String>, Vec<String>) {
-    let print = |errors: Vec<kinds::field::Error>| errors.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let print = |errors: kinds::field::Errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>();
     if strategy.resource().plural == "services"
         && sub == Subresource::None
         && let Err(refusal) = allocate(object, old, answer)

@@ -106,7 +106,7 @@ fn run(
             write::validate_update(strategy, sub, object, old)
         }
     };
-    Ok((errors, strategy.warnings(object, old)))
+    Ok((errors.to_vec(), strategy.warnings(object, old)))
 }
 
 fn admit(pod: &mut Value, old: Option<&Value>) -> Result<(), String> {

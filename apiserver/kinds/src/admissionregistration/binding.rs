@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{match_resources, params, policy};
 use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Errors, Path};
 use crate::names::{dns_subdomain, subdomain_rule};
 use crate::tree::{at, str_at, strings_at};
 use crate::{Resource, Strategy, Subresource, meta};
@@ -41,13 +41,13 @@ impl Strategy for ValidatingBindings {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = validate(obj);
         errors.extend(validate_actions(obj, &Path::new("spec").child("validationActions")));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> Errors {
         self.validate(new)
     }
 
@@ -85,14 +85,14 @@ impl Strategy for MutatingBindings {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = validate(obj);
         let path = Path::new("spec").child("matchResources");
         errors.extend(match_resources::validate_operations(at(obj, "spec.matchResources"), &path));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> Errors {
         self.validate(new)
     }
 
@@ -119,7 +119,7 @@ fn row(obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
 }
 
 /// Validates what both kinds have.
-fn validate(obj: &Value) -> Vec<Error> {
+fn validate(obj: &Value) -> Errors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
     let (spec, path) = (at(obj, "spec").unwrap_or(&Value::Null), Path::new("spec"));
     let (name, name_path) = (str_at(spec, "policyName"), path.child("policyName"));
@@ -135,12 +135,12 @@ fn validate(obj: &Value) -> Vec<Error> {
     errors
 }
 
-fn validate_actions(obj: &Value, path: &Path) -> Vec<Error> {
+fn validate_actions(obj: &Value, path: &Path) -> Errors {
     let actions = strings_at(obj, "spec.validationActions");
     if actions.is_empty() {
-        return vec![field::required(path, "at least one validation action is required")];
+        return field::required(path, "at least one validation action is required").into();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     let mut known = HashSet::new();
     for (index, action) in actions.iter().enumerate() {
         let path = path.index(index);

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{dns_subdomain, port_number};
 use crate::tree::{at, int_at, str_at};
 
@@ -11,11 +11,11 @@ pub const DEFAULT_PORT: i64 = 443;
 
 const FORM: &str = "; desired format: https://host[/path]";
 
-pub(super) fn validate(client: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn validate(client: &Value, path: &Path) -> Errors {
     match (at(client, "url").and_then(Value::as_str), at(client, "service")) {
         (Some(url), None) => validate_url(url, &path.child("url")),
         (None, Some(service)) => validate_service(service, &path.child("service")),
-        _ => vec![field::required(path, "exactly one of url or service is required")],
+        _ => field::required(path, "exactly one of url or service is required").into(),
     }
 }
 
@@ -61,12 +61,12 @@ impl<'a> Url<'a> {
     }
 }
 
-fn validate_url(text: &str, path: &Path) -> Vec<Error> {
+fn validate_url(text: &str, path: &Path) -> Errors {
     let url = match Url::parse(text) {
         Ok(url) => url,
-        Err(why) => return vec![field::required(path, format!("url must be a valid URL: {why}{FORM}"))],
+        Err(why) => return field::required(path, format!("url must be a valid URL: {why}{FORM}")).into(),
     };
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if url.scheme != "https" {
         let text = format!("'https' is the only allowed URL scheme{FORM}");
         errors.push(field::invalid(path, url.scheme, text));
@@ -86,8 +86,8 @@ fn validate_url(text: &str, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_service(service: &Value, path: &Path) -> Vec<Error> {
-    let mut errors: Vec<Error> = ["name", "namespace"]
+fn validate_service(service: &Value, path: &Path) -> Errors {
+    let mut errors: Errors = ["name", "namespace"]
         .into_iter()
         .filter(|name| str_at(service, name).is_empty())
         .map(|name| field::required(&path.child(name), ""))
@@ -100,13 +100,13 @@ fn validate_service(service: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_path(text: &str, path: &Path) -> Vec<Error> {
+fn validate_path(text: &str, path: &Path) -> Errors {
     match text {
-        "" | "/" => return Vec::new(),
-        "//" => return vec![field::invalid(path, text, "segment[0] may not be empty")],
+        "" | "/" => return Errors::new(),
+        "//" => return field::invalid(path, text, "segment[0] may not be empty").into(),
         _ => {}
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if !text.starts_with('/') {
         errors.push(field::invalid(path, text, "must start with a '/'"));
     }

@@ -7,15 +7,15 @@ use cel_k8s::{Environment, Type};
 use serde_json::Value;
 
 use super::expression;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::names::qualified_name;
 use crate::tree::str_at;
 
 const CONDITIONS_MAX: usize = 64;
 
 /// Validates the conditions of a webhook or, with `params`, those of a policy with parameters.
-pub(super) fn validate(conditions: &[Value], has_params: bool, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn validate(conditions: &[Value], has_params: bool, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let mut names = HashSet::new();
     if conditions.len() > CONDITIONS_MAX {
         errors.push(field::too_many(path, conditions.len(), CONDITIONS_MAX));

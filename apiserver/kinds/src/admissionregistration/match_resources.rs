@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use serde_json::{Value, json};
 
 use super::rule;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::path_segment_rule;
 use crate::selector::{Leniency, validate_label_selector};
 use crate::tree::{at, at_mut, list_at, list_at_mut, set_default, str_at, strings_at};
@@ -29,8 +29,8 @@ pub(super) fn default(obj: &mut Value, place: &str) {
     }
 }
 
-pub(super) fn validate(resources: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn validate(resources: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     match str_at(resources, "matchPolicy") {
         "Equivalent" | "Exact" => {}
         policy => {
@@ -49,8 +49,8 @@ pub(super) fn validate(resources: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_rule(rule: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_rule(rule: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let mut names = HashSet::new();
     for (index, name) in strings_at(rule, "resourceNames").into_iter().enumerate() {
         let path = path.child("resourceNames").index(index);
@@ -64,9 +64,9 @@ fn validate_rule(rule: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Validates the match constraints of a policy, which are required. `path` is that of the spec.
-pub(super) fn validate_constraints(spec: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn validate_constraints(spec: &Value, path: &Path) -> Errors {
     let path = path.child("matchConstraints");
-    let Some(constraints) = at(spec, "matchConstraints") else { return vec![field::required(&path, "")] };
+    let Some(constraints) = at(spec, "matchConstraints") else { return field::required(&path, "").into() };
     let mut errors = validate(constraints, &path);
     if list_at(constraints, "resourceRules").is_empty() {
         errors.push(field::required(&path.child("resourceRules"), ""));
@@ -75,7 +75,7 @@ pub(super) fn validate_constraints(spec: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Validates that the rules of a mutating policy are only about requests with an object.
-pub(super) fn validate_operations(resources: Option<&Value>, path: &Path) -> Vec<Error> {
+pub(super) fn validate_operations(resources: Option<&Value>, path: &Path) -> Errors {
     let path = path.child("resourceRules").child("operations");
     let rules = resources.map_or(&[][..], |resources| list_at(resources, "resourceRules"));
     let operations = rules.iter().flat_map(|rule| strings_at(rule, "operations"));

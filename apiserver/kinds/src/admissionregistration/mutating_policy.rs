@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{expression, match_resources, params, policy};
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::tree::{at, list_at, str_at};
 use crate::{Resource, Strategy, Subresource, meta};
 
@@ -38,11 +38,11 @@ impl Strategy for MutatingPolicies {
         policy::count_generation(new, old);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         validate(obj, None)
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         validate(new, Some(old))
     }
 
@@ -64,7 +64,7 @@ impl Strategy for MutatingPolicies {
     }
 }
 
-fn validate(obj: &Value, old: Option<&Value>) -> Vec<Error> {
+fn validate(obj: &Value, old: Option<&Value>) -> Errors {
     let path = Path::new("spec");
     let mut errors = policy::validate(obj);
     let constraints = at(obj, "spec.matchConstraints");
@@ -90,15 +90,15 @@ fn validate(obj: &Value, old: Option<&Value>) -> Vec<Error> {
     errors
 }
 
-fn validate_mutation(mutation: &Value, environment: &Environment, path: &Path) -> Vec<Error> {
+fn validate_mutation(mutation: &Value, environment: &Environment, path: &Path) -> Errors {
     let ty = str_at(mutation, "patchType");
     let (wanted, other, result) = match ty {
         "JSONPatch" => ("jsonPatch", "applyConfiguration", Type::list(Type::Open("JSONPatch".into()))),
         "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", Type::Open("Object".into())),
-        "" => return vec![field::required(&path.child("patchType"), "")],
-        _ => return vec![field::not_supported(&path.child("patchType"), ty, &PATCH_TYPES)],
+        "" => return field::required(&path.child("patchType"), "").into(),
+        _ => return field::not_supported(&path.child("patchType"), ty, &PATCH_TYPES).into(),
     };
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     match at(mutation, wanted) {
         None => {
             let text = format!("must be specified when patchType is {ty}");

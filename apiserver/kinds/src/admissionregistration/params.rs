@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{dns_1035_label, dns_subdomain, path_segment_rule};
 use crate::selector::{Leniency, validate_label_selector};
 use crate::tree::{at, entries_at, list_at, str_at, strings_at};
@@ -11,8 +11,8 @@ use crate::tree::{at, entries_at, list_at, str_at, strings_at};
 const UNSET: &str = "<unset>";
 
 /// Validates the `paramKind` of a policy. `path` is that of the spec.
-pub(super) fn validate_kind(spec: &Value, path: &Path) -> Vec<Error> {
-    let Some(kind) = at(spec, "paramKind") else { return Vec::new() };
+pub(super) fn validate_kind(spec: &Value, path: &Path) -> Errors {
+    let Some(kind) = at(spec, "paramKind") else { return Errors::new() };
     let path = path.child("paramKind");
     let mut errors = validate_api_version(str_at(kind, "apiVersion"), &path.child("apiVersion"));
     let (name, path) = (str_at(kind, "kind"), path.child("kind"));
@@ -26,17 +26,17 @@ pub(super) fn validate_kind(spec: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_api_version(text: &str, path: &Path) -> Vec<Error> {
+fn validate_api_version(text: &str, path: &Path) -> Errors {
     let (group, version) = match text.matches('/').count() {
-        _ if text.is_empty() => return vec![field::required(path, "")],
+        _ if text.is_empty() => return field::required(path, "").into(),
         0 => ("", text),
         1 => text.split_once('/').unwrap_or_default(),
-        _ => return vec![field::invalid(path, text, format!("unexpected GroupVersion string: {text}"))],
+        _ => return field::invalid(path, text, format!("unexpected GroupVersion string: {text}")).into(),
     };
     let invalid = |value: &str, problems: Vec<String>| {
         (!problems.is_empty()).then(|| field::invalid(path, value, problems.join(",")))
     };
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if !group.is_empty() {
         errors.extend(invalid(group, dns_subdomain(group)));
     }
@@ -49,9 +49,9 @@ fn validate_api_version(text: &str, path: &Path) -> Vec<Error> {
 }
 
 /// Validates the `paramRef` of a binding. `path` is that of the spec.
-pub(super) fn validate_ref(spec: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn validate_ref(spec: &Value, path: &Path) -> Errors {
     const EXCLUSIVE: &str = "name and selector are mutually exclusive";
-    let Some(reference) = at(spec, "paramRef") else { return Vec::new() };
+    let Some(reference) = at(spec, "paramRef") else { return Errors::new() };
     let path = path.child("paramRef");
     let (name, has_selector) = (str_at(reference, "name"), at(reference, "selector").is_some());
     let mut errors = field::invalid_each(&path.child("name"), name, path_segment_rule(name, false));

@@ -4,7 +4,7 @@ use cel_k8s::{Environment, Type};
 use serde_json::{Value, json};
 
 use super::{expression, match_conditions, match_resources, params};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta;
 use crate::names::subdomain_rule;
 use crate::tree::{at, list_at, same_at, set, set_default, str_at};
@@ -54,7 +54,7 @@ pub(super) fn warn_of_name(obj: &Value) -> Vec<String> {
 }
 
 /// Validates everything up to the match conditions.
-pub(super) fn validate(obj: &Value) -> Vec<Error> {
+pub(super) fn validate(obj: &Value) -> Errors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
     let (spec, path) = (at(obj, "spec").unwrap_or(&Value::Null), Path::new("spec"));
     let policy = str_at(spec, "failurePolicy");
@@ -67,11 +67,11 @@ pub(super) fn validate(obj: &Value) -> Vec<Error> {
 }
 
 /// Validates the match conditions, unless they and the kind of the parameters are unchanged.
-pub(super) fn validate_conditions(obj: &Value, old: Option<&Value>) -> Vec<Error> {
+pub(super) fn validate_conditions(obj: &Value, old: Option<&Value>) -> Errors {
     let is_same =
         |old: &Value| ["spec.paramKind", "spec.matchConditions"].iter().all(|place| same_at(obj, old, place));
     if old.is_some_and(is_same) {
-        return Vec::new();
+        return Errors::new();
     }
     let conditions = list_at(obj, "spec.matchConditions");
     match_conditions::validate(conditions, has_params(obj), &Path::new("spec").child("matchConditions"))
@@ -88,8 +88,8 @@ pub(super) fn environment(obj: &Value) -> Environment {
 }
 
 /// Validates the variables and adds them to the environment, so that later expressions can use them.
-pub(super) fn validate_variables(obj: &Value, environment: &mut Environment) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn validate_variables(obj: &Value, environment: &mut Environment) -> Errors {
+    let mut errors = Errors::new();
     for (index, variable) in list_at(obj, "spec.variables").iter().enumerate() {
         let path = Path::new("spec").child("variables").index(index);
         let (name, source) = (str_at(variable, "name"), str_at(variable, "expression"));

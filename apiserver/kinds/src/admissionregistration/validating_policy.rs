@@ -9,7 +9,7 @@ use super::{expression, params, policy};
 use crate::apiextensions::JsonPath;
 use crate::columns::{self, Column};
 use crate::conditions;
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Errors, Path};
 use crate::names::qualified_name;
 use crate::tree::{at, carry_over, list_at, str_at};
 use crate::{Resource, Strategy, Subresource, meta};
@@ -51,11 +51,11 @@ impl Strategy for ValidatingPolicies {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         validate(obj, None)
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
         if sub == Subresource::Status { validate_status(new) } else { validate(new, Some(old)) }
     }
 
@@ -77,7 +77,7 @@ impl Strategy for ValidatingPolicies {
     }
 }
 
-fn validate(obj: &Value, old: Option<&Value>) -> Vec<Error> {
+fn validate(obj: &Value, old: Option<&Value>) -> Errors {
     let mut errors = policy::validate(obj);
     errors.extend(policy::validate_conditions(obj, old));
     let mut environment = policy::environment(obj);
@@ -108,11 +108,11 @@ fn validate_validation(
     environment: &Environment,
     messages: &Environment,
     path: &Path,
-) -> Vec<Error> {
+) -> Errors {
     const BLANK: &str = "must be non-empty if specified";
     let is_blank = |text: &str| !text.is_empty() && text.trim().is_empty();
     let text = |name: &str| str_at(validation, name);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     let (source, place) = (text("expression"), path.child("expression"));
     if source.trim().is_empty() {
         errors.push(field::required(&place, "expression is not specified"));
@@ -139,9 +139,9 @@ fn validate_validation(
     errors
 }
 
-fn validate_annotations(obj: &Value, environment: &Environment, path: &Path) -> Vec<Error> {
+fn validate_annotations(obj: &Value, environment: &Environment, path: &Path) -> Errors {
     let (name, annotations) = (str_at(obj, "metadata.name"), list_at(obj, "spec.auditAnnotations"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     let mut keys = HashSet::new();
     if annotations.len() > ANNOTATIONS_MAX {
         let text = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
@@ -175,9 +175,9 @@ fn validate_annotations(obj: &Value, environment: &Environment, path: &Path) -> 
     errors
 }
 
-fn validate_status(obj: &Value) -> Vec<Error> {
+fn validate_status(obj: &Value) -> Errors {
     let path = Path::new("status");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, warning) in list_at(obj, "status.typeChecking.expressionWarnings").iter().enumerate() {
         let path = path.child("typeChecking").child("expressionWarnings").index(index);
         if str_at(warning, "warning").is_empty() {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{client_config, match_conditions, policy, rule};
 use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::names::{dns_1035_label, dns_subdomain, subdomain_rule};
 use crate::selector::{Leniency, has_invalid_value, validate_label_selector};
 use crate::tree::{at, int_at, list_at, list_at_mut, set_default, str_at, strings_at};
@@ -47,11 +47,11 @@ impl Strategy for MutatingConfigurations {
         meta::count_generation(new, old, &["webhooks"]);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         validate(obj, Stored::default())
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         validate_update(new, old)
     }
 
@@ -89,11 +89,11 @@ impl Strategy for ValidatingConfigurations {
         meta::count_generation(new, old, &["webhooks"]);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         validate(obj, Stored::default())
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         validate_update(new, old)
     }
 
@@ -169,13 +169,13 @@ fn conditions(configuration: &Value) -> impl Iterator<Item = &[Value]> {
     list_at(configuration, "webhooks").iter().map(|webhook| list_at(webhook, "matchConditions"))
 }
 
-fn validate_update(new: &Value, old: &Value) -> Vec<Error> {
+fn validate_update(new: &Value, old: &Value) -> Errors {
     let mut errors = validate(new, Stored::of(old, new));
     errors.extend(meta::validate_update(new, old));
     errors
 }
 
-fn validate(obj: &Value, stored: Stored) -> Vec<Error> {
+fn validate(obj: &Value, stored: Stored) -> Errors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
     let mut names = HashSet::new();
     for (index, webhook) in list_at(obj, "webhooks").iter().enumerate() {
@@ -190,7 +190,7 @@ fn validate(obj: &Value, stored: Stored) -> Vec<Error> {
     errors
 }
 
-fn validate_webhook(webhook: &Value, stored: Stored, path: &Path) -> Vec<Error> {
+fn validate_webhook(webhook: &Value, stored: Stored, path: &Path) -> Errors {
     let mut errors = validate_name(str_at(webhook, "name"), &path.child("name"));
     for (index, rule) in list_at(webhook, "rules").iter().enumerate() {
         errors.extend(rule::validate(rule, &path.child("rules").index(index)));
@@ -223,19 +223,19 @@ fn validate_webhook(webhook: &Value, stored: Stored, path: &Path) -> Vec<Error> 
 }
 
 /// A name has at least three parts, so that it identifies the owner of the webhook.
-fn validate_name(name: &str, path: &Path) -> Vec<Error> {
+fn validate_name(name: &str, path: &Path) -> Errors {
     if name.is_empty() {
-        return vec![field::required(path, "")];
+        return field::required(path, "").into();
     }
     let problems = dns_subdomain(name);
     if !problems.is_empty() {
-        return vec![field::invalid(path, name, problems.join(","))];
+        return field::invalid(path, name, problems.join(",")).into();
     }
     if name.split('.').count() < 3 {
         let text = "should be a domain with at least three segments separated by dots";
-        return vec![field::invalid(path, name, text)];
+        return field::invalid(path, name, text).into();
     }
-    Vec::new()
+    Errors::new()
 }
 
 fn one_of(webhook: &Value, name: &str, supported: &[&str], path: &Path) -> Option<Error> {
@@ -248,13 +248,13 @@ fn has_known_version(webhook: &Value) -> bool {
     strings_at(webhook, "admissionReviewVersions").iter().any(|version| REVIEW_VERSIONS.contains(version))
 }
 
-fn validate_versions(webhook: &Value, stored: Stored, path: &Path) -> Vec<Error> {
+fn validate_versions(webhook: &Value, stored: Stored, path: &Path) -> Errors {
     let versions = strings_at(webhook, "admissionReviewVersions");
     let known = REVIEW_VERSIONS.join(", ");
     if versions.is_empty() {
-        return vec![field::required(path, format!("must specify one of {known}"))];
+        return field::required(path, format!("must specify one of {known}")).into();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, version) in versions.iter().enumerate() {
         let path = path.index(index);
         if versions[..index].contains(version) {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::validate;
-use crate::field::Error;
+use crate::field::Errors;
 use crate::meta;
 use crate::tree::{at, bool_at, carry_over, list_at, remove, set, set_default, str_at, strings_at};
 use crate::{Resource, Strategy, Subresource};
@@ -48,11 +48,11 @@ impl Strategy for CustomResourceDefinitions {
         add_stored_version(new);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         validate::definition(obj)
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
         if sub == Subresource::Status { validate::status(new) } else { validate::update(new, old) }
     }
 

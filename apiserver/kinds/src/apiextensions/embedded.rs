@@ -3,20 +3,20 @@
 use schema::structural::Structural;
 use serde_json::Value;
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta;
 use crate::names::{dns_1035_label, path_segment_rule};
 use crate::tree::str_at;
 
 /// Everything wrong with the embedded objects of a value. `base` is the path of the value, empty for a whole object.
-pub(super) fn validate(schema: &Structural, value: &Value, base: &str) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn validate(schema: &Structural, value: &Value, base: &str) -> Errors {
+    let mut errors = Errors::new();
     let path = if base.is_empty() { Path::root() } else { Path::new(base) };
     below(schema, value, &path, &mut errors);
     errors
 }
 
-fn below(schema: &Structural, value: &Value, path: &Path, errors: &mut Vec<Error>) {
+fn below(schema: &Structural, value: &Value, path: &Path, errors: &mut Errors) {
     match value {
         Value::Object(object) => {
             if schema.embedded {
@@ -41,8 +41,8 @@ fn below(schema: &Structural, value: &Value, path: &Path, errors: &mut Vec<Error
     }
 }
 
-fn own(object: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn own(object: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for name in ["apiVersion", "kind"] {
         let place = path.child(name);
         match object.get(name) {

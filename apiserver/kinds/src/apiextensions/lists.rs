@@ -6,16 +6,16 @@ use schema::ListKind;
 use schema::structural::Structural;
 use serde_json::{Map, Value, json};
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 
 /// All items that repeat the identity of an earlier one.
-pub(super) fn validate(schema: &Structural, object: &Value) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn validate(schema: &Structural, object: &Value) -> Errors {
+    let mut errors = Errors::new();
     below(schema, object, &Path::root(), &mut errors);
     errors
 }
 
-fn below(schema: &Structural, value: &Value, path: &Path, errors: &mut Vec<Error>) {
+fn below(schema: &Structural, value: &Value, path: &Path, errors: &mut Errors) {
     match value {
         Value::Object(object) => {
             for (key, value) in object {
@@ -46,10 +46,10 @@ fn below(schema: &Structural, value: &Value, path: &Path, errors: &mut Vec<Error
     }
 }
 
-fn keyed(keys: &[Box<str>], items: &[Value], path: &Path) -> Vec<Error> {
+fn keyed(keys: &[Box<str>], items: &[Value], path: &Path) -> Errors {
     if let Some(at) = items.iter().position(|item| !item.is_object() && !item.is_null()) {
         let text = "must be an object for an array of list-type map";
-        return vec![field::invalid(&path.index(at), &items[at], text)];
+        return field::invalid(&path.index(at), &items[at], text).into();
     }
     let key = |item: &Value| -> Value {
         let present = keys.iter().filter_map(|key| Some((key.to_string(), item.get(&**key)?.clone())));

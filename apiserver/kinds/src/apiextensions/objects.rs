@@ -1,8 +1,10 @@
 //! The strategy of custom resources.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use schema::budget::FINDINGS_MAX;
 use schema::structural::Structural;
 use serde_json::{Value, json};
 
@@ -10,7 +12,7 @@ use super::read::{Definition, Scale, Version};
 use super::value::NOWHERE;
 use super::{embedded, lists, rules, value};
 use crate::columns;
-use crate::field::{self, Error, ErrorType, Path};
+use crate::field::{self, Error, ErrorType, Errors, Path};
 use crate::meta;
 use crate::names::{qualified_name, subdomain_rule};
 use crate::tree::{at, carry_over, remove, set, str_at, strings_at};
@@ -85,7 +87,7 @@ impl Objects {
 
     /// Applies the validation rules, or adds that they were not checked because of another error. Returns warnings about
     /// violations in parts that an update does not change.
-    fn check_rules(&self, new: &Value, old: Option<&Value>, errors: &mut Vec<Error>) -> Vec<String> {
+    fn check_rules(&self, new: &Value, old: Option<&Value>, errors: &mut Errors) -> Vec<String> {
         let Some(rules) = self.version().rules() else { return Vec::new() };
         let blocks = |error: &Error| {
             matches!(
@@ -110,8 +112,8 @@ impl Objects {
 }
 
 /// Everything wrong with the fields behind the subresource `scale`.
-fn scale(scale: Option<&Scale>, object: &Value, with_spec: bool) -> Vec<Error> {
-    let Some(scale) = scale else { return Vec::new() };
+fn scale(scale: Option<&Scale>, object: &Value, with_spec: bool) -> Errors {
+    let Some(scale) = scale else { return Errors::new() };
     let count = |path: &str| {
         let replicas = at(object, path).and_then(Value::as_i64)?;
         let text = match replicas {
@@ -126,13 +128,14 @@ fn scale(scale: Option<&Scale>, object: &Value, with_spec: bool) -> Vec<Error> {
 
 /// Warnings about the names of new finalizers.
 fn finalizer_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let known = old.map_or_else(Vec::new, |old| strings_at(old, "metadata.finalizers"));
+    let known: BTreeSet<&str> =
+        old.into_iter().flat_map(|old| strings_at(old, "metadata.finalizers")).collect();
     let mut added = strings_at(new, "metadata.finalizers");
     added.retain(|name| !known.contains(name));
     added.sort_unstable();
     added.dedup();
     let mut warnings = Vec::new();
-    for name in added {
+    for name in added.into_iter().take(FINDINGS_MAX) {
         let place = format!("metadata.finalizers: {}", field::quote(name));
         warnings.extend(qualified_name(name).into_iter().map(|text| format!("{place}: {text}")));
         if !name.contains('/') && !["kubernetes", meta::ORPHAN, meta::FOREGROUND].contains(&name) {
@@ -190,7 +193,7 @@ impl Strategy for Objects {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate_plain(obj, self.resource.namespaced, subdomain_rule);
         errors.extend(value::validate(self.structural(), obj, None, ""));
         errors.extend(scale(self.version().scale.as_ref(), obj, true));
@@ -200,11 +203,11 @@ impl Strategy for Objects {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
         self.review_update(sub, new, old).0
     }
 
-    fn review_update(&self, sub: Subresource, new: &Value, old: &Value) -> (Vec<Error>, Vec<String>) {
+    fn review_update(&self, sub: Subresource, new: &Value, old: &Value) -> (Errors, Vec<String>) {
         let schema = self.structural();
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta;
 use crate::names::{dns_1035_label, dns_subdomain, path_segment_rule, port_number};
 use crate::tree::{at, bool_at, carry_over, int_at, list_at, remove, set, set_default, str_at};
@@ -62,7 +62,7 @@ impl Strategy for ApiServices {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let wanted = format!("{}.{}", str_at(obj, "spec.version"), str_at(obj, "spec.group"));
         let mut errors = meta::validate(obj, false, path_segment_rule);
         let name = str_at(obj, "metadata.name");
@@ -74,7 +74,7 @@ impl Strategy for ApiServices {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(conditions(new));
@@ -108,10 +108,10 @@ impl Strategy for ApiServices {
     }
 }
 
-fn spec(obj: &Value) -> Vec<Error> {
+fn spec(obj: &Value) -> Errors {
     let path = |name: &str| Path::new(&format!("spec.{name}"));
     let (group, version) = (str_at(obj, "spec.group"), str_at(obj, "spec.version"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if group.is_empty() {
         if version != "v1" {
             let text = "only v1 may have an empty group and it better be legacy kube";
@@ -160,7 +160,7 @@ fn decoded_len(text: &str) -> usize {
     text.trim_end_matches('=').len() * 3 / 4
 }
 
-fn conditions(obj: &Value) -> Vec<Error> {
+fn conditions(obj: &Value) -> Errors {
     const STATUSES: [&str; 3] = ["True", "False", "Unknown"];
     let all = list_at(obj, "status.conditions").iter().enumerate();
     let wrong = all.filter(|(_, condition)| !STATUSES.contains(&str_at(condition, "status")));

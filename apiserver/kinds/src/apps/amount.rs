@@ -2,12 +2,12 @@
 
 use serde_json::Value;
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta::NOT_NEGATIVE;
 use crate::names::percent;
 
 /// Validates an amount. An absent amount is the number zero.
-pub(crate) fn validate(amount: Option<&Value>, path: &Path) -> Vec<Error> {
+pub(crate) fn validate(amount: Option<&Value>, path: &Path) -> Errors {
     match amount.unwrap_or(&Value::Null) {
         Value::String(share) => field::invalid_each(path, share.as_str(), percent(share)),
         number => {

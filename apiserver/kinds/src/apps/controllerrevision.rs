@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Errors, Path};
 use crate::meta::not_negative;
 use crate::names::subdomain_rule;
 use crate::tree::{at, bool_at, int_at, list_at, str_at};
@@ -30,7 +30,7 @@ impl Strategy for ControllerRevisions {
         &RESOURCE
     }
 
-    fn validate(&self, obj: &Tree) -> Vec<Error> {
+    fn validate(&self, obj: &Tree) -> Errors {
         let mut errors = own_errors(obj);
         let path = Path::new("data");
         match at(obj, "data") {
@@ -41,7 +41,7 @@ impl Strategy for ControllerRevisions {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Tree, old: &Tree) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Tree, old: &Tree) -> Errors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(own_errors(new));
         let (data, before) = (at(new, "data"), at(old, "data"));
@@ -66,7 +66,7 @@ impl Strategy for ControllerRevisions {
     }
 }
 
-fn own_errors(obj: &Value) -> Vec<Error> {
+fn own_errors(obj: &Value) -> Errors {
     let mut errors = meta::validate(obj, true, subdomain_rule);
     errors.extend(not_negative(obj, "revision", &Path::root()));
     errors

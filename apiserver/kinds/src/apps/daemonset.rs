@@ -10,7 +10,7 @@ use crate::columns::{self, Column};
 use crate::core::pod::internal;
 use crate::core::pod::validate::{self, Options};
 use crate::core::podtemplate::container_cell;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::not_negative;
 use crate::names::subdomain_rule;
 use crate::selector::{Leniency, has_invalid_value, validate_label_selector};
@@ -93,13 +93,13 @@ impl Strategy for DaemonSets {
         })
     }
 
-    fn validate(&self, obj: &Tree) -> Vec<Error> {
+    fn validate(&self, obj: &Tree) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(spec_errors(obj, &template::options(None), Leniency::default()));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(status_errors(new));
@@ -154,7 +154,7 @@ fn set_template_generation(obj: &mut Value, generation: i64) {
     set(obj, "metadata.annotations", annotations);
 }
 
-fn spec_errors(obj: &Value, options: &Options, leniency: Leniency) -> Vec<Error> {
+fn spec_errors(obj: &Value, options: &Options, leniency: Leniency) -> Errors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
     let path = Path::new("spec");
@@ -176,21 +176,21 @@ fn spec_errors(obj: &Value, options: &Options, leniency: Leniency) -> Vec<Error>
     errors
 }
 
-fn strategy_errors(spec: &Value, path: &Path) -> Vec<Error> {
+fn strategy_errors(spec: &Value, path: &Path) -> Errors {
     let null = Value::Null;
     let strategy = at(spec, "updateStrategy").unwrap_or(&null);
     match (str_at(strategy, "type"), at(strategy, "rollingUpdate")) {
-        ("OnDelete", _) => Vec::new(),
+        ("OnDelete", _) => Errors::new(),
         ("RollingUpdate", Some(rolling)) => rolling_errors(rolling, &path.child("rollingUpdate")),
-        ("RollingUpdate", None) => vec![field::required(&path.child("rollingUpdate"), "")],
+        ("RollingUpdate", None) => field::required(&path.child("rollingUpdate"), "").into(),
         _ => {
             let value = internal::bad_value("DaemonSetUpdateStrategy", Some(strategy));
-            vec![field::not_supported(path, value, &["RollingUpdate", "OnDelete"])]
+            field::not_supported(path, value, &["RollingUpdate", "OnDelete"]).into()
         }
     }
 }
 
-fn rolling_errors(rolling: &Value, path: &Path) -> Vec<Error> {
+fn rolling_errors(rolling: &Value, path: &Path) -> Errors {
     let (unavailable, surge) = (at(rolling, "maxUnavailable"), at(rolling, "maxSurge"));
     let (unavailable_path, surge_path) = (path.child("maxUnavailable"), path.child("maxSurge"));
     let mut errors = amount::validate(unavailable, &unavailable_path);
@@ -209,7 +209,7 @@ fn rolling_errors(rolling: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn status_errors(obj: &Value) -> Vec<Error> {
+fn status_errors(obj: &Value) -> Errors {
     let status = Value::Object(map_at(obj, "status").cloned().unwrap_or_default());
     let path = Path::new("status");
     [

@@ -11,7 +11,7 @@ use crate::columns::{self, Column};
 use crate::core::pod::internal;
 use crate::core::pod::validate::Options;
 use crate::core::podtemplate::container_cell;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::not_negative;
 use crate::names::subdomain_rule;
 use crate::tree::{at, carry_over, int_at, set, set_default, str_at};
@@ -69,13 +69,13 @@ impl Strategy for Deployments {
         meta::count_generation(new, old, &["spec", "metadata.annotations"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Vec<Error> {
+    fn validate(&self, obj: &Tree) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(spec_errors(obj, &template::options(None)));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(status_errors(new, old));
@@ -114,11 +114,11 @@ impl Strategy for Deployments {
     }
 }
 
-fn spec_errors(obj: &Value, options: &Options) -> Vec<Error> {
+fn spec_errors(obj: &Value, options: &Options) -> Errors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
     let path = Path::new("spec");
-    let mut errors: Vec<Error> = not_negative(spec, "replicas", &path).into_iter().collect();
+    let mut errors: Errors = not_negative(spec, "replicas", &path).into_iter().collect();
     errors.extend(template::selected(spec, &path, options));
     errors.extend(strategy_errors(spec, &path.child("strategy")));
     for name in ["minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"] {
@@ -133,28 +133,28 @@ fn spec_errors(obj: &Value, options: &Options) -> Vec<Error> {
     errors
 }
 
-fn strategy_errors(spec: &Value, path: &Path) -> Vec<Error> {
+fn strategy_errors(spec: &Value, path: &Path) -> Errors {
     let null = Value::Null;
     let strategy = at(spec, "strategy").unwrap_or(&null);
     let rolling = at(strategy, "rollingUpdate");
     let rolling_path = path.child("rollingUpdate");
     match (str_at(strategy, "type"), rolling) {
         ("Recreate", Some(_)) => {
-            vec![field::forbidden(&rolling_path, "may not be specified when strategy `type` is 'Recreate'")]
+            field::forbidden(&rolling_path, "may not be specified when strategy `type` is 'Recreate'").into()
         }
-        ("Recreate", None) => Vec::new(),
+        ("Recreate", None) => Errors::new(),
         ("RollingUpdate", Some(rolling)) => rolling_errors(rolling, &rolling_path),
         ("RollingUpdate", None) => {
-            vec![field::required(&rolling_path, "this should be defaulted and never be nil")]
+            field::required(&rolling_path, "this should be defaulted and never be nil").into()
         }
         _ => {
             let value = internal::bad_value("DeploymentStrategy", Some(strategy));
-            vec![field::not_supported(path, value, &["Recreate", "RollingUpdate"])]
+            field::not_supported(path, value, &["Recreate", "RollingUpdate"]).into()
         }
     }
 }
 
-fn rolling_errors(rolling: &Value, path: &Path) -> Vec<Error> {
+fn rolling_errors(rolling: &Value, path: &Path) -> Errors {
     let (unavailable, surge) = (at(rolling, "maxUnavailable"), at(rolling, "maxSurge"));
     let unavailable_path = path.child("maxUnavailable");
     let mut errors = amount::validate(unavailable, &unavailable_path);
@@ -166,11 +166,11 @@ fn rolling_errors(rolling: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn status_errors(new: &Value, old: &Value) -> Vec<Error> {
+fn status_errors(new: &Value, old: &Value) -> Errors {
     let null = Value::Null;
     let status = at(new, "status").unwrap_or(&null);
     let path = Path::new("status");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for name in [
         "observedGeneration",
         "replicas",

@@ -9,7 +9,7 @@ use super::{selector, template};
 use crate::columns::{self, Column};
 use crate::core::pod::validate::Options;
 use crate::core::podtemplate::container_cell;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::not_negative;
 use crate::names::subdomain_rule;
 use crate::tree::{at, carry_over, int_at, set, set_default};
@@ -56,13 +56,13 @@ impl Strategy for ReplicaSets {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Vec<Error> {
+    fn validate(&self, obj: &Tree) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(spec_errors(obj, &template::options(None)));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(status_errors(new));
@@ -96,11 +96,11 @@ impl Strategy for ReplicaSets {
     }
 }
 
-fn spec_errors(obj: &Value, options: &Options) -> Vec<Error> {
+fn spec_errors(obj: &Value, options: &Options) -> Errors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
     let path = Path::new("spec");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for name in ["replicas", "minReadySeconds"] {
         errors.extend(not_negative(spec, name, &path));
     }
@@ -108,11 +108,11 @@ fn spec_errors(obj: &Value, options: &Options) -> Vec<Error> {
     errors
 }
 
-pub(crate) fn status_errors(obj: &Value) -> Vec<Error> {
+pub(crate) fn status_errors(obj: &Value) -> Errors {
     let null = Value::Null;
     let status = at(obj, "status").unwrap_or(&null);
     let path = Path::new("status");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for name in [
         "replicas",
         "fullyLabeledReplicas",
@@ -132,11 +132,11 @@ pub(crate) fn status_errors(obj: &Value) -> Vec<Error> {
 }
 
 /// Validates that no count in `names` exceeds the number of replicas, and that all available replicas are ready.
-pub(super) fn count_errors(status: &Value, names: &[&str], path: &Path) -> Vec<Error> {
+pub(super) fn count_errors(status: &Value, names: &[&str], path: &Path) -> Errors {
     let number = |name: &str| int_at(status, name).unwrap_or(0);
     let invalid = |name: &str, text: &str| field::invalid(&path.child(name), number(name), text);
     let exceeding = names.iter().filter(|name| number(name) > number("replicas"));
-    let mut errors: Vec<Error> =
+    let mut errors: Errors =
         exceeding.map(|name| invalid(name, "cannot be greater than status.replicas")).collect();
     if number("availableReplicas") > number("readyReplicas") {
         errors.push(invalid("availableReplicas", "cannot be greater than readyReplicas"));

@@ -3,14 +3,14 @@
 use schema::selectors::labels::Selector;
 use serde_json::Value;
 
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::selector::{Leniency, validate_label_selector};
 use crate::tree::{at, list_at, map_at};
 
 /// Validates the selector in `spec`.
-pub(crate) fn validate(spec: &Value, path: &Path) -> Vec<Error> {
+pub(crate) fn validate(spec: &Value, path: &Path) -> Errors {
     let path = path.child("selector");
-    let Some(selector) = at(spec, "selector") else { return vec![field::required(&path, "")] };
+    let Some(selector) = at(spec, "selector") else { return field::required(&path, "").into() };
     let mut errors = validate_label_selector(spec, "selector", Leniency::default(), &path);
     if is_empty(selector) {
         errors.push(field::invalid(

@@ -1,5 +1,6 @@
 //! StatefulSets.
 
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
@@ -11,7 +12,7 @@ use crate::core::claims;
 use crate::core::pod::internal;
 use crate::core::pod::validate::{self, Options, volume_claims};
 use crate::core::podtemplate::container_cell;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta::not_negative;
 use crate::names::{dns_label, label_rule};
 use crate::selector::{Leniency, validate_label_selector};
@@ -92,13 +93,13 @@ impl Strategy for StatefulSets {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Vec<Error> {
+    fn validate(&self, obj: &Tree) -> Errors {
         let mut errors = meta::validate(obj, true, label_rule);
         errors.extend(spec_errors(obj, &template::options(None), SkippedRules::default()));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
         if sub == Subresource::Status {
             let mut errors = status_errors(new);
             errors.extend(meta::validate_update(new, old));
@@ -164,11 +165,11 @@ struct SkippedRules {
     any_template: bool,
 }
 
-fn spec_errors(obj: &Value, options: &Options, skipped: SkippedRules) -> Vec<Error> {
+fn spec_errors(obj: &Value, options: &Options, skipped: SkippedRules) -> Errors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
     let path = Path::new("spec");
-    let mut errors: Vec<Error> = management_error(spec, &path).into_iter().collect();
+    let mut errors: Errors = management_error(spec, &path).into_iter().collect();
     errors.extend(strategy_errors(spec, &path.child("updateStrategy")));
     errors.extend(retention_errors(spec, &path.child("persistentVolumeClaimRetentionPolicy")));
     if !skipped.any_claims {
@@ -205,28 +206,28 @@ fn management_error(spec: &Value, path: &Path) -> Option<Error> {
     }
 }
 
-fn strategy_errors(spec: &Value, path: &Path) -> Vec<Error> {
+fn strategy_errors(spec: &Value, path: &Path) -> Errors {
     let null = Value::Null;
     let strategy = at(spec, "updateStrategy").unwrap_or(&null);
     let rolling = at(strategy, "rollingUpdate");
     let rolling_path = path.child("rollingUpdate");
     match (str_at(strategy, "type"), rolling) {
-        ("", _) => vec![field::required(path, "")],
+        ("", _) => field::required(path, "").into(),
         ("OnDelete", Some(rolling)) => {
             let value = internal::bad_value("RollingUpdateStatefulSetStrategy", Some(rolling));
-            vec![field::invalid(&rolling_path, value, "only allowed for updateStrategy 'RollingUpdate'")]
+            field::invalid(&rolling_path, value, "only allowed for updateStrategy 'RollingUpdate'").into()
         }
         ("RollingUpdate", Some(rolling)) => rolling_errors(rolling, &rolling_path),
-        ("OnDelete" | "RollingUpdate", None) => Vec::new(),
+        ("OnDelete" | "RollingUpdate", None) => Errors::new(),
         _ => {
             let value = internal::bad_value("StatefulSetUpdateStrategy", Some(strategy));
-            vec![field::invalid(path, value, "must be 'RollingUpdate' or 'OnDelete'")]
+            field::invalid(path, value, "must be 'RollingUpdate' or 'OnDelete'").into()
         }
     }
 }
 
-fn rolling_errors(rolling: &Value, path: &Path) -> Vec<Error> {
-    let mut errors: Vec<Error> = not_negative(rolling, "partition", path).into_iter().collect();
+fn rolling_errors(rolling: &Value, path: &Path) -> Errors {
+    let mut errors: Errors = not_negative(rolling, "partition", path).into_iter().collect();
     let unavailable = at(rolling, "maxUnavailable");
     if unavailable.is_some() {
         let path = path.child("maxUnavailable");
@@ -239,8 +240,8 @@ fn rolling_errors(rolling: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn retention_errors(spec: &Value, path: &Path) -> Vec<Error> {
-    let Some(policy) = at(spec, "persistentVolumeClaimRetentionPolicy") else { return Vec::new() };
+fn retention_errors(spec: &Value, path: &Path) -> Errors {
+    let Some(policy) = at(spec, "persistentVolumeClaimRetentionPolicy") else { return Errors::new() };
     ["whenDeleted", "whenScaled"]
         .into_iter()
         .filter(|when| !matches!(str_at(policy, when), "Retain" | "Delete"))
@@ -248,8 +249,8 @@ fn retention_errors(spec: &Value, path: &Path) -> Vec<Error> {
         .collect()
 }
 
-fn selector_errors(spec: &Value, path: &Path) -> Vec<Error> {
-    let Some(selector) = at(spec, "selector") else { return vec![field::required(path, "")] };
+fn selector_errors(spec: &Value, path: &Path) -> Errors {
+    let Some(selector) = at(spec, "selector") else { return field::required(path, "").into() };
     let mut errors = validate_label_selector(spec, "selector", Leniency::default(), path);
     if selector::selects_all(spec) {
         let value = selector::printed(Some(selector));
@@ -258,9 +259,9 @@ fn selector_errors(spec: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn template_errors(spec: &Value, path: &Path, options: &Options, skipped: SkippedRules) -> Vec<Error> {
+fn template_errors(spec: &Value, path: &Path, options: &Options, skipped: SkippedRules) -> Errors {
     let template = completed_template(spec);
-    let mut errors: Vec<Error> = selector::mismatch(spec, &template, path).into_iter().collect();
+    let mut errors: Errors = selector::mismatch(spec, &template, path).into_iter().collect();
     if !skipped.any_template {
         errors.extend(validate::template(&template, path, options));
     }
@@ -287,7 +288,7 @@ fn completed_template(spec: &Value) -> Value {
         .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}))
         .collect();
     volumes.dedup();
-    let others = list_at(&template, "spec.volumes");
+    let (others, names) = (list_at(&template, "spec.volumes"), BTreeSet::from_iter(names));
     volumes.extend(others.iter().filter(|volume| !names.contains(&str_at(volume, "name"))).cloned());
     set(&mut template, "spec.volumes", volumes);
     template
@@ -302,11 +303,11 @@ fn fixed(new: &Value, old: &Value) -> Option<Error> {
     (!same_at(&new, old, "spec")).then(|| field::forbidden(&Path::new("spec"), FIXED))
 }
 
-fn status_errors(obj: &Value) -> Vec<Error> {
+fn status_errors(obj: &Value) -> Errors {
     let status = Value::Object(map_at(obj, "status").cloned().unwrap_or_default());
     let path = Path::new("status");
     let number = |name: &str| int_at(&status, name).unwrap_or(0);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for name in [
         "replicas",
         "readyReplicas",

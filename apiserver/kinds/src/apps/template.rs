@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::selector;
 use crate::core::pod::validate::{self, Options};
 use crate::core::pod::{defaults, features, warnings as pod_warnings};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::dns_label;
 use crate::tree::{at, at_mut, set_default, str_at};
 
@@ -31,7 +31,7 @@ pub(crate) fn options(old: Option<&Value>) -> Options {
 
 /// Validates the selector and the template of a workload whose pods run until they are deleted. The template
 /// is validated only when the selector can be evaluated.
-pub(super) fn selected(spec: &Value, path: &Path, options: &Options) -> Vec<Error> {
+pub(super) fn selected(spec: &Value, path: &Path, options: &Options) -> Errors {
     let mut errors = selector::validate(spec, path);
     if selector::is_usable(spec) {
         errors.extend(always_running(spec, path, options));
@@ -43,11 +43,11 @@ pub(super) fn selected(spec: &Value, path: &Path, options: &Options) -> Vec<Erro
 }
 
 /// Validates the template.
-fn always_running(spec: &Value, path: &Path, options: &Options) -> Vec<Error> {
+fn always_running(spec: &Value, path: &Path, options: &Options) -> Errors {
     let null = Value::Null;
     let template = at(spec, "template").unwrap_or(&null);
     let path = path.child("template");
-    let mut errors: Vec<Error> = selector::mismatch(spec, template, &path).into_iter().collect();
+    let mut errors: Errors = selector::mismatch(spec, template, &path).into_iter().collect();
     errors.extend(validate::template(template, &path, options));
     errors.extend(runs_always(spec, &path, "ReplicaSet"));
     errors
@@ -55,9 +55,9 @@ fn always_running(spec: &Value, path: &Path, options: &Options) -> Vec<Error> {
 
 /// Validates the fields of a template at `path` whose pods must run until they are deleted. `kind` is the
 /// workload's kind in the error text.
-pub(crate) fn runs_always(spec: &Value, path: &Path, kind: &str) -> Vec<Error> {
+pub(crate) fn runs_always(spec: &Value, path: &Path, kind: &str) -> Errors {
     let path = path.child("spec");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     let policy = str_at(spec, "template.spec.restartPolicy");
     if policy != "Always" {
         errors.push(field::not_supported(&path.child("restartPolicy"), policy, &["Always"]));

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use crate::field::Error;
+use crate::field::Errors;
 use crate::tree::str_at;
 use crate::{Resource, Strategy, Subresource};
 
@@ -24,12 +24,12 @@ impl Strategy for TokenReviews {
             .then(|| "token is required for TokenReview in authentication".to_owned())
     }
 
-    fn validate(&self, _obj: &Value) -> Vec<Error> {
-        Vec::new()
+    fn validate(&self, _obj: &Value) -> Errors {
+        Errors::new()
     }
 
-    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Vec<Error> {
-        Vec::new()
+    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
+        Errors::new()
     }
 }
 
@@ -40,11 +40,11 @@ impl Strategy for SelfSubjectReviews {
         crate::resource!("authentication.k8s.io", "v1", "selfsubjectreviews")
     }
 
-    fn validate(&self, _obj: &Value) -> Vec<Error> {
-        Vec::new()
+    fn validate(&self, _obj: &Value) -> Errors {
+        Errors::new()
     }
 
-    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Vec<Error> {
-        Vec::new()
+    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
+        Errors::new()
     }
 }

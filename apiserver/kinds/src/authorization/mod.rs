@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::selector::{Leniency, validate_field_requirement, validate_label_requirement};
 use crate::tree::{at, list_at, str_at};
 use crate::{Resource, Strategy, Subresource, meta};
@@ -31,16 +31,16 @@ impl Strategy for SubjectAccessReviews {
         ERROR_KIND
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
-        let mut errors: Vec<Error> = validate_attributes(obj).into_iter().collect();
+    fn validate(&self, obj: &Value) -> Errors {
+        let mut errors: Errors = validate_attributes(obj).into_iter().collect();
         errors.extend(validate_subject(obj));
         errors.extend(validate_selectors(obj));
         errors.extend(validate_metadata(obj, &[], "must be empty"));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Vec<Error> {
-        Vec::new()
+    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
+        Errors::new()
     }
 }
 
@@ -55,8 +55,8 @@ impl Strategy for LocalSubjectAccessReviews {
         ERROR_KIND
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
-        let mut errors: Vec<Error> = validate_attributes(obj).into_iter().collect();
+    fn validate(&self, obj: &Value) -> Errors {
+        let mut errors: Errors = validate_attributes(obj).into_iter().collect();
         errors.extend(validate_subject(obj));
         errors.extend(validate_selectors(obj));
         errors.extend(validate_metadata(obj, &["namespace"], "must be empty except for namespace"));
@@ -73,8 +73,8 @@ impl Strategy for LocalSubjectAccessReviews {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Vec<Error> {
-        Vec::new()
+    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
+        Errors::new()
     }
 }
 
@@ -89,15 +89,15 @@ impl Strategy for SelfSubjectAccessReviews {
         ERROR_KIND
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
-        let mut errors: Vec<Error> = validate_attributes(obj).into_iter().collect();
+    fn validate(&self, obj: &Value) -> Errors {
+        let mut errors: Errors = validate_attributes(obj).into_iter().collect();
         errors.extend(validate_selectors(obj));
         errors.extend(validate_metadata(obj, &[], "must be empty"));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Vec<Error> {
-        Vec::new()
+    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
+        Errors::new()
     }
 }
 
@@ -112,12 +112,12 @@ impl Strategy for SelfSubjectRulesReviews {
         str_at(obj, "spec.namespace").is_empty().then(|| "no namespace on request".to_owned())
     }
 
-    fn validate(&self, _obj: &Value) -> Vec<Error> {
-        Vec::new()
+    fn validate(&self, _obj: &Value) -> Errors {
+        Errors::new()
     }
 
-    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Vec<Error> {
-        Vec::new()
+    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
+        Errors::new()
     }
 }
 
@@ -150,13 +150,13 @@ fn validate_subject(obj: &Value) -> Option<Error> {
     has_no_subject.then(|| field::invalid(&Path::new("spec.user"), "", text))
 }
 
-fn validate_selectors(obj: &Value) -> Vec<Error> {
+fn validate_selectors(obj: &Value) -> Errors {
     // Unknown operators may come from a newer client and are ignored; they never deny a request.
     let leniency = Leniency { any_operator: true, any_values: false };
     let path = Path::new("spec.resourceAttributes");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (name, rule) in [
-        ("fieldSelector", validate_field_requirement as fn(&Value, Leniency, &Path) -> Vec<Error>),
+        ("fieldSelector", validate_field_requirement as fn(&Value, Leniency, &Path) -> Errors),
         ("labelSelector", validate_label_requirement),
     ] {
         let path = path.child(name);

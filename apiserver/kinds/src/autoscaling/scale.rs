@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::{self, NOT_NEGATIVE};
 use crate::names::subdomain_rule;
 use crate::tree::{at, int_at, set, str_at};
@@ -67,7 +67,7 @@ pub fn apply(scale: &Value, parent: &mut Value, wanted: &str) {
 }
 
 /// Validates a scale.
-pub fn validate(scale: &Value) -> Vec<Error> {
+pub fn validate(scale: &Value) -> Errors {
     let mut errors = meta::validate(scale, true, subdomain_rule);
     let replicas = int_at(scale, "spec.replicas").unwrap_or(0);
     if replicas < 0 {

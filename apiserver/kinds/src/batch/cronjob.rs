@@ -11,7 +11,7 @@ use crate::columns::{self, Column};
 use crate::core::pod::features;
 use crate::core::pod::validate::Options;
 use crate::core::podtemplate::container_cell;
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::meta::not_negative;
 use crate::names::subdomain_rule;
 use crate::tree::{at, at_mut, bool_at, carry_over, list_at, set, set_default, str_at};
@@ -78,7 +78,7 @@ impl Strategy for CronJobs {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Vec<Error> {
+    fn validate(&self, obj: &Tree) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(spec_errors(obj, None));
         let name = str_at(obj, "metadata.name");
@@ -89,9 +89,9 @@ impl Strategy for CronJobs {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
         if sub == Subresource::Status {
-            return Vec::new();
+            return Errors::new();
         }
         let mut errors = meta::validate_update(new, old);
         errors.extend(spec_errors(new, Some(old)));
@@ -141,7 +141,7 @@ impl Strategy for CronJobs {
     }
 }
 
-fn spec_errors(obj: &Value, old: Option<&Value>) -> Vec<Error> {
+fn spec_errors(obj: &Value, old: Option<&Value>) -> Errors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
     let path = Path::new("spec");
@@ -161,12 +161,12 @@ fn spec_errors(obj: &Value, old: Option<&Value>) -> Vec<Error> {
     errors
 }
 
-fn schedule_errors(spec: &Value, old: Option<&Value>, path: &Path) -> Vec<Error> {
+fn schedule_errors(spec: &Value, old: Option<&Value>, path: &Path) -> Errors {
     let schedule = str_at(spec, "schedule");
     if schedule.is_empty() {
-        return vec![field::required(path, "")];
+        return field::required(path, "").into();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if let Err(text) = cron::Schedule::parse(schedule) {
         errors.push(field::invalid(path, schedule, text));
     }
@@ -182,9 +182,9 @@ fn schedule_errors(spec: &Value, old: Option<&Value>, path: &Path) -> Vec<Error>
     errors
 }
 
-fn zone_errors(zone: &str, path: &Path) -> Vec<Error> {
+fn zone_errors(zone: &str, path: &Path) -> Errors {
     if zone.is_empty() {
-        return vec![field::invalid(path, zone, "timeZone must be nil or non-empty string")];
+        return field::invalid(path, zone, "timeZone must be nil or non-empty string").into();
     }
     let fits = |c: char| c.is_ascii_alphanumeric() || ".-_+".contains(c);
     let is_part = |part: &str| {
@@ -194,9 +194,9 @@ fn zone_errors(zone: &str, path: &Path) -> Vec<Error> {
             && part.chars().all(fits)
     };
     if !zone.split('/').all(is_part) {
-        return vec![field::invalid(path, zone, format!("unknown time zone {zone}"))];
+        return field::invalid(path, zone, format!("unknown time zone {zone}")).into();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if zone.eq_ignore_ascii_case("Local") {
         let text = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
         errors.push(field::invalid(path, zone, text));
@@ -216,7 +216,7 @@ fn concurrency_error(spec: &Value, path: &Path) -> Option<Error> {
     }
 }
 
-fn job_errors(spec: &Value, path: &Path, options: &Options) -> Vec<Error> {
+fn job_errors(spec: &Value, path: &Path, options: &Options) -> Errors {
     let null = Value::Null;
     let job = at(spec, "jobTemplate.spec").unwrap_or(&null);
     let mut errors = spec::content_errors(job, path, options);

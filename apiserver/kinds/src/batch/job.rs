@@ -10,7 +10,7 @@ use super::{spec, status, update};
 use crate::apps::template;
 use crate::columns::{self, Column};
 use crate::core::podtemplate::container_cell;
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::names::{dns_label, subdomain_rule};
 use crate::tree::{at, bool_at, carry_over, int_at, map_at, set, set_default, str_at};
 use crate::{Resource, Strategy, Subresource, Tree, meta};
@@ -90,11 +90,11 @@ impl Strategy for Jobs {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Vec<Error> {
+    fn validate(&self, obj: &Tree) -> Errors {
         job_errors(obj, &spec::Waivers::default())
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
         if sub == Subresource::Status {
             let mut errors = meta::validate_update(new, old);
             errors.extend(status::update_errors(new, old));
@@ -181,7 +181,7 @@ fn generate_selector(obj: &mut Value) {
     set(obj, "spec.selector.matchLabels", selected);
 }
 
-fn job_errors(obj: &Value, waivers: &spec::Waivers) -> Vec<Error> {
+fn job_errors(obj: &Value, waivers: &spec::Waivers) -> Errors {
     let mut errors = meta::validate(obj, true, subdomain_rule);
     errors.extend(generated_errors(obj, waivers));
     errors.extend(spec::errors(obj, waivers));
@@ -198,12 +198,12 @@ fn job_errors(obj: &Value, waivers: &spec::Waivers) -> Vec<Error> {
 }
 
 /// Validates the labels and the selector that the server generates.
-fn generated_errors(obj: &Value, waivers: &spec::Waivers) -> Vec<Error> {
+fn generated_errors(obj: &Value, waivers: &spec::Waivers) -> Errors {
     if bool_at(obj, "spec.manualSelector") == Some(true) || at(obj, "spec.selector").is_none() {
-        return Vec::new();
+        return Errors::new();
     }
     let (name, uid) = (str_at(obj, "metadata.name"), str_at(obj, "metadata.uid"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if uid.is_empty() {
         errors.push(field::required(&Path::new("metadata.uid"), ""));
     }

@@ -1,10 +1,12 @@
 //! The two policies of a Job: how pod failures are handled, and when the job has succeeded.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::indexes;
 use crate::core::pod::internal;
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::meta::{NOT_NEGATIVE, validate_label_name};
 use crate::tree::{at, int_at, list_at, str_at};
 
@@ -19,10 +21,10 @@ const OPERATORS: [&str; 2] = ["In", "NotIn"];
 const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
 
 /// Validates the pod failure policy of `spec`.
-pub(super) fn failure_errors(spec: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn failure_errors(spec: &Value, path: &Path) -> Errors {
     let rules = list_at(spec, "podFailurePolicy.rules");
     let path = path.child("rules");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if rules.len() > FAILURE_RULES_MAX {
         errors.push(field::too_many(&path, rules.len(), FAILURE_RULES_MAX));
     }
@@ -32,9 +34,9 @@ pub(super) fn failure_errors(spec: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn failure_rule_errors(spec: &Value, rule: &Value, path: &Path) -> Vec<Error> {
+fn failure_rule_errors(spec: &Value, rule: &Value, path: &Path) -> Errors {
     let action_path = path.child("action");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     match str_at(rule, "action") {
         "" => errors.push(field::required(&action_path, valid_values(&ACTIONS))),
         "FailIndex" if at(spec, "backoffLimitPerIndex").is_none() => {
@@ -75,9 +77,9 @@ fn one_of(value: &str, allowed: &[&str], path: &Path) -> Option<Error> {
     }
 }
 
-fn exit_code_errors(spec: &Value, codes: &Value, path: &Path) -> Vec<Error> {
+fn exit_code_errors(spec: &Value, codes: &Value, path: &Path) -> Errors {
     let operator = str_at(codes, "operator");
-    let mut errors: Vec<Error> = one_of(operator, &OPERATORS, &path.child("operator")).into_iter().collect();
+    let mut errors: Errors = one_of(operator, &OPERATORS, &path.child("operator")).into_iter().collect();
     let mut containers =
         list_at(spec, "template.spec.containers").iter().chain(list_at(spec, "template.spec.initContainers"));
     if let Some(name) = at(codes, "containerName").and_then(Value::as_str)
@@ -90,20 +92,21 @@ fn exit_code_errors(spec: &Value, codes: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn code_value_errors(codes: &Value, operator: &str, path: &Path) -> Vec<Error> {
+fn code_value_errors(codes: &Value, operator: &str, path: &Path) -> Errors {
     let values: Vec<i64> = list_at(codes, "values").iter().filter_map(Value::as_i64).collect();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if values.is_empty() {
         errors.push(field::invalid(path, at(codes, "values"), "at least one value is required"));
     } else if values.len() > EXIT_CODES_MAX {
         errors.push(field::too_many(path, values.len(), EXIT_CODES_MAX));
     }
+    let mut seen = BTreeSet::new();
     for (index, value) in values.iter().enumerate() {
         let path = path.index(index);
         if operator == "In" && *value == 0 {
             errors.push(field::invalid(&path, *value, "must not be 0 for the In operator"));
         }
-        if values[..index].contains(value) {
+        if !seen.insert(value) {
             errors.push(field::duplicate(&path, *value));
         }
     }
@@ -113,8 +116,8 @@ fn code_value_errors(codes: &Value, operator: &str, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn condition_errors(conditions: &[Value], path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn condition_errors(conditions: &[Value], path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if conditions.len() > CONDITIONS_MAX {
         errors.push(field::too_many(path, conditions.len(), CONDITIONS_MAX));
     }
@@ -127,15 +130,15 @@ fn condition_errors(conditions: &[Value], path: &Path) -> Vec<Error> {
 }
 
 /// Validates the success policy of `spec`.
-pub(super) fn success_errors(spec: &Value, path: &Path) -> Vec<Error> {
-    let Some(policy) = at(spec, "successPolicy") else { return Vec::new() };
+pub(super) fn success_errors(spec: &Value, path: &Path) -> Errors {
+    let Some(policy) = at(spec, "successPolicy") else { return Errors::new() };
     if str_at(spec, "completionMode") != "Indexed" {
         let value = internal::bad_value("SuccessPolicy", Some(policy));
-        return vec![field::invalid(path, value, "requires indexed completion mode")];
+        return field::invalid(path, value, "requires indexed completion mode").into();
     }
     let rules = list_at(policy, "rules");
     let path = path.child("rules");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if rules.is_empty() {
         let text = "at least one rules must be specified when the successPolicy is specified";
         errors.push(field::required(&path, text));
@@ -150,10 +153,10 @@ pub(super) fn success_errors(spec: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn success_rule_errors(rule: &Value, completions: i64, path: &Path) -> Vec<Error> {
+fn success_rule_errors(rule: &Value, completions: i64, path: &Path) -> Errors {
     let indexes = at(rule, "succeededIndexes").and_then(Value::as_str);
     let count = int_at(rule, "succeededCount");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if indexes.is_none() && count.is_none() {
         let text = "at least one of succeededCount or succeededIndexes must be specified";
         errors.push(field::required(path, text));

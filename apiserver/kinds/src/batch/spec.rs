@@ -7,7 +7,7 @@ use crate::apps::{selector, template};
 use crate::core::pod::validate::{self, Options};
 use crate::core::pod::{defaults, warnings as pod_warnings};
 use crate::domain_path;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta::not_negative;
 use crate::selector::{Leniency, has_invalid_value, validate_label_selector};
 use crate::tree::{at, at_mut, int_at, list_at_mut, map_at, set, set_default, str_at};
@@ -64,7 +64,7 @@ pub(super) fn default_template(spec: &mut Value) {
 }
 
 /// Validates the spec of a Job.
-pub(super) fn errors(job: &Value, waivers: &Waivers) -> Vec<Error> {
+pub(super) fn errors(job: &Value, waivers: &Waivers) -> Errors {
     let null = Value::Null;
     let spec = at(job, "spec").unwrap_or(&null);
     let path = Path::new("spec");
@@ -82,9 +82,9 @@ pub(super) fn errors(job: &Value, waivers: &Waivers) -> Vec<Error> {
 }
 
 /// Validates a spec without its selector, which a CronJob's template does not have.
-pub(super) fn content_errors(spec: &Value, path: &Path, options: &Options) -> Vec<Error> {
+pub(super) fn content_errors(spec: &Value, path: &Path, options: &Options) -> Errors {
     let null = Value::Null;
-    let mut errors: Vec<Error> = [
+    let mut errors: Errors = [
         "parallelism",
         "completions",
         "activeDeadlineSeconds",
@@ -111,8 +111,8 @@ pub(super) fn content_errors(spec: &Value, path: &Path, options: &Options) -> Ve
     errors
 }
 
-fn managed_by_errors(spec: &Value, path: &Path) -> Vec<Error> {
-    let Some(name) = at(spec, "managedBy").and_then(Value::as_str) else { return Vec::new() };
+fn managed_by_errors(spec: &Value, path: &Path) -> Errors {
+    let Some(name) = at(spec, "managedBy").and_then(Value::as_str) else { return Errors::new() };
     let mut errors = domain_path::validate(name, path);
     if name.len() > MANAGED_BY_BYTES_MAX {
         errors.push(field::too_long(path, MANAGED_BY_BYTES_MAX));
@@ -120,9 +120,9 @@ fn managed_by_errors(spec: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn mode_errors(spec: &Value, path: &Path) -> Vec<Error> {
+fn mode_errors(spec: &Value, path: &Path) -> Errors {
     let mode = at(spec, "completionMode").and_then(Value::as_str);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if let Some(unknown) = mode.filter(|mode| !matches!(*mode, "NonIndexed" | "Indexed")) {
         errors.push(field::not_supported(&path.child("completionMode"), unknown, &["NonIndexed", "Indexed"]));
     }
@@ -144,12 +144,12 @@ fn mode_errors(spec: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn indexed_errors(spec: &Value, path: &Path) -> Vec<Error> {
+fn indexed_errors(spec: &Value, path: &Path) -> Errors {
     let (completions, parallelism) = (int_at(spec, "completions"), int_at(spec, "parallelism"));
     let failed = int_at(spec, "maxFailedIndexes");
     let failed_path = path.child("maxFailedIndexes");
     let parallelism_path = path.child("parallelism");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if completions.is_none() {
         errors.push(field::required(&path.child("completions"), "when completion mode is Indexed"));
     }

@@ -2,17 +2,19 @@
 //! finished jobs are enforced here. As upstream, most rules are checked only when a field they concern
 //! changes, so that a status that already violates one can still be updated.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use serde_json::Value;
 
 use super::indexes;
 use crate::core::pod::internal;
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::meta::not_negative;
 use crate::tree::{at, bool_at, int_at, list_at, same_at, str_at};
 
 /// Validates replacing the status of `old` by that of `new`.
-pub(super) fn update_errors(new: &Value, old: &Value) -> Vec<Error> {
+pub(super) fn update_errors(new: &Value, old: &Value) -> Errors {
     let change = Change { new, old };
     let mut errors = number_errors(new);
     errors.extend(end_errors(&change));
@@ -66,24 +68,22 @@ fn conditions(text: impl Into<String>) -> Error {
     field::invalid(&path("conditions"), BadValue::Omitted, text)
 }
 
-fn number_errors(job: &Value) -> Vec<Error> {
+fn number_errors(job: &Value) -> Errors {
     let null = Value::Null;
     let status = at(job, "status").unwrap_or(&null);
-    let mut errors: Vec<Error> = ["active", "succeeded", "failed", "ready", "terminating"]
+    let mut errors: Errors = ["active", "succeeded", "failed", "ready", "terminating"]
         .into_iter()
         .filter_map(|name| not_negative(status, name, &Path::new("status")))
         .collect();
-    let mut uids: Vec<&str> = Vec::new();
+    let mut uids = BTreeSet::new();
     for list in ["succeeded", "failed"] {
         let pods = list_at(status, &format!("uncountedTerminatedPods.{list}"));
         for (index, uid) in pods.iter().map(|uid| uid.as_str().unwrap_or("")).enumerate() {
             let path = path("uncountedTerminatedPods").child(list).index(index);
             if uid.is_empty() {
                 errors.push(field::invalid(&path, uid, "must not be empty"));
-            } else if uids.contains(&uid) {
+            } else if !uids.insert(uid) {
                 errors.push(field::duplicate(&path, uid));
-            } else {
-                uids.push(uid);
             }
         }
     }
@@ -91,7 +91,7 @@ fn number_errors(job: &Value) -> Vec<Error> {
 }
 
 /// Validates the conditions and times of a completed or failed job.
-fn end_errors(change: &Change<'_>) -> Vec<Error> {
+fn end_errors(change: &Change<'_>) -> Errors {
     let job = change.new;
     let has = |ty: &str| has_condition(job, ty);
     let (completed, failed) = (has("Complete"), has("Failed"));
@@ -99,7 +99,7 @@ fn end_errors(change: &Change<'_>) -> Vec<Error> {
     let (start, end) = (str_at(job, "status.startTime"), str_at(job, "status.completionTime"));
     let end_changed = complete_changed || change.of("completionTime");
     let end_path = path("completionTime");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if completed && failed && (complete_changed || change.of_condition("Failed")) {
         errors.push(conditions("cannot set Complete=True and Failed=true conditions"));
     }
@@ -138,9 +138,9 @@ fn is_before(time: &str, other: &str) -> bool {
 }
 
 /// Validates that a finished job has a start time and no remaining pods.
-fn finished_errors(change: &Change<'_>) -> Vec<Error> {
+fn finished_errors(change: &Change<'_>) -> Errors {
     let job = change.new;
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if !is_finished(job) {
         return errors;
     }
@@ -165,7 +165,7 @@ fn finished_errors(change: &Change<'_>) -> Vec<Error> {
     errors
 }
 
-fn index_errors(change: &Change<'_>) -> Vec<Error> {
+fn index_errors(change: &Change<'_>) -> Errors {
     let job = change.new;
     let completed = str_at(job, "status.completedIndexes");
     let failed = at(job, "status.failedIndexes").and_then(Value::as_str);
@@ -173,7 +173,7 @@ fn index_errors(change: &Change<'_>) -> Vec<Error> {
     let per_index = at(job, "spec.backoffLimitPerIndex").is_some();
     let (completed_changed, failed_changed) = (change.of("completedIndexes"), change.of("failedIndexes"));
     let (completed_path, failed_path) = (path("completedIndexes"), path("failedIndexes"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if let (true, Some(completions)) = (completed_changed, completions)
         && let Err(text) = indexes::count(completed, completions)
     {
@@ -204,9 +204,9 @@ fn index_errors(change: &Change<'_>) -> Vec<Error> {
     errors
 }
 
-fn rest_errors(change: &Change<'_>) -> Vec<Error> {
+fn rest_errors(change: &Change<'_>) -> Errors {
     let job = change.new;
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     let terminating = number(job, "terminating");
     if (change.of_end() || change.of("terminating")) && terminating > 0 && is_finished(job) {
         let text = "terminating>0 is invalid for finished job";
@@ -219,9 +219,9 @@ fn rest_errors(change: &Change<'_>) -> Vec<Error> {
     errors
 }
 
-fn success_errors(job: &Value) -> Vec<Error> {
+fn success_errors(job: &Value) -> Errors {
     let has = |ty: &str| has_condition(job, ty);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if has("SuccessCriteriaMet") && has("Failed") {
         errors.push(conditions("cannot set SuccessCriteriaMet=True and Failed=true conditions"));
     }
@@ -236,10 +236,10 @@ fn success_errors(job: &Value) -> Vec<Error> {
 }
 
 /// Rejects changes that revert the progress of a job.
-fn transition_errors(change: &Change<'_>) -> Vec<Error> {
+fn transition_errors(change: &Change<'_>) -> Errors {
     let (new, old) = (change.new, change.old);
     let is_removed = |ty: &str| has_condition(old, ty) && !has_condition(new, ty);
-    let mut errors: Vec<Error> = ["Failed", "Complete", "FailureTarget"]
+    let mut errors: Errors = ["Failed", "Complete", "FailureTarget"]
         .into_iter()
         .filter(|ty| is_removed(ty))
         .map(|ty| conditions(format!("cannot disable the terminal {ty}=True condition")))

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::status::has_condition;
 use crate::core::pod::internal;
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::meta::{self, IMMUTABLE};
 use crate::tree::{at, bool_at, carry_over, int_at, list_at, list_at_mut, remove, same, set, str_at};
 
@@ -18,8 +18,8 @@ const DIRECTIVES: [&str; 5] = [
 ];
 
 /// Validates replacing the spec of `old` by that of `new`.
-pub(super) fn errors(new: &Value, old: &Value) -> Vec<Error> {
-    let mut errors: Vec<Error> = completions_error(new, old).into_iter().collect();
+pub(super) fn errors(new: &Value, old: &Value) -> Errors {
+    let mut errors: Errors = completions_error(new, old).into_iter().collect();
     errors.extend(crate::apps::selector::immutable(new, old));
     errors.extend(template_error(new, old));
     errors.extend(fixed(new, old, "completionMode", None));

@@ -1,6 +1,6 @@
 //! Validation of signer names, which consist of a domain and a path.
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{dns_label, dns_subdomain};
 
 const DOMAIN_BYTES_MAX: usize = 253;
@@ -8,16 +8,16 @@ const DOMAIN_BYTES_MAX: usize = 253;
 const BYTES_MAX: usize = DOMAIN_BYTES_MAX + 1 + 253 + 63 + 1;
 
 /// Validates the name of a signer.
-pub(super) fn validate(name: &str, at: &Path) -> Vec<Error> {
+pub(super) fn validate(name: &str, at: &Path) -> Errors {
     if name.is_empty() {
-        return vec![field::required(at, "")];
+        return field::required(at, "").into();
     }
     let segments: Vec<&str> = name.split('/').collect();
     let [domain, path] = segments[..] else {
         let text = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-        return vec![field::invalid(at, name, text)];
+        return field::invalid(at, name, text).into();
     };
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if domain.len() > DOMAIN_BYTES_MAX {
         errors.push(field::too_long(at, DOMAIN_BYTES_MAX));
     }
@@ -33,9 +33,9 @@ pub(super) fn validate(name: &str, at: &Path) -> Vec<Error> {
     errors
 }
 
-fn first_bad_label(segment: &str, rule: fn(&str) -> Vec<String>, at: &Path) -> Vec<Error> {
+fn first_bad_label(segment: &str, rule: fn(&str) -> Vec<String>, at: &Path) -> Errors {
     let bad = segment.split('.').map(|label| (label, rule(label))).find(|(_, texts)| !texts.is_empty());
-    let Some((label, texts)) = bad else { return Vec::new() };
+    let Some((label, texts)) = bad else { return Errors::new() };
     let label = field::quote(label);
     let errors = texts.into_iter();
     errors.map(|text| field::invalid(at, segment, format!("validating label {label}: {text}"))).collect()

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{request, signer_name, signers};
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::tree::{at, carry_over, int_at, list_at, list_at_mut, remove, set, str_at, strings_at};
 use crate::{Resource, Strategy, Subresource, meta};
 
@@ -82,11 +82,11 @@ impl Strategy for CertificateSigningRequests {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         validate_whole(obj, None)
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = validate_whole(new, Some(old));
         errors.extend(validate_changes(sub, new, old));
         errors.extend(meta::validate_update(new, old));
@@ -198,7 +198,7 @@ impl Leniency {
     }
 }
 
-fn validate_whole(obj: &Value, old: Option<&Value>) -> Vec<Error> {
+fn validate_whole(obj: &Value, old: Option<&Value>) -> Errors {
     let leniency = Leniency::of(obj, old);
     let path = Path::new("spec");
     let mut errors = meta::validate(obj, false, |_, _| Vec::new());
@@ -227,9 +227,9 @@ fn validate_whole(obj: &Value, old: Option<&Value>) -> Vec<Error> {
     errors
 }
 
-fn validate_usages(obj: &Value, leniency: &Leniency, path: &Path) -> Vec<Error> {
+fn validate_usages(obj: &Value, leniency: &Leniency, path: &Path) -> Errors {
     let usages = strings_at(obj, "spec.usages");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if usages.is_empty() {
         errors.push(field::required(path, ""));
     }
@@ -246,8 +246,8 @@ fn validate_usages(obj: &Value, leniency: &Leniency, path: &Path) -> Vec<Error> 
     errors
 }
 
-fn validate_conditions(obj: &Value, leniency: &Leniency, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_conditions(obj: &Value, leniency: &Leniency, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let mut seen: HashSet<&str> = HashSet::new();
     for (index, condition) in conditions(obj).iter().enumerate() {
         let (name, type_path) = (str_at(condition, "type"), path.index(index).child("type"));
@@ -283,10 +283,10 @@ fn validate_condition_status(condition: &Value, path: &Path) -> Option<Error> {
 
 /// Conditions of a decision can only be added through `approval`, and the certificate can be set only once,
 /// through `status`.
-fn validate_changes(sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+fn validate_changes(sub: Subresource, new: &Value, old: &Value) -> Errors {
     let path = Path::new("status.conditions");
     let count = |obj: &Value, name: &str| of_type(obj, name).len();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for name in ["Approved", "Denied", "Failed"] {
         if count(new, name) < count(old, name) {
             let text = format!("updates may not remove a condition of type \"{name}\"");

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::subdomain_rule;
 use crate::tree::{carry_over, int_at, remove, str_at};
 use crate::{Resource, Strategy, Subresource, meta};
@@ -35,13 +35,13 @@ impl Strategy for Leases {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate_plain(obj, true, subdomain_rule);
         errors.extend(validate_spec(obj));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(validate_spec(new));
         errors
@@ -64,9 +64,9 @@ impl Strategy for Leases {
     }
 }
 
-fn validate_spec(obj: &Value) -> Vec<Error> {
+fn validate_spec(obj: &Value) -> Errors {
     let spec = Path::new("spec");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if let Some(seconds) = int_at(obj, "spec.leaseDurationSeconds").filter(|seconds| *seconds <= 0) {
         errors.push(field::invalid(&spec.child("leaseDurationSeconds"), seconds, "must be greater than 0"));
     }

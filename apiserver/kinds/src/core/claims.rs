@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::annotation;
 use crate::quantity::{self, Quantity};
 use crate::tree::{at, map_at, str_at, strings_at};
@@ -11,11 +11,11 @@ use crate::tree::{at, map_at, str_at, strings_at};
 const ACCESS_MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
 /// Validates the access modes in `spec`. `ReadWriteOncePod` cannot be combined with others.
-pub(crate) fn access_mode_errors(spec: &Value, path: &Path) -> Vec<Error> {
+pub(crate) fn access_mode_errors(spec: &Value, path: &Path) -> Errors {
     let modes = strings_at(spec, "accessModes");
     let (known, unknown): (Vec<&str>, Vec<&str>) =
         modes.into_iter().partition(|mode| ACCESS_MODES.contains(mode));
-    let mut errors: Vec<Error> =
+    let mut errors: Errors =
         unknown.into_iter().map(|mode| field::not_supported(path, mode, &ACCESS_MODES)).collect();
     let is_exclusive = |mode: &&str| *mode == "ReadWriteOncePod";
     if known.iter().any(is_exclusive) && !known.iter().all(is_exclusive) {

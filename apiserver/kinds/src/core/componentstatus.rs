@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::Error;
+use crate::field::Errors;
 use crate::tree::{list_at, str_at};
 use crate::{Resource, Strategy, Subresource};
 
@@ -22,12 +22,12 @@ impl Strategy for ComponentStatuses {
         crate::resource!("", "v1", "componentstatuses")
     }
 
-    fn validate(&self, _obj: &Value) -> Vec<Error> {
-        Vec::new()
+    fn validate(&self, _obj: &Value) -> Errors {
+        Errors::new()
     }
 
-    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Vec<Error> {
-        Vec::new()
+    fn validate_update(&self, _sub: Subresource, _new: &Value, _old: &Value) -> Errors {
+        Errors::new()
     }
 
     fn deprecation(&self) -> Option<&'static str> {

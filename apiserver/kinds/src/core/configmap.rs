@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::secret::{DATA_BYTES_MAX, decoded_len, validate_frozen};
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{config_key, subdomain_rule};
 use crate::tree::{entries_at, map_at};
 use crate::{Resource, Strategy, Subresource, meta};
@@ -18,7 +18,7 @@ impl Strategy for ConfigMaps {
         crate::resource!("", "v1", "configmaps")
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         let binary = map_at(obj, "binaryData");
         let mut bytes = 0;
@@ -42,7 +42,7 @@ impl Strategy for ConfigMaps {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(validate_frozen(new, old, &["data", "binaryData"]));
         errors.extend(self.validate(new));

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{dns_label, dns_subdomain, port_number, qualified_name, subdomain_rule};
 use crate::network::{Strictness, ip_warning, is_ipv6, validate_endpoint_ip, validate_legacy_ip};
 use crate::tree::{at, entries_at, int_at, list_at, list_at_mut, same_at, set, str_at};
@@ -32,13 +32,13 @@ impl Strategy for AllEndpoints {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(validate_subsets(obj));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(meta::validate(new, true, subdomain_rule));
         // Errors in a stored object are ignored until the client changes the subsets.
@@ -104,8 +104,8 @@ fn subset_addresses(subset: &Value) -> Vec<String> {
     ports.flat_map(|port| ips.iter().map(move |ip| join(ip, port))).collect()
 }
 
-fn validate_subsets(obj: &Value) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_subsets(obj: &Value) -> Errors {
+    let mut errors = Errors::new();
     for (index, subset) in list_at(obj, "subsets").iter().enumerate() {
         let path = Path::new("subsets").index(index);
         let lists = ["addresses", "notReadyAddresses"];
@@ -125,9 +125,9 @@ fn validate_subsets(obj: &Value) -> Vec<Error> {
     errors
 }
 
-fn validate_address(address: &Value, path: &Path) -> Vec<Error> {
+fn validate_address(address: &Value, path: &Path) -> Errors {
     let (ip, hostname) = (str_at(address, "ip"), str_at(address, "hostname"));
-    let mut errors = validate_legacy_ip(&path.child("ip"), ip, Strictness::Strict, &[]);
+    let mut errors = validate_legacy_ip(&path.child("ip"), ip, Strictness::Strict, &Default::default());
     if !hostname.is_empty() {
         let path = path.child("hostname");
         errors.extend(field::invalid_each(&path, hostname, dns_label(hostname)));
@@ -140,8 +140,8 @@ fn validate_address(address: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_port(port: &Value, needs_name: bool, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_port(port: &Value, needs_name: bool, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     match str_at(port, "name") {
         "" if needs_name => errors.push(field::required(&path.child("name"), "")),
         "" => {}
@@ -154,8 +154,8 @@ fn validate_port(port: &Value, needs_name: bool, path: &Path) -> Vec<Error> {
 }
 
 /// Validates the protocols of a port.
-fn validate_protocol(port: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_protocol(port: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     match str_at(port, "protocol") {
         "" => errors.push(field::required(&path.child("protocol"), "")),
         "TCP" | "UDP" | "SCTP" => {}

@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 
 use crate::columns::{Column, since};
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::meta::{self, validate_immutable};
 use crate::names::{dns_subdomain, qualified_name, subdomain_rule};
 use crate::tree::{at, int_at, same_at, str_at};
@@ -53,11 +53,11 @@ impl Strategy for Events {
         crate::resource!("", "v1", "events")
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         validate_legacy(obj, "reportingComponent")
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> Errors {
         validate_legacy(new, "reportingComponent")
     }
 
@@ -151,9 +151,9 @@ fn source(obj: &Value) -> String {
 
 /// Validates an event by the rules of both groups. `reporter` is the group's name for the field with the
 /// reporting component.
-fn validate_legacy(obj: &Value, reporter: &str) -> Vec<Error> {
+fn validate_legacy(obj: &Value, reporter: &str) -> Errors {
     let namespace = str_at(obj, "metadata.namespace");
-    let mut errors: Vec<Error> = validate_namespace(obj, namespace).into_iter().collect();
+    let mut errors: Errors = validate_namespace(obj, namespace).into_iter().collect();
     if at(obj, "eventTime").is_some() {
         errors.extend(validate_reporter(obj, reporter));
         errors.extend(validate_texts(obj));
@@ -175,9 +175,9 @@ fn validate_namespace(obj: &Value, namespace: &str) -> Option<Error> {
     (!agrees).then(|| field::invalid(&path, involved, "does not match event.namespace"))
 }
 
-fn validate_reporter(obj: &Value, reporter: &str) -> Vec<Error> {
+fn validate_reporter(obj: &Value, reporter: &str) -> Errors {
     let (controller, path) = (str_at(obj, "reportingComponent"), Path::new(reporter));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if controller.is_empty() {
         errors.push(field::required(&path, ""));
     }
@@ -185,8 +185,8 @@ fn validate_reporter(obj: &Value, reporter: &str) -> Vec<Error> {
     errors
 }
 
-fn validate_texts(obj: &Value) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_texts(obj: &Value) -> Errors {
+    let mut errors = Errors::new();
     for (name, max) in
         [("reportingInstance", SHORT_BYTES_MAX), ("action", SHORT_BYTES_MAX), ("reason", SHORT_BYTES_MAX)]
     {
@@ -205,7 +205,7 @@ fn at_most(obj: &Value, name: &str, max: usize) -> Option<Error> {
 }
 
 /// Validates a new event of the events.k8s.io group in the stored format.
-pub(crate) fn validate_strict(obj: &Value) -> Vec<Error> {
+pub(crate) fn validate_strict(obj: &Value) -> Errors {
     let mut errors = validate_legacy(obj, "reportingController");
     errors.extend(meta::validate(obj, true, subdomain_rule));
     errors.extend(validate_series(obj));
@@ -228,7 +228,7 @@ pub(crate) fn validate_strict(obj: &Value) -> Vec<Error> {
 }
 
 /// Validates a changed event of the events.k8s.io group in the stored format. Only the series may change.
-pub(crate) fn validate_strict_update(new: &Value, old: &Value) -> Vec<Error> {
+pub(crate) fn validate_strict_update(new: &Value, old: &Value) -> Errors {
     let mut errors = validate_legacy(new, "reportingController");
     errors.extend(meta::validate_update(new, old));
     if !same_at(new, old, "series") {
@@ -296,9 +296,9 @@ fn print_struct(obj: &Value, name: &str) -> Option<String> {
     Some(format!("{{{}}}", printed.join(",")))
 }
 
-fn validate_series(obj: &Value) -> Vec<Error> {
-    let Some(series) = at(obj, "series") else { return Vec::new() };
-    let mut errors = Vec::new();
+fn validate_series(obj: &Value) -> Errors {
+    let Some(series) = at(obj, "series") else { return Errors::new() };
+    let mut errors = Errors::new();
     if int_at(series, "count").unwrap_or(0) < 2 {
         errors.push(field::invalid(&Path::new("series.count"), "", "should be at least 2"));
     }

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use super::pod::defaults::round_quantities;
 use super::pod::resource_math::{Resources, may_overcommit, resources_at};
 use super::pod::validate::resources::{container_name, resource_name};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta;
 use crate::names::{qualified_name, subdomain_rule};
 use crate::quantity::Quantity;
@@ -45,7 +45,7 @@ impl Strategy for LimitRanges {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         let mut seen = BTreeSet::new();
         for (index, item) in list_at(obj, "spec.limits").iter().enumerate() {
@@ -60,7 +60,7 @@ impl Strategy for LimitRanges {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, _old: &Value) -> Errors {
         self.validate(new)
     }
 
@@ -83,11 +83,11 @@ fn default_container(item: &mut Value) {
     }
 }
 
-fn type_errors(ty: &str, path: &Path) -> Vec<Error> {
-    let errors: Vec<Error> = field::invalid_each(path, ty, qualified_name(ty));
+fn type_errors(ty: &str, path: &Path) -> Errors {
+    let errors: Errors = field::invalid_each(path, ty, qualified_name(ty));
     let known = ["Pod", "Container", "PersistentVolumeClaim"].contains(&ty);
     if errors.is_empty() && !ty.contains('/') && !known {
-        return vec![field::invalid(path, ty, "must be a standard limit type or fully qualified")];
+        return field::invalid(path, ty, "must be a standard limit type or fully qualified").into();
     }
     errors
 }
@@ -101,7 +101,7 @@ struct Item {
     ratio: Resources,
 }
 
-fn item_errors(item: &Value, path: &Path) -> Vec<Error> {
+fn item_errors(item: &Value, path: &Path) -> Errors {
     let of_pod = str_at(item, "type") == "Pod";
     let mut errors = names(item, "max", path);
     errors.extend(names(item, "min", path));
@@ -137,7 +137,7 @@ fn item_errors(item: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn names(item: &Value, list: &str, path: &Path) -> Vec<Error> {
+fn names(item: &Value, list: &str, path: &Path) -> Errors {
     let of_container = matches!(str_at(item, "type"), "Pod" | "Container");
     let rule = if of_container { container_name } else { resource_name };
     let names = map_at(item, list).into_iter().flatten().map(|(name, _)| name);
@@ -145,7 +145,7 @@ fn names(item: &Value, list: &str, path: &Path) -> Vec<Error> {
 }
 
 /// Validates that minimum <= default request <= default limit <= maximum.
-fn order_errors(item: &Item, resource: &str, path: &Path) -> Vec<Error> {
+fn order_errors(item: &Item, resource: &str, path: &Path) -> Errors {
     let of = |list: &Resources| list.get(resource).cloned();
     let (min, max) = (of(&item.min), of(&item.max));
     let (default, request) = (of(&item.default), of(&item.default_request));
@@ -166,7 +166,7 @@ fn order_errors(item: &Item, resource: &str, path: &Path) -> Vec<Error> {
         (&min, &default, min_default, &min, at("default")),
         (&default, &max, ("default value", "max value"), &max, at("default")),
     ];
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (lesser, greater, (lesser_name, greater_name), shown, path) in pairs {
         if let (Some(lesser), Some(greater), Some(shown)) = (lesser, greater, shown)
             && lesser > greater
@@ -178,9 +178,9 @@ fn order_errors(item: &Item, resource: &str, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn ratio_errors(item: &Item, resource: &str, path: &Path) -> Vec<Error> {
-    let Some(ratio) = item.ratio.get(resource) else { return Vec::new() };
-    let mut errors = Vec::new();
+fn ratio_errors(item: &Item, resource: &str, path: &Path) -> Errors {
+    let Some(ratio) = item.ratio.get(resource) else { return Errors::new() };
+    let mut errors = Errors::new();
     if ratio.milli_value() < 1000 {
         errors.push(field::invalid(path, ratio.to_string(), format!("ratio {ratio} is less than 1")));
     }

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta::{self, validate_label_name, validate_legacy_finalizer};
 use crate::names::label_rule;
 use crate::tree::{at, carry_over, set, set_default, str_at, strings_at};
@@ -56,7 +56,7 @@ impl Strategy for Namespaces {
         label(new);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, label_rule);
         let path = Path::new("spec.finalizers");
         for finalizer in strings_at(obj, "spec.finalizers") {
@@ -65,7 +65,7 @@ impl Strategy for Namespaces {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
         match sub {
             Subresource::Status => {
                 let mut errors = meta::validate_update(new, old);
@@ -119,7 +119,7 @@ fn label(obj: &mut Value) {
     obj["metadata"]["labels"][NAME_LABEL] = json!(name);
 }
 
-fn validate_finalizer(finalizer: &str, path: &Path) -> Vec<Error> {
+fn validate_finalizer(finalizer: &str, path: &Path) -> Errors {
     let mut errors = validate_label_name(finalizer, path);
     errors.extend(validate_legacy_finalizer(finalizer, path));
     errors

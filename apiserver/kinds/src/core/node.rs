@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::columns::{self, Column, or_none};
 use crate::core::pod::resource_math::is_counted;
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Errors, Path};
 use crate::meta::{self, validate_label_name};
 use crate::names::{label_value, subdomain_rule};
 use crate::network::{Strictness, cidr_warnings, parse_cidr_sloppy, validate_legacy_cidr};
@@ -69,7 +69,7 @@ impl Strategy for Nodes {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(validate_taints(obj));
         errors.extend(validate_resources(obj));
@@ -83,8 +83,8 @@ impl Strategy for Nodes {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
-        let mut errors = if sub == Subresource::Status { Vec::new() } else { self.validate(new) };
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+        let mut errors = if sub == Subresource::Status { Errors::new() } else { self.validate(new) };
         errors.extend(meta::validate_update(new, old));
         errors.extend(validate_resources(new));
         errors.extend(validate_features(new));
@@ -203,11 +203,11 @@ fn kernel(obj: &Value) -> String {
     }
 }
 
-fn validate_taints(obj: &Value) -> Vec<Error> {
+fn validate_taints(obj: &Value) -> Errors {
     // Upstream reports the taints under `metadata`.
     let path = Path::new("metadata.taints");
     let mut seen = HashSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, taint) in list_at(obj, "spec.taints").iter().enumerate() {
         let path = path.index(index);
         let (key, value, effect) = (str_at(taint, "key"), str_at(taint, "value"), str_at(taint, "effect"));
@@ -241,8 +241,8 @@ fn print_taint(taint: &Value) -> String {
     )
 }
 
-fn validate_resources(obj: &Value) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_resources(obj: &Value) -> Errors {
+    let mut errors = Errors::new();
     for list in ["capacity", "allocatable"] {
         let path = Path::new("status").child(list);
         for (name, value) in map_at(obj, path.as_str()).into_iter().flatten() {
@@ -259,10 +259,10 @@ fn validate_resources(obj: &Value) -> Vec<Error> {
     errors
 }
 
-fn validate_features(obj: &Value) -> Vec<Error> {
+fn validate_features(obj: &Value) -> Errors {
     let path = Path::new("status.declaredFeatures");
     let features = strings_at(obj, "status.declaredFeatures");
-    let mut errors: Vec<Error> = features
+    let mut errors: Errors = features
         .iter()
         .enumerate()
         .filter(|(_, feature)| !is_feature_name(feature))
@@ -291,12 +291,17 @@ fn is_feature_name(name: &str) -> bool {
     name.starts_with(|first: char| first.is_ascii_uppercase()) && name.split('/').all(is_segment)
 }
 
-fn validate_pod_cidrs(obj: &Value) -> Vec<Error> {
+fn validate_pod_cidrs(obj: &Value) -> Errors {
     let path = Path::new("spec.podCIDRs");
     let cidrs = strings_at(obj, "spec.podCIDRs");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, cidr) in cidrs.iter().enumerate() {
-        errors.extend(validate_legacy_cidr(&path.index(index), cidr, Strictness::Strict, &[]));
+        errors.extend(validate_legacy_cidr(
+            &path.index(index),
+            cidr,
+            Strictness::Strict,
+            &Default::default(),
+        ));
     }
     if cidrs.len() > 1 {
         let parsed: Vec<_> = cidrs.iter().map(|cidr| parse_cidr_sloppy(cidr)).collect();
@@ -320,10 +325,10 @@ fn validate_pod_cidrs(obj: &Value) -> Vec<Error> {
     errors
 }
 
-fn validate_addresses(obj: &Value) -> Vec<Error> {
+fn validate_addresses(obj: &Value) -> Errors {
     let path = Path::new("status.addresses");
     let mut seen = HashSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, address) in list_at(obj, "status.addresses").iter().enumerate() {
         let pair = (str_at(address, "type"), str_at(address, "address"));
         if !seen.insert(pair) {
@@ -338,8 +343,8 @@ fn validate_addresses(obj: &Value) -> Vec<Error> {
     errors
 }
 
-fn validate_fixed(new: &Value, old: &Value) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_fixed(new: &Value, old: &Value) -> Errors {
+    let mut errors = Errors::new();
     let text = |name: &str| format!("node updates may not change {name} except from \"\" to valid");
     let (before, after) = (strings_at(old, "spec.podCIDRs"), strings_at(new, "spec.podCIDRs"));
     let path = Path::new("spec.podCIDRs");

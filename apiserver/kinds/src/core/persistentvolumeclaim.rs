@@ -7,7 +7,7 @@ use super::pod::defaults::round_quantities;
 use super::pod::validate::volume_claims::{self, Leniency};
 use super::pod::{diff, internal};
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta::{self, annotation};
 use crate::names::{qualified_name, subdomain_rule};
 use crate::quantity;
@@ -80,11 +80,11 @@ impl Strategy for PersistentVolumeClaims {
         sync_sources(new, Some(old));
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         validate(obj, Leniency::default())
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(status_errors(new));
@@ -164,7 +164,7 @@ fn is_claim_or_snapshot(claim: &Value) -> bool {
     matches!(source, ("PersistentVolumeClaim", "") | ("VolumeSnapshot", "snapshot.storage.k8s.io"))
 }
 
-fn validate(obj: &Value, leniency: Leniency) -> Vec<Error> {
+fn validate(obj: &Value, leniency: Leniency) -> Errors {
     let mut errors = meta::validate(obj, true, subdomain_rule);
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
@@ -184,8 +184,8 @@ fn leniency(old: &Value) -> Leniency {
     }
 }
 
-fn spec_update_errors(new: &Value, old: &Value) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn spec_update_errors(new: &Value, old: &Value) -> Errors {
+    let mut errors = Errors::new();
     let (mut wanted, mut stored) = (new.clone(), old.clone());
     if str_at(old, "spec.volumeName").is_empty() {
         carry_over(&mut stored, new, "spec.volumeName");
@@ -261,8 +261,8 @@ fn attributes_class_stays(new: &Value, old: &Value) -> Option<Error> {
     Some(field::forbidden(&Path::new(CLASS), text))
 }
 
-fn status_errors(new: &Value) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn status_errors(new: &Value) -> Errors {
+    let mut errors = Errors::new();
     if strings_at(new, "spec.accessModes").is_empty() {
         errors.push(field::required(&Path::new("Spec.accessModes"), ""));
     }
@@ -293,10 +293,10 @@ fn not_negative(amount: &quantity::Quantity, path: &Path) -> Option<Error> {
 }
 
 /// Validates a resource name. Of the resources that Kubernetes defines, a claim only supports `storage`.
-fn resource_name(name: &str, path: &Path) -> Vec<Error> {
-    let errors: Vec<Error> = field::invalid_each(path, name, qualified_name(name));
+fn resource_name(name: &str, path: &Path) -> Errors {
+    let errors: Errors = field::invalid_each(path, name, qualified_name(name));
     if errors.is_empty() && super::pod::resource_math::is_native(name) && name != "storage" {
-        return vec![field::not_supported(path, name, &["storage"])];
+        return field::not_supported(path, name, &["storage"]).into();
     }
     errors
 }

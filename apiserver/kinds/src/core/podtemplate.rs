@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::pod::validate::{self, Options};
 use super::pod::{defaults, features, warnings};
 use crate::columns::{self, Column};
-use crate::field::{Error, Path};
+use crate::field::{Errors, Path};
 use crate::names::subdomain_rule;
 use crate::tree::{at, at_mut, list_at, set_default, str_at};
 use crate::{Resource, Strategy, Subresource, Tree, meta};
@@ -54,13 +54,13 @@ impl Strategy for PodTemplates {
         meta::count_generation(new, old, &["template"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Vec<Error> {
+    fn validate(&self, obj: &Tree) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(template_errors(obj, None));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Tree, old: &Tree) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Tree, old: &Tree) -> Errors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(template_errors(new, at(old, "template")));
         errors
@@ -92,7 +92,7 @@ impl Strategy for PodTemplates {
     }
 }
 
-fn template_errors(obj: &Value, old: Option<&Value>) -> Vec<Error> {
+fn template_errors(obj: &Value, old: Option<&Value>) -> Errors {
     let template = at(obj, "template").unwrap_or(&Value::Null);
     validate::template(template, &Path::new("template"), &Options::template(old))
 }

@@ -9,7 +9,7 @@ use super::pod::validate::{self, Options};
 use super::podtemplate::container_cell;
 use crate::apps::template;
 use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Errors, Path};
 use crate::meta::not_negative;
 use crate::names::long_name_rule;
 use crate::tree::{at, carry_over, entries_at, int_at, map_at, set, set_default};
@@ -66,13 +66,13 @@ impl Strategy for ReplicationControllers {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Vec<Error> {
+    fn validate(&self, obj: &Tree) -> Errors {
         let mut errors = meta::validate(obj, true, long_name_rule);
         errors.extend(spec_errors(obj, &template::options(None)));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(crate::apps::replicaset::status_errors(new));
@@ -121,11 +121,11 @@ impl Strategy for ReplicationControllers {
     }
 }
 
-fn spec_errors(obj: &Value, options: &Options) -> Vec<Error> {
+fn spec_errors(obj: &Value, options: &Options) -> Errors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
     let path = Path::new("spec");
-    let mut errors: Vec<Error> = not_negative(spec, "minReadySeconds", &path).into_iter().collect();
+    let mut errors: Errors = not_negative(spec, "minReadySeconds", &path).into_iter().collect();
     if entries_at(spec, "selector").is_empty() {
         errors.push(field::required(&path.child("selector"), ""));
     }
@@ -134,9 +134,9 @@ fn spec_errors(obj: &Value, options: &Options) -> Vec<Error> {
     errors
 }
 
-fn template_errors(spec: &Value, path: &Path, options: &Options) -> Vec<Error> {
-    let Some(template) = at(spec, "template") else { return vec![field::required(path, "")] };
-    let mut errors = Vec::new();
+fn template_errors(spec: &Value, path: &Path, options: &Options) -> Errors {
+    let Some(template) = at(spec, "template") else { return field::required(path, "").into() };
+    let mut errors = Errors::new();
     let labels = map_at(template, "metadata.labels");
     let has =
         |(key, value): (&str, &str)| labels.is_some_and(|labels| labels.get(key) == Some(&json!(value)));

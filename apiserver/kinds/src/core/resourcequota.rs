@@ -1,6 +1,7 @@
 //! ResourceQuotas: limits for the total resources in a namespace.
 
-use std::collections::BTreeSet;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
@@ -9,7 +10,7 @@ use super::pod::internal;
 use super::pod::resource_math::{is_counted, is_huge_page, resources_at};
 use super::pod::validate::resources::{STANDARD, resource_name};
 use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Errors, Path};
 use crate::meta::{self, NOT_NEGATIVE};
 use crate::names::subdomain_rule;
 use crate::quantity::{self, Quantity};
@@ -62,14 +63,14 @@ impl Strategy for ResourceQuotas {
         carry_over(new, old, if sub == Subresource::Status { "spec" } else { "status" });
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(spec_errors(obj));
         errors.extend(status_errors(obj));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(status_errors(new));
@@ -126,7 +127,7 @@ impl Strategy for ResourceQuotas {
     }
 }
 
-fn spec_errors(obj: &Value) -> Vec<Error> {
+fn spec_errors(obj: &Value) -> Errors {
     let mut errors = quantities(obj, "spec.hard");
     errors.extend(scopes(obj, &Path::new("spec.scopes")));
     if at(obj, "spec.scopeSelector").is_some() {
@@ -135,15 +136,15 @@ fn spec_errors(obj: &Value) -> Vec<Error> {
     errors
 }
 
-fn status_errors(obj: &Value) -> Vec<Error> {
+fn status_errors(obj: &Value) -> Errors {
     let mut errors = quantities(obj, "status.hard");
     errors.extend(quantities(obj, "status.used"));
     errors
 }
 
-fn quantities(obj: &Value, list: &str) -> Vec<Error> {
+fn quantities(obj: &Value, list: &str) -> Errors {
     let path = Path::new(list);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (name, amount) in map_at(obj, list).into_iter().flatten() {
         let (path, amount) = (path.key(name), quantity::of(amount));
         errors.extend(resource_name(name, &path));
@@ -179,30 +180,35 @@ fn fits(scope: &str, resource: &str) -> bool {
     }
 }
 
-/// The resources of the quota that a scope does not support.
-fn misfits<'a>(obj: &'a Value, scope: &'a str) -> impl Iterator<Item = &'a String> {
-    let hard = map_at(obj, "spec.hard").into_iter().flatten().map(|(name, _)| name);
-    hard.filter(move |name| is_standard(name) && !fits(scope, name))
+/// The number of the quota's resources that each known scope does not support.
+fn misfits(obj: &Value) -> BTreeMap<&'static str, usize> {
+    let hard = || map_at(obj, "spec.hard").into_iter().flatten().map(|(name, _)| name);
+    SCOPES
+        .iter()
+        .map(|scope| (*scope, hard().filter(|name| is_standard(name) && !fits(scope, name)).count()))
+        .collect()
 }
 
-fn scopes(obj: &Value, path: &Path) -> Vec<Error> {
+fn scopes(obj: &Value, path: &Path) -> Errors {
     let listed = strings_at(obj, "spec.scopes");
     let invalid = |text: &str| field::invalid(path, at(obj, "spec.scopes"), text);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
+    let misfits = LazyCell::new(|| misfits(obj));
     for scope in &listed {
-        if !SCOPES.contains(scope) {
-            errors.push(invalid("unsupported scope"));
-        }
-        errors.extend(misfits(obj, scope).map(|_| invalid("unsupported scope applied to resource")));
+        let (count, text) = misfits
+            .get(scope)
+            .map_or((1, "unsupported scope"), |count| (*count, "unsupported scope applied to resource"));
+        errors.extend((0..count).map(|_| invalid(text)));
     }
     let opposed = OPPOSITES.iter().filter(|pair| pair.iter().all(|scope| listed.contains(scope)));
     errors.extend(opposed.map(|_| invalid("conflicting scopes")));
     errors
 }
 
-fn scope_selector(obj: &Value, path: &Path) -> Vec<Error> {
+fn scope_selector(obj: &Value, path: &Path) -> Errors {
     let requirements = list_at(obj, path.as_str());
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
+    let misfits = misfits(obj);
     for requirement in requirements {
         let scope = str_at(requirement, "scopeName");
         if !SCOPES.contains(&scope) {
@@ -210,7 +216,7 @@ fn scope_selector(obj: &Value, path: &Path) -> Vec<Error> {
         }
         let selector = || internal::bad_value("ScopeSelector", at(obj, "spec.scopeSelector"));
         errors.extend(
-            misfits(obj, scope)
+            (0..misfits.get(scope).copied().unwrap_or(0))
                 .map(|_| field::invalid(path, selector(), "unsupported scope applied to resource")),
         );
         errors.extend(requirement_errors(requirement, path));
@@ -221,10 +227,10 @@ fn scope_selector(obj: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn requirement_errors(requirement: &Value, path: &Path) -> Vec<Error> {
+fn requirement_errors(requirement: &Value, path: &Path) -> Errors {
     let (scope, operator) = (str_at(requirement, "scopeName"), str_at(requirement, "operator"));
     let values = strings_at(requirement, "values");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     let takes_values = matches!(scope, "PriorityClass" | "VolumeAttributesClass");
     if !takes_values && SCOPES.contains(&scope) && operator != "Exists" {
         errors.push(field::invalid(&path.child("operator"), operator, EXISTS_ONLY));

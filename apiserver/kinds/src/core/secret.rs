@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{config_key, subdomain_rule};
 use crate::tree::{at, bool_at, carry_over, entries_at, map_at, remove, same_at, set, set_default, str_at};
 use crate::{Resource, Strategy, Subresource, meta};
@@ -43,7 +43,7 @@ impl Strategy for Secrets {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         let data = Path::new("data");
         let mut bytes = 0;
@@ -58,7 +58,7 @@ impl Strategy for Secrets {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if str_at(new, "type") != str_at(old, "type") {
             // The value is a string type in Go, which is printed with JSON's escapes.
@@ -96,12 +96,12 @@ impl Strategy for Secrets {
 }
 
 /// Rejects changes of the given fields, and of `immutable` itself, once `immutable` is set.
-pub(super) fn validate_frozen(new: &Value, old: &Value, fields: &[&str]) -> Vec<Error> {
+pub(super) fn validate_frozen(new: &Value, old: &Value, fields: &[&str]) -> Errors {
     const TEXT: &str = "field is immutable when `immutable` is set";
     if bool_at(old, "immutable") != Some(true) {
-        return Vec::new();
+        return Errors::new();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if bool_at(new, "immutable") != Some(true) {
         errors.push(field::forbidden(&Path::new("immutable"), TEXT));
     }
@@ -136,38 +136,38 @@ fn entry<'a>(obj: &'a Value, key: &str) -> Option<&'a str> {
     map_at(obj, "data")?.get(key).map(|value| value.as_str().unwrap_or(""))
 }
 
-fn validate_type(obj: &Value, data: &Path) -> Vec<Error> {
+fn validate_type(obj: &Value, data: &Path) -> Errors {
     let require = |key: &str| entry(obj, key).is_none().then(|| field::required(&data.key(key), ""));
     match str_at(obj, "type") {
         "kubernetes.io/service-account-token" => {
             let is_set = meta::annotation(obj, ACCOUNT_ANNOTATION).is_some_and(|name| !name.is_empty());
             let path = Path::new("metadata.annotations").key(ACCOUNT_ANNOTATION);
-            if is_set { Vec::new() } else { vec![field::required(&path, "")] }
+            if is_set { Errors::new() } else { field::required(&path, "").into() }
         }
         "kubernetes.io/dockercfg" => validate_json(obj, ".dockercfg", data),
         "kubernetes.io/dockerconfigjson" => validate_json(obj, ".dockerconfigjson", data),
         "kubernetes.io/basic-auth" => {
-            let missing: Vec<Error> = ["username", "password"].into_iter().filter_map(require).collect();
-            if missing.len() == 2 { missing } else { Vec::new() }
+            let missing: Errors = ["username", "password"].into_iter().filter_map(require).collect();
+            if missing.len() == 2 { missing } else { Errors::new() }
         }
         "kubernetes.io/ssh-auth" => {
             let key = "ssh-privatekey";
             if entry(obj, key).unwrap_or("").is_empty() {
-                vec![field::required(&data.key(key), "")]
+                field::required(&data.key(key), "").into()
             } else {
-                Vec::new()
+                Errors::new()
             }
         }
         "kubernetes.io/tls" => ["tls.crt", "tls.key"].into_iter().filter_map(require).collect(),
-        _ => Vec::new(),
+        _ => Errors::new(),
     }
 }
 
-fn validate_json(obj: &Value, key: &str, data: &Path) -> Vec<Error> {
+fn validate_json(obj: &Value, key: &str, data: &Path) -> Errors {
     let path = data.key(key);
-    let Some(text) = entry(obj, key) else { return vec![field::required(&path, "")] };
+    let Some(text) = entry(obj, key) else { return field::required(&path, "").into() };
     match super::gojson::object_error(&decode(text)) {
-        Some(error) => vec![field::invalid(&path, "<secret contents redacted>", error)],
-        None => Vec::new(),
+        Some(error) => field::invalid(&path, "<secret contents redacted>", error).into(),
+        None => Errors::new(),
     }
 }

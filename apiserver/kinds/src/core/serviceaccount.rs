@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::names::subdomain_rule;
 use crate::tree::{at, list_at_mut, str_at};
 use crate::{Resource, Strategy, Subresource, meta};
@@ -33,11 +33,11 @@ impl Strategy for ServiceAccounts {
         keep_secret_names(new);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         meta::validate(obj, true, subdomain_rule)
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(self.validate(new));
         errors

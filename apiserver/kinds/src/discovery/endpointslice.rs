@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::validate_labels;
 use crate::names::{dns_label, dns_subdomain, label_value, qualified_name, subdomain_rule};
 use crate::network::{
@@ -59,13 +59,13 @@ impl Strategy for EndpointSlices {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = validate_fields(obj);
         errors.extend(validate_endpoints(obj));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = validate_fields(new);
         // Errors in a stored object are ignored until the client changes the endpoints.
         let endpoints = validate_endpoints(new);
@@ -140,7 +140,7 @@ fn address_warnings(obj: &Value) -> Vec<String> {
     warnings
 }
 
-fn validate_fields(obj: &Value) -> Vec<Error> {
+fn validate_fields(obj: &Value) -> Errors {
     let mut errors = meta::validate(obj, true, subdomain_rule);
     let path = Path::new("addressType");
     match str_at(obj, "addressType") {
@@ -152,13 +152,13 @@ fn validate_fields(obj: &Value) -> Vec<Error> {
     errors
 }
 
-fn validate_ports(obj: &Value, path: &Path) -> Vec<Error> {
+fn validate_ports(obj: &Value, path: &Path) -> Errors {
     let ports = list_at(obj, "ports");
     if ports.len() > PORTS_MAX {
-        return vec![field::too_many(path, ports.len(), PORTS_MAX)];
+        return field::too_many(path, ports.len(), PORTS_MAX).into();
     }
     let mut names = HashSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, port) in ports.iter().enumerate() {
         let path = path.index(index);
         let name = str_at(port, "name");
@@ -183,21 +183,21 @@ fn validate_ports(obj: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_endpoints(obj: &Value) -> Vec<Error> {
+fn validate_endpoints(obj: &Value) -> Errors {
     let path = Path::new("endpoints");
     let endpoints = list_at(obj, "endpoints");
     if endpoints.len() > ENDPOINTS_MAX {
-        return vec![field::too_many(&path, endpoints.len(), ENDPOINTS_MAX)];
+        return field::too_many(&path, endpoints.len(), ENDPOINTS_MAX).into();
     }
     let family = str_at(obj, "addressType");
     let each = endpoints.iter().enumerate();
     each.flat_map(|(index, endpoint)| validate_endpoint(endpoint, family, &path.index(index))).collect()
 }
 
-fn validate_endpoint(endpoint: &Value, family: &str, path: &Path) -> Vec<Error> {
+fn validate_endpoint(endpoint: &Value, family: &str, path: &Path) -> Errors {
     let addresses_path = path.child("addresses");
     let addresses = strings_at(endpoint, "addresses");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if addresses.is_empty() {
         errors.push(field::required(&addresses_path, "must contain at least 1 address"));
     } else if addresses.len() > ADDRESSES_MAX {
@@ -224,18 +224,21 @@ fn validate_endpoint(endpoint: &Value, family: &str, path: &Path) -> Vec<Error> 
     errors
 }
 
-fn validate_address(address: &str, family: &str, path: &Path, index: usize) -> Vec<Error> {
+fn validate_address(address: &str, family: &str, path: &Path, index: usize) -> Errors {
     let at_index = path.index(index);
     let (syntax, fits) = match family {
-        "IPv4" => (validate_legacy_ip(&at_index, address, Strictness::Strict, &[]), is_ipv4(address)),
+        "IPv4" => (
+            validate_legacy_ip(&at_index, address, Strictness::Strict, &Default::default()),
+            is_ipv4(address),
+        ),
         "IPv6" => (validate_ip(&at_index, address), is_ipv6(address)),
         "FQDN" => return validate_domain(address, &at_index),
-        _ => return Vec::new(),
+        _ => return Errors::new(),
     };
     if !syntax.is_empty() {
         return syntax;
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if !fits {
         errors.push(field::invalid(path, address, format!("must be an {family} address")));
     }
@@ -243,28 +246,25 @@ fn validate_address(address: &str, family: &str, path: &Path, index: usize) -> V
     errors
 }
 
-fn validate_domain(name: &str, path: &Path) -> Vec<Error> {
+fn validate_domain(name: &str, path: &Path) -> Errors {
     if name.is_empty() {
-        return vec![field::required(path, "")];
+        return field::required(path, "").into();
     }
     let name = name.strip_suffix('.').unwrap_or(name);
     let subdomain = dns_subdomain(name);
     if !subdomain.is_empty() {
-        return vec![field::invalid(path, name, subdomain.join(","))];
+        return field::invalid(path, name, subdomain.join(",")).into();
     }
     if !name.contains('.') {
-        return vec![field::invalid(
-            path,
-            name,
-            "should be a domain with at least two segments separated by dots",
-        )];
+        return field::invalid(path, name, "should be a domain with at least two segments separated by dots")
+            .into();
     }
     let bad = name.split('.').map(|label| (label, dns_label(label))).find(|(_, texts)| !texts.is_empty());
     bad.map(|(label, texts)| field::invalid(path, label, texts.join(","))).into_iter().collect()
 }
 
-fn validate_hints(endpoint: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_hints(endpoint: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for (list, rule) in [("forZones", label_value as fn(&str) -> Vec<String>), ("forNodes", dns_subdomain)] {
         let path = path.child(list);
         let hints = list_at(endpoint, &format!("hints.{list}"));

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use crate::columns::Column;
 use crate::core::event;
-use crate::field::Error;
+use crate::field::Errors;
 use crate::tree::{at, int_at, str_at};
 use crate::{Resource, Strategy, Subresource};
 
@@ -39,11 +39,11 @@ impl Strategy for Events {
         ("Event", "")
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         event::validate_strict(&to_core(obj))
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         event::validate_strict_update(&to_core(new), &to_core(old))
     }
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{bootstrap, keep_all_but_status, rules, validate_conditions};
 use crate::columns::{self, Column};
 use crate::core::pod::internal;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::subdomain_rule;
 use crate::tree::{at, int_at, list_at, same_at, set, str_at};
 use crate::{Resource, Strategy, Subresource, meta};
@@ -50,7 +50,7 @@ impl Strategy for FlowSchemas {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(validate_spec(obj));
         let name = str_at(obj, "metadata.name");
@@ -64,7 +64,7 @@ impl Strategy for FlowSchemas {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, _old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, _old: &Value) -> Errors {
         if sub == Subresource::Status { validate_conditions(new) } else { self.validate(new) }
     }
 
@@ -93,7 +93,7 @@ fn precedence(obj: &Value) -> i64 {
     int_at(obj, "spec.matchingPrecedence").unwrap_or(0)
 }
 
-fn validate_spec(obj: &Value) -> Vec<Error> {
+fn validate_spec(obj: &Value) -> Errors {
     let path = Path::new("spec");
     let mut errors = validate_precedence(obj, &path.child("matchingPrecedence"));
     if let Some(method) = at(obj, "spec.distinguisherMethod")
@@ -117,7 +117,7 @@ fn validate_spec(obj: &Value) -> Vec<Error> {
     errors
 }
 
-fn validate_precedence(obj: &Value, path: &Path) -> Vec<Error> {
+fn validate_precedence(obj: &Value, path: &Path) -> Errors {
     let precedence = precedence(obj);
     let is_exempt = str_at(obj, "metadata.name") == "exempt";
     let rules = [

@@ -10,7 +10,7 @@ use std::collections::HashSet;
 use serde_json::Value;
 
 use crate::Strategy;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::tree::{at, carry_over, list_at, set, str_at};
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
@@ -27,10 +27,10 @@ fn keep_all_but_status(new: &mut Value, old: &Value) {
     }
 }
 
-fn validate_conditions(obj: &Value) -> Vec<Error> {
+fn validate_conditions(obj: &Value) -> Errors {
     let path = Path::new("status.conditions");
     let mut seen = HashSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, condition) in list_at(obj, "status.conditions").iter().enumerate() {
         let (name, path) = (str_at(condition, "type"), path.index(index).child("type"));
         if !seen.insert(name) {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{bootstrap, keep_all_but_status, validate_conditions};
 use crate::columns::{self, Column};
 use crate::core::pod::internal;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::names::subdomain_rule;
 use crate::tree::{at, at_mut, carry_over, int_at, same_at, set, set_default, str_at};
 use crate::{Resource, Strategy, Subresource, meta};
@@ -68,7 +68,7 @@ impl Strategy for PriorityLevelConfigurations {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         if meta::annotation(obj, ZERO_SHARES_ANNOTATION).is_some() {
             let text = format!("annotation '{ZERO_SHARES_ANNOTATION}' is forbidden");
@@ -80,7 +80,7 @@ impl Strategy for PriorityLevelConfigurations {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, _old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, _old: &Value) -> Errors {
         if sub == Subresource::Status { validate_conditions(new) } else { self.validate(new) }
     }
 
@@ -120,12 +120,12 @@ fn validate_mandatory(obj: &Value) -> Option<Error> {
     })
 }
 
-fn validate_spec(obj: &Value) -> Vec<Error> {
+fn validate_spec(obj: &Value) -> Errors {
     let path = Path::new("spec");
     let (kind, type_path) = (str_at(obj, "spec.type"), path.child("type"));
     let (exempt, limited) = (at(obj, "spec.exempt"), at(obj, "spec.limited"));
     let (exempt_path, limited_path) = (path.child("exempt"), path.child("limited"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if (str_at(obj, "metadata.name") == "exempt") != (kind == "Exempt") {
         let text = "must be 'Exempt' if and only if `name` is 'exempt'";
         errors.push(field::invalid(&type_path, kind, text));
@@ -166,8 +166,8 @@ fn validate_lendable(owner: &Value, path: &Path) -> Option<Error> {
     Some(field::invalid(&path.child("lendablePercent"), percent, PERCENT_TEXT))
 }
 
-fn validate_limited(limited: &Value, path: &Path) -> Vec<Error> {
-    let mut errors: Vec<Error> = validate_shares(limited, path).into_iter().collect();
+fn validate_limited(limited: &Value, path: &Path) -> Errors {
+    let mut errors: Errors = validate_shares(limited, path).into_iter().collect();
     let response = at(limited, "limitResponse").unwrap_or(&Value::Null);
     errors.extend(validate_response(response, &path.child("limitResponse")));
     errors.extend(validate_lendable(limited, path));
@@ -178,27 +178,27 @@ fn validate_limited(limited: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_response(response: &Value, path: &Path) -> Vec<Error> {
+fn validate_response(response: &Value, path: &Path) -> Errors {
     let queuing_path = path.child("queuing");
     match (str_at(response, "type"), at(response, "queuing")) {
-        ("Reject", None) => Vec::new(),
+        ("Reject", None) => Errors::new(),
         ("Reject", Some(_)) => {
             let text = "must be nil if limited.limitResponse.type is not Limited";
-            vec![field::forbidden(&queuing_path, text)]
+            field::forbidden(&queuing_path, text).into()
         }
         ("Queue", None) => {
             let text = "must not be empty if limited.limitResponse.type is Limited";
-            vec![field::required(&queuing_path, text)]
+            field::required(&queuing_path, text).into()
         }
         ("Queue", Some(queuing)) => validate_queuing(queuing, &queuing_path),
-        (other, _) => vec![field::not_supported(&path.child("type"), other, &["Queue", "Reject"])],
+        (other, _) => field::not_supported(&path.child("type"), other, &["Queue", "Reject"]).into(),
     }
 }
 
-fn validate_queuing(queuing: &Value, path: &Path) -> Vec<Error> {
+fn validate_queuing(queuing: &Value, path: &Path) -> Errors {
     let number = |name: &str| int_at(queuing, name).unwrap_or(0);
     let (queues, hand, length) = (number("queues"), number("handSize"), number("queueLengthLimit"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if length <= 0 {
         errors.push(field::invalid(&path.child("queueLengthLimit"), length, "must be positive"));
     }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::names::{label_rule, subdomain_rule};
 use crate::tree::{at, bool_at, list_at, str_at, strings_at};
 
@@ -16,9 +16,9 @@ const SUBJECT_FIELDS: [(&str, &str); 3] =
     [("ServiceAccount", "serviceAccount"), ("User", "user"), ("Group", "group")];
 
 /// Validates one rule.
-pub(super) fn validate(rule: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn validate(rule: &Value, path: &Path) -> Errors {
     let (subjects, subjects_path) = (list_at(rule, "subjects"), path.child("subjects"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if subjects.is_empty() {
         errors.push(field::required(&subjects_path, "subjects must contain at least one value"));
     }
@@ -39,16 +39,16 @@ pub(super) fn validate(rule: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_subject(subject: &Value, path: &Path) -> Vec<Error> {
+fn validate_subject(subject: &Value, path: &Path) -> Errors {
     let kind = str_at(subject, "kind");
     let Some((_, own)) = SUBJECT_FIELDS.iter().find(|(name, _)| *name == kind) else {
-        return vec![field::not_supported(&path.child("kind"), kind, SUBJECT_KINDS)];
+        return field::not_supported(&path.child("kind"), kind, SUBJECT_KINDS).into();
     };
     let own_path = path.child(own);
     let mut errors = match at(subject, own) {
         None => {
             let text = format!("{own} is required when subject kind is '{kind}'");
-            vec![field::required(&own_path, text)]
+            Errors::from(field::required(&own_path, text))
         }
         Some(named) => validate_named(named, kind, &own_path),
     };
@@ -63,9 +63,9 @@ fn validate_subject(subject: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_named(named: &Value, kind: &str, path: &Path) -> Vec<Error> {
+fn validate_named(named: &Value, kind: &str, path: &Path) -> Errors {
     let (name, name_path) = (str_at(named, "name"), path.child("name"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if name.is_empty() {
         errors.push(field::required(&name_path, ""));
     }
@@ -114,7 +114,7 @@ fn validate_verbs(rule: &Value, path: &Path) -> Option<Error> {
         .or_else(|| (!is_known).then(|| field::not_supported(&path.child("verbs"), at(rule, "verbs"), VERBS)))
 }
 
-fn validate_resource_rule(rule: &Value, path: &Path) -> Vec<Error> {
+fn validate_resource_rule(rule: &Value, path: &Path) -> Errors {
     const CHOICES: [Choice; 2] = [
         Choice {
             name: "apiGroups",
@@ -127,13 +127,13 @@ fn validate_resource_rule(rule: &Value, path: &Path) -> Vec<Error> {
             others: "resources",
         },
     ];
-    let mut errors: Vec<Error> = validate_verbs(rule, path).into_iter().collect();
+    let mut errors: Errors = validate_verbs(rule, path).into_iter().collect();
     errors.extend(CHOICES.iter().filter_map(|choice| choice.validate(rule, path)));
     errors.extend(validate_namespaces(rule, path));
     errors
 }
 
-fn validate_namespaces(rule: &Value, path: &Path) -> Vec<Error> {
+fn validate_namespaces(rule: &Value, path: &Path) -> Errors {
     let choice = Choice {
         name: "namespaces",
         empty: "resource rules that are not cluster scoped must supply at least one namespace",
@@ -141,13 +141,13 @@ fn validate_namespaces(rule: &Value, path: &Path) -> Vec<Error> {
     };
     let namespaces = strings_at(rule, "namespaces");
     if namespaces.is_empty() && bool_at(rule, "clusterScope") == Some(true) {
-        return Vec::new();
+        return Errors::new();
     }
     if namespaces.is_empty() || namespaces.contains(&"*") {
         return choice.validate(rule, path).into_iter().collect();
     }
     let path = path.child("namespaces");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, name) in namespaces.into_iter().enumerate() {
         let path = path.index(index);
         let texts = label_rule(name, false).into_iter();
@@ -156,13 +156,13 @@ fn validate_namespaces(rule: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_other_rule(rule: &Value, path: &Path) -> Vec<Error> {
+fn validate_other_rule(rule: &Value, path: &Path) -> Errors {
     let choice = Choice {
         name: "nonResourceURLs",
         empty: "nonResourceURLs must contain at least one value",
         others: "non-resource URLs",
     };
-    let mut errors: Vec<Error> = validate_verbs(rule, path).into_iter().collect();
+    let mut errors: Errors = validate_verbs(rule, path).into_iter().collect();
     let urls = strings_at(rule, "nonResourceURLs");
     if urls.is_empty() || urls.contains(&"*") {
         errors.extend(choice.validate(rule, path));

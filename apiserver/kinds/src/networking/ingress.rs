@@ -1,9 +1,11 @@
 //! Ingresses: route external HTTP requests to Services.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{
     dns_label, dns_subdomain, path_segment_rule, port_name, port_number, subdomain_rule, wildcard_subdomain,
 };
@@ -57,7 +59,7 @@ impl Strategy for Ingresses {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(validate_spec(obj, Leniency::default()));
         let class = at(obj, "spec.ingressClassName").and_then(Value::as_str);
@@ -71,7 +73,7 @@ impl Strategy for Ingresses {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(validate_status(new, old));
@@ -178,10 +180,10 @@ fn secret_name(name: &str) -> Vec<String> {
     if name.is_empty() { Vec::new() } else { dns_subdomain(name) }
 }
 
-fn validate_spec(obj: &Value, leniency: Leniency) -> Vec<Error> {
+fn validate_spec(obj: &Value, leniency: Leniency) -> Errors {
     let path = Path::new("spec");
     let (rules, backend) = (list_at(obj, "spec.rules"), at(obj, "spec.defaultBackend"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if rules.is_empty() && backend.is_none() {
         let rules = at(obj, "spec.rules");
         errors.push(field::invalid(&path, rules, "either `defaultBackend` or `rules` must be specified"));
@@ -205,14 +207,14 @@ fn validate_spec(obj: &Value, leniency: Leniency) -> Vec<Error> {
     errors
 }
 
-fn validate_host(host: &str, path: &Path) -> Vec<Error> {
+fn validate_host(host: &str, path: &Path) -> Errors {
     let texts = if host.contains('*') { wildcard_subdomain(host) } else { dns_subdomain(host) };
     field::invalid_each(path, host, texts)
 }
 
-fn validate_rule(rule: &Value, leniency: Leniency, path: &Path) -> Vec<Error> {
+fn validate_rule(rule: &Value, leniency: Leniency, path: &Path) -> Errors {
     let host = str_at(rule, "host");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if !host.is_empty() {
         let path = path.child("host");
         if parse_ip_sloppy(host).is_some() {
@@ -226,11 +228,11 @@ fn validate_rule(rule: &Value, leniency: Leniency, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_rule_value(rule: &Value, path: &Path) -> Vec<Error> {
-    let Some(http) = at(rule, "http") else { return Vec::new() };
+fn validate_rule_value(rule: &Value, path: &Path) -> Errors {
+    let Some(http) = at(rule, "http") else { return Errors::new() };
     let path = path.child("http").child("paths");
     let paths = list_at(http, "paths");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if paths.is_empty() {
         errors.push(field::required(&path, ""));
     }
@@ -240,18 +242,18 @@ fn validate_rule_value(rule: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_http_path(entry: &Value, path: &Path) -> Vec<Error> {
+fn validate_http_path(entry: &Value, path: &Path) -> Errors {
     let Some(path_type) = at(entry, "pathType").and_then(Value::as_str) else {
-        return vec![field::required(&path.child("pathType"), "pathType must be specified")];
+        return field::required(&path.child("pathType"), "pathType must be specified").into();
     };
     let (text, text_path) = (str_at(entry, "path"), path.child("path"));
     let mut errors = match path_type {
         "Exact" | "Prefix" => validate_segments(text, &text_path),
-        "ImplementationSpecific" if text.is_empty() || text.starts_with('/') => Vec::new(),
-        "ImplementationSpecific" => vec![field::invalid(&text_path, text, NOT_ABSOLUTE)],
+        "ImplementationSpecific" if text.is_empty() || text.starts_with('/') => Errors::new(),
+        "ImplementationSpecific" => field::invalid(&text_path, text, NOT_ABSOLUTE).into(),
         other => {
             let known = &["Exact", "ImplementationSpecific", "Prefix"];
-            vec![field::not_supported(&path.child("pathType"), other, known)]
+            field::not_supported(&path.child("pathType"), other, known).into()
         }
     };
     let backend = at(entry, "backend").unwrap_or(&Value::Null);
@@ -259,8 +261,8 @@ fn validate_http_path(entry: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_segments(text: &str, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_segments(text: &str, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if !text.starts_with('/') {
         errors.push(field::invalid(path, text, NOT_ABSOLUTE));
     }
@@ -273,20 +275,20 @@ fn validate_segments(text: &str, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_backend(backend: &Value, path: &Path) -> Vec<Error> {
+fn validate_backend(backend: &Value, path: &Path) -> Errors {
     match (at(backend, "resource"), at(backend, "service")) {
         (Some(_), Some(_)) => {
-            vec![field::invalid(path, "", "cannot set both resource and service backends")]
+            field::invalid(path, "", "cannot set both resource and service backends").into()
         }
         (Some(resource), None) => validate_reference(resource, &path.child("resource")),
         (None, Some(service)) => validate_service(service, path),
-        (None, None) => vec![field::invalid(path, "", "resource or service backend is required")],
+        (None, None) => field::invalid(path, "", "resource or service backend is required").into(),
     }
 }
 
 /// Validates the group, the kind and the name of another object.
-pub(super) fn validate_reference(reference: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn validate_reference(reference: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if let Some(group) = at(reference, "apiGroup").and_then(Value::as_str) {
         errors.extend(field::invalid_each(&path.child("apiGroup"), group, dns_subdomain(group)));
     }
@@ -297,17 +299,17 @@ pub(super) fn validate_reference(reference: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Validates a required value that must be a valid path segment.
-pub(super) fn validate_segment(value: &str, path: &Path) -> Vec<Error> {
+pub(super) fn validate_segment(value: &str, path: &Path) -> Errors {
     if value.is_empty() {
-        return vec![field::required(path, "")];
+        return field::required(path, "").into();
     }
     field::invalid_each(path, value, path_segment_rule(value, false))
 }
 
-fn validate_service(service: &Value, path: &Path) -> Vec<Error> {
+fn validate_service(service: &Value, path: &Path) -> Errors {
     let (name, service_path) = (str_at(service, "name"), path.child("service"));
     let name_path = service_path.child("name");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if name.is_empty() {
         errors.push(field::required(&name_path, ""));
     } else {
@@ -325,9 +327,9 @@ fn validate_service(service: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_tls(tls: &Value, leniency: Leniency, path: &Path) -> Vec<Error> {
+fn validate_tls(tls: &Value, leniency: Leniency, path: &Path) -> Errors {
     let hosts = strings_at(tls, "hosts").into_iter().enumerate();
-    let mut errors: Vec<Error> =
+    let mut errors: Errors =
         hosts.flat_map(|(index, host)| validate_host(host, &path.child("hosts").index(index))).collect();
     if !leniency.secret_names {
         let name = str_at(tls, "secretName");
@@ -336,10 +338,10 @@ fn validate_tls(tls: &Value, leniency: Leniency, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_status(new: &Value, old: &Value) -> Vec<Error> {
+fn validate_status(new: &Value, old: &Value) -> Errors {
     const INGRESS: &str = "status.loadBalancer.ingress";
-    let stored: Vec<&str> = list_at(old, INGRESS).iter().map(|ingress| str_at(ingress, "ip")).collect();
-    let mut errors = Vec::new();
+    let stored: BTreeSet<&str> = list_at(old, INGRESS).iter().map(|ingress| str_at(ingress, "ip")).collect();
+    let mut errors = Errors::new();
     for (index, ingress) in list_at(new, INGRESS).iter().enumerate() {
         let path = Path::new(INGRESS).index(index);
         let (ip, hostname) = (str_at(ingress, "ip"), str_at(ingress, "hostname"));

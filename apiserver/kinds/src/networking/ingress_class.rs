@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::ingress::validate_reference;
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{label_rule, subdomain_rule};
 use crate::tree::{at, set_default, str_at};
 use crate::{Resource, Strategy, Subresource, domain_path, meta};
@@ -42,7 +42,7 @@ impl Strategy for IngressClasses {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         let (controller, path) = (str_at(obj, "spec.controller"), Path::new("spec.controller"));
         if controller.len() > CONTROLLER_BYTES_MAX {
@@ -55,7 +55,7 @@ impl Strategy for IngressClasses {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(meta::validate_immutable_text(new, old, "spec.controller"));
         errors.extend(self.validate(new));
@@ -89,7 +89,7 @@ fn parameters_cell(obj: &Value) -> String {
     format!("{}{group}/{}", str_at(parameters, "kind"), str_at(parameters, "name"))
 }
 
-fn validate_parameters(parameters: &Value, path: &Path) -> Vec<Error> {
+fn validate_parameters(parameters: &Value, path: &Path) -> Errors {
     let mut errors = validate_reference(parameters, path);
     let (scope, namespace_path) = (path.child("scope"), path.child("namespace"));
     let namespace = at(parameters, "namespace").and_then(Value::as_str);

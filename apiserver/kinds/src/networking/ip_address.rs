@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::ingress::validate_segment;
 use crate::columns::{self, Column};
 use crate::core::pod::internal;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::IMMUTABLE;
 use crate::names::{dns_subdomain, path_segment_rule};
 use crate::network::validate_ip;
@@ -22,13 +22,13 @@ impl Strategy for IpAddresses {
         crate::resource!("networking.k8s.io", "v1", "ipaddresses")
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, address_rule);
         errors.extend(validate_parent(obj));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(new);
         errors.extend(meta::validate_update(new, old));
         if !same_at(new, old, "spec.parentRef") {
@@ -52,9 +52,9 @@ fn address_rule(name: &str, _prefix: bool) -> Vec<String> {
     validate_ip(&Path::root(), name).into_iter().map(|error| error.detail).collect()
 }
 
-fn validate_parent(obj: &Value) -> Vec<Error> {
+fn validate_parent(obj: &Value) -> Errors {
     let path = Path::new("spec.parentRef");
-    let Some(parent) = at(obj, "spec.parentRef") else { return vec![field::required(&path, "")] };
+    let Some(parent) = at(obj, "spec.parentRef") else { return field::required(&path, "").into() };
     let optional = |name: &str, rule: &dyn Fn(&str) -> Vec<String>| {
         let (value, path) = (str_at(parent, name), path.child(name));
         let texts = if value.is_empty() { Vec::new() } else { rule(value) };

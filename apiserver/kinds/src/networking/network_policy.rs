@@ -1,11 +1,12 @@
 //! NetworkPolicies: the traffic that pods may receive and send.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{port_name, port_number, subdomain_rule};
 use crate::network::{Strictness, cidr_warnings, masked, parse_cidr_sloppy, validate_legacy_cidr};
 use crate::selector::{Leniency, validate_label_selector};
@@ -49,13 +50,14 @@ impl Strategy for NetworkPolicies {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
-        errors.extend(validate_spec(obj, &Options { selector: Leniency::default(), stored: Vec::new() }));
+        errors
+            .extend(validate_spec(obj, &Options { selector: Leniency::default(), stored: BTreeSet::new() }));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let path = Path::new("spec.podSelector");
         let strict = Leniency::default();
         let spec = at(old, "spec").unwrap_or(&Value::Null);
@@ -92,7 +94,7 @@ impl Strategy for NetworkPolicies {
 struct Options<'a> {
     selector: Leniency,
     /// The CIDRs in the stored policy, which are accepted in every rule of the new one.
-    stored: Vec<&'a str>,
+    stored: BTreeSet<&'a str>,
 }
 
 /// All peers that are IP blocks, with their paths.
@@ -110,16 +112,16 @@ fn ip_blocks(obj: &Value) -> Vec<(&Value, Path)> {
     blocks
 }
 
-fn stored_cidrs(old: &Value) -> Vec<&str> {
-    let mut cidrs = Vec::new();
+fn stored_cidrs(old: &Value) -> BTreeSet<&str> {
+    let mut cidrs = BTreeSet::new();
     for (block, _) in ip_blocks(old) {
-        cidrs.push(str_at(block, "cidr"));
+        cidrs.insert(str_at(block, "cidr"));
         cidrs.extend(strings_at(block, "except"));
     }
     cidrs
 }
 
-fn validate_spec(obj: &Value, options: &Options<'_>) -> Vec<Error> {
+fn validate_spec(obj: &Value, options: &Options<'_>) -> Errors {
     let path = Path::new("spec");
     let spec = at(obj, "spec").unwrap_or(&Value::Null);
     let mut errors =
@@ -134,20 +136,20 @@ fn validate_spec(obj: &Value, options: &Options<'_>) -> Vec<Error> {
     errors
 }
 
-fn validate_types(spec: &Value, path: &Path) -> Vec<Error> {
+fn validate_types(spec: &Value, path: &Path) -> Errors {
     const TYPES: &[&str] = &["Ingress", "Egress"];
     let types = strings_at(spec, "policyTypes");
     if types.len() > TYPES.len() {
         let text = "may not specify more than two policyTypes";
-        return vec![field::invalid(path, at(spec, "policyTypes"), text)];
+        return field::invalid(path, at(spec, "policyTypes"), text).into();
     }
     let unknown = types.into_iter().enumerate().filter(|(_, name)| !TYPES.contains(name));
     unknown.map(|(index, name)| field::not_supported(&path.index(index), name, TYPES)).collect()
 }
 
-fn validate_rule(rule: &Value, peers: &str, options: &Options<'_>, path: &Path) -> Vec<Error> {
+fn validate_rule(rule: &Value, peers: &str, options: &Options<'_>, path: &Path) -> Errors {
     let ports = list_at(rule, "ports").iter().enumerate();
-    let mut errors: Vec<Error> =
+    let mut errors: Errors =
         ports.flat_map(|(index, port)| validate_port(port, &path.child("ports").index(index))).collect();
     for (index, peer) in list_at(rule, peers).iter().enumerate() {
         errors.extend(validate_peer(peer, options, &path.child(peers).index(index)));
@@ -155,9 +157,9 @@ fn validate_rule(rule: &Value, peers: &str, options: &Options<'_>, path: &Path) 
     errors
 }
 
-fn validate_port(entry: &Value, path: &Path) -> Vec<Error> {
+fn validate_port(entry: &Value, path: &Path) -> Errors {
     const PROTOCOLS: &[&str] = &["TCP", "UDP", "SCTP"];
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if let Some(protocol) = at(entry, "protocol").and_then(Value::as_str)
         && !PROTOCOLS.contains(&protocol)
     {
@@ -192,8 +194,8 @@ fn validate_port(entry: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_peer(peer: &Value, options: &Options<'_>, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn validate_peer(peer: &Value, options: &Options<'_>, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let selectors = ["podSelector", "namespaceSelector"];
     for name in selectors {
         errors.extend(validate_label_selector(peer, name, options.selector, &path.child(name)));
@@ -213,10 +215,10 @@ fn validate_peer(peer: &Value, options: &Options<'_>, path: &Path) -> Vec<Error>
     errors
 }
 
-fn validate_block(block: &Value, stored: &[&str], path: &Path) -> Vec<Error> {
+fn validate_block(block: &Value, stored: &BTreeSet<&str>, path: &Path) -> Errors {
     let (cidr, cidr_path) = (str_at(block, "cidr"), path.child("cidr"));
     if cidr.is_empty() {
-        return vec![field::required(&cidr_path, "")];
+        return field::required(&cidr_path, "").into();
     }
     let mut errors = validate_legacy_cidr(&cidr_path, cidr, Strictness::Strict, stored);
     let Some(outer) = parse_cidr_sloppy(cidr) else { return errors };

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
 use crate::core::pod::internal;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::IMMUTABLE;
 use crate::names::subdomain_rule;
 use crate::network::{parse_cidr_sloppy, validate_cidr};
@@ -44,13 +44,13 @@ impl Strategy for ServiceCidrs {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(validate_cidrs(obj));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if sub != Subresource::Status {
             errors.extend(validate_change(new, old));
@@ -82,19 +82,18 @@ pub fn is_usable(obj: &Value) -> bool {
         && ready.all(|condition| str_at(condition, "status") == "True")
 }
 
-fn validate_cidrs(obj: &Value) -> Vec<Error> {
+fn validate_cidrs(obj: &Value) -> Errors {
     let path = Path::new("spec.cidrs");
     let cidrs = strings_at(obj, "spec.cidrs");
     if cidrs.is_empty() {
-        return vec![field::required(&path, "at least one CIDR required")];
+        return field::required(&path, "at least one CIDR required").into();
     }
     if cidrs.len() > CIDRS_MAX {
         let spec = internal::bad_value("ServiceCIDRSpec", at(obj, "spec"));
-        return vec![field::invalid(&path, spec, "may only hold up to 2 values")];
+        return field::invalid(&path, spec, "may only hold up to 2 values").into();
     }
     let each = cidrs.iter().enumerate();
-    let mut errors: Vec<Error> =
-        each.flat_map(|(index, cidr)| validate_cidr(&path.index(index), cidr)).collect();
+    let mut errors: Errors = each.flat_map(|(index, cidr)| validate_cidr(&path.index(index), cidr)).collect();
     let family = |cidr: &str| parse_cidr_sloppy(cidr).map(|(ip, _)| ip.is_ipv4());
     if let [first, second] = cidrs[..]
         && let (Some(first), Some(second)) = (family(first), family(second))
@@ -107,7 +106,7 @@ fn validate_cidrs(obj: &Value) -> Vec<Error> {
 }
 
 /// Existing ranges are immutable, but a second one can be added.
-fn validate_change(new: &Value, old: &Value) -> Vec<Error> {
+fn validate_change(new: &Value, old: &Value) -> Errors {
     let path = Path::new("spec.cidrs");
     let (after, before) = (strings_at(new, "spec.cidrs"), strings_at(old, "spec.cidrs"));
     let changed = |(index, (after, before)): (usize, (&&str, &&str))| {
@@ -118,10 +117,10 @@ fn validate_change(new: &Value, old: &Value) -> Vec<Error> {
             after.iter().zip(&before).enumerate().filter_map(changed).collect()
         }
         (1, 2) => {
-            let mut errors: Vec<Error> = after.iter().zip(&before).enumerate().filter_map(changed).collect();
+            let mut errors: Errors = after.iter().zip(&before).enumerate().filter_map(changed).collect();
             errors.extend(validate_cidrs(new));
             errors
         }
-        _ => vec![field::invalid(&path, at(new, "spec.cidrs"), IMMUTABLE)],
+        _ => field::invalid(&path, at(new, "spec.cidrs"), IMMUTABLE).into(),
     }
 }

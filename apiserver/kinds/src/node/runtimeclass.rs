@@ -9,7 +9,7 @@ use crate::core::pod::defaults::round_quantities;
 use crate::core::pod::internal;
 use crate::core::pod::validate::{Options, resources, scheduling};
 use crate::core::pod::warnings::old_node_label;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::{self, validate_immutable, validate_labels};
 use crate::names::{label_rule, subdomain_rule};
 use crate::tree::{at, at_mut, entries_at, list_at, str_at};
@@ -34,7 +34,7 @@ impl Strategy for RuntimeClasses {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         let (handler, path) = (str_at(obj, "handler"), Path::new("handler"));
         if handler.is_empty() {
@@ -52,7 +52,7 @@ impl Strategy for RuntimeClasses {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(new);
         errors.extend(meta::validate_update(new, old));
         errors.extend(validate_immutable(new, old, "handler"));
@@ -84,7 +84,7 @@ impl Strategy for RuntimeClasses {
     }
 }
 
-fn scheduling_errors(scheduling: &Value, path: &Path) -> Vec<Error> {
+fn scheduling_errors(scheduling: &Value, path: &Path) -> Errors {
     let mut errors = validate_labels(scheduling, "nodeSelector", &path.child("nodeSelector"));
     let tolerations = list_at(scheduling, "tolerations");
     let path = path.child("tolerations");

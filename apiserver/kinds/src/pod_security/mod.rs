@@ -16,7 +16,7 @@ use serde_json::Value;
 pub use policy::{Level, Policy, Standard, Version};
 pub use subject::Subject;
 
-use crate::tree::{list_at, str_at};
+use crate::tree::{by_text, list_at, str_at};
 
 /// The minor version for `latest`, which is the last one in which a check changed.
 const NEWEST: u32 = 35;
@@ -92,10 +92,11 @@ pub fn is_significant(new: &Value, old: &Value) -> bool {
             || new.iter().zip(old).any(|(new, old)| str_at(new, "image") != str_at(old, "image"))
     };
     let ephemeral = "spec.ephemeralContainers";
-    let before = list_at(old, ephemeral);
+    let before = by_text(list_at(old, ephemeral), "name");
     let changed = |container: &Value| {
-        let same_name = |other: &&Value| str_at(other, "name") == str_at(container, "name");
-        before.iter().find(same_name).is_none_or(|old| str_at(old, "image") != str_at(container, "image"))
+        before
+            .get(str_at(container, "name"))
+            .is_none_or(|old| str_at(old, "image") != str_at(container, "image"))
     };
     differs("spec.containers")
         || differs("spec.initContainers")

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 
 /// The common prefix of the labels.
 const PREFIX: &str = "pod-security.kubernetes.io/";
@@ -102,7 +102,7 @@ pub struct Policy {
     /// Clients get a warning for objects that violate this standard.
     pub warn: Standard,
     /// The errors in the labels.
-    pub errors: Vec<Error>,
+    pub errors: Errors,
 }
 
 impl Policy {
@@ -112,7 +112,7 @@ impl Policy {
         let own: Vec<(&str, &str)> =
             labels.into_iter().filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value))).collect();
         let value = |name: &str| own.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
-        let mut errors = Vec::new();
+        let mut errors = Errors::new();
         let mut mode = |name: &str, fallback: Level| {
             let mut standard = Standard::NONE;
             let level = value(name).map(Level::parse);

@@ -9,7 +9,7 @@ use crate::apps::amount;
 use crate::columns::{self, Column};
 use crate::conditions;
 use crate::core::pod::internal;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::not_negative;
 use crate::selector::{Leniency, has_invalid_value, validate_label_selector};
 use crate::tree::{at, carry_over, int_at, set};
@@ -51,11 +51,11 @@ impl Strategy for PodDisruptionBudgets {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Tree) -> Vec<Error> {
+    fn validate(&self, obj: &Tree) -> Errors {
         spec_errors(obj, Leniency::default())
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
         if sub == Subresource::Status {
             return status_errors(new);
         }
@@ -88,12 +88,12 @@ impl Strategy for PodDisruptionBudgets {
     }
 }
 
-fn spec_errors(obj: &Value, leniency: Leniency) -> Vec<Error> {
+fn spec_errors(obj: &Value, leniency: Leniency) -> Errors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
     let path = Path::new("spec");
     let bounds = ["minAvailable", "maxUnavailable"].map(|name| (name, at(spec, name)));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if bounds.iter().all(|(_, bound)| bound.is_some()) {
         let value = internal::bad_value("PodDisruptionBudgetSpec", Some(spec));
         errors.push(field::invalid(&path, value, "minAvailable and maxUnavailable cannot be both set"));
@@ -114,7 +114,7 @@ fn spec_errors(obj: &Value, leniency: Leniency) -> Vec<Error> {
     errors
 }
 
-fn status_errors(obj: &Value) -> Vec<Error> {
+fn status_errors(obj: &Value) -> Errors {
     let null = Value::Null;
     let status = at(obj, "status").unwrap_or(&null);
     let path = Path::new("status");
@@ -134,7 +134,7 @@ mod tests {
         let check = |spec: Value, errors: &[&str]| {
             let budget = json!({"metadata": {"name": "b", "namespace": "n"}, "spec": spec});
             let texts: Vec<String> =
-                PodDisruptionBudgets.validate(&budget).iter().map(Error::to_string).collect();
+                PodDisruptionBudgets.validate(&budget).iter().map(ToString::to_string).collect();
             assert_eq!(texts, errors);
         };
         check(json!({}), &[]);

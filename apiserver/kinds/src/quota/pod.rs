@@ -12,7 +12,7 @@ use crate::core::pod::resource_math::{
 };
 use crate::core::pod::validate::selectors::pod_affinity_terms;
 use crate::quantity::{self, Quantity};
-use crate::tree::{at, int_at, list_at, list_at_mut, set, str_at};
+use crate::tree::{at, by_text, int_at, list_at, list_at_mut, set, str_at};
 
 /// Resources that each container must specify if a quota counts them.
 const REQUIRED: [&str; 6] =
@@ -157,9 +157,9 @@ fn effective(pod: &Value) -> Value {
     for (list, statuses) in
         [("containers", "status.containerStatuses"), ("initContainers", "status.initContainerStatuses")]
     {
+        let statuses = by_text(list_at(pod, statuses), "name");
         for container in list_at_mut(&mut spec, list) {
-            let name = str_at(container, "name").to_owned();
-            let status = list_at(pod, statuses).iter().find(|status| str_at(status, "name") == name);
+            let status = statuses.get(str_at(container, "name"));
             let sidecar = list == "containers" || str_at(container, "restartPolicy") == "Always";
             if let Some(status) = status.filter(|status| sidecar && at(status, "resources").is_some()) {
                 apply_status(container, status, infeasible);

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{GROUP, name_rule};
 use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Errors, Path};
 use crate::names::{path_segment_rule, subdomain_rule};
 use crate::tree::{list_at, list_at_mut, set, str_at};
 use crate::{Resource, Strategy, Subresource, meta};
@@ -29,11 +29,11 @@ impl Strategy for RoleBindings {
         default_groups(obj);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         validate(obj, true, &["Role", "ClusterRole"])
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(new);
         errors.extend(validate_change(new, old));
         errors
@@ -63,11 +63,11 @@ impl Strategy for ClusterRoleBindings {
         default_groups(obj);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         validate(obj, false, &["ClusterRole"])
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(new);
         errors.extend(validate_change(new, old));
         errors
@@ -123,7 +123,7 @@ fn print_subject(subject: &Value) -> String {
     }
 }
 
-fn validate(obj: &Value, namespaced: bool, kinds: &[&str]) -> Vec<Error> {
+fn validate(obj: &Value, namespaced: bool, kinds: &[&str]) -> Errors {
     let mut errors = meta::validate(obj, namespaced, name_rule);
     let path = Path::new("roleRef");
     let (group, kind, name) =
@@ -146,9 +146,9 @@ fn validate(obj: &Value, namespaced: bool, kinds: &[&str]) -> Vec<Error> {
     errors
 }
 
-fn validate_subject(subject: &Value, namespaced: bool, path: &Path) -> Vec<Error> {
+fn validate_subject(subject: &Value, namespaced: bool, path: &Path) -> Errors {
     let (name, group) = (str_at(subject, "name"), str_at(subject, "apiGroup"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if name.is_empty() {
         errors.push(field::required(&path.child("name"), ""));
     }
@@ -176,7 +176,7 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &Path) -> Vec<Error
     errors
 }
 
-fn validate_change(new: &Value, old: &Value) -> Vec<Error> {
+fn validate_change(new: &Value, old: &Value) -> Errors {
     let mut errors = meta::validate_update(new, old);
     let part = |obj: &Value, name: &str| str_at(obj, &format!("roleRef.{name}")).to_owned();
     if ["apiGroup", "kind", "name"].iter().any(|name| part(new, name) != part(old, name)) {

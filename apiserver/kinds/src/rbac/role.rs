@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::name_rule;
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Errors, Path};
 use crate::selector::{Leniency, has_invalid_value, validate_label_selector};
 use crate::tree::{at, list_at, map_at, str_at};
 use crate::{Resource, Strategy, Subresource, meta};
@@ -15,13 +15,13 @@ impl Strategy for Roles {
         crate::resource!("rbac.authorization.k8s.io", "v1", "roles")
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, true, name_rule);
         errors.extend(validate_rules(obj, true));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(new);
         errors.extend(meta::validate_update(new, old));
         errors
@@ -39,11 +39,11 @@ impl Strategy for ClusterRoles {
         crate::resource!("rbac.authorization.k8s.io", "v1", "clusterroles")
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         validate_cluster_role(obj, Leniency::default())
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let any_values = selectors(old).iter().any(|selector| has_invalid_value(&wrap(selector), "selector"));
         let mut errors = validate_cluster_role(new, Leniency { any_values, any_operator: false });
         errors.extend(meta::validate_update(new, old));
@@ -64,7 +64,7 @@ fn wrap(selector: &Value) -> Value {
     serde_json::json!({ "selector": selector })
 }
 
-fn validate_cluster_role(obj: &Value, leniency: Leniency) -> Vec<Error> {
+fn validate_cluster_role(obj: &Value, leniency: Leniency) -> Errors {
     let mut errors = meta::validate(obj, false, name_rule);
     errors.extend(validate_rules(obj, false));
     if at(obj, "aggregationRule").is_none() {
@@ -102,16 +102,16 @@ fn is_usable(selector: &Value) -> bool {
             || validate_label_selector(&wrap(selector), "selector", strict, &Path::root()).is_empty())
 }
 
-fn validate_rules(obj: &Value, namespaced: bool) -> Vec<Error> {
+fn validate_rules(obj: &Value, namespaced: bool) -> Errors {
     let rules = list_at(obj, "rules").iter().enumerate();
     rules
         .flat_map(|(index, rule)| validate_rule(rule, namespaced, &Path::new("rules").index(index)))
         .collect()
 }
 
-fn validate_rule(rule: &Value, namespaced: bool, path: &Path) -> Vec<Error> {
+fn validate_rule(rule: &Value, namespaced: bool, path: &Path) -> Errors {
     let is_empty = |name: &str| list_at(rule, name).is_empty();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if is_empty("verbs") {
         errors.push(field::required(&path.child("verbs"), "verbs must contain at least one value"));
     }

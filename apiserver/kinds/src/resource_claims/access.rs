@@ -1,6 +1,6 @@
 //! Finds the parts of ResourceClaims that require additional permissions, or that determine which ones apply.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
@@ -40,11 +40,12 @@ pub fn allocated_node(claim: &Value) -> Option<&str> {
 pub fn changed_drivers<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a str> {
     let key = |device: &'a Value| ["driver", "pool", "device", "shareID"].map(|name| str_at(device, name));
     let (after, before) = (list_at(new, "status.devices"), list_at(old, "status.devices"));
-    let differs = |device: &'a Value, others: &'a [Value]| {
-        let other = others.iter().find(|other| key(other) == key(device));
-        other.is_none_or(|other| !crate::tree::same(Some(other), Some(device)))
+    let [by_key_after, by_key_before] =
+        [after, before].map(|all| all.iter().rev().map(|device| (key(device), device)).collect());
+    let differs = |device: &'a Value, others: &BTreeMap<_, &'a Value>| {
+        others.get(&key(device)).is_none_or(|other| !crate::tree::same(Some(other), Some(device)))
     };
-    let added = after.iter().filter(|device| differs(device, before));
-    let removed = before.iter().filter(|device| differs(device, after));
+    let added = after.iter().filter(|device| differs(device, &by_key_before));
+    let removed = before.iter().filter(|device| differs(device, &by_key_after));
     added.chain(removed).map(|device| str_at(device, "driver")).collect()
 }

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{device_request, items};
 use crate::columns::{self, Column};
 use crate::core::pod::resource_math::is_extended;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::long_name_rule;
 use crate::tree::{at, list_at, same_at};
 use crate::{Resource, Strategy, Subresource, meta};
@@ -27,13 +27,13 @@ impl Strategy for DeviceClasses {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, long_name_rule);
         errors.extend(validate_spec(obj, None));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate(new, false, long_name_rule);
         errors.extend(meta::validate_update(new, old));
         errors.extend(validate_spec(new, Some(old)));
@@ -53,7 +53,7 @@ impl Strategy for DeviceClasses {
     }
 }
 
-fn validate_spec(obj: &Value, old: Option<&Value>) -> Vec<Error> {
+fn validate_spec(obj: &Value, old: Option<&Value>) -> Errors {
     let path = Path::new("spec");
     let is_stored = |part: &str| old.is_some_and(|old| same_at(obj, old, part));
     // Earlier versions stored expressions that do not compile.

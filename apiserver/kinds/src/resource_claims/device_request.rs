@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::{items, names};
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::meta::validate_label_name;
 use crate::names::label_value;
 use crate::storage::driver_name;
@@ -45,7 +45,7 @@ fn default_amount(request: &mut Value) {
 }
 
 /// Validates the spec of a claim.
-pub(super) fn validate_spec(spec: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn validate_spec(spec: &Value, path: &Path) -> Errors {
     let path = path.child("devices");
     let known = Requests::of(spec);
     let requests = list_at(spec, "devices.requests");
@@ -84,12 +84,12 @@ impl Requests {
     }
 
     /// Validates a reference to a request.
-    pub(super) fn reference(&self, name: &str, path: &Path) -> Vec<Error> {
+    pub(super) fn reference(&self, name: &str, path: &Path) -> Errors {
         let segments: Vec<&str> = name.split('/').collect();
         if segments.len() > 2 {
-            return vec![field::invalid(path, name, NO_REQUEST)];
+            return field::invalid(path, name, NO_REQUEST).into();
         }
-        let mut errors: Vec<Error> =
+        let mut errors: Errors =
             segments.into_iter().flat_map(|segment| names::label(segment, path)).collect();
         if !self.0.contains(name) {
             errors.push(field::invalid(path, name, NO_REQUEST));
@@ -98,14 +98,14 @@ impl Requests {
     }
 
     /// Validates the `requests` of a constraint or a configuration.
-    pub(super) fn references(&self, owner: &Value, path: &Path) -> Vec<Error> {
+    pub(super) fn references(&self, owner: &Value, path: &Path) -> Errors {
         let listed = strings_at(owner, "requests");
         let rule = |name: &&str, path: &Path| self.reference(name, path);
         items::set(&listed, REQUESTS_MAX, &path.child("requests"), rule, |name| (*name).to_owned())
     }
 }
 
-fn request(request: &Value, path: &Path) -> Vec<Error> {
+fn request(request: &Value, path: &Path) -> Errors {
     let alternatives = list_at(request, "firstAvailable");
     let mut errors = names::label(str_at(request, "name"), &path.child("name"));
     match (at(request, "exactly"), alternatives.is_empty()) {
@@ -124,17 +124,17 @@ fn request(request: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn alternative(request: &Value, path: &Path) -> Vec<Error> {
+fn alternative(request: &Value, path: &Path) -> Errors {
     let mut errors = names::label(str_at(request, "name"), &path.child("name"));
     errors.extend(wanted(request, path));
     errors
 }
 
 /// Validates the fields that every request has: the device class, the selectors and the number of devices.
-fn wanted(request: &Value, path: &Path) -> Vec<Error> {
+fn wanted(request: &Value, path: &Path) -> Errors {
     let (class, class_path) = (str_at(request, "deviceClassName"), path.child("deviceClassName"));
     let mut errors = if class.is_empty() {
-        vec![field::required(&class_path, "")]
+        Errors::from(field::required(&class_path, ""))
     } else {
         names::subdomain(class, &class_path)
     };
@@ -161,10 +161,10 @@ fn amount(request: &Value, path: &Path) -> Option<Error> {
 }
 
 /// Validates a list of selectors.
-pub(super) fn selectors(selectors: &[Value], path: &Path) -> Vec<Error> {
+pub(super) fn selectors(selectors: &[Value], path: &Path) -> Errors {
     items::list(selectors, SELECTORS_MAX, path, |selector, path| {
         let path = path.child("cel");
-        let Some(cel) = at(selector, "cel") else { return vec![field::required(&path, "")] };
+        let Some(cel) = at(selector, "cel") else { return field::required(&path, "").into() };
         validate_expression(str_at(cel, "expression"), &path.child("expression")).into_iter().collect()
     })
 }
@@ -181,7 +181,7 @@ fn validate_expression(expression: &str, path: &Path) -> Option<Error> {
     }
 }
 
-fn validate_constraint(constraint: &Value, known: &Requests, path: &Path) -> Vec<Error> {
+fn validate_constraint(constraint: &Value, known: &Requests, path: &Path) -> Errors {
     let mut errors = known.references(constraint, path);
     let attribute = |name: &str| at(constraint, name).and_then(Value::as_str);
     if let Some(name) = attribute("matchAttribute") {
@@ -196,9 +196,9 @@ fn validate_constraint(constraint: &Value, known: &Requests, path: &Path) -> Vec
 }
 
 /// Validates a configuration for a driver. The size limit does not apply to one that is already stored.
-pub(super) fn configuration(config: &Value, stored: bool, path: &Path) -> Vec<Error> {
+pub(super) fn configuration(config: &Value, stored: bool, path: &Path) -> Errors {
     let path = path.child("opaque");
-    let Some(opaque) = at(config, "opaque") else { return vec![field::required(&path, "")] };
+    let Some(opaque) = at(config, "opaque") else { return field::required(&path, "").into() };
     let mut errors = driver_name(str_at(opaque, "driver"), &path.child("driver"));
     let max = if stored { usize::MAX } else { PARAMETERS_BYTES_MAX };
     errors.extend(raw_object(opaque.get("parameters"), max, &path.child("parameters")));
@@ -215,13 +215,13 @@ pub(super) fn raw_object(value: Option<&Value>, max: usize, path: &Path) -> Opti
     }
 }
 
-fn value_errors(value: &str, path: &Path) -> Vec<Error> {
+fn value_errors(value: &str, path: &Path) -> Errors {
     field::invalid_each(path, value, label_value(value))
 }
 
-fn validate_toleration(toleration: &Value, path: &Path) -> Vec<Error> {
+fn validate_toleration(toleration: &Value, path: &Path) -> Errors {
     let part = |name: &str| str_at(toleration, name);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if !part("key").is_empty() {
         errors.extend(validate_label_name(part("key"), &path.child("key")));
     }
@@ -243,7 +243,7 @@ fn validate_toleration(toleration: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Validates a taint of a device.
-pub(super) fn validate_taint(taint: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn validate_taint(taint: &Value, path: &Path) -> Errors {
     let (value, effect, effect_path) =
         (str_at(taint, "value"), str_at(taint, "effect"), path.child("effect"));
     let mut errors = validate_label_name(str_at(taint, "key"), &path.child("key"));

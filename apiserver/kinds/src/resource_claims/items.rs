@@ -4,17 +4,17 @@ use std::collections::HashSet;
 
 use serde_json::{Map, Value};
 
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Errors, Path};
 
 /// Validates the items of a list. If the list is too long, this is the only error.
 pub(super) fn list<'a, T>(
     items: &'a [T],
     max: usize,
     path: &Path,
-    rule: impl Fn(&'a T, &Path) -> Vec<Error>,
-) -> Vec<Error> {
+    rule: impl Fn(&'a T, &Path) -> Errors,
+) -> Errors {
     if items.len() > max {
-        return vec![field::too_many(path, items.len(), max)];
+        return field::too_many(path, items.len(), max).into();
     }
     items.iter().enumerate().flat_map(|(index, item)| rule(item, &path.index(index))).collect()
 }
@@ -24,9 +24,9 @@ pub(super) fn set<'a, T, K: Into<BadValue> + Clone + Eq + std::hash::Hash>(
     items: &'a [T],
     max: usize,
     path: &Path,
-    rule: impl Fn(&'a T, &Path) -> Vec<Error>,
+    rule: impl Fn(&'a T, &Path) -> Errors,
     key: impl Fn(&'a T) -> K,
-) -> Vec<Error> {
+) -> Errors {
     let mut errors = list(items, max, path, rule);
     if items.len() > max {
         return errors;
@@ -47,12 +47,12 @@ pub(super) fn map(
     items: Option<&Map<String, Value>>,
     max: usize,
     path: &Path,
-    key_rule: impl Fn(&str, &Path) -> Vec<Error>,
-    rule: impl Fn(&Value, &Path) -> Vec<Error>,
-) -> Vec<Error> {
-    let Some(items) = items else { return Vec::new() };
+    key_rule: impl Fn(&str, &Path) -> Errors,
+    rule: impl Fn(&Value, &Path) -> Errors,
+) -> Errors {
+    let Some(items) = items else { return Errors::new() };
     if items.len() > max {
-        return vec![field::too_many(path, items.len(), max)];
+        return field::too_many(path, items.len(), max).into();
     }
     let each = |(key, value): (&String, &Value)| {
         let mut errors = key_rule(key, path);

@@ -1,6 +1,6 @@
 //! Names of pools, device attributes and shares.
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{dns_label, dns_subdomain, pattern};
 use crate::storage::driver_name;
 
@@ -10,21 +10,21 @@ const IDENTIFIER: &str = "[A-Za-z_][A-Za-z0-9_]*";
 const IDENTIFIER_TEXT: &str = "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_'";
 
 /// Validates a label, such as the name of a device, a request or a counter.
-pub(super) fn label(value: &str, path: &Path) -> Vec<Error> {
+pub(super) fn label(value: &str, path: &Path) -> Errors {
     field::invalid_each(path, value, dns_label(value))
 }
 
 /// Validates a subdomain.
-pub(super) fn subdomain(value: &str, path: &Path) -> Vec<Error> {
+pub(super) fn subdomain(value: &str, path: &Path) -> Errors {
     field::invalid_each(path, value, dns_subdomain(value))
 }
 
 /// Validates the name of a pool, which consists of subdomains separated by slashes.
-pub(super) fn pool(name: &str, path: &Path) -> Vec<Error> {
+pub(super) fn pool(name: &str, path: &Path) -> Errors {
     if name.is_empty() {
-        return vec![field::required(path, "")];
+        return field::required(path, "").into();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if name.len() > POOL_BYTES_MAX {
         errors.push(field::too_long(path, POOL_BYTES_MAX));
     }
@@ -34,28 +34,28 @@ pub(super) fn pool(name: &str, path: &Path) -> Vec<Error> {
 
 /// Validates the name of an attribute or a capacity: an identifier with an optional domain. As upstream,
 /// names with more than two parts are accepted.
-pub(super) fn qualified(name: &str, path: &Path) -> Vec<Error> {
+pub(super) fn qualified(name: &str, path: &Path) -> Errors {
     match name.split('/').collect::<Vec<_>>()[..] {
         [id] => identifier(id, path),
         [domain, id] => {
             let mut errors = if domain.is_empty() {
-                vec![field::invalid(path, "", "the domain must not be empty")]
+                Errors::from(field::invalid(path, "", "the domain must not be empty"))
             } else {
                 driver_name(domain, path)
             };
             errors.extend(if id.is_empty() {
-                vec![field::invalid(path, "", "the name must not be empty")]
+                Errors::from(field::invalid(path, "", "the name must not be empty"))
             } else {
                 identifier(id, path)
             });
             errors
         }
-        _ => Vec::new(),
+        _ => Errors::new(),
     }
 }
 
 /// Like [`qualified`], but the domain is required.
-pub(super) fn fully_qualified(name: &str, path: &Path) -> Vec<Error> {
+pub(super) fn fully_qualified(name: &str, path: &Path) -> Errors {
     let mut errors = qualified(name, path);
     if !name.contains('/') {
         let text = "a fully qualified name must be a domain and a name separated by a slash";
@@ -64,8 +64,8 @@ pub(super) fn fully_qualified(name: &str, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn identifier(id: &str, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn identifier(id: &str, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if id.len() > IDENTIFIER_BYTES_MAX {
         errors.push(field::too_long(path, IDENTIFIER_BYTES_MAX));
     }
@@ -78,7 +78,7 @@ fn identifier(id: &str, path: &Path) -> Vec<Error> {
 }
 
 /// Validates the ID of a share, which is a UUID in lower case.
-pub(super) fn share_id(id: &str, path: &Path) -> Vec<Error> {
+pub(super) fn share_id(id: &str, path: &Path) -> Errors {
     let dashes = [8, 13, 18, 23];
     let is_hex = id
         .bytes()
@@ -86,14 +86,14 @@ pub(super) fn share_id(id: &str, path: &Path) -> Vec<Error> {
         .all(|(at, byte)| if dashes.contains(&at) { byte == b'-' } else { byte.is_ascii_hexdigit() });
     if id.len() != 36 {
         let text = format!("error validating uid: invalid UUID length: {}", id.len());
-        return vec![field::invalid(path, id, text)];
+        return field::invalid(path, id, text).into();
     }
     if !is_hex {
-        return vec![field::invalid(path, id, "error validating uid: invalid UUID format")];
+        return field::invalid(path, id, "error validating uid: invalid UUID format").into();
     }
     if id != id.to_lowercase() {
         let text = "uid must be in RFC 4122 normalized form, `xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx` with lowercase hexadecimal characters";
-        return vec![field::invalid(path, id, text)];
+        return field::invalid(path, id, text).into();
     }
-    Vec::new()
+    Errors::new()
 }

@@ -11,7 +11,7 @@ use crate::columns::{self, Column};
 use crate::conditions;
 use crate::core::pod::internal;
 use crate::core::pod::validate::scheduling::node_selector;
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::meta::IMMUTABLE;
 use crate::names::subdomain_rule;
 use crate::network::parse_cidr_sloppy;
@@ -60,14 +60,14 @@ impl Strategy for ResourceClaims {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         let spec = at(obj, "spec").unwrap_or(&Value::Null);
         errors.extend(device_request::validate_spec(spec, &Path::new("spec")));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(validate_status(new, old));
@@ -148,7 +148,7 @@ fn drop_deallocated(new: &mut Value, old: &Value) {
     }
 }
 
-fn validate_status(new: &Value, old: &Value) -> Vec<Error> {
+fn validate_status(new: &Value, old: &Value) -> Errors {
     let path = Path::new("status");
     let reserved_path = path.child("reservedFor");
     let reserved = list_at(new, "status.reservedFor");
@@ -188,12 +188,12 @@ fn validate_status(new: &Value, old: &Value) -> Vec<Error> {
     errors
 }
 
-fn validate_consumer(consumer: &Value, path: &Path) -> Vec<Error> {
+fn validate_consumer(consumer: &Value, path: &Path) -> Errors {
     let missing = ["resource", "name", "uid"].into_iter().filter(|name| str_at(consumer, name).is_empty());
     missing.map(|name| field::required(&path.child(name), "")).collect()
 }
 
-fn validate_allocation(allocation: &Value, known: &Requests, path: &Path) -> Vec<Error> {
+fn validate_allocation(allocation: &Value, known: &Requests, path: &Path) -> Errors {
     let devices = path.child("devices");
     let results = list_at(allocation, "devices.results");
     let mut errors = items::list(results, RESULTS_MAX, &devices.child("results"), |result, path| {
@@ -201,7 +201,7 @@ fn validate_allocation(allocation: &Value, known: &Requests, path: &Path) -> Vec
     });
     let configs = list_at(allocation, "devices.config");
     errors.extend(items::list(configs, 2 * CONFIGS_MAX, &devices.child("config"), |config, path| {
-        let mut errors: Vec<Error> = validate_source(config, &path.child("source")).into_iter().collect();
+        let mut errors: Errors = validate_source(config, &path.child("source")).into_iter().collect();
         errors.extend(known.references(config, path));
         errors.extend(device_request::configuration(config, false, path));
         errors
@@ -212,7 +212,7 @@ fn validate_allocation(allocation: &Value, known: &Requests, path: &Path) -> Vec
     errors
 }
 
-fn validate_result(result: &Value, known: &Requests, path: &Path) -> Vec<Error> {
+fn validate_result(result: &Value, known: &Requests, path: &Path) -> Errors {
     let mut errors = known.reference(str_at(result, "request"), &path.child("request"));
     errors.extend(driver_name(str_at(result, "driver"), &path.child("driver")));
     errors.extend(names::pool(str_at(result, "pool"), &path.child("pool")));
@@ -232,7 +232,7 @@ fn validate_source(config: &Value, path: &Path) -> Option<Error> {
     }
 }
 
-fn validate_device(device: &Value, known: &BTreeSet<DeviceId>, path: &Path) -> Vec<Error> {
+fn validate_device(device: &Value, known: &BTreeSet<DeviceId>, path: &Path) -> Errors {
     let mut errors = driver_name(str_at(device, "driver"), &path.child("driver"));
     errors.extend(names::pool(str_at(device, "pool"), &path.child("pool")));
     errors.extend(names::label(str_at(device, "device"), &path.child("device")));
@@ -257,10 +257,10 @@ fn validate_device(device: &Value, known: &BTreeSet<DeviceId>, path: &Path) -> V
     errors
 }
 
-fn validate_network(network: &Value, path: &Path) -> Vec<Error> {
+fn validate_network(network: &Value, path: &Path) -> Errors {
     let limits = [("interfaceName", INTERFACE_BYTES_MAX), ("hardwareAddress", HARDWARE_BYTES_MAX)];
     let long = limits.into_iter().filter(|(name, max)| str_at(network, name).len() > *max);
-    let mut errors: Vec<Error> = long.map(|(name, max)| field::too_long(&path.child(name), max)).collect();
+    let mut errors: Errors = long.map(|(name, max)| field::too_long(&path.child(name), max)).collect();
     let ips = strings_at(network, "ips");
     let key = |ip: &&str| (*ip).to_owned();
     errors.extend(items::set(&ips, IPS_MAX, &path.child("ips"), |ip, path| interface_ip(ip, path), key));
@@ -268,14 +268,14 @@ fn validate_network(network: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Validates an address with a prefix length, which must be in canonical form.
-fn interface_ip(text: &str, path: &Path) -> Vec<Error> {
+fn interface_ip(text: &str, path: &Path) -> Errors {
     let Some((ip, length)) = parse_cidr_sloppy(text) else {
         let rule = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";
-        return vec![field::invalid(path, text, rule)];
+        return field::invalid(path, text, rule).into();
     };
     let canonical = format!("{ip}/{length}");
     if text == canonical {
-        return Vec::new();
+        return Errors::new();
     }
-    vec![field::invalid(path, text, format!("must be in canonical form (\"{canonical}\")"))]
+    field::invalid(path, text, format!("must be in canonical form (\"{canonical}\")")).into()
 }

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::device_request;
 use crate::columns::{self, Column};
 use crate::core::pod::internal;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::{IMMUTABLE, validate_annotations, validate_labels};
 use crate::names::subdomain_rule;
 use crate::tree::{at, at_mut, map_at, same_at};
@@ -26,7 +26,7 @@ impl Strategy for ResourceClaimTemplates {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(validate_metadata(obj, &Path::new("spec.metadata")));
         let spec = at(obj, "spec.spec").unwrap_or(&Value::Null);
@@ -34,7 +34,7 @@ impl Strategy for ResourceClaimTemplates {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         // Earlier versions stored expressions that do not compile.
         let mut errors = if same_at(new, old, "spec") {
             let mut errors = meta::validate(new, true, subdomain_rule);
@@ -65,8 +65,8 @@ impl Strategy for ResourceClaimTemplates {
 }
 
 /// Claims only get labels and annotations from their template, so other metadata is rejected.
-fn validate_metadata(obj: &Value, path: &Path) -> Vec<Error> {
-    let Some(metadata) = at(obj, "spec.metadata") else { return Vec::new() };
+fn validate_metadata(obj: &Value, path: &Path) -> Errors {
+    let Some(metadata) = at(obj, "spec.metadata") else { return Errors::new() };
     let mut errors = validate_annotations(metadata, &path.child("annotations"));
     errors.extend(validate_labels(metadata, "labels", &path.child("labels")));
     let others = map_at(obj, "spec.metadata").into_iter().flatten();

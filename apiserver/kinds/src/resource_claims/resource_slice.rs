@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{items, names, slice_devices};
 use crate::columns::{self, Column};
 use crate::core::pod::validate::scheduling::node_selector;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::subdomain_rule;
 use crate::storage::driver_name;
 use crate::tree::{at, bool_at, int_at, list_at, map_at, str_at};
@@ -44,13 +44,13 @@ impl Strategy for ResourceSlices {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(validate_spec(obj, None));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(validate_spec(new, Some(old)));
         errors
@@ -92,7 +92,7 @@ impl Strategy for ResourceSlices {
     }
 }
 
-fn validate_spec(obj: &Value, old: Option<&Value>) -> Vec<Error> {
+fn validate_spec(obj: &Value, old: Option<&Value>) -> Errors {
     let path = Path::new("spec");
     let spec = at(obj, "spec").unwrap_or(&Value::Null);
     let mut errors = driver_name(str_at(spec, "driver"), &path.child("driver"));
@@ -124,7 +124,7 @@ fn has_taints_or_counters(device: &Value) -> bool {
     !list_at(device, "taints").is_empty() || !list_at(device, "consumesCounters").is_empty()
 }
 
-fn validate_pool(spec: &Value, path: &Path) -> Vec<Error> {
+fn validate_pool(spec: &Value, path: &Path) -> Errors {
     let mut errors = names::pool(str_at(spec, "pool.name"), &path.child("name"));
     let (slices, generation) =
         (int_at(spec, "pool.resourceSliceCount").unwrap_or(0), int_at(spec, "pool.generation").unwrap_or(0));
@@ -140,9 +140,9 @@ fn validate_pool(spec: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Validates the location of the devices, which must be specified in exactly one of four ways.
-fn validate_place(spec: &Value, path: &Path) -> Vec<Error> {
+fn validate_place(spec: &Value, path: &Path) -> Errors {
     let mut specified: Vec<&str> = Vec::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     match at(spec, "nodeName").and_then(Value::as_str) {
         None => {}
         Some("") => {
@@ -189,19 +189,22 @@ fn validate_place(spec: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn validate_counter_set(set: &Value, path: &Path) -> Vec<Error> {
+fn validate_counter_set(set: &Value, path: &Path) -> Errors {
     let (name, name_path) = (str_at(set, "name"), path.child("name"));
-    let mut errors =
-        if name.is_empty() { vec![field::required(&name_path, "")] } else { names::label(name, &name_path) };
+    let mut errors = if name.is_empty() {
+        Errors::from(field::required(&name_path, ""))
+    } else {
+        names::label(name, &name_path)
+    };
     errors.extend(counters(set, COUNTERS_MAX, path));
     errors
 }
 
 /// Validates a map of counters, which must not be empty.
-pub(super) fn counters(owner: &Value, max: usize, path: &Path) -> Vec<Error> {
+pub(super) fn counters(owner: &Value, max: usize, path: &Path) -> Errors {
     let (counters, path) = (map_at(owner, "counters"), path.child("counters"));
     if counters.is_none_or(serde_json::Map::is_empty) {
-        return vec![field::required(&path, "")];
+        return field::required(&path, "").into();
     }
-    items::map(counters, max, &path, names::label, |_, _| Vec::new())
+    items::map(counters, max, &path, names::label, |_, _| Errors::new())
 }

@@ -5,29 +5,29 @@ use std::cmp::Ordering;
 use serde_json::Value;
 
 use super::items;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::quantity::{Quantity, of};
 use crate::tree::{at, list_at};
 
 const OPTIONS_MAX: usize = 10;
 
 /// Validates a capacity. Only devices that several claims can share may have a request policy.
-pub(super) fn validate(capacity: &Value, is_shared: bool, path: &Path) -> Vec<Error> {
-    let Some(policy) = at(capacity, "requestPolicy") else { return Vec::new() };
+pub(super) fn validate(capacity: &Value, is_shared: bool, path: &Path) -> Errors {
+    let Some(policy) = at(capacity, "requestPolicy") else { return Errors::new() };
     let path = path.child("requestPolicy");
     if !is_shared {
-        return vec![field::forbidden(&path, "allowMultipleAllocations must be true")];
+        return field::forbidden(&path, "allowMultipleAllocations must be true").into();
     }
     let whole = quantity(capacity, "value").unwrap_or(Quantity::ZERO);
     let (options, range) = (list_at(policy, "validValues"), at(policy, "validRange"));
     let default = quantity(policy, "default");
     let required = |name: &str| {
-        vec![field::required(&path.child("default"), format!("required when {name} is defined"))]
+        Errors::from(field::required(&path.child("default"), format!("required when {name} is defined")))
     };
     match (options.is_empty(), range, default) {
         (false, Some(_), _) => {
             let text = "exactly one policy can be specified, cannot specify \"validValues\" and \"validRange\" at the same time";
-            vec![field::forbidden(&path, text)]
+            field::forbidden(&path, text).into()
         }
         (false, None, None) => required("validValues"),
         (true, Some(_), None) => required("validRange"),
@@ -37,7 +37,7 @@ pub(super) fn validate(capacity: &Value, is_shared: bool, path: &Path) -> Vec<Er
         (true, Some(range), Some(default)) => {
             validate_range(range, &default, &whole, &path.child("validRange"))
         }
-        (true, None, _) => Vec::new(),
+        (true, None, _) => Errors::new(),
     }
 }
 
@@ -49,9 +49,9 @@ fn is_more(left: &Quantity, right: &Quantity) -> bool {
     left.partial_cmp(right) == Some(Ordering::Greater)
 }
 
-fn validate_options(options: &[Value], default: &Quantity, whole: &Quantity, path: &Path) -> Vec<Error> {
+fn validate_options(options: &[Value], default: &Quantity, whole: &Quantity, path: &Path) -> Errors {
     let amounts: Vec<Quantity> = options.iter().map(of).collect();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, pair) in amounts.windows(2).enumerate() {
         if is_more(&pair[0], &pair[1]) {
             let text = "values must be sorted in ascending order";
@@ -74,10 +74,10 @@ fn validate_options(options: &[Value], default: &Quantity, whole: &Quantity, pat
     errors
 }
 
-fn validate_range(range: &Value, default: &Quantity, whole: &Quantity, path: &Path) -> Vec<Error> {
+fn validate_range(range: &Value, default: &Quantity, whole: &Quantity, path: &Path) -> Errors {
     let (min_path, max_path) = (path.child("min"), path.child("max"));
     let Some(min) = quantity(range, "min") else {
-        return vec![field::required(&min_path, "required when validRange is defined")];
+        return field::required(&min_path, "required when validRange is defined").into();
     };
     let max = quantity(range, "max");
     let mut rules = vec![
@@ -92,7 +92,7 @@ fn validate_range(range: &Value, default: &Quantity, whole: &Quantity, path: &Pa
         ]);
     }
     let broken = rules.into_iter().filter(|(is_broken, ..)| *is_broken);
-    let mut errors: Vec<Error> =
+    let mut errors: Errors =
         broken.map(|(_, path, value, text)| field::invalid(path, value.to_string(), text)).collect();
     if let Some(step) = quantity(range, "step") {
         errors.extend(validate_step(&step, &min, [Some(default), max.as_ref()], whole, &path.child("step")));
@@ -106,9 +106,9 @@ fn validate_step(
     fitting: [Option<&Quantity>; 2],
     whole: &Quantity,
     path: &Path,
-) -> Vec<Error> {
+) -> Errors {
     let next = min.plus(step);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if is_more(&next, whole) {
         let text = format!("one step {next} is larger than capacity value: {whole}");
         errors.push(field::invalid(path, step.to_string(), text));

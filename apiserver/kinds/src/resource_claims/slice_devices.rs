@@ -11,7 +11,7 @@ use super::resource_slice::counters;
 use super::{device_request, items, names, slice_capacity};
 use crate::core::pod::internal;
 use crate::core::pod::validate::scheduling::node_selector;
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Errors, Path};
 use crate::meta::validate_label_name;
 use crate::tree::{at, bool_at, list_at, list_at_mut, map_at, same_at, set_default, str_at, strings_at};
 
@@ -55,7 +55,7 @@ pub(super) fn drop_disabled(slice: &mut Value, old: Option<&Value>) {
 }
 
 /// Validates a device.
-pub(super) fn validate(device: &Value, old: Option<&Value>, per_device: bool, path: &Path) -> Vec<Error> {
+pub(super) fn validate(device: &Value, old: Option<&Value>, per_device: bool, path: &Path) -> Errors {
     let mut errors = names::label(str_at(device, "name"), &path.child("name"));
     let (attributes, capacities) = (map_at(device, "attributes"), map_at(device, "capacity"));
     let total = attributes.map_or(0, Map::len) + capacities.map_or(0, Map::len);
@@ -83,16 +83,19 @@ pub(super) fn validate(device: &Value, old: Option<&Value>, per_device: bool, pa
     errors
 }
 
-fn consumption(item: &Value, path: &Path) -> Vec<Error> {
+fn consumption(item: &Value, path: &Path) -> Errors {
     let (set, set_path) = (str_at(item, "counterSet"), path.child("counterSet"));
-    let mut errors =
-        if set.is_empty() { vec![field::required(&set_path, "")] } else { names::label(set, &set_path) };
+    let mut errors = if set.is_empty() {
+        Errors::from(field::required(&set_path, ""))
+    } else {
+        names::label(set, &set_path)
+    };
     errors.extend(counters(item, COUNTERS_MAX, path));
     errors
 }
 
-fn attribute(attribute: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn attribute(attribute: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if let Some(text) = at(attribute, "string").and_then(Value::as_str) {
         errors.extend(too_long(text, &path.child("string")));
     }
@@ -122,13 +125,13 @@ fn attribute(attribute: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn too_long(text: &str, path: &Path) -> Vec<Error> {
+fn too_long(text: &str, path: &Path) -> Errors {
     let error = (text.len() > ATTRIBUTE_BYTES_MAX).then(|| field::too_long(path, ATTRIBUTE_BYTES_MAX));
     error.into_iter().collect()
 }
 
-fn version(text: &str, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn version(text: &str, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if !is_semver(text) {
         errors.push(field::invalid(path, text, "must be a string compatible with semver.org spec 2.0.0"));
     }
@@ -160,7 +163,7 @@ fn is_semver(text: &str) -> bool {
         && build.is_none_or(|build| build.split('.').all(is_word))
 }
 
-fn place(device: &Value, per_device: bool, path: &Path) -> Vec<Error> {
+fn place(device: &Value, per_device: bool, path: &Path) -> Errors {
     let has = |name: &str| at(device, name).is_some();
     if !per_device {
         let is_specified = ["nodeName", "nodeSelector", "allNodes"].into_iter().any(has);
@@ -168,7 +171,7 @@ fn place(device: &Value, per_device: bool, path: &Path) -> Vec<Error> {
         return error.into_iter().collect();
     }
     let mut specified: Vec<&str> = Vec::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     match at(device, "nodeName").and_then(Value::as_str) {
         None => {}
         Some("") => errors.push(field::invalid(&path.child("nodeName"), "", "must not be empty")),
@@ -198,7 +201,7 @@ fn place(device: &Value, per_device: bool, path: &Path) -> Vec<Error> {
 }
 
 /// Validates the conditions that must be fulfilled, or that must not occur, before a pod is bound.
-pub(super) fn binding_conditions(owner: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn binding_conditions(owner: &Value, path: &Path) -> Errors {
     const WANTED: &str = "bindingConditions";
     const FAILED: &str = "bindingFailureConditions";
     let (wanted, failed) = (strings_at(owner, WANTED), strings_at(owner, FAILED));

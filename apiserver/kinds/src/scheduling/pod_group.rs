@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::group_fields::{drop_disabled, immutable, named, policy};
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{dns_label, dns_subdomain, subdomain_rule};
 use crate::tree::{at, at_mut, carry_over, list_at, remove, set, str_at};
 use crate::{Resource, Strategy, Subresource, conditions, meta};
@@ -43,7 +43,7 @@ impl Strategy for PodGroups {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         if let Some(template) = at(obj, "spec.podGroupTemplateRef") {
             let path = Path::new("spec.podGroupTemplateRef");
@@ -60,7 +60,7 @@ impl Strategy for PodGroups {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(immutable(new, old, ["spec.podGroupTemplateRef", "spec.schedulingPolicy"]));
         errors.extend(conditions::validate(&new["status"], &Path::new("status.conditions")));

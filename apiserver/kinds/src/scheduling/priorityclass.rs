@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta::{self, validate_immutable};
 use crate::names::subdomain_rule;
 use crate::tree::{at, bool_at, int_at, set_default, str_at};
@@ -55,7 +55,7 @@ impl Strategy for PriorityClasses {
         meta::start_generation(obj);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(reserved(obj));
         let path = Path::new("preemptionPolicy");
@@ -69,7 +69,7 @@ impl Strategy for PriorityClasses {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if int_at(new, "value").unwrap_or(0) != int_at(old, "value").unwrap_or(0) {
             errors.push(field::forbidden(&Path::new("value"), "may not be changed in an update."));

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::group_fields::{drop_disabled, immutable, named, policy};
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{dns_label, dns_subdomain, path_segment_rule, subdomain_rule};
 use crate::tree::{at, list_at, list_at_mut, set, str_at};
 use crate::{Resource, Strategy, Subresource, meta};
@@ -30,7 +30,7 @@ impl Strategy for Workloads {
         self.prepare_create(new);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         if let Some(controller) = at(obj, "spec.controllerRef") {
             let path = Path::new("spec.controllerRef");
@@ -45,7 +45,7 @@ impl Strategy for Workloads {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(immutable(new, old, ["spec.controllerRef", TEMPLATES]));
         errors
@@ -60,15 +60,15 @@ impl Strategy for Workloads {
     }
 }
 
-fn templates(all: &[Value]) -> Vec<Error> {
+fn templates(all: &[Value]) -> Errors {
     let path = Path::new(TEMPLATES);
     if all.is_empty() {
-        return vec![field::required(&path, "")];
+        return field::required(&path, "").into();
     }
     if all.len() > TEMPLATES_MAX {
-        return vec![field::too_many(&path, all.len(), TEMPLATES_MAX)];
+        return field::too_many(&path, all.len(), TEMPLATES_MAX).into();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, template) in all.iter().enumerate() {
         let path = path.index(index);
         if all[..index].iter().any(|earlier| earlier["name"] == template["name"]) {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
 use crate::core::serviceaccount::token_validity_error;
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::meta::{self, IMMUTABLE};
 use crate::names::subdomain_rule;
 use crate::tree::{at, bool_at, int_at, list_at, remove, same_at, set, set_default, str_at, strings_at};
@@ -57,13 +57,13 @@ impl Strategy for CsiDrivers {
         meta::count_generation(new, old, &["spec"]);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(spec_errors(obj));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(spec_errors(new));
         // Upstream's error contains a slightly different name for the first of them.
@@ -119,9 +119,9 @@ impl Strategy for CsiDrivers {
     }
 }
 
-fn spec_errors(obj: &Value) -> Vec<Error> {
+fn spec_errors(obj: &Value) -> Errors {
     let path = Path::new("spec");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (name, printed) in [
         ("attachRequired", "attachedRequired"),
         ("podInfoOnMount", "podInfoOnMount"),
@@ -159,9 +159,9 @@ fn group_policy(obj: &Value, path: &Path) -> Option<Error> {
     (!policies.contains(&policy)).then(|| field::not_supported(path, policy, &policies))
 }
 
-fn token_requests(obj: &Value, path: &Path) -> Vec<Error> {
+fn token_requests(obj: &Value, path: &Path) -> Errors {
     let mut seen = BTreeSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, request) in list_at(obj, "spec.tokenRequests").iter().enumerate() {
         let path = path.index(index);
         let audience = str_at(request, "audience");

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::parameters::driver_name;
 use crate::columns::{self, Column};
 use crate::core::pod::internal;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta::{self, IMMUTABLE, NOT_NEGATIVE};
 use crate::names::{qualified_name, subdomain_rule};
 use crate::tree::{int_at, list_at, remove, same, str_at, strings_at};
@@ -26,7 +26,7 @@ impl Strategy for CsiNodes {
         crate::resource!("storage.k8s.io", "v1", "csinodes")
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         let mut seen = BTreeSet::new();
         for (index, driver) in list_at(obj, "spec.drivers").iter().enumerate() {
@@ -35,7 +35,7 @@ impl Strategy for CsiNodes {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(new);
         for before in list_at(old, "spec.drivers") {
             let now = list_at(new, "spec.drivers").iter();
@@ -62,7 +62,7 @@ impl Strategy for CsiNodes {
     }
 }
 
-fn driver_errors<'a>(driver: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Path) -> Vec<Error> {
+fn driver_errors<'a>(driver: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Path) -> Errors {
     let (name, node) = (str_at(driver, "name"), str_at(driver, "nodeID"));
     let mut errors = driver_name(name, &path.child("name"));
     let node_path = path.child("nodeID");
@@ -83,9 +83,9 @@ fn driver_errors<'a>(driver: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Pat
 }
 
 /// Upstream's errors contain the path of the driver instead of the key.
-fn topology_keys(driver: &Value, path: &Path) -> Vec<Error> {
+fn topology_keys(driver: &Value, path: &Path) -> Errors {
     let mut seen = BTreeSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for key in strings_at(driver, "topologyKeys") {
         if key.is_empty() {
             errors.push(field::required(path, ""));

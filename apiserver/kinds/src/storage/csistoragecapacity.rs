@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::core::pod::internal;
 use crate::core::pod::warnings::old_node_label;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::{self, IMMUTABLE, NOT_NEGATIVE, validate_immutable};
 use crate::names::{dns_subdomain, subdomain_rule};
 use crate::quantity;
@@ -19,11 +19,11 @@ impl Strategy for CsiStorageCapacities {
         crate::resource!("storage.k8s.io", "v1", "csistoragecapacities")
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         validate(obj, Leniency::default())
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let path = Path::new("nodeTopology");
         let broken = !validate_label_selector(old, "nodeTopology", Leniency::default(), &path).is_empty();
         let mut errors = validate(new, Leniency { any_values: broken, any_operator: false });
@@ -58,7 +58,7 @@ impl Strategy for CsiStorageCapacities {
     }
 }
 
-fn validate(obj: &Value, leniency: Leniency) -> Vec<Error> {
+fn validate(obj: &Value, leniency: Leniency) -> Errors {
     let mut errors = meta::validate(obj, true, subdomain_rule);
     errors.extend(validate_label_selector(obj, "nodeTopology", leniency, &Path::new("nodeTopology")));
     let class = str_at(obj, "storageClassName");

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Errors, Path};
 use crate::meta::IMMUTABLE;
 use crate::names::{dns_1035_label, dns_subdomain, subdomain_rule};
 use crate::tree::{carry_over, list_at, same_at, set, str_at};
@@ -35,7 +35,7 @@ impl Strategy for Migrations {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         let check = |path: &str, rule: fn(&str) -> Vec<String>| {
             let (text, faults) = (str_at(obj, path), rule(str_at(obj, path)));
@@ -53,7 +53,7 @@ impl Strategy for Migrations {
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(validate_status(new, old));
@@ -89,9 +89,9 @@ pub fn is(obj: &Value, condition: &str) -> bool {
     list_at(obj, "status.conditions").iter().any(|one| one["type"] == condition && one["status"] == "True")
 }
 
-fn validate_status(new: &Value, old: &Value) -> Vec<Error> {
+fn validate_status(new: &Value, old: &Value) -> Errors {
     const VERSION: &str = "status.resourceVersion";
-    let (version, before, mut errors) = (str_at(new, VERSION), str_at(old, VERSION), Vec::new());
+    let (version, before, mut errors) = (str_at(new, VERSION), str_at(old, VERSION), Errors::new());
     if version.starts_with('0') || !version.bytes().all(|byte| byte.is_ascii_digit()) {
         let text = format!("resource version is not well formed: {version}");
         errors.push(field::invalid(&Path::new(VERSION), version, text));

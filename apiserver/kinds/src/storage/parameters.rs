@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{dns_subdomain, qualified_name};
 use crate::tree::entries_at;
 
@@ -23,22 +23,22 @@ pub(super) enum Emptiness {
 }
 
 /// Validates the name of a provisioner, which is not necessarily a CSI driver.
-pub(super) fn provisioner(name: &str, path: &Path) -> Vec<Error> {
+pub(super) fn provisioner(name: &str, path: &Path) -> Errors {
     if name.is_empty() {
-        return vec![field::required(path, "")];
+        return field::required(path, "").into();
     }
     let lower = name.to_lowercase();
     field::invalid_each(path, &lower, qualified_name(&lower))
 }
 
 /// Validates the parameters of a class.
-pub(super) fn validate(class: &Value, emptiness: Emptiness) -> Vec<Error> {
+pub(super) fn validate(class: &Value, emptiness: Emptiness) -> Errors {
     let path = Path::new("parameters");
     let entries = entries_at(class, "parameters");
     if entries.len() > ENTRIES_MAX {
-        return vec![field::too_long(&path, ENTRIES_MAX)];
+        return field::too_long(&path, ENTRIES_MAX).into();
     }
-    let mut errors: Vec<Error> = entries
+    let mut errors: Errors = entries
         .iter()
         .filter(|(key, _)| key.is_empty())
         .map(|(key, _)| field::invalid(&path, *key, "field can not be empty."))
@@ -53,11 +53,11 @@ pub(super) fn validate(class: &Value, emptiness: Emptiness) -> Vec<Error> {
 }
 
 /// Validates the name of a CSI or DRA driver, which is a short subdomain that may contain upper-case letters.
-pub(crate) fn driver_name(name: &str, path: &Path) -> Vec<Error> {
+pub(crate) fn driver_name(name: &str, path: &Path) -> Errors {
     if name.is_empty() {
-        return vec![field::required(path, "")];
+        return field::required(path, "").into();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if name.len() > DRIVER_BYTES_MAX {
         errors.push(field::too_long(path, DRIVER_BYTES_MAX));
     }

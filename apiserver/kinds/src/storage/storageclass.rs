@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::parameters::{self, Emptiness};
 use crate::columns::{self, Column};
 use crate::core::pod::warnings::old_node_label;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta::{self, validate_immutable, validate_label_name};
 use crate::names::subdomain_rule;
 use crate::tree::{at, bool_at, list_at, set_default, str_at, strings_at};
@@ -44,7 +44,7 @@ impl Strategy for StorageClasses {
         set_default(obj, "volumeBindingMode", "Immediate");
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(parameters::provisioner(str_at(obj, "provisioner"), &Path::new("provisioner")));
         errors.extend(parameters::validate(obj, Emptiness::Allowed));
@@ -57,7 +57,7 @@ impl Strategy for StorageClasses {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(new);
         errors.extend(meta::validate_update(new, old));
         errors.extend(FIXED.iter().filter_map(|name| validate_immutable(new, old, name)));
@@ -136,13 +136,13 @@ type Allowed<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 /// terms, and a request body of 3 MiB can contain a million of them.
 const REPEATS_MAX: usize = 10_000;
 
-fn allowed_topologies(obj: &Value) -> Vec<Error> {
+fn allowed_topologies(obj: &Value) -> Errors {
     let terms = list_at(obj, "allowedTopologies");
     // Upstream compares each term with as many additional empty terms as there are terms, so a term without
     // expressions has that many duplicates.
     let mut seen: BTreeMap<Allowed<'_>, usize> = BTreeMap::from([(Allowed::new(), terms.len())]);
     let mut left = REPEATS_MAX;
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, term) in terms.iter().enumerate() {
         let path = Path::new("allowedTopologies").index(index).child("matchLabelExpressions");
         let (allowed, own) = topology_term(term, &path);
@@ -156,9 +156,9 @@ fn allowed_topologies(obj: &Value) -> Vec<Error> {
     errors
 }
 
-fn topology_term<'a>(term: &'a Value, path: &Path) -> (Allowed<'a>, Vec<Error>) {
+fn topology_term<'a>(term: &'a Value, path: &Path) -> (Allowed<'a>, Errors) {
     let mut allowed = Allowed::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, expression) in list_at(term, "matchLabelExpressions").iter().enumerate() {
         let path = path.index(index);
         let key = str_at(expression, "key");

@@ -6,7 +6,7 @@ use super::parameters::driver_name;
 use crate::columns::{self, Column};
 use crate::core::persistentvolume::spec::{self, Place};
 use crate::core::pod::internal;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::{self, IMMUTABLE};
 use crate::names::{dns_subdomain, inclusive_range, subdomain_rule};
 use crate::tree::{at, bool_at, carry_over, entries_at, int_at, same_at, set, str_at};
@@ -49,7 +49,7 @@ impl Strategy for VolumeAttachments {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         let path = Path::new("spec");
         errors.extend(driver_name(str_at(obj, "spec.attacher"), &path.child("attacher")));
@@ -62,7 +62,7 @@ impl Strategy for VolumeAttachments {
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(new);
         if !same_at(new, old, "spec") {
             let value = internal::bad_value("VolumeAttachmentSpec", at(new, "spec"));
@@ -95,27 +95,27 @@ impl Strategy for VolumeAttachments {
     }
 }
 
-fn subdomain(name: &str, path: &Path) -> Vec<Error> {
+fn subdomain(name: &str, path: &Path) -> Errors {
     field::invalid_each(path, name, dns_subdomain(name))
 }
 
-fn source_errors(obj: &Value, path: &Path) -> Vec<Error> {
+fn source_errors(obj: &Value, path: &Path) -> Errors {
     let inline = at(obj, "spec.source.inlineVolumeSpec");
     match (inline, at(obj, "spec.source.persistentVolumeName")) {
-        (None, None) => vec![field::required(path, ONE_SOURCE)],
-        (Some(_), Some(_)) => vec![field::forbidden(path, ONE_SOURCE)],
+        (None, None) => field::required(path, ONE_SOURCE).into(),
+        (Some(_), Some(_)) => field::forbidden(path, ONE_SOURCE).into(),
         (None, Some(name)) if name == "" => {
             let text = "must specify non empty persistentVolumeName";
-            vec![field::required(&path.child("persistentVolumeName"), text)]
+            field::required(&path.child("persistentVolumeName"), text).into()
         }
-        (None, Some(_)) => Vec::new(),
+        (None, Some(_)) => Errors::new(),
         (Some(inline), None) => spec::validate(inline, Place::Inline, &path.child("inlineVolumeSpec")),
     }
 }
 
-fn status_errors(obj: &Value) -> Vec<Error> {
+fn status_errors(obj: &Value) -> Errors {
     let path = Path::new("status");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     let entries = entries_at(obj, "status.attachmentMetadata");
     if entries.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > METADATA_BYTES_MAX {
         errors.push(field::too_long(&path.child("attachmentMetadata"), METADATA_BYTES_MAX));

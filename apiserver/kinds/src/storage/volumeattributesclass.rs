@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::parameters::{self, Emptiness};
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta;
 use crate::names::subdomain_rule;
 use crate::tree::{same_at, str_at};
@@ -20,14 +20,14 @@ impl Strategy for VolumeAttributesClasses {
         crate::resource!("storage.k8s.io", "v1", "volumeattributesclasses")
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(parameters::provisioner(str_at(obj, "driverName"), &Path::new("driverName")));
         errors.extend(parameters::validate(obj, Emptiness::Refused));
         errors
     }
 
-    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         for name in ["driverName", "parameters"] {
             if !same_at(new, old, name) {

@@ -8,7 +8,7 @@ use super::ratchet::{Pair, Ratchet};
 use super::{Node, Rule};
 use crate::apiextensions::keyed::Keyed;
 use crate::apiextensions::value::NOWHERE;
-use crate::field::{self, BadValue, Error, ErrorType, Path, quote};
+use crate::field::{self, BadValue, Error, ErrorType, Errors, Path, quote};
 
 /// The cost of all rules for one write.
 pub(in crate::apiextensions) const BUDGET: u64 = limits::REQUEST;
@@ -17,9 +17,9 @@ pub(in crate::apiextensions) const BUDGET: u64 = limits::REQUEST;
 #[derive(Default)]
 pub(in crate::apiextensions) struct Evaluation {
     /// The violations.
-    pub(in crate::apiextensions) errors: Vec<Error>,
+    pub(in crate::apiextensions) errors: Errors,
     /// Violations of values that the update does not change.
-    pub(in crate::apiextensions) ignored: Vec<Error>,
+    pub(in crate::apiextensions) ignored: Errors,
     /// The rest of the budget; `None` if it did not suffice.
     pub(in crate::apiextensions) rest: Option<u64>,
 }

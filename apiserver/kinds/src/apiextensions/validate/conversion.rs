@@ -3,24 +3,26 @@
 use serde_json::Value;
 
 use super::label;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{dns_subdomain, port_number};
 use crate::tree::{at, int_at, str_at, strings_at};
 
 /// Versions of ConversionReview that the server can send.
 const REVIEWS: [&str; 2] = ["v1", "v1beta1"];
 
-pub(super) fn validate(conversion: Option<&Value>, path: &Path) -> Vec<Error> {
-    let Some(conversion) = conversion else { return Vec::new() };
+pub(super) fn validate(conversion: Option<&Value>, path: &Path) -> Errors {
+    let Some(conversion) = conversion else { return Errors::new() };
     let (config_path, reviews_path) =
         (path.child("webhookClientConfig"), path.child("conversionReviewVersions"));
     let config = at(conversion, "webhook.clientConfig");
     let reviews = strings_at(conversion, "webhook.conversionReviewVersions");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     match str_at(conversion, "strategy") {
         "Webhook" => {
             errors.extend(match config {
-                None => vec![field::required(&config_path, "required when strategy is set to Webhook")],
+                None => {
+                    Errors::from(field::required(&config_path, "required when strategy is set to Webhook"))
+                }
                 Some(config) => client_config(config, &config_path),
             });
             errors.extend(review_versions(
@@ -44,15 +46,15 @@ pub(super) fn validate(conversion: Option<&Value>, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn client_config(config: &Value, path: &Path) -> Vec<Error> {
+fn client_config(config: &Value, path: &Path) -> Errors {
     match (at(config, "url").and_then(Value::as_str), at(config, "service")) {
         (Some(address), None) => url(address, &path.child("url")),
         (None, Some(service)) => self::service(service, &path.child("service")),
-        _ => vec![field::required(path, "exactly one of url or service is required")],
+        _ => field::required(path, "exactly one of url or service is required").into(),
     }
 }
 
-fn url(address: &str, path: &Path) -> Vec<Error> {
+fn url(address: &str, path: &Path) -> Errors {
     const FORM: &str = "; desired format: https://host[/path]";
     let (scheme, rest) = address.split_once("://").unwrap_or(("", address));
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
@@ -60,7 +62,7 @@ fn url(address: &str, path: &Path) -> Vec<Error> {
     let authority = if scheme.is_empty() { "" } else { rest.split('/').next().unwrap_or_default() };
     let (user, host) =
         authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if scheme != "https" {
         errors.push(field::invalid(path, scheme, format!("'https' is the only allowed URL scheme{FORM}")));
     }
@@ -79,8 +81,8 @@ fn url(address: &str, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn service(service: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn service(service: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for name in ["name", "namespace"].into_iter().filter(|name| str_at(service, name).is_empty()) {
         errors.push(field::required(&path.child(name), ""));
     }
@@ -107,11 +109,11 @@ fn service(service: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn review_versions(versions: &[&str], value: Option<&Value>, path: &Path) -> Vec<Error> {
+fn review_versions(versions: &[&str], value: Option<&Value>, path: &Path) -> Errors {
     if versions.is_empty() {
-        return vec![field::required(path, "")];
+        return field::required(path, "").into();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, version) in versions.iter().enumerate() {
         if versions[..index].contains(version) {
             errors.push(field::invalid(&path.index(index), *version, "duplicate version"));

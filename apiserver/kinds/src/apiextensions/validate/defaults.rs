@@ -5,17 +5,17 @@ use serde_json::Value;
 
 use crate::apiextensions::rules::{self, Node};
 use crate::apiextensions::{embedded, value};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 
 /// Everything wrong with the defaults of a schema and of the schemas below it. `tree` is the schema in JSON.
-pub(super) fn validate(schema: &Structural, tree: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn validate(schema: &Structural, tree: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     below(schema, tree, path, &mut Some(rules::BUDGET), &mut errors);
     errors
 }
 
 /// `budget` is the rest of the cost that validation rules may have.
-fn below(schema: &Structural, tree: &Value, path: &Path, budget: &mut Option<u64>, errors: &mut Vec<Error>) {
+fn below(schema: &Structural, tree: &Value, path: &Path, budget: &mut Option<u64>, errors: &mut Errors) {
     if let Some(default) = &schema.default {
         let place = path.child("default");
         if !schema.is_pruned(default) {
@@ -45,8 +45,8 @@ fn break_rules(
     default: &Value,
     path: &Path,
     budget: &mut Option<u64>,
-) -> Vec<Error> {
-    let Some(rules) = Node::read(tree, schema.embedded) else { return Vec::new() };
+) -> Errors {
+    let Some(rules) = Node::read(tree, schema.embedded) else { return Errors::new() };
     for old in [Some((default, None)), None] {
         let Some(rest) = *budget else { break };
         let evaluation = rules::evaluate(&rules, path, default, old, rest);
@@ -55,5 +55,5 @@ fn break_rules(
             return evaluation.errors;
         }
     }
-    Vec::new()
+    Errors::new()
 }

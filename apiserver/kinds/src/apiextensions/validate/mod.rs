@@ -9,17 +9,19 @@ mod schema;
 mod structural;
 mod version;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use schema::Place;
 use serde_json::Value;
 
 use super::accepted::is_true;
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::meta;
 use crate::names::{dns_1035_label, dns_subdomain, subdomain_rule};
-use crate::tree::{at, bool_at, list_at, same, str_at, strings_at};
+use crate::tree::{at, bool_at, by_text, list_at, same, str_at, strings_at};
 
 /// Everything wrong with a new definition.
-pub(super) fn definition(obj: &Value) -> Vec<Error> {
+pub(super) fn definition(obj: &Value) -> Errors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
     let name = str_at(obj, "metadata.name");
     if name != format!("{}.{}", str_at(obj, "spec.names.plural"), str_at(obj, "spec.group")) {
@@ -33,7 +35,7 @@ pub(super) fn definition(obj: &Value) -> Vec<Error> {
 }
 
 /// Everything wrong with an update of a definition, except its metadata.
-pub(super) fn update(new: &Value, old: &Value) -> Vec<Error> {
+pub(super) fn update(new: &Value, old: &Value) -> Errors {
     let mut errors = spec(new, Some(old));
     let mut fixed = Vec::new();
     if is_true(old, "Established") {
@@ -46,12 +48,12 @@ pub(super) fn update(new: &Value, old: &Value) -> Vec<Error> {
 }
 
 /// Everything wrong with the status.
-pub(super) fn status(obj: &Value) -> Vec<Error> {
+pub(super) fn status(obj: &Value) -> Errors {
     let accepted = at(obj, "status.acceptedNames");
-    accepted.map_or_else(Vec::new, |names| self::names(names, &Path::new("status.acceptedNames")))
+    accepted.map_or_else(Errors::new, |names| self::names(names, &Path::new("status.acceptedNames")))
 }
 
-fn rest(new: &Value, old: Option<&Value>) -> Vec<Error> {
+fn rest(new: &Value, old: Option<&Value>) -> Errors {
     let mut errors = status(new);
     errors.extend(stored_versions(new));
     errors.extend(approval::validate(new, old));
@@ -63,23 +65,24 @@ fn rest(new: &Value, old: Option<&Value>) -> Vec<Error> {
     errors
 }
 
-fn stored_versions(obj: &Value) -> Vec<Error> {
+fn stored_versions(obj: &Value) -> Errors {
     let path = Path::new("status.storedVersions");
     let stored = strings_at(obj, "status.storedVersions");
     if stored.is_empty() {
-        return vec![field::invalid(&path, None, "must have at least one stored version")];
+        return field::invalid(&path, None, "must have at least one stored version").into();
     }
     let versions = list_at(obj, "spec.versions");
-    let mut errors = Vec::new();
+    let (by_name, listed) = (by_text(versions, "name"), BTreeSet::from_iter(&stored));
+    let mut errors = Errors::new();
     for version in versions {
         let name = str_at(version, "name");
-        if bool_at(version, "storage") == Some(true) && !stored.contains(&name) {
+        if bool_at(version, "storage") == Some(true) && !listed.contains(&name) && !errors.is_full() {
             let value = at(obj, "status.storedVersions");
             errors.push(field::invalid(&path, value, format!("must have the storage version {name}")));
         }
     }
     for (index, name) in stored.iter().enumerate() {
-        if !versions.iter().any(|version| str_at(version, "name") == *name) {
+        if !by_name.contains_key(name) {
             let text = format!(
                 "missing from spec.versions; {name} was previously a storage version, and must remain in spec.versions until a storage migration ensures no data remains persisted in {name} and removes {name} from status.storedVersions"
             );
@@ -118,14 +121,13 @@ fn has_status(version: &Value) -> bool {
 }
 
 /// Whether an update keeps the schema of a version.
-fn keeps_schema(version: &Value, old: Option<&Value>) -> bool {
-    let mut old = old.map_or(&[][..], |old| list_at(old, "spec.versions")).iter();
-    let before = old.find(|old| name(old) == name(version));
-    before.is_some_and(|before| same(at(before, "schema"), at(version, "schema")))
+fn keeps_schema(version: &Value, old: &BTreeMap<&str, &Value>) -> bool {
+    old.get(name(version)).is_some_and(|before| same(at(before, "schema"), at(version, "schema")))
 }
 
-fn spec(obj: &Value, old: Option<&Value>) -> Vec<Error> {
+fn spec(obj: &Value, old: Option<&Value>) -> Errors {
     let path = Path::new("spec");
+    let old = &by_text(old.into_iter().flat_map(|old| list_at(old, "spec.versions")), "name");
     let versions = list_at(obj, "spec.versions");
     let [schema, subresources, columns, selectable] =
         ["schema", "subresources", "additionalPrinterColumns", "selectableFields"]
@@ -154,7 +156,7 @@ fn spec(obj: &Value, old: Option<&Value>) -> Vec<Error> {
     }
     errors.extend(version_list(versions, &path));
     errors.extend(required_names(obj));
-    errors.extend(at(obj, "spec.names").map_or_else(Vec::new, |all| names(all, &path.child("names"))));
+    errors.extend(at(obj, "spec.names").map_or_else(Errors::new, |all| names(all, &path.child("names"))));
     if let Some(common) = schema.common() {
         let unchanged = versions.first().is_some_and(|first| keeps_schema(first, old));
         let known = Place { has_status: versions.iter().any(has_status), unchanged };
@@ -169,8 +171,8 @@ fn spec(obj: &Value, old: Option<&Value>) -> Vec<Error> {
     errors
 }
 
-fn group_and_scope(obj: &Value) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn group_and_scope(obj: &Value) -> Errors {
+    let mut errors = Errors::new();
     let (path, group) = (Path::new("spec.group"), str_at(obj, "spec.group"));
     let problems = dns_subdomain(group);
     if group.is_empty() {
@@ -195,14 +197,11 @@ fn name(version: &Value) -> &str {
 }
 
 /// The names and flags of the versions.
-fn version_list(versions: &[Value], path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn version_list(versions: &[Value], path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let value = || BadValue::Json(Value::Array(versions.to_vec()));
     let place = path.child("versions");
-    let repeats = |(place, version): (usize, &Value)| {
-        versions[..place].iter().any(|other| name(other) == name(version))
-    };
-    if versions.iter().enumerate().any(repeats) {
+    if by_text(versions, "name").len() < versions.len() {
         errors.push(with_value(&place, value(), "must contain unique version names"));
     }
     if versions.iter().filter(|version| bool_at(version, "storage") == Some(true)).count() != 1 {
@@ -218,7 +217,7 @@ fn with_value(path: &Path, value: BadValue, detail: &str) -> Error {
     Error { bad_value: value, ..field::invalid(path, "", detail) }
 }
 
-fn required_names(obj: &Value) -> Vec<Error> {
+fn required_names(obj: &Value) -> Errors {
     let missing = |name: &&str| str_at(obj, &format!("spec.names.{name}")).is_empty();
     let names = ["plural", "singular", "kind", "listKind"].into_iter().filter(missing);
     names.map(|name| field::required(&Path::new("spec.names").child(name), "")).collect()
@@ -230,8 +229,8 @@ fn label(value: &str, path: &Path) -> Option<Error> {
     (!problems.is_empty()).then(|| field::invalid(path, value, problems.join(",")))
 }
 
-fn names(names: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn names(names: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let text = |name: &str| str_at(names, name);
     for name in ["plural", "singular"].into_iter().filter(|name| !text(name).is_empty()) {
         errors.extend(label(text(name), &path.child(name)));

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::schema::children;
 use crate::apiextensions::rules::{RULES, Rule};
-use crate::field::{self, BadValue, Error, Path, go_json};
+use crate::field::{self, BadValue, Error, Errors, Path, go_json};
 use crate::tree::{at, int_at, list_at, str_at};
 
 /// Number of rules that are named if all rules together cost too much.
@@ -22,9 +22,9 @@ const ADVICE: &str = "(try simplifying the rule, or adding maxItems, maxProperti
 
 /// Everything wrong with the rules of a schema whose form has been checked. Rules at and above the paths in `wrong` are not
 /// compiled. The cost of a single rule is not limited if the schema is `unchanged`.
-pub(super) fn validate(schema: &Value, path: &Path, wrong: &[Error], unchanged: bool) -> Vec<Error> {
+pub(super) fn validate(schema: &Value, path: &Path, wrong: &[Error], unchanged: bool) -> Errors {
     let wrong = wrong.iter().map(|error| &*error.field).collect();
-    let mut rules = Rules { wrong, unchanged, errors: Vec::new(), total: 0, expensive: Vec::new() };
+    let mut rules = Rules { wrong, unchanged, errors: Errors::new(), total: 0, expensive: Vec::new() };
     rules.below(schema, path, &Place { values_max: Some(1), unrelated: None, is_resource: true });
     let mut errors = rules.errors;
     if rules.total > limits::DEFINITION_ESTIMATE {
@@ -50,7 +50,7 @@ struct Rules<'a> {
     /// The paths of other errors.
     wrong: BTreeSet<&'a str>,
     unchanged: bool,
-    errors: Vec<Error>,
+    errors: Errors,
     total: u64,
     /// The rules with the highest cost, in descending order.
     expensive: Vec<(u64, Path)>,

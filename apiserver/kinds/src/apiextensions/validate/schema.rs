@@ -2,12 +2,15 @@
 //!
 //! Validation rules in CEL are checked for their form here, and their expressions in [`rules`].
 
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
 use schema::structural::Structural;
 use serde_json::Value;
 
 use super::{defaults, rules, structural};
 use crate::apiextensions::field_path;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::tree::{at, bool_at, list_at, str_at, strings_at};
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
@@ -49,10 +52,10 @@ pub(super) struct Place {
 }
 
 /// Everything wrong with a schema. `outer` is the object that contains `openAPIV3Schema`.
-pub(super) fn validate(outer: &Value, place: &Place, path: &Path) -> Vec<Error> {
-    let Some(schema) = at(outer, "openAPIV3Schema") else { return Vec::new() };
+pub(super) fn validate(outer: &Value, place: &Place, path: &Path) -> Errors {
+    let Some(schema) = at(outer, "openAPIV3Schema") else { return Errors::new() };
     let path = path.child("openAPIV3Schema");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if place.has_status {
         errors.extend(root_with_status(schema, &path));
     }
@@ -68,10 +71,10 @@ pub(super) fn validate(outer: &Value, place: &Place, path: &Path) -> Vec<Error> 
         is_structural = found.is_empty();
         errors.extend(found);
     }
-    let mut found = Vec::new();
+    let mut found = Errors::new();
     Rules { no_default: None, in_meta: false }.check(schema, true, &path, &mut found);
     let expressions =
-        if is_structural { rules::validate(schema, &path, &found, place.unchanged) } else { Vec::new() };
+        if is_structural { rules::validate(schema, &path, &found, place.unchanged) } else { Errors::new() };
     errors.extend(found);
     errors.extend(expressions);
     errors
@@ -130,7 +133,7 @@ struct Rules {
 }
 
 impl Rules {
-    fn check(&self, schema: &Value, is_root: bool, path: &Path, errors: &mut Vec<Error>) {
+    fn check(&self, schema: &Value, is_root: bool, path: &Path, errors: &mut Errors) {
         self.parts(schema, path, errors);
         if bool_at(schema, "uniqueItems") == Some(true) {
             let text = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
@@ -174,7 +177,7 @@ impl Rules {
     }
 
     /// Fields that no schema, or not this part, can have.
-    fn parts(&self, schema: &Value, path: &Path, errors: &mut Vec<Error>) {
+    fn parts(&self, schema: &Value, path: &Path, errors: &mut Errors) {
         let ty = str_at(schema, "type");
         if !ty.is_empty() && !TYPES.contains(&ty) {
             errors.push(field::not_supported(&path.child("type"), ty, &TYPES));
@@ -212,10 +215,10 @@ fn demanded_type(schema: &Value, wanted: &str, extension: &str, path: &Path) -> 
     }
 }
 
-fn map_type(schema: &Value, path: &Path) -> Vec<Error> {
+fn map_type(schema: &Value, path: &Path) -> Errors {
     const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
     const MAP: &str = "x-kubernetes-map-type";
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if bool_at(schema, PRESERVE) == Some(false) {
         errors.push(field::invalid(&path.child(PRESERVE), false, "must be true or undefined"));
     }
@@ -228,10 +231,10 @@ fn map_type(schema: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn list_type(schema: &Value, path: &Path) -> Vec<Error> {
+fn list_type(schema: &Value, path: &Path) -> Errors {
     const LIST: &str = "x-kubernetes-list-type";
     const MAP: &str = "x-kubernetes-map-type";
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     let kind = at(schema, LIST).and_then(Value::as_str);
     let items = at(schema, "items").filter(|items| items.is_object());
     if kind.is_some() {
@@ -263,10 +266,10 @@ fn list_type(schema: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// A list whose items have keys.
-fn keyed_list(schema: &Value, path: &Path) -> Vec<Error> {
+fn keyed_list(schema: &Value, path: &Path) -> Errors {
     const KEYS: &str = "x-kubernetes-list-map-keys";
     let keys = strings_at(schema, KEYS);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if keys.is_empty() {
         let text = "must not be empty if x-kubernetes-list-type is map";
         errors.push(field::required(&path.child(KEYS), text));
@@ -283,7 +286,11 @@ fn keyed_list(schema: &Value, path: &Path) -> Vec<Error> {
         errors.push(field::invalid(&place.child("type"), ty, text));
         return errors;
     }
-    for (index, key) in keys.iter().enumerate() {
+    let mut seen = BTreeSet::new();
+    for key in &keys {
+        if errors.is_full() {
+            break;
+        }
         let property = items.get("properties").and_then(|all| all.get(*key));
         match property.map(|property| str_at(property, "type")) {
             None => {
@@ -296,7 +303,7 @@ fn keyed_list(schema: &Value, path: &Path) -> Vec<Error> {
             }
             Some(_) => {}
         }
-        if keys[..index].contains(key) {
+        if !seen.insert(key) {
             let text = "must not contain duplicate entries";
             errors.push(field::invalid(&path.child(KEYS), at(schema, KEYS), text));
         }
@@ -305,20 +312,20 @@ fn keyed_list(schema: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Items with an identity, and their keys, cannot be null.
-fn nullable_items(schema: &Value, path: &Path) -> Vec<Error> {
+fn nullable_items(schema: &Value, path: &Path) -> Errors {
     let kind = str_at(schema, "x-kubernetes-list-type");
     let Some(items) = at(schema, "items").filter(|items| items.is_object() && matches!(kind, "set" | "map"))
     else {
-        return Vec::new();
+        return Errors::new();
     };
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     let place = path.child("items");
     if bool_at(items, "nullable") == Some(true) {
         let text = format!("cannot be nullable when x-kubernetes-list-type is {kind}");
         errors.push(field::forbidden(&place.child("nullable"), text));
     }
     let keys = if kind == "map" { strings_at(schema, "x-kubernetes-list-map-keys") } else { Vec::new() };
-    let required = strings_at(items, "required");
+    let required = BTreeSet::from_iter(strings_at(items, "required"));
     for key in keys {
         let Some(property) = items.get("properties").and_then(|all| all.get(key)) else { continue };
         let place = place.child("properties").key(key);
@@ -338,10 +345,11 @@ const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
 /// The form of the validation rules.
-fn expressions(schema: &Value, path: &Path) -> Vec<Error> {
+fn expressions(schema: &Value, path: &Path) -> Errors {
     let rules = list_at(schema, "x-kubernetes-validations");
+    let fields = LazyCell::new(|| Structural::read(schema));
     let has_lines = |text: &str| text.contains(['\n', '\r']);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, rule) in rules.iter().enumerate() {
         let place = path.child("x-kubernetes-validations").index(index);
         let text = |name: &str| str_at(rule, name);
@@ -367,23 +375,22 @@ fn expressions(schema: &Value, path: &Path) -> Vec<Error> {
         {
             errors.push(field::not_supported(&place.child("reason"), reason, &REASONS));
         }
-        errors.extend(rule_path(schema, text("fieldPath"), &place.child("fieldPath")));
+        if !text("fieldPath").is_empty() {
+            errors.extend(rule_path(&fields, text("fieldPath"), &place.child("fieldPath")));
+        }
     }
     errors
 }
 
-fn rule_path(schema: &Value, value: &str, path: &Path) -> Vec<Error> {
-    if value.is_empty() {
-        return Vec::new();
-    }
-    let mut errors = Vec::new();
+fn rule_path(schema: &Structural, value: &str, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if value.trim().is_empty() {
         errors.push(field::invalid(path, value, "must be non-empty if specified"));
     }
     if value.contains(['\n', '\r']) {
         errors.push(field::invalid(path, value, "must not contain line breaks"));
     }
-    if field_path::find(value, &Structural::read(schema), true).is_err() {
+    if field_path::find(value, schema, true).is_err() {
         errors.push(field::invalid(path, value, "must be a valid path"));
     }
     errors

@@ -3,7 +3,7 @@
 use schema::structural::Pattern;
 use serde_json::{Value, json};
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::tree::{at, bool_at, list_at, str_at};
 
 /// The place of a schema.
@@ -19,8 +19,8 @@ const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// All violations, sorted by their texts.
-pub(super) fn validate(schema: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn validate(schema: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     node(schema, Level::Root, path, &mut errors);
     complete(schema, Some(schema), path, path, &mut errors);
     errors.sort_by_cached_key(Error::to_string);
@@ -35,7 +35,7 @@ fn properties(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
     at(schema, "properties").and_then(Value::as_object).into_iter().flatten()
 }
 
-fn node(schema: &Value, level: Level, path: &Path, errors: &mut Vec<Error>) {
+fn node(schema: &Value, level: Level, path: &Path, errors: &mut Errors) {
     let ty = str_at(schema, "type");
     match at(schema, "items") {
         None if ty == "array" => errors.push(field::required(&path.child("items"), "must be specified")),
@@ -60,16 +60,16 @@ fn node(schema: &Value, level: Level, path: &Path, errors: &mut Vec<Error>) {
     errors.extend(object_fields(schema, level, path));
 }
 
-fn extensions(schema: &Value, path: &Path) -> Vec<Error> {
+fn extensions(schema: &Value, path: &Path) -> Errors {
     let text = "must be false if x-kubernetes-int-or-string is true";
     let others =
         [PRESERVE, EMBEDDED].into_iter().filter(|name| flag(schema, INT_OR_STRING) && flag(schema, name));
     others.map(|name| field::invalid(&path.child(name), true, text)).collect()
 }
 
-fn types(schema: &Value, level: Level, path: &Path) -> Vec<Error> {
+fn types(schema: &Value, level: Level, path: &Path) -> Errors {
     let (ty, place) = (str_at(schema, "type"), path.child("type"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if flag(schema, EMBEDDED) && ty != "object" {
         let text = "must be object if x-kubernetes-embedded-resource is true";
         errors.push(if ty.is_empty() {
@@ -96,8 +96,8 @@ fn types(schema: &Value, level: Level, path: &Path) -> Vec<Error> {
 }
 
 /// The fields that every object has.
-fn object_fields(schema: &Value, level: Level, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn object_fields(schema: &Value, level: Level, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let is_object = level == Level::Root || flag(schema, EMBEDDED);
     let place = |name: &str| path.child("properties").key(name);
     let all = at(schema, "properties");
@@ -151,7 +151,7 @@ fn is_either(parts: &[Value]) -> bool {
 }
 
 /// The conditions of a schema or of a part in `allOf` and the like.
-fn conditions(schema: &Value, path: &Path, errors: &mut Vec<Error>) {
+fn conditions(schema: &Value, path: &Path, errors: &mut Errors) {
     for name in ["anyOf", "allOf", "oneOf"] {
         let parts = list_at(schema, name);
         if name == "anyOf" && is_either(parts) {
@@ -187,7 +187,7 @@ const OWN: [(&str, &str); 12] = [
     ("x-kubernetes-map-type", "must be undefined to be structural"),
 ];
 
-fn nested(part: &Value, path: &Path, errors: &mut Vec<Error>) {
+fn nested(part: &Value, path: &Path, errors: &mut Errors) {
     conditions(part, path, errors);
     if let Some(items) = at(part, "items") {
         nested(items, &path.child("items"), errors);
@@ -214,7 +214,7 @@ fn nested(part: &Value, path: &Path, errors: &mut Vec<Error>) {
 }
 
 /// Checks that the schema itself has every field that a condition mentions. `owner` is the schema at the same place.
-fn complete(part: &Value, owner: Option<&Value>, at_owner: &Path, at_part: &Path, errors: &mut Vec<Error>) {
+fn complete(part: &Value, owner: Option<&Value>, at_owner: &Path, at_part: &Path, errors: &mut Errors) {
     let mut inner: Vec<(Path, &Value)> = Vec::new();
     inner.extend(at(part, "not").map(|not| (at_part.child("not"), not)));
     for name in ["allOf", "anyOf", "oneOf"] {
@@ -227,7 +227,7 @@ fn complete(part: &Value, owner: Option<&Value>, at_owner: &Path, at_part: &Path
     }
 }
 
-fn mentioned(part: &Value, owner: Option<&Value>, at_owner: &Path, at_part: &Path, errors: &mut Vec<Error>) {
+fn mentioned(part: &Value, owner: Option<&Value>, at_owner: &Path, at_part: &Path, errors: &mut Errors) {
     let Some(owner) = owner else {
         errors.push(field::required(at_owner, format!("because it is defined in {at_part}")));
         return;

@@ -1,10 +1,12 @@
 //! What each version of a definition has: a deprecation, subresources, columns and selectable fields.
 
+use std::collections::BTreeSet;
+
 use schema::structural::{JsonType, Structural};
 use serde_json::Value;
 
 use crate::apiextensions::field_path;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::tree::{at, bool_at, str_at};
 
 /// Maximum length of the warning of a deprecated version.
@@ -14,13 +16,15 @@ const SELECTABLE_MAX: usize = 8;
 const TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 const FORMATS: [&str; 8] = ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
 
-pub(super) fn deprecation(version: &Value, path: &Path) -> Vec<Error> {
-    let Some(warning) = at(version, "deprecationWarning").and_then(Value::as_str) else { return Vec::new() };
+pub(super) fn deprecation(version: &Value, path: &Path) -> Errors {
+    let Some(warning) = at(version, "deprecationWarning").and_then(Value::as_str) else {
+        return Errors::new();
+    };
     let error = |text: String| field::invalid(path, warning, text);
     if bool_at(version, "deprecated") != Some(true) {
-        return vec![error("can only be set for deprecated versions".to_owned())];
+        return error("can only be set for deprecated versions".to_owned()).into();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if warning.len() > WARNING_MAX {
         errors.push(error(format!("must be <= {WARNING_MAX} characters long")));
     }
@@ -34,8 +38,8 @@ pub(super) fn deprecation(version: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-pub(super) fn subresources(subresources: Option<&Value>, path: &Path) -> Vec<Error> {
-    let Some(scale) = subresources.and_then(|all| at(all, "scale")) else { return Vec::new() };
+pub(super) fn subresources(subresources: Option<&Value>, path: &Path) -> Errors {
+    let Some(scale) = subresources.and_then(|all| at(all, "scale")) else { return Errors::new() };
     let check = |name: &str, parents: &[&str], detail: &str| {
         let (value, path) = (str_at(scale, name), path.child("scale").child(name));
         simple_path(value, &path).or_else(|| {
@@ -43,7 +47,7 @@ pub(super) fn subresources(subresources: Option<&Value>, path: &Path) -> Vec<Err
             (!fits).then(|| field::invalid(&path, value, detail))
         })
     };
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (name, parent) in [("specReplicasPath", ".spec."), ("statusReplicasPath", ".status.")] {
         let detail = format!("should be a json path under {}", parent.trim_end_matches('.'));
         errors.extend(if str_at(scale, name).is_empty() {
@@ -64,13 +68,13 @@ fn simple_path(value: &str, path: &Path) -> Option<Error> {
         .then(|| field::invalid(path, value, "must be a simple json path starting with ."))
 }
 
-pub(super) fn columns(columns: Option<&Value>, path: &Path) -> Vec<Error> {
+pub(super) fn columns(columns: Option<&Value>, path: &Path) -> Errors {
     let columns = columns.and_then(Value::as_array).into_iter().flatten();
     columns.enumerate().flat_map(|(index, column)| self::column(column, &path.index(index))).collect()
 }
 
-fn column(column: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn column(column: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let text = |name: &str| str_at(column, name);
     if text("name").is_empty() {
         errors.push(field::required(&path.child("name"), ""));
@@ -94,14 +98,14 @@ fn column(column: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Checks the selectable fields against the schema of the version.
-pub(super) fn selectable(fields: Option<&Value>, version: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn selectable(fields: Option<&Value>, version: &Value, path: &Path) -> Errors {
     let fields = fields.and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     let Some(schema) = at(version, "schema.openAPIV3Schema").filter(|_| !fields.is_empty()) else {
-        return Vec::new();
+        return Errors::new();
     };
     let schema = Structural::read(schema);
-    let mut errors = Vec::new();
-    let mut seen: Vec<Vec<String>> = Vec::new();
+    let mut errors = Errors::new();
+    let mut seen = BTreeSet::new();
     for (index, field) in fields.iter().enumerate() {
         let (path, value) = (path.index(index).child("jsonPath"), str_at(field, "jsonPath"));
         if value.is_empty() {
@@ -122,10 +126,8 @@ pub(super) fn selectable(fields: Option<&Value>, version: &Value, path: &Path) -
             let detail = "must point to a field of type string, boolean or integer. Enum string fields and strings with formats are allowed.";
             errors.push(field::invalid(&path, value, detail));
         }
-        if seen.contains(&names) {
+        if !seen.insert(names) {
             errors.push(field::duplicate(&path, value));
-        } else {
-            seen.push(names);
         }
     }
     if seen.len() > SELECTABLE_MAX {

@@ -5,18 +5,19 @@
 mod format;
 mod number;
 
+use schema::budget::{PATH_BYTES_MAX, abridged};
 use schema::structural::{Additional, Checks, JsonType, Structural};
 use serde_json::{Map, Value};
 
 use super::keyed::Keyed;
-use crate::field::{self, BadValue, Error, ErrorType, Path};
+use crate::field::{self, BadValue, Error, ErrorType, Errors, Path};
 
 /// The path of errors that belong to no field.
 pub(super) const NOWHERE: &str = "<nil>";
 
 /// Everything wrong with a value. `old` is the value that it replaces, `base` the path of the value in errors, which is
 /// empty for a whole object.
-pub(super) fn validate(schema: &Structural, value: &Value, old: Option<&Value>, base: &str) -> Vec<Error> {
+pub(super) fn validate(schema: &Structural, value: &Value, old: Option<&Value>, base: &str) -> Errors {
     Checker { base }.value(schema, value, old, "").errors
 }
 
@@ -24,7 +25,7 @@ pub(super) fn validate(schema: &Structural, value: &Value, old: Option<&Value>, 
 /// reported if none fits.
 #[derive(Default)]
 struct Outcome {
-    errors: Vec<Error>,
+    errors: Errors,
     passed: usize,
 }
 
@@ -84,9 +85,9 @@ impl Checker<'_> {
     }
 
     fn value(self, schema: &Structural, value: &Value, old: Option<&Value>, path: &str) -> Outcome {
-        let mut outcome = self.node(schema, value, old, path);
+        let mut outcome = self.node(schema, value, old, &abridged(path, PATH_BYTES_MAX));
         if !outcome.errors.is_empty() && old == Some(value) {
-            outcome.errors.clear();
+            outcome.errors = Errors::new();
         }
         outcome
     }
@@ -170,10 +171,10 @@ impl Checker<'_> {
     }
 
     /// Checks a string. The first violation is reported.
-    fn text(self, checks: Option<&Checks>, text: &str, path: &str) -> Vec<Error> {
-        let Some(checks) = checks else { return Vec::new() };
+    fn text(self, checks: Option<&Checks>, text: &str, path: &str) -> Errors {
+        let Some(checks) = checks else { return Errors::new() };
         let length = || i64::try_from(text.chars().count()).unwrap_or(i64::MAX);
-        let mut errors = Vec::new();
+        let mut errors = Errors::new();
         if let Some(max) = checks.max_length.filter(|max| length() > *max) {
             errors.push(field::too_long(&self.place(path), usize::try_from(max).unwrap_or_default()));
         } else if let Some(min) = checks.min_length.filter(|min| length() < *min) {
@@ -198,6 +199,9 @@ impl Checker<'_> {
         if let Some(item_schema) = &schema.items {
             let old = Keyed::new(schema.list.as_ref(), old);
             for (index, item) in items.iter().enumerate() {
+                if outcome.errors.is_full() {
+                    break;
+                }
                 outcome.merge(self.value(item_schema, item, old.get(item), &format!("{path}[{index}]")));
             }
         }
@@ -234,6 +238,7 @@ impl Checker<'_> {
         let old = |key: &str| old.and_then(|old| old.get(key));
         for (key, value) in object.iter().filter(|(key, _)| schema.property(key).is_none()) {
             match &schema.additional {
+                _ if outcome.errors.is_full() => break,
                 Additional::Allowed(false) => {
                     let text = format!("{path}.{key} in body is a forbidden property");
                     outcome.errors.push(field::invalid(&self.place(path), key, text));

@@ -4,7 +4,7 @@ use schema::structural::{JsonType, Structural};
 use serde_json::Value;
 
 use super::Checker;
-use crate::field::Error;
+use crate::field::Errors;
 
 /// A number as Go prints it.
 fn shown(number: f64) -> String {
@@ -32,11 +32,11 @@ fn misfit(schema: &Structural, number: f64, what: &str, path: &str) -> Option<St
 }
 
 impl Checker<'_> {
-    pub(super) fn number(self, schema: &Structural, value: &Value, path: &str) -> Vec<Error> {
+    pub(super) fn number(self, schema: &Structural, value: &Value, path: &str) -> Errors {
         let number = value.as_f64().unwrap_or_default();
         // The largest integers become larger as a double.
         let exact = if value.is_i64() { number.clamp(-9e18, 9e18) } else { number };
-        let mut errors: Vec<Error> =
+        let mut errors: Errors =
             misfit(schema, exact, "Checked", path).map(|text| self.plain(text)).into_iter().collect();
         let Some(checks) = schema.checks.as_deref() else { return errors };
         let mut check = |bound: Option<f64>, what: &str, holds: &dyn Fn(f64) -> bool, text: &str| {

@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use crate::core::pod::validate::resources::container_name;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::names::{dns_label, path_segment_rule};
 use crate::quantity;
 use crate::tree::{at, int_at, list_at, str_at};
@@ -30,9 +30,9 @@ const SOURCES: [(&str, &str); 5] = [
 ];
 
 /// Validates the metrics.
-pub(super) fn errors(spec: &Value, path: &Path, references: References) -> Vec<Error> {
+pub(super) fn errors(spec: &Value, path: &Path, references: References) -> Errors {
     let metrics = list_at(spec, "metrics");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, metric) in metrics.iter().enumerate() {
         errors.extend(metric_errors(metric, &path.index(index), references));
     }
@@ -45,10 +45,10 @@ pub(super) fn errors(spec: &Value, path: &Path, references: References) -> Vec<E
     errors
 }
 
-fn metric_errors(metric: &Value, path: &Path, references: References) -> Vec<Error> {
+fn metric_errors(metric: &Value, path: &Path, references: References) -> Errors {
     let ty = str_at(metric, "type");
     let type_path = path.child("type");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if ty.is_empty() {
         errors.push(field::required(&type_path, "must specify a metric source type"));
     }
@@ -80,7 +80,7 @@ fn metric_errors(metric: &Value, path: &Path, references: References) -> Vec<Err
     errors
 }
 
-fn source_errors(name: &str, source: &Value, path: &Path, references: References) -> Vec<Error> {
+fn source_errors(name: &str, source: &Value, path: &Path, references: References) -> Errors {
     match name {
         "object" => object_errors(source, path, references),
         "external" => external_errors(source, path),
@@ -94,7 +94,7 @@ fn has(source: &Value, field: &str) -> bool {
     at(source, &format!("target.{field}")).is_some()
 }
 
-fn object_errors(source: &Value, path: &Path, references: References) -> Vec<Error> {
+fn object_errors(source: &Value, path: &Path, references: References) -> Errors {
     let mut errors = reference_errors(source, "describedObject", path, references);
     errors.extend(identifier_errors(source, path));
     errors.extend(target_errors(source, path));
@@ -105,7 +105,7 @@ fn object_errors(source: &Value, path: &Path, references: References) -> Vec<Err
     errors
 }
 
-fn external_errors(source: &Value, path: &Path) -> Vec<Error> {
+fn external_errors(source: &Value, path: &Path) -> Errors {
     let target = path.child("target");
     let mut errors = identifier_errors(source, path);
     errors.extend(target_errors(source, path));
@@ -123,7 +123,7 @@ fn external_errors(source: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn pods_errors(source: &Value, path: &Path) -> Vec<Error> {
+fn pods_errors(source: &Value, path: &Path) -> Errors {
     let mut errors = identifier_errors(source, path);
     errors.extend(target_errors(source, path));
     if !has(source, "averageValue") {
@@ -133,10 +133,10 @@ fn pods_errors(source: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn resource_errors(source: &Value, path: &Path, of_container: bool) -> Vec<Error> {
+fn resource_errors(source: &Value, path: &Path, of_container: bool) -> Errors {
     let name = str_at(source, "name");
     let target = path.child("target");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if name.is_empty() {
         errors.push(field::required(&path.child("name"), "must specify a resource name"));
     } else if of_container {
@@ -165,10 +165,10 @@ fn resource_errors(source: &Value, path: &Path, of_container: bool) -> Vec<Error
     errors
 }
 
-fn target_errors(source: &Value, path: &Path) -> Vec<Error> {
+fn target_errors(source: &Value, path: &Path) -> Errors {
     let path = path.child("target");
     let ty = str_at(source, "target.type");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if ty.is_empty() {
         errors.push(field::required(&path.child("type"), "must specify a metric target type"));
     }
@@ -188,21 +188,21 @@ fn target_errors(source: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn identifier_errors(source: &Value, path: &Path) -> Vec<Error> {
+fn identifier_errors(source: &Value, path: &Path) -> Errors {
     let path = path.child("metric").child("name");
     let name = str_at(source, "metric.name");
     if name.is_empty() {
-        return vec![field::required(&path, "must specify a metric name")];
+        return field::required(&path, "must specify a metric name").into();
     }
     field::invalid_each(&path, name, path_segment_rule(name, false))
 }
 
 /// Validates the reference at `name` of `owner`.
-pub(super) fn reference_errors(owner: &Value, name: &str, path: &Path, allowed: References) -> Vec<Error> {
+pub(super) fn reference_errors(owner: &Value, name: &str, path: &Path, allowed: References) -> Errors {
     let null = Value::Null;
     let reference = at(owner, name).unwrap_or(&null);
     let path = path.child(name);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for name in ["kind", "name"] {
         let (value, path) = (str_at(reference, name), path.child(name));
         if value.is_empty() {

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::{legacy, v2};
 use crate::columns::Column;
 use crate::core::pod::internal;
-use crate::field::{BadValue, Error};
+use crate::field::{BadValue, Errors};
 use crate::tree::{at, int_at, list_at, map_at, remove, set, set_default, str_at};
 use crate::{Resource, Strategy, Subresource, Tree};
 
@@ -56,11 +56,11 @@ impl Strategy for Autoscalers {
         *new = to_v1(&wide);
     }
 
-    fn validate(&self, obj: &Tree) -> Vec<Error> {
+    fn validate(&self, obj: &Tree) -> Errors {
         v2::Autoscalers.validate(&to_v2(obj))
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
         v2::Autoscalers.validate_update(sub, &to_v2(new), &to_v2(old))
     }
 

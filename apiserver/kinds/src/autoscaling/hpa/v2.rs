@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::metrics::{self, References};
 use super::{behavior, cells};
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::not_negative;
 use crate::names::subdomain_rule;
 use crate::tree::{at, carry_over, int_at, list_at, set, set_default, str_at};
@@ -53,13 +53,13 @@ impl Strategy for Autoscalers {
         carry_over(new, old, if sub == Subresource::Status { "spec" } else { "status" });
     }
 
-    fn validate(&self, obj: &Tree) -> Vec<Error> {
+    fn validate(&self, obj: &Tree) -> Errors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(spec_errors(obj, None));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             let null = Value::Null;
@@ -99,7 +99,7 @@ pub(super) fn cpu_metric(percent: i64) -> Value {
     json!({"type": "Resource", "resource": {"name": "cpu", "target": target}})
 }
 
-fn spec_errors(obj: &Value, old: Option<&Value>) -> Vec<Error> {
+fn spec_errors(obj: &Value, old: Option<&Value>) -> Errors {
     let null = Value::Null;
     let spec = at(obj, "spec").unwrap_or(&null);
     let path = Path::new("spec");
@@ -110,12 +110,12 @@ fn spec_errors(obj: &Value, old: Option<&Value>) -> Vec<Error> {
     errors
 }
 
-fn bound_errors(spec: &Value, old: Option<&Value>, path: &Path) -> Vec<Error> {
+fn bound_errors(spec: &Value, old: Option<&Value>, path: &Path) -> Errors {
     let was_zero = old.is_some_and(|old| int_at(old, "spec.minReplicas") == Some(0));
     let lowest = i64::from(!was_zero);
     let (min, max) = (int_at(spec, "minReplicas"), int_at(spec, "maxReplicas").unwrap_or(0));
     let max_path = path.child("maxReplicas");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if let Some(min) = min.filter(|min| *min < lowest) {
         let text = format!("must be greater than or equal to {lowest}");
         errors.push(field::invalid(&path.child("minReplicas"), min, text));

@@ -11,7 +11,7 @@ use super::pod::internal;
 use super::pod::validate::scheduling::has_invalid_node_value;
 use super::pod::{diff, volume_defaults, warnings};
 use crate::columns::{self, Column};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta::{self, annotation};
 use crate::names::subdomain_rule;
 use crate::tree::{at, at_mut, carry_over, list_at, list_at_mut, same, same_at, set, set_default, str_at};
@@ -123,13 +123,13 @@ impl Strategy for PersistentVolumes {
         }
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta_and_spec(obj, false);
         errors.extend(mount_options(obj));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
         if sub == Subresource::Status {
             return meta::validate_update(new, old);
         }
@@ -197,7 +197,7 @@ impl Strategy for PersistentVolumes {
     }
 }
 
-fn meta_and_spec(obj: &Value, any_values: bool) -> Vec<Error> {
+fn meta_and_spec(obj: &Value, any_values: bool) -> Errors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
     let place = Place::Volume { name: str_at(obj, "metadata.name"), any_values };
     let null = Value::Null;

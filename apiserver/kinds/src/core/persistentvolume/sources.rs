@@ -10,7 +10,7 @@ use super::spec::Place;
 use crate::core::pod::validate::Options;
 use crate::core::pod::validate::mounts::no_backsteps;
 use crate::core::pod::validate::volume_sources as of_pod;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::names::{dns_label, dns_subdomain, label_rule};
 use crate::storage::driver_name;
 use crate::tree::{at, str_at};
@@ -59,8 +59,8 @@ pub(super) fn of(volume: &Value) -> Value {
 }
 
 /// Validates the sources of a spec.
-pub(super) fn validate(spec: &Value, place: Place<'_>, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn validate(spec: &Value, place: Place<'_>, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let mut found = false;
     for (name, second, own) in SOURCES {
         let Some(source) = at(spec, name) else { continue };
@@ -82,7 +82,7 @@ pub(super) fn validate(spec: &Value, place: Place<'_>, path: &Path) -> Vec<Error
     errors
 }
 
-fn source_errors(name: &str, source: &Value, place: Place<'_>, path: &Path) -> Vec<Error> {
+fn source_errors(name: &str, source: &Value, place: Place<'_>, path: &Path) -> Errors {
     match name {
         "iscsi" => iscsi(source, place, path),
         "csi" => csi(source, path),
@@ -94,54 +94,51 @@ fn source_errors(name: &str, source: &Value, place: Place<'_>, path: &Path) -> V
                 "glusterfs" => endpoints_namespace(source, &path.child("endpointsNamespace")),
                 "azureFile" => secret_namespace(source, &path.child("secretNamespace")),
                 "cinder" => reference_namespace(source, path),
-                _ => Vec::new(),
+                _ => Errors::new(),
             });
             errors
         }
     }
 }
 
-fn endpoints_namespace(source: &Value, path: &Path) -> Vec<Error> {
+fn endpoints_namespace(source: &Value, path: &Path) -> Errors {
     match at(source, "endpointsNamespace").and_then(Value::as_str) {
-        None => Vec::new(),
+        None => Errors::new(),
         Some("") => {
-            vec![field::invalid(
-                path,
-                "",
-                "if the endpointnamespace is set, it must be a valid namespace name",
-            )]
+            field::invalid(path, "", "if the endpointnamespace is set, it must be a valid namespace name")
+                .into()
         }
         Some(name) => field::invalid_each(path, name, label_rule(name, false)),
     }
 }
 
-fn secret_namespace(source: &Value, path: &Path) -> Vec<Error> {
+fn secret_namespace(source: &Value, path: &Path) -> Errors {
     let empty = at(source, "secretNamespace").is_some() && str_at(source, "secretNamespace").is_empty();
     empty.then(|| field::required(path, "")).into_iter().collect()
 }
 
 /// Requires the namespace of a secret, because a PersistentVolume has none.
-fn reference_namespace(source: &Value, path: &Path) -> Vec<Error> {
+fn reference_namespace(source: &Value, path: &Path) -> Errors {
     let missing = at(source, "secretRef").is_some() && str_at(source, "secretRef.namespace").is_empty();
     missing.then(|| field::required(&path.child("secretRef").child("namespace"), "")).into_iter().collect()
 }
 
-fn local(source: &Value, path: &Path) -> Vec<Error> {
+fn local(source: &Value, path: &Path) -> Errors {
     match str_at(source, "path") {
-        "" => vec![field::required(&path.child("path"), "")],
+        "" => field::required(&path.child("path"), "").into(),
         place => no_backsteps(place, &path.child("path")).into_iter().collect(),
     }
 }
 
-fn storage_os(source: &Value, path: &Path) -> Vec<Error> {
+fn storage_os(source: &Value, path: &Path) -> Errors {
     let mut errors = of_pod::validate("storageos", source, path, &Options::default());
     errors.extend(reference_namespace(source, path));
     errors
 }
 
-fn iscsi(source: &Value, place: Place<'_>, path: &Path) -> Vec<Error> {
+fn iscsi(source: &Value, place: Place<'_>, path: &Path) -> Errors {
     let portal = str_at(source, "targetPortal");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if portal.is_empty() {
         errors.push(field::required(&path.child("targetPortal"), ""));
     }
@@ -167,7 +164,7 @@ fn iscsi_name(name: &str, path: &Path) -> Option<Error> {
     of_pod::iscsi_name(name, path).map(|_| field::invalid(path, name, "must be valid format"))
 }
 
-fn csi(source: &Value, path: &Path) -> Vec<Error> {
+fn csi(source: &Value, path: &Path) -> Errors {
     let mut errors = driver_name(str_at(source, "driver"), &path.child("driver"));
     if str_at(source, "volumeHandle").is_empty() {
         errors.push(field::required(&path.child("volumeHandle"), ""));

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::sources;
 use crate::core::claims::access_mode_errors;
 use crate::core::pod::validate::scheduling::node_selector;
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::names::dns_subdomain;
 use crate::quantity;
 use crate::tree::{at, map_at, str_at, strings_at};
@@ -25,8 +25,8 @@ pub(crate) enum Place<'a> {
 }
 
 /// Validates a spec.
-pub(crate) fn validate(spec: &Value, place: Place<'_>, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(crate) fn validate(spec: &Value, place: Place<'_>, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if let Place::Inline = place {
         errors.extend(inline(spec, path));
     }
@@ -51,8 +51,8 @@ pub(crate) fn validate(spec: &Value, place: Place<'_>, path: &Path) -> Vec<Error
 
 const INLINE: &str = "may not be specified in the context of inline volumes";
 
-fn inline(spec: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn inline(spec: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if at(spec, "claimRef").is_some() {
         errors.push(field::forbidden(&path.child("claimRef"), INLINE));
     }
@@ -68,17 +68,17 @@ fn inline(spec: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn access_modes(spec: &Value, path: &Path) -> Vec<Error> {
+fn access_modes(spec: &Value, path: &Path) -> Errors {
     if strings_at(spec, "accessModes").is_empty() {
-        return vec![field::required(path, "")];
+        return field::required(path, "").into();
     }
     access_mode_errors(spec, path)
 }
 
-fn capacity(spec: &Value, path: &Path) -> Vec<Error> {
+fn capacity(spec: &Value, path: &Path) -> Errors {
     let none = serde_json::Map::new();
     let capacity = map_at(spec, "capacity").unwrap_or(&none);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if capacity.is_empty() {
         errors.push(field::required(path, ""));
     }
@@ -110,12 +110,12 @@ fn reclaim_policy(spec: &Value, place: Place<'_>, path: &Path) -> Option<Error> 
     }
 }
 
-fn node_affinity(spec: &Value, place: Place<'_>, path: &Path) -> Vec<Error> {
-    let Some(affinity) = at(spec, "nodeAffinity") else { return Vec::new() };
-    let Place::Volume { any_values, .. } = place else { return vec![field::forbidden(path, INLINE)] };
+fn node_affinity(spec: &Value, place: Place<'_>, path: &Path) -> Errors {
+    let Some(affinity) = at(spec, "nodeAffinity") else { return Errors::new() };
+    let Place::Volume { any_values, .. } = place else { return field::forbidden(path, INLINE).into() };
     match at(affinity, "required") {
         Some(selector) => node_selector(selector, any_values, &path.child("required")),
-        None => vec![field::required(&path.child("required"), "must specify required node constraints")],
+        None => field::required(&path.child("required"), "must specify required node constraints").into(),
     }
 }
 
@@ -132,10 +132,10 @@ fn is_root(place: &str) -> bool {
     place.starts_with('/') && depth == 0
 }
 
-fn class(spec: &Value, place: Place<'_>, path: &Path) -> Vec<Error> {
+fn class(spec: &Value, place: Place<'_>, path: &Path) -> Errors {
     match (str_at(spec, "storageClassName"), place) {
-        ("", _) => Vec::new(),
-        (_, Place::Inline) => vec![field::forbidden(path, INLINE)],
+        ("", _) => Errors::new(),
+        (_, Place::Inline) => field::forbidden(path, INLINE).into(),
         (class, _) => field::invalid_each(path, class, dns_subdomain(class)),
     }
 }
@@ -152,13 +152,13 @@ fn volume_mode(spec: &Value, place: Place<'_>, path: &Path) -> Option<Error> {
     }
 }
 
-fn attributes_class(spec: &Value, path: &Path) -> Vec<Error> {
+fn attributes_class(spec: &Value, path: &Path) -> Errors {
     let Some(class) = at(spec, "volumeAttributesClassName").and_then(Value::as_str) else {
-        return Vec::new();
+        return Errors::new();
     };
     let class_path = path.child("volumeAttributesClassName");
     let mut errors = match class {
-        "" => vec![field::required(&class_path, "an empty string is disallowed")],
+        "" => Errors::from(field::required(&class_path, "an empty string is disallowed")),
         class => field::invalid_each(&class_path, class, dns_subdomain(class)),
     };
     if at(spec, "csi").is_none() {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::conditions::is_true;
 use super::containers::is_sidecar;
 use crate::columns::{self, Column, or_none};
-use crate::tree::{at, bool_at, int_at, list_at, str_at};
+use crate::tree::{at, bool_at, by_text, int_at, list_at, str_at};
 
 pub(super) const COLUMNS: &[Column] = &[
     Column::NAME,
@@ -118,9 +118,9 @@ fn first_reason(pod: &Value) -> String {
 /// Evaluates the init containers up to the first that has not finished. Returns whether there is one.
 fn summarize_init(pod: &Value, summary: &mut Summary, of_sidecars: &mut Restarts) -> bool {
     let specs = list_at(pod, "spec.initContainers");
+    let sidecars = by_text(specs.iter().filter(|spec| is_sidecar(spec)), "name");
     for (index, status) in list_at(pod, "status.initContainerStatuses").iter().enumerate() {
-        let sidecar =
-            specs.iter().any(|spec| str_at(spec, "name") == str_at(status, "name") && is_sidecar(spec));
+        let sidecar = sidecars.contains_key(str_at(status, "name"));
         summary.restarts.add(status);
         if sidecar {
             of_sidecars.add(status);

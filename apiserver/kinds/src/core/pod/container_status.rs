@@ -1,12 +1,12 @@
 //! Validation of the container statuses that nodes report: the user of the process and the health of devices.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::names::numeric_id;
-use crate::tree::{at, int_at, list_at, map_at, str_at};
+use crate::tree::{at, by_text, int_at, list_at, map_at, str_at};
 
 /// Maximum size of a message about a device.
 const HEALTH_MESSAGE_MAX: usize = 1024;
@@ -20,8 +20,8 @@ const LISTS: [(&str, Option<&str>); 3] = [
 ];
 
 /// Validates the container statuses in `status`.
-pub(super) fn validate(pod: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn validate(pod: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for (list, _) in LISTS {
         let path = path.child(list);
         for (index, status) in list_at(pod, &format!("status.{list}")).iter().enumerate() {
@@ -30,22 +30,24 @@ pub(super) fn validate(pod: &Value, path: &Path) -> Vec<Error> {
     }
     for (list, specs) in LISTS {
         let path = path.child(list);
+        let containers = specs.map(|specs| by_text(list_at(pod, specs), "name"));
+        let mut claims = BTreeMap::new();
         for (index, status) in list_at(pod, &format!("status.{list}")).iter().enumerate() {
             let path = path.index(index).child("allocatedResourcesStatus");
-            errors.extend(devices(pod, status, specs, &path));
+            errors.extend(devices(status, containers.as_ref(), &mut claims, &path));
         }
     }
     errors
 }
 
-fn user(pod: &Value, status: &Value, path: &Path) -> Vec<Error> {
-    let Some(linux) = at(status, "user.linux") else { return Vec::new() };
+fn user(pod: &Value, status: &Value, path: &Path) -> Errors {
+    let Some(linux) = at(status, "user.linux") else { return Errors::new() };
     match str_at(pod, "spec.os.name") {
-        "windows" => return vec![field::forbidden(path, "cannot be set for a windows pod")],
+        "windows" => return field::forbidden(path, "cannot be set for a windows pod").into(),
         "" | "linux" => {}
-        _ => return Vec::new(),
+        _ => return Errors::new(),
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for name in ["uid", "gid"] {
         let id = int_at(linux, name).unwrap_or(0);
         errors.extend(numeric_id(id).map(|text| field::invalid(&path.child(name), id, text)));
@@ -58,35 +60,52 @@ fn user(pod: &Value, status: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn devices(pod: &Value, status: &Value, specs: Option<&str>, path: &Path) -> Vec<Error> {
+/// `claims` keeps the result of [`claim_names`] for each container.
+fn devices<'a>(
+    status: &'a Value,
+    containers: Option<&BTreeMap<&str, &Value>>,
+    claims: &mut BTreeMap<&'a str, BTreeSet<String>>,
+    path: &Path,
+) -> Errors {
     let resources = list_at(status, "allocatedResourcesStatus");
-    let Some(specs) = specs else {
+    let Some(containers) = containers else {
         let text = "must not be specified in container status";
         return (!resources.is_empty()).then(|| field::forbidden(path, text)).into_iter().collect();
     };
     let name = str_at(status, "name");
-    let container = list_at(pod, specs).iter().find(|container| str_at(container, "name") == name);
-    let mut errors = Vec::new();
+    let container = containers.get(name);
+    let mut errors = Errors::new();
     for (index, resource) in resources.iter().enumerate() {
         let path = path.index(index);
         // The spec may no longer contain the container of a status.
-        errors.extend(
-            container.and_then(|container| unknown_resource(container, resource, &path.child("name"))),
-        );
+        if let Some(container) = container {
+            let claims = claims.entry(name).or_insert_with(|| claim_names(container));
+            errors.extend(unknown_resource(container, claims, resource, &path.child("name")));
+        }
         errors.extend(health(resource, &path.child("resources")));
     }
     errors
 }
 
-fn unknown_resource(container: &Value, resource: &Value, path: &Path) -> Option<Error> {
+/// The names by which a status refers to the claims of a container.
+fn claim_names(container: &Value) -> BTreeSet<String> {
+    let name = |claim: &Value| match str_at(claim, "request") {
+        "" => format!("claim:{}", str_at(claim, "name")),
+        request => format!("claim:{}/{request}", str_at(claim, "name")),
+    };
+    list_at(container, "resources.claims").iter().map(name).collect()
+}
+
+fn unknown_resource(
+    container: &Value,
+    claims: &BTreeSet<String>,
+    resource: &Value,
+    path: &Path,
+) -> Option<Error> {
     let name = str_at(resource, "name");
     let (known, text) = if name.starts_with("claim:") {
-        let is_claim = |claim: &Value| match str_at(claim, "request") {
-            "" => name == format!("claim:{}", str_at(claim, "name")),
-            request => name == format!("claim:{}/{request}", str_at(claim, "name")),
-        };
         let text = "must match one of the container's resource claims in a format 'claim:<claimName>/<request>' or 'claim:<claimName>' if request is empty";
-        (list_at(container, "resources.claims").iter().any(is_claim), text)
+        (claims.contains(name), text)
     } else {
         let requests = map_at(container, "resources.requests");
         (
@@ -97,10 +116,10 @@ fn unknown_resource(container: &Value, resource: &Value, path: &Path) -> Option<
     (!known).then(|| field::invalid(path, name, text))
 }
 
-fn health(resource: &Value, path: &Path) -> Vec<Error> {
+fn health(resource: &Value, path: &Path) -> Errors {
     const VALUES: [&str; 3] = ["Healthy", "Unhealthy", "Unknown"];
     let mut seen = BTreeSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, device) in list_at(resource, "resources").iter().enumerate() {
         let path = path.index(index);
         let (health, id) = (str_at(device, "health"), str_at(device, "resourceID"));

@@ -3,6 +3,7 @@
 //! The algorithm is that of Python's difflib including its junk heuristic, because upstream's text depends on
 //! which of several equally good alignments it chooses.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::fmt::Write;
 use std::ops::Range;
@@ -12,6 +13,10 @@ const CONTEXT: usize = 3;
 
 /// From this number of lines on, lines that make up more than one percent of the text do not start a match.
 const POPULARITY_MIN_LINES: usize = 200;
+
+/// Number of lines and pairs of lines that the search may visit. After that, the rest counts as changed. This also limits its
+/// recursion, because each level visits a line for every level below it.
+const STEPS_MAX: usize = 500_000;
 
 /// The unified diff from `old` to `new`, without file headers. Empty when the texts are equal.
 pub(crate) fn unified(old: &str, new: &str) -> String {
@@ -118,6 +123,7 @@ struct Matcher<'a> {
     old: &'a [&'a str],
     new: &'a [&'a str],
     positions: HashMap<&'a str, Vec<usize>>,
+    steps: Cell<usize>,
 }
 
 impl<'a> Matcher<'a> {
@@ -130,7 +136,7 @@ impl<'a> Matcher<'a> {
             let popular = new.len() / 100 + 1;
             positions.retain(|_, indexes| indexes.len() <= popular);
         }
-        Matcher { old, new, positions }
+        Matcher { old, new, positions, steps: Cell::new(0) }
     }
 
     /// All matching blocks in order. Adjacent blocks are merged, and an empty block marks the end of both
@@ -169,9 +175,11 @@ impl<'a> Matcher<'a> {
     fn longest(&self, old: Range<usize>, new: Range<usize>) -> Block {
         let mut best = Block { old: old.start, new: new.start, size: 0 };
         let mut lengths: HashMap<usize, usize> = HashMap::new();
-        for i in old.clone() {
+        for i in old.clone().take_while(|_| self.steps.get() < STEPS_MAX) {
             let mut next = HashMap::new();
-            for &j in self.positions.get(self.old[i]).into_iter().flatten() {
+            let positions = self.positions.get(self.old[i]).map_or(&[][..], Vec::as_slice);
+            self.steps.update(|steps| steps + 1 + positions.len());
+            for &j in positions {
                 if j < new.start {
                     continue;
                 }

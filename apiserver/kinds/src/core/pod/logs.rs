@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::validate::whole;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta::NOT_NEGATIVE;
 use crate::tree::{at, int_at};
 
@@ -11,8 +11,8 @@ use crate::tree::{at, int_at};
 pub const ERROR_KIND: (&str, &str) = ("PodLogOptions", "");
 
 /// Validates the options of a log request, given as a `PodLogOptions` object.
-pub fn validate(options: &Value) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub fn validate(options: &Value) -> Errors {
+    let mut errors = Errors::new();
     if let Some(lines) = int_at(options, "tailLines").filter(|lines| *lines < 0) {
         errors.push(field::invalid(&Path::new("tailLines"), lines, NOT_NEGATIVE));
     }

@@ -35,7 +35,7 @@ use std::sync::LazyLock;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::field::Error;
+use crate::field::Errors;
 use crate::names::dns_label;
 use crate::tree::{at, bool_at, carry_over, int_at, list_at, remove, same_at, set, str_at};
 use crate::{Column, Resource, Strategy, Subresource, Tree, meta};
@@ -92,11 +92,11 @@ impl Strategy for Pods {
         }
     }
 
-    fn validate(&self, obj: &Tree) -> Vec<Error> {
+    fn validate(&self, obj: &Tree) -> Errors {
         validate::create(obj, &validate::Options::pod(None))
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> Errors {
         match sub {
             Subresource::Status => status::validate(new, old),
             Subresource::EphemeralContainers => update::ephemeral_containers(new, old),

@@ -1,13 +1,18 @@
 //! Warnings for files of a volume whose paths are equal or contain each other.
 
+use std::collections::BTreeMap;
+
+use schema::budget::{FINDINGS_MAX, PATH_BYTES_MAX, abridged};
 use serde_json::Value;
 
-use crate::field::quote;
 use crate::tree::{at, list_at, str_at};
 
-/// Returns the warnings for all volumes.
+/// Number of folders of a path that are compared with other files.
+const FOLDERS_MAX: usize = 64;
+
+/// Returns the first warnings for all volumes.
 pub(super) fn warnings(volumes: &[Value]) -> Vec<String> {
-    volumes.iter().flat_map(volume).collect()
+    volumes.iter().flat_map(volume).take(FINDINGS_MAX).collect()
 }
 
 /// A file and its source.
@@ -19,9 +24,10 @@ struct File {
 
 impl File {
     fn text(&self) -> String {
+        let path = quote(&self.path);
         match self.source.as_str() {
-            "" => quote(&self.path),
-            source => format!("{} ({source})", quote(&self.path)),
+            "" => path,
+            source => format!("{path} ({source})"),
         }
     }
 }
@@ -35,14 +41,14 @@ fn volume(volume: &Value) -> Vec<String> {
         ("downwardAPI", "DownwardAPI".to_owned()),
     ] {
         let files = items(list_at(volume, &format!("{source}.items")), "");
-        let clashes = clashes(files, &mut Vec::new());
+        let clashes = clashes(files, &mut Seen::default());
         warnings.extend(
             clashes
                 .into_iter()
                 .map(|clash| format!("volume {name} ({description}): overlapping paths: {clash}")),
         );
     }
-    let mut seen = Vec::new();
+    let mut seen = Seen::default();
     for source in list_at(volume, "projected.sources") {
         if source.as_object().is_none_or(serde_json::Map::is_empty) {
             warnings.push(format!("volume {name} (Projected) has no sources provided"));
@@ -54,6 +60,11 @@ fn volume(volume: &Value) -> Vec<String> {
         );
     }
     warnings
+}
+
+/// Quotes a name, which the warnings for all files repeat.
+fn quote(name: &str) -> String {
+    crate::field::quote(&abridged(name, PATH_BYTES_MAX))
 }
 
 fn items(items: &[Value], source: &str) -> Vec<File> {
@@ -88,23 +99,39 @@ fn projected(source: &Value) -> Vec<File> {
         .collect()
 }
 
+/// The earlier files of a volume by their path, with their positions.
+#[derive(Default)]
+struct Seen {
+    files: BTreeMap<String, Vec<(usize, File)>>,
+    count: usize,
+    clashes: usize,
+}
+
+impl Seen {
+    /// The files with the same path, below it, and above it.
+    fn overlapping<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a (usize, File)> {
+        // `0` is the character after the slash.
+        let below = self.files.range(format!("{path}/")..format!("{path}0")).map(|(_, files)| files);
+        let ends = path.match_indices('/').map(|(end, _)| end).take(FOLDERS_MAX).chain([path.len()]);
+        ends.filter_map(|end| self.files.get(&path[..end])).chain(below).flatten()
+    }
+}
+
 /// Returns the pairs of files whose paths are equal or contain each other, and adds the files to `seen`.
-fn clashes(files: Vec<File>, seen: &mut Vec<File>) -> Vec<String> {
+fn clashes(files: Vec<File>, seen: &mut Seen) -> Vec<String> {
     let mut clashes = Vec::new();
     for mut file in files {
         file.path.truncate(file.path.trim_end_matches('/').len());
-        let hits = seen.iter().filter(|other| {
-            !file.path.is_empty() && !other.path.is_empty() && overlap(&file.path, &other.path)
-        });
-        clashes.extend(hits.map(|other| format!("{} with {}", file.text(), other.text())));
-        seen.push(file);
+        if file.path.is_empty() {
+            continue;
+        }
+        let mut hits: Vec<_> = seen.overlapping(&file.path).take(FINDINGS_MAX - seen.clashes).collect();
+        hits.sort_by_key(|(position, _)| position);
+        clashes.extend(hits.iter().map(|(_, other)| format!("{} with {}", file.text(), other.text())));
+        (seen.clashes, seen.count) = (seen.clashes + hits.len(), seen.count + 1);
+        seen.files.entry(file.path.clone()).or_default().push((seen.count, file));
     }
     clashes
-}
-
-fn overlap(left: &str, right: &str) -> bool {
-    let (left, right) = (format!("{left}/"), format!("{right}/"));
-    left.starts_with(&right) || right.starts_with(&left)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use super::containers::is_sidecar;
 use super::qos;
 use super::validate::{self, Options, annotations, whole};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Errors, Path};
 use crate::meta;
 use crate::tree::{at, carry_over, list_at, list_at_mut, map_at, remove, same, set, str_at};
 
@@ -47,16 +47,16 @@ fn merged(new: &[Value], old: &[Value]) -> Vec<Value> {
 }
 
 /// Validates a resize.
-pub(super) fn validate(new: &Value, old: &Value) -> Vec<Error> {
+pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     let options = Options::pod(Some(old));
     let spec_path = Path::new("spec");
     let mut errors = meta::validate_update(new, old);
     errors.extend(validate::metadata_and_spec(new, &options));
     if meta::annotation(old, annotations::MIRROR).is_some() {
-        return vec![field::forbidden(&whole(), "static pods cannot be resized")];
+        return field::forbidden(&whole(), "static pods cannot be resized").into();
     }
     if str_at(old, "spec.os.name") == "windows" {
-        return vec![field::forbidden(&whole(), "windows pods cannot be resized")];
+        return field::forbidden(&whole(), "windows pods cannot be resized").into();
     }
     if qos::class(old) != qos::compute(new) {
         let text = "Pod QOS Class may not change as a result of resizing";
@@ -97,7 +97,7 @@ fn node_can_resize(pod: &Value) -> bool {
 }
 
 /// Validates the pod-level resources. Afterwards `masked` contains their old CPU and memory.
-fn pod_level(new: &Value, old: &Value, masked: &mut Value) -> Vec<Error> {
+fn pod_level(new: &Value, old: &Value, masked: &mut Value) -> Errors {
     let amounts = |pod: &Value| {
         ["spec.resources.requests", "spec.resources.limits"]
             .iter()
@@ -105,15 +105,15 @@ fn pod_level(new: &Value, old: &Value, masked: &mut Value) -> Vec<Error> {
             .sum::<usize>()
     };
     if amounts(new) + amounts(old) == 0 {
-        return Vec::new();
+        return Errors::new();
     }
     let path = Path::new("spec");
     let of_old = at(old, "spec.resources");
     let resources_path = path.child("resources");
     if of_old.is_some() && at(new, "spec.resources").is_none() {
-        return vec![field::forbidden(&resources_path, "pod-level resources cannot be removed")];
+        return field::forbidden(&resources_path, "pod-level resources cannot be removed").into();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (list, noun) in [("requests", "requests"), ("limits", "limits")] {
         let name = format!("spec.resources.{list}");
         if of_old.is_some() && removed(map_at(new, &name), map_at(old, &name)) {
@@ -129,8 +129,8 @@ fn pod_level(new: &Value, old: &Value, masked: &mut Value) -> Vec<Error> {
     errors
 }
 
-fn container_order(new: &Value, old: &Value) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn container_order(new: &Value, old: &Value) -> Errors {
+    let mut errors = Errors::new();
     for list in ["containers", "initContainers"] {
         let name = format!("spec.{list}");
         let path = Path::new(&name);
@@ -149,10 +149,10 @@ fn container_order(new: &Value, old: &Value) -> Vec<Error> {
     errors
 }
 
-fn nothing_removed(new: &Value, old: &Value, list: &str) -> Vec<Error> {
+fn nothing_removed(new: &Value, old: &Value, list: &str) -> Errors {
     let name = format!("spec.{list}");
     let path = Path::new(&name);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, (new, old)) in list_at(new, &name).iter().zip(list_at(old, &name)).enumerate() {
         for which in ["requests", "limits"] {
             let field_name = format!("resources.{which}");
@@ -170,9 +170,9 @@ fn removed(new: Option<&Map<String, Value>>, old: Option<&Map<String, Value>>) -
 }
 
 /// Restores the old CPU and memory, and rejects the update if the containers still differ.
-fn only_processor_and_memory(masked: &mut Value, old: &Value) -> Vec<Error> {
+fn only_processor_and_memory(masked: &mut Value, old: &Value) -> Errors {
     let path = Path::new("spec");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (container, old) in list_at_mut(masked, "containers").iter_mut().zip(list_at(old, "spec.containers"))
     {
         mask(container, "resources", at(old, "resources").unwrap_or(&Value::Null));

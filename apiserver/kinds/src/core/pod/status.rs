@@ -1,5 +1,6 @@
 //! Validation of the `status` subresource of a pod.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
@@ -7,22 +8,23 @@ use serde_json::{Value, json};
 use super::update::annotation_changes;
 use super::validate::Options;
 use super::{container_status, internal};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta;
 use crate::names::{dns_label, dns_subdomain, qualified_name};
 use crate::network::{Strictness, parse_ip_sloppy, validate_legacy_ip};
-use crate::tree::{at, carry_over, int_at, list_at, list_at_mut, map_at, set, str_at};
+use crate::tree::{at, by_text, carry_over, int_at, list_at, list_at_mut, map_at, set, str_at};
 
 /// Keeps the observed generations that an older client did not send.
 pub(super) fn keep_observed_generations(new: &mut Value, old: &Value) {
     if int_at(new, "status.observedGeneration").unwrap_or(0) == 0 {
         carry_over(new, old, "status.observedGeneration");
     }
-    let mut stored: Vec<&Value> = list_at(old, "status.conditions").iter().collect();
+    let mut stored: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
+    for condition in list_at(old, "status.conditions").iter().rev() {
+        stored.entry(str_at(condition, "type")).or_default().push(condition);
+    }
     for condition in list_at_mut(new, "status.conditions") {
-        let same_type = |stored: &&Value| str_at(stored, "type") == str_at(condition, "type");
-        let Some(position) = stored.iter().position(same_type) else { continue };
-        let stored = stored.remove(position);
+        let Some(stored) = stored.get_mut(str_at(condition, "type")).and_then(Vec::pop) else { continue };
         if int_at(condition, "observedGeneration").unwrap_or(0) == 0
             && let Some(generation) =
                 int_at(stored, "observedGeneration").filter(|generation| *generation != 0)
@@ -33,7 +35,7 @@ pub(super) fn keep_observed_generations(new: &mut Value, old: &Value) {
 }
 
 /// Validates a new status.
-pub(super) fn validate(new: &Value, old: &Value) -> Vec<Error> {
+pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     let options = Options::pod(Some(old));
     let path = Path::new("status");
     let mut errors = meta::validate_update(new, old);
@@ -58,8 +60,8 @@ pub(super) fn validate(new: &Value, old: &Value) -> Vec<Error> {
     errors
 }
 
-fn conditions(pod: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn conditions(pod: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for (index, condition) in list_at(pod, "status.conditions").iter().enumerate() {
         let path = path.index(index);
         errors.extend(observed_generation(
@@ -81,12 +83,12 @@ fn observed_generation(owner: &Value, name: &str, path: &Path) -> Option<Error> 
     (generation < 0).then(|| field::invalid(path, generation, "must be a non-negative integer"))
 }
 
-fn nomination(new: &Value, old: &Value, path: &Path) -> Vec<Error> {
+fn nomination(new: &Value, old: &Value, path: &Path) -> Errors {
     let node = str_at(new, "status.nominatedNodeName");
     if node.is_empty() || node == str_at(old, "status.nominatedNodeName") {
-        return Vec::new();
+        return Errors::new();
     }
-    let mut errors: Vec<Error> = field::invalid_each(path, node, dns_subdomain(node));
+    let mut errors: Errors = field::invalid_each(path, node, dns_subdomain(node));
     if !str_at(old, "spec.nodeName").is_empty() {
         errors.push(field::forbidden(path, "may not be set on pods that are already bound to a node"));
     }
@@ -94,21 +96,24 @@ fn nomination(new: &Value, old: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Rejects statuses in which a terminated container runs again although it is not restarted.
-fn state_errors(new: &Value, old: &Value, list: &str, specs: Option<&str>, path: &Path) -> Vec<Error> {
+fn state_errors(new: &Value, old: &Value, list: &str, specs: Option<&str>, path: &Path) -> Errors {
     if specs.is_some() && any_restarts_all(old) {
-        return Vec::new();
+        return Errors::new();
     }
     let name = format!("status.{list}");
-    let mut errors = Vec::new();
+    let containers = by_text(specs.map_or(&[][..], |specs| list_at(old, specs)), "name");
+    let mut running: BTreeMap<&str, usize> = BTreeMap::new();
+    for status in list_at(new, &name).iter().filter(|status| at(status, "state.terminated").is_none()) {
+        *running.entry(str_at(status, "name")).or_default() += 1;
+    }
+    let mut errors = Errors::new();
     for (index, ended) in list_at(old, &name).iter().enumerate() {
         let Some(terminated) = at(ended, "state.terminated") else { continue };
         let container_name = str_at(ended, "name");
-        let is_running = |status: &&Value| {
-            str_at(status, "name") == container_name && at(status, "state.terminated").is_none()
-        };
-        let count = list_at(new, &name).iter().filter(is_running).count();
+        let Some(&count) = running.get(container_name) else { continue };
         let exit_code = int_at(terminated, "exitCode").unwrap_or(0);
-        let allowed = specs.is_some_and(|specs| restarts(old, specs, container_name, exit_code));
+        let allowed =
+            containers.get(container_name).is_some_and(|container| restarts(old, container, exit_code));
         // Upstream only checks the first status with this name, except for ephemeral containers.
         let count = if specs.is_some() { count.min(1) } else { count };
         if !allowed {
@@ -132,12 +137,8 @@ fn any_restarts_all(pod: &Value) -> bool {
         .any(|rule| str_at(rule, "action") == "RestartAllContainers")
 }
 
-/// Whether the container with this name is restarted after this exit code.
-fn restarts(pod: &Value, specs: &str, name: &str, exit_code: i64) -> bool {
-    let Some(container) = list_at(pod, specs).iter().find(|container| str_at(container, "name") == name)
-    else {
-        return false;
-    };
+/// Whether the container is restarted after this exit code.
+fn restarts(pod: &Value, container: &Value, exit_code: i64) -> bool {
     let by = |policy: &str| match policy {
         "OnFailure" => exit_code != 0,
         "Never" => false,
@@ -158,21 +159,19 @@ fn restarts(pod: &Value, specs: &str, name: &str, exit_code: i64) -> bool {
         || by(policy)
 }
 
-fn claim_statuses(pod: &Value, path: &Path) -> Vec<Error> {
-    let names: Vec<&str> =
-        list_at(pod, "spec.resourceClaims").iter().map(|claim| str_at(claim, "name")).collect();
-    let mut seen = Vec::new();
-    let mut errors = Vec::new();
+fn claim_statuses(pod: &Value, path: &Path) -> Errors {
+    let claims = by_text(list_at(pod, "spec.resourceClaims"), "name");
+    let mut seen = BTreeSet::new();
+    let mut errors = Errors::new();
     for (index, status) in list_at(pod, "status.resourceClaimStatuses").iter().enumerate() {
         let (name, path) = (str_at(status, "name"), path.index(index));
-        if !names.contains(&name) {
+        if !claims.contains_key(name) {
             let text = "must match the name of an entry in `spec.resourceClaims`";
             errors.push(field::invalid(&path.child("name"), name, text));
         }
-        if seen.contains(&name) {
+        if !seen.insert(name) {
             errors.push(field::duplicate(&path.child("name"), name));
         }
-        seen.push(name);
         if let Some(claim) = at(status, "resourceClaimName").and_then(Value::as_str) {
             let path = path.child("resourceClaimName");
             errors.extend(field::invalid_each(&path, claim, dns_subdomain(claim)));
@@ -184,16 +183,19 @@ fn claim_statuses(pod: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn extended_claim(pod: &Value, status: &Value, path: &Path) -> Vec<Error> {
+fn extended_claim(pod: &Value, status: &Value, path: &Path) -> Errors {
     let mappings = list_at(status, "requestMappings");
     let mappings_path = path.child("requestMappings");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if mappings.is_empty() {
         errors.push(field::required(&mappings_path, "at least one request mapping is required"));
     }
+    let containers = ["spec.initContainers", "spec.containers"].iter().flat_map(|list| list_at(pod, list));
+    let (containers, mut seen) = (by_text(containers, "name"), BTreeSet::new());
     for (index, mapping) in mappings.iter().enumerate() {
-        errors.extend(request_mapping(pod, mapping, path, &mappings_path.index(index)));
-        if mappings[..index].contains(mapping) {
+        let container = containers.get(str_at(mapping, "containerName")).copied();
+        errors.extend(request_mapping(container, mapping, path, &mappings_path.index(index)));
+        if !seen.insert(mapping.to_string()) {
             for name in ["containerName", "resourceName", "requestName"] {
                 errors.push(field::duplicate(&mappings_path.index(index).child(name), str_at(mapping, name)));
             }
@@ -207,14 +209,10 @@ fn extended_claim(pod: &Value, status: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn request_mapping(pod: &Value, mapping: &Value, status_path: &Path, path: &Path) -> Vec<Error> {
+fn request_mapping(found: Option<&Value>, mapping: &Value, status_path: &Path, path: &Path) -> Errors {
     let (container, resource) = (str_at(mapping, "containerName"), str_at(mapping, "resourceName"));
     let request = str_at(mapping, "requestName");
-    let found = ["spec.initContainers", "spec.containers"]
-        .iter()
-        .flat_map(|list| list_at(pod, list))
-        .find(|candidate| str_at(candidate, "name") == container);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     match found {
         None => {
             let text = "must match the name of an entry in spec.initContainers.name or spec.containers.name";
@@ -235,11 +233,11 @@ fn request_mapping(pod: &Value, mapping: &Value, status_path: &Path, path: &Path
 }
 
 /// Allows at most one address of each family. Stored addresses are accepted as they are.
-fn addresses(new: &Value, old: &Value, list: &str, path: &Path) -> Vec<Error> {
+fn addresses(new: &Value, old: &Value, list: &str, path: &Path) -> Errors {
     let name = format!("status.{list}");
     let ips = |pod| -> Vec<&str> { list_at(pod, &name).iter().map(|entry| str_at(entry, "ip")).collect() };
-    let (given, stored) = (ips(new), ips(old));
-    let mut errors = Vec::new();
+    let (given, stored) = (ips(new), BTreeSet::from_iter(ips(old)));
+    let mut errors = Errors::new();
     for (index, ip) in given.iter().enumerate() {
         errors.extend(validate_legacy_ip(&path.index(index), ip, Strictness::Strict, &stored));
     }
@@ -261,11 +259,11 @@ fn addresses(new: &Value, old: &Value, list: &str, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn host_addresses(new: &Value, old: &Value, path: &Path) -> Vec<Error> {
+fn host_addresses(new: &Value, old: &Value, path: &Path) -> Errors {
     let Some(first) = list_at(new, "status.hostIPs").first().map(|entry| str_at(entry, "ip")) else {
-        return Vec::new();
+        return Errors::new();
     };
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if first != str_at(new, "status.hostIP") {
         errors.push(field::invalid(&path.index(0).child("ip"), first, "must be equal to `hostIP`"));
     }

@@ -147,7 +147,7 @@ fn an_update_accepts_values_that_are_already_stored() {
     assert_eq!(pods().validate(&stored).len(), 1);
     let mut new = stored.clone();
     set(&mut new, "metadata.labels", json!({"a": "b"}));
-    assert_eq!(pods().validate_update(Subresource::None, &new, &stored), []);
+    assert_eq!(pods().validate_update(Subresource::None, &new, &stored), crate::field::Errors::new());
 }
 
 #[test]

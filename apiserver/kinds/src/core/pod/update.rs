@@ -1,15 +1,17 @@
 //! Validation of pod updates, which may change images, some numbers, tolerations, scheduling gates and
 //! ephemeral containers.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::validate::{self, Options, annotations, scheduling, whole};
 use super::{diff, internal};
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta;
 use crate::names::inclusive_range;
 use crate::tree::{
-    at, carry_over, entries_at, int_at, list_at, list_at_mut, remove, same, same_at, set, str_at,
+    at, by_text, carry_over, entries_at, int_at, list_at, list_at_mut, remove, same, same_at, set, str_at,
 };
 
 /// The mutable fields in the error for a rejected update.
@@ -18,7 +20,7 @@ const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].imag
 const NODE_TERMS: &str = "requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
 
 /// Validates replacing the pod `old` by `new`.
-pub(super) fn validate(new: &Value, old: &Value) -> Vec<Error> {
+pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     let options = Options::pod(Some(old));
     let mut errors = meta::validate_update(new, old);
     errors.extend(validate::metadata_and_spec(new, &options));
@@ -51,9 +53,9 @@ pub(super) fn validate(new: &Value, old: &Value) -> Vec<Error> {
 }
 
 /// Rejects changes of immutable annotations, and validates the others.
-pub(super) fn annotation_changes(new: &Value, old: &Value, options: &Options) -> Vec<Error> {
+pub(super) fn annotation_changes(new: &Value, old: &Value, options: &Options) -> Errors {
     let path = Path::new("metadata.annotations");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (name, value) in entries_at(old, "metadata.annotations") {
         if meta::annotation(new, name) == Some(value) {
             continue;
@@ -81,8 +83,8 @@ pub(super) fn annotation_changes(new: &Value, old: &Value, options: &Options) ->
     errors
 }
 
-fn images(containers: &[Value], path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn images(containers: &[Value], path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for (index, container) in containers.iter().enumerate() {
         let (image, path) = (str_at(container, "image"), path.index(index).child("image"));
         if image.is_empty() {
@@ -122,29 +124,29 @@ fn deadline(new: &Value, old: &Value) -> Deadline {
     }
 }
 
-fn only_more_tolerations(new: &Value, old: &Value, options: &Options) -> Vec<Error> {
+fn only_more_tolerations(new: &Value, old: &Value, options: &Options) -> Errors {
     let path = Path::new("spec.tolerations");
     let without_seconds = |toleration: &Value| {
         let mut toleration = toleration.clone();
         remove(&mut toleration, "tolerationSeconds");
-        toleration
+        toleration.to_string()
     };
     let tolerations = list_at(new, "tolerations");
-    let kept: Vec<Value> = tolerations.iter().map(without_seconds).collect();
+    let kept: BTreeSet<String> = tolerations.iter().map(without_seconds).collect();
     if list_at(old, "tolerations").iter().any(|old| !kept.contains(&without_seconds(old))) {
         let text = "existing toleration can not be modified except its tolerationSeconds";
-        return vec![field::forbidden(&path, text)];
+        return field::forbidden(&path, text).into();
     }
     scheduling::tolerations(tolerations, options, &path)
 }
 
-fn only_fewer_gates(new: &Value, old: &Value) -> Vec<Error> {
+fn only_fewer_gates(new: &Value, old: &Value) -> Errors {
     let path = Path::new("spec.schedulingGates");
-    let names: Vec<&str> = list_at(old, "schedulingGates").iter().map(|gate| str_at(gate, "name")).collect();
+    let known = by_text(list_at(old, "schedulingGates"), "name");
     let added = list_at(new, "schedulingGates")
         .iter()
         .enumerate()
-        .filter(|(_, gate)| !names.contains(&str_at(gate, "name")));
+        .filter(|(_, gate)| !known.contains_key(str_at(gate, "name")));
     added
         .map(|(index, gate)| {
             let text =
@@ -155,7 +157,7 @@ fn only_fewer_gates(new: &Value, old: &Value) -> Vec<Error> {
 }
 
 /// Restores all mutable fields, and rejects the update if the specs still differ.
-fn nothing_else(new: &Value, old: &Value) -> Vec<Error> {
+fn nothing_else(new: &Value, old: &Value) -> Errors {
     let mut munged = new.clone();
     for list in ["containers", "initContainers"] {
         for (container, old) in list_at_mut(&mut munged, list).iter_mut().zip(list_at(old, list)) {
@@ -169,7 +171,7 @@ fn nothing_else(new: &Value, old: &Value) -> Vec<Error> {
     if grace(old).is_some_and(|seconds| seconds < 0) && grace(&munged) == Some(1) {
         carry_over(&mut munged, old, "terminationGracePeriodSeconds");
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if !list_at(old, "schedulingGates").is_empty() {
         errors.extend(tighten_while_gated(&mut munged, old));
     }
@@ -182,8 +184,8 @@ fn nothing_else(new: &Value, old: &Value) -> Vec<Error> {
 }
 
 /// Node selectors and node affinity may become stricter while a scheduling gate blocks the pod.
-fn tighten_while_gated(munged: &mut Value, old: &Value) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn tighten_while_gated(munged: &mut Value, old: &Value) -> Errors {
+    let mut errors = Errors::new();
     if !same_at(munged, old, "nodeSelector") {
         let is_removed = entries_at(old, "nodeSelector")
             .into_iter()
@@ -209,14 +211,14 @@ fn put_back_node_affinity(munged: &mut Value, old: &Value) {
     }
 }
 
-fn node_affinity_change(new: &Value, old: &Value) -> Vec<Error> {
+fn node_affinity_change(new: &Value, old: &Value) -> Errors {
     let name = format!("affinity.nodeAffinity.{NODE_TERMS}");
     let path = Path::new("spec").child(&name);
     let (new_terms, old_terms) = (list_at(new, &name), list_at(old, &name));
     if !old_terms.is_empty() && new_terms.len() != old_terms.len() {
         let text = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
         let value = internal::bad_value("[]NodeSelectorTerm", at(new, &name));
-        return vec![field::invalid(&path, value, text)];
+        return field::invalid(&path, value, text).into();
     }
     let changed = old_terms.iter().zip(new_terms).enumerate().filter(|(_, (old, new))| !only_adds(new, old));
     changed
@@ -239,13 +241,13 @@ fn only_adds(new: &Value, old: &Value) -> bool {
 }
 
 /// Validates an update of the ephemeral containers.
-pub(super) fn ephemeral_containers(new: &Value, old: &Value) -> Vec<Error> {
+pub(super) fn ephemeral_containers(new: &Value, old: &Value) -> Errors {
     let options = Options::pod(Some(old));
     let mut errors = meta::validate_update(new, old);
     errors.extend(validate::metadata_and_spec(new, &options));
     errors.extend(annotation_changes(new, old, &options));
     if meta::annotation(old, annotations::MIRROR).is_some() {
-        return vec![field::forbidden(&whole(), "static pods do not support ephemeral containers")];
+        return field::forbidden(&whole(), "static pods do not support ephemeral containers").into();
     }
     let path = Path::new("spec.ephemeralContainers");
     let containers = list_at(new, "spec.ephemeralContainers");

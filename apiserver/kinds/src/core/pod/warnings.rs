@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schema::budget::FINDINGS_MAX;
 use serde_json::Value;
 
 use super::containers as walk;
@@ -310,7 +311,9 @@ fn ports(spec: &Value, path: &Path) -> Vec<String> {
             }
             let others = by_number.entry((number, protocol)).or_default();
             let own = Port { path, host_ip, host_port };
-            warnings.extend(others.iter().filter_map(|other| clash(&own, other)));
+            if warnings.len() < FINDINGS_MAX {
+                warnings.extend(others.iter().take(FINDINGS_MAX).filter_map(|other| clash(&own, other)));
+            }
             others.push(own);
         }
     }

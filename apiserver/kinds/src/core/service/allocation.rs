@@ -5,13 +5,17 @@
 //! checks the requested ones, and assigns them with the items of [`Needs`]. [`released`] returns the values
 //! that a service no longer uses after a write.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::{Value, json};
 
 use super::validate::cluster_ips;
 use super::{allocates_node_ports, needs_cluster_ip, needs_health_check, node_port, node_ports};
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::network::{is_ipv4, is_ipv6};
-use crate::tree::{at, carry_over, int_at, list_at, list_at_mut, map_at, remove, set, str_at, strings_at};
+use crate::tree::{
+    at, by_text, carry_over, int_at, list_at, list_at_mut, map_at, remove, set, str_at, strings_at,
+};
 
 /// The error text of an address pool for an address that is in use.
 pub const ADDRESS_TAKEN: &str = "provided IP is already allocated";
@@ -133,7 +137,7 @@ pub struct Needs {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Refusal {
     /// Fields are invalid.
-    Invalid(Vec<Error>),
+    Invalid(Errors),
     /// The service would use a node port twice. Upstream returns this error with status 500.
     DuplicateNodePort(String),
 }
@@ -226,15 +230,14 @@ fn keep_allocated(new: &mut Value, old: &Value) {
 
 /// Keeps the node ports of ports with the same name, unless another port uses the number now.
 fn keep_node_ports(new: &mut Value, old: &Value) {
-    let after = node_ports(new);
-    let used: Vec<i64> = node_ports(old).into_iter().filter(|port| after.contains(port)).collect();
+    let after = BTreeSet::from_iter(node_ports(new));
+    let used: BTreeSet<i64> = node_ports(old).into_iter().filter(|port| after.contains(port)).collect();
+    let stored = by_text(list_at(old, "spec.ports").iter().rev(), "name");
     for port in list_at_mut(new, "spec.ports") {
         if node_port(port) != 0 {
             continue;
         }
-        let name = str_at(port, "name");
-        let stored = list_at(old, "spec.ports").iter().rev().find(|stored| str_at(stored, "name") == name);
-        let number = stored.map_or(0, node_port);
+        let number = stored.get(str_at(port, "name")).copied().map_or(0, node_port);
         if number != 0 && !used.contains(&number) {
             set(port, "nodePort", number);
         }
@@ -290,7 +293,7 @@ fn is_selectorless_headless(service: &Value) -> bool {
         && map_at(service, "spec.selector").is_none_or(serde_json::Map::is_empty)
 }
 
-fn complete_families(new: &mut Value, old: Option<&Value>, families: &[Family]) -> Result<(), Vec<Error>> {
+fn complete_families(new: &mut Value, old: Option<&Value>, families: &[Family]) -> Result<(), Errors> {
     if !needs_cluster_ip(new) || old.is_some_and(|old| keeps_preference(new, old)) {
         return Ok(());
     }
@@ -316,7 +319,7 @@ fn complete_families(new: &mut Value, old: Option<&Value>, families: &[Family]) 
     Ok(())
 }
 
-fn reject(errors: Vec<Error>) -> Result<(), Vec<Error>> {
+fn reject(errors: Errors) -> Result<(), Errors> {
     if errors.is_empty() { Ok(()) } else { Err(errors) }
 }
 
@@ -329,7 +332,7 @@ fn infer_policy(new: &mut Value, old: Option<&Value>) {
     set(new, "spec.ipFamilyPolicy", stored.unwrap_or(fallback));
 }
 
-fn follow_policy(new: &mut Value, old: &Value) -> Vec<Error> {
+fn follow_policy(new: &mut Value, old: &Value) -> Errors {
     if policy(new) == "SingleStack" {
         for path in ["spec.clusterIPs", "spec.ipFamilies"] {
             if same_list(new, old, path) && list_at(new, path).len() > 1 {
@@ -337,7 +340,7 @@ fn follow_policy(new: &mut Value, old: &Value) -> Vec<Error> {
                 set(new, path, json!([first]));
             }
         }
-        return Vec::new();
+        return Errors::new();
     }
     let lists = [("spec.clusterIPs", "cluster IP"), ("spec.ipFamilies", "IP family")];
     let is_reduced = |path: &str| {
@@ -354,9 +357,9 @@ fn policy_error(service: &Value, text: impl Into<String>) -> Error {
     field::invalid(&Path::new("spec.ipFamilyPolicy"), at(service, "spec.ipFamilyPolicy"), text)
 }
 
-fn needs_dual_stack(new: &Value) -> Vec<Error> {
+fn needs_dual_stack(new: &Value) -> Errors {
     if policy(new) != "SingleStack" {
-        return Vec::new();
+        return Errors::new();
     }
     let lists = [("spec.clusterIPs", "cluster IPs"), ("spec.ipFamilies", "IP families")];
     let doubled = lists.into_iter().filter(|(path, _)| list_at(new, path).len() == 2);
@@ -371,11 +374,11 @@ fn needs_dual_stack(new: &Value) -> Vec<Error> {
 }
 
 /// Adds the families of the given addresses.
-fn infer_families(new: &mut Value, families: &[Family]) -> Vec<Error> {
+fn infer_families(new: &mut Value, families: &[Family]) -> Errors {
     let ips: Vec<String> = strings_at(new, "spec.clusterIPs").into_iter().map(str::to_owned).collect();
     let mut named: Vec<String> = strings_at(new, "spec.ipFamilies").into_iter().map(str::to_owned).collect();
     let before = named.len();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, ip) in ips.iter().enumerate().take_while(|(_, ip)| *ip != "None") {
         if index < named.len() {
             continue;
@@ -399,8 +402,8 @@ fn infer_families(new: &mut Value, families: &[Family]) -> Vec<Error> {
     errors
 }
 
-fn unconfigured(new: &Value, families: &[Family]) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn unconfigured(new: &Value, families: &[Family]) -> Errors {
+    let mut errors = Errors::new();
     if policy(new) == "RequireDualStack" && families.len() < 2 {
         errors.push(policy_error(new, "this cluster is not configured for dual-stack services"));
     }
@@ -469,28 +472,27 @@ fn new_port_needs(new: &mut Value) -> Vec<PortNeed> {
         .iter()
         .map(|port| (int_at(port, "port").unwrap_or(0), node_port(port)))
         .collect();
-    let mut needs: Vec<(i64, PortNeed)> = Vec::new();
+    // The first node port that is requested for each number, and the position of its need.
+    let requested: BTreeMap<i64, i64> = ports.iter().rev().copied().filter(|(_, node)| *node != 0).collect();
+    let mut places: BTreeMap<i64, usize> = BTreeMap::new();
+    let mut needs: Vec<PortNeed> = Vec::new();
     for (index, &(number, node)) in ports.iter().enumerate() {
         if node == 0 && !allocates {
             continue;
         }
-        let shared = needs.iter_mut().find(|(of, _)| *of == number);
-        match shared {
+        match places.get(&number).map(|place| &mut needs[*place]) {
             None => {
-                let requested =
-                    ports.iter().find(|(of, node)| *of == number && *node != 0).map(|(_, node)| *node);
-                needs.push((number, PortNeed { requested, indexes: vec![index] }));
+                places.insert(number, needs.len());
+                needs.push(PortNeed { requested: requested.get(&number).copied(), indexes: vec![index] });
             }
-            Some((_, need)) if node == 0 || need.requested == Some(node) => need.indexes.push(index),
+            Some(need) if node == 0 || need.requested == Some(node) => need.indexes.push(index),
             Some(_) => {
                 // If a second port with the same number requests a different node port, it is allocated
                 // separately.
-                let need = PortNeed { requested: Some(node), indexes: vec![index] };
-                needs.push((i64::MIN, need));
+                needs.push(PortNeed { requested: Some(node), indexes: vec![index] });
             }
         }
     }
-    let needs: Vec<PortNeed> = needs.into_iter().map(|(_, need)| need).collect();
     for need in &needs {
         if let Some(port) = need.requested {
             need.assign(new, port);
@@ -503,9 +505,9 @@ fn changed_port_needs(new: &Value, old: &Value) -> Result<Vec<PortNeed>, Refusal
     if !is_node_port_type(new) {
         return Ok(Vec::new());
     }
-    let before = node_ports(old);
+    let mut held = BTreeSet::from_iter(node_ports(old));
     let allocates = allocates_node_ports(new);
-    let mut seen: Vec<(&str, i64)> = Vec::new();
+    let mut seen = BTreeSet::new();
     let mut needs: Vec<PortNeed> = Vec::new();
     for (index, port) in list_at(new, "spec.ports").iter().enumerate() {
         let number = node_port(port);
@@ -515,15 +517,13 @@ fn changed_port_needs(new: &Value, old: &Value) -> Result<Vec<PortNeed>, Refusal
             }
             continue;
         }
-        let is_new = !before.contains(&number) && !needs.iter().any(|need| need.requested == Some(number));
-        if is_new {
+        if held.insert(number) {
             needs.push(PortNeed { requested: Some(number), indexes: vec![index] });
         }
         let pair = (str_at(port, "protocol"), number);
-        if seen.contains(&pair) {
+        if !seen.insert(pair) {
             return Err(Refusal::DuplicateNodePort(format!("duplicate nodePort: {{{} {}}}", pair.0, pair.1)));
         }
-        seen.push(pair);
     }
     Ok(needs)
 }

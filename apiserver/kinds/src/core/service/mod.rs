@@ -12,7 +12,7 @@ mod warnings;
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column};
-use crate::field::Error;
+use crate::field::Errors;
 use crate::tree::{at, bool_at, carry_over, int_at, list_at, list_at_mut, remove, set, str_at, strings_at};
 use crate::{Resource, Strategy, Subresource, meta, names};
 
@@ -80,13 +80,13 @@ impl Strategy for Services {
         drop_unused_policy(new);
     }
 
-    fn validate(&self, obj: &Value) -> Vec<Error> {
+    fn validate(&self, obj: &Value) -> Errors {
         let mut errors = meta::validate(obj, true, names::label_rule);
         errors.extend(validate::service(obj, None));
         errors
     }
 
-    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Vec<Error> {
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = meta::validate_update(new, old);
         if sub == Subresource::Status {
             errors.extend(validate::load_balancer_status(new, Some(old)));

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::validate::load_balancer_class;
 use super::{is_externally_accessible, is_headless, needs_cluster_ip, needs_health_check, node_ports};
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::tree::{at, bool_at, int_at, list_at_mut, remove, set, str_at, strings_at};
 
 const FIXED: &str = "may not change once set";
@@ -68,7 +68,7 @@ fn same(new: &Value, old: &Value, path: &str) -> bool {
 }
 
 /// Validates the fields that an update may not change.
-pub(super) fn validate(new: &Value, old: &Value) -> Vec<Error> {
+pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     let mut errors = cluster_ips(new, old);
     errors.extend(ip_families(new, old));
     errors.extend(class(new, old));
@@ -97,13 +97,13 @@ fn releasing_without_policy(new: &Value, what: &str) -> Option<Error> {
         .then(|| field::invalid(&Path::new("spec.ipFamilyPolicy"), policy, text))
 }
 
-fn cluster_ips(new: &Value, old: &Value) -> Vec<Error> {
+fn cluster_ips(new: &Value, old: &Value) -> Errors {
     if touches_external_name(new, old) || (is_headless(old) && is_headless(new)) {
-        return Vec::new();
+        return Errors::new();
     }
     let path = Path::new("spec.clusterIPs");
     let (before, after) = (strings_at(old, "spec.clusterIPs"), strings_at(new, "spec.clusterIPs"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if before.len() == after.len() {
         for (index, (before, now)) in before.iter().zip(&after).enumerate() {
             if before != now {
@@ -126,14 +126,14 @@ fn cluster_ips(new: &Value, old: &Value) -> Vec<Error> {
     errors
 }
 
-fn ip_families(new: &Value, old: &Value) -> Vec<Error> {
+fn ip_families(new: &Value, old: &Value) -> Errors {
     if touches_external_name(new, old) || is_headless(new) || is_headless(old) {
-        return Vec::new();
+        return Errors::new();
     }
     let path = Path::new("spec.ipFamilies").index(0);
     let ips = strings_at(new, "spec.clusterIPs");
     let (before, after) = (strings_at(old, "spec.ipFamilies"), strings_at(new, "spec.ipFamilies"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if before.len() == after.len() {
         let changed = before.iter().zip(&after).filter(|(before, now)| before != now);
         errors.extend(changed.map(|_| field::invalid(&path, printed(&after), FIXED)));
@@ -154,11 +154,11 @@ fn ip_families(new: &Value, old: &Value) -> Vec<Error> {
     errors
 }
 
-fn class(new: &Value, old: &Value) -> Vec<Error> {
+fn class(new: &Value, old: &Value) -> Errors {
     let spec = Path::new("spec");
     let both_balance =
         str_at(new, "spec.type") == "LoadBalancer" && str_at(old, "spec.type") == "LoadBalancer";
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if both_balance && !same(new, old, "spec.loadBalancerClass") {
         errors.push(field::invalid(
             &spec.child("loadBalancerClass"),

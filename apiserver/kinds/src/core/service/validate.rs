@@ -1,11 +1,11 @@
 //! Validation of Services, for creates and updates.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use serde_json::{Value, json};
 
 use super::{is_externally_accessible, is_headless, needs_health_check, node_port};
-use crate::field::{self, BadValue, Error, Path};
+use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::meta::{annotation, validate_labels};
 use crate::names::{dns_label, dns_subdomain, port_number, qualified_name};
 use crate::network::{
@@ -25,9 +25,9 @@ const RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source
 const BALANCER_ONLY: &str = "may only be used when `type` is 'LoadBalancer'";
 
 /// Validates the spec and the annotations that extend it.
-pub(super) fn service(obj: &Value, old: Option<&Value>) -> Vec<Error> {
+pub(super) fn service(obj: &Value, old: Option<&Value>) -> Errors {
     let spec = Path::new("spec");
-    let mut errors: Vec<Error> = topology_annotations(obj).into_iter().collect();
+    let mut errors: Errors = topology_annotations(obj).into_iter().collect();
     if list_at(obj, "spec.ports").is_empty()
         && !is_headless(obj)
         && str_at(obj, "spec.type") != "ExternalName"
@@ -71,21 +71,21 @@ fn topology_annotations(obj: &Value) -> Option<Error> {
     })
 }
 
-fn by_type(obj: &Value, spec: &Path) -> Vec<Error> {
+fn by_type(obj: &Value, spec: &Path) -> Errors {
     let kind = str_at(obj, "spec.type");
     match kind {
         "LoadBalancer" | "NodePort" if is_headless(obj) => {
             let text = format!("may not be set to 'None' for {kind} services");
-            vec![field::invalid(&spec.child("clusterIPs").index(0), "None", text)]
+            field::invalid(&spec.child("clusterIPs").index(0), "None", text).into()
         }
         "ExternalName" => external_name(obj, spec),
-        _ => Vec::new(),
+        _ => Errors::new(),
     }
 }
 
-fn external_name(obj: &Value, spec: &Path) -> Vec<Error> {
+fn external_name(obj: &Value, spec: &Path) -> Errors {
     const TEXT: &str = "may not be set for ExternalName services";
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for name in ["clusterIPs", "ipFamilies"] {
         if !list_at(obj, &format!("spec.{name}")).is_empty() {
             errors.push(field::forbidden(&spec.child(name), TEXT));
@@ -104,10 +104,10 @@ fn external_name(obj: &Value, spec: &Path) -> Vec<Error> {
     errors
 }
 
-fn ports(obj: &Value, path: &Path) -> Vec<Error> {
+fn ports(obj: &Value, path: &Path) -> Errors {
     let ports = list_at(obj, "spec.ports");
     let mut names = HashSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, port) in ports.iter().enumerate() {
         let path = path.index(index);
         let name = str_at(port, "name");
@@ -126,8 +126,8 @@ fn ports(obj: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn port_values(port: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn port_values(port: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let number = int_at(port, "port").unwrap_or(0);
     errors.extend(port_number(number).map(|text| field::invalid(&path.child("port"), number, text)));
     match str_at(port, "protocol") {
@@ -143,17 +143,17 @@ fn port_values(port: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn affinity(obj: &Value, spec: &Path) -> Vec<Error> {
+fn affinity(obj: &Value, spec: &Path) -> Errors {
     let path = spec.child("sessionAffinity");
     let config = spec.child("sessionAffinityConfig");
     match str_at(obj, "spec.sessionAffinity") {
-        "" => vec![field::required(&path, "")],
+        "" => field::required(&path, "").into(),
         "ClientIP" => client_affinity(obj, &config).into_iter().collect(),
         "None" => at(obj, "spec.sessionAffinityConfig")
             .map(|_| field::forbidden(&config, "must not be set when session affinity is None"))
             .into_iter()
             .collect(),
-        other => vec![field::not_supported(&path, other, &["ClientIP", "None"])],
+        other => field::not_supported(&path, other, &["ClientIP", "None"]).into(),
     }
 }
 
@@ -178,13 +178,13 @@ fn client_affinity(obj: &Value, path: &Path) -> Option<Error> {
 }
 
 /// Validates the addresses and the IP families. Allocation does the same before it infers other fields.
-pub(super) fn cluster_ips(obj: &Value, old: Option<&Value>) -> Vec<Error> {
+pub(super) fn cluster_ips(obj: &Value, old: Option<&Value>) -> Errors {
     if str_at(obj, "spec.type") == "ExternalName" {
-        return Vec::new();
+        return Errors::new();
     }
     let path = Path::new("spec.clusterIPs");
     let (ip, ips) = (str_at(obj, "spec.clusterIP"), strings_at(obj, "spec.clusterIPs"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     match (ip.is_empty(), ips.first()) {
         (false, None) => errors.push(field::required(&path, "")),
         (false, Some(first)) if *first != ip => {
@@ -207,9 +207,9 @@ pub(super) fn cluster_ips(obj: &Value, old: Option<&Value>) -> Vec<Error> {
     errors
 }
 
-fn families(obj: &Value) -> Vec<Error> {
+fn families(obj: &Value) -> Errors {
     let path = Path::new("spec.ipFamilies");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     let mut seen = HashSet::new();
     for (index, family) in strings_at(obj, "spec.ipFamilies").into_iter().enumerate() {
         if !FAMILIES.contains(&family) {
@@ -227,9 +227,9 @@ fn families(obj: &Value) -> Vec<Error> {
     errors
 }
 
-fn each_ip(ips: &[&str], old: Option<&Value>, path: &Path) -> (Vec<Error>, bool) {
-    let stored = old.map(|old| strings_at(old, "spec.clusterIPs")).unwrap_or_default();
-    let mut errors = Vec::new();
+fn each_ip(ips: &[&str], old: Option<&Value>, path: &Path) -> (Errors, bool) {
+    let stored = old.into_iter().flat_map(|old| strings_at(old, "spec.clusterIPs")).collect();
+    let mut errors = Errors::new();
     for (index, ip) in ips.iter().enumerate() {
         if index == 0 && *ip == "None" {
             if ips.len() > 1 {
@@ -243,8 +243,8 @@ fn each_ip(ips: &[&str], old: Option<&Value>, path: &Path) -> (Vec<Error>, bool)
     (errors, are_valid)
 }
 
-fn ip_families_match(obj: &Value, ips: &[&str], path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn ip_families_match(obj: &Value, ips: &[&str], path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if ips.len() > 1 {
         let has_both = ips.iter().any(|ip| is_ipv4(ip)) && ips.iter().any(|ip| is_ipv6(ip));
         if !has_both {
@@ -272,9 +272,9 @@ fn ip_families_match(obj: &Value, ips: &[&str], path: &Path) -> Vec<Error> {
     errors
 }
 
-fn external_ips(obj: &Value, old: Option<&Value>, path: &Path) -> Vec<Error> {
-    let stored = old.map(|old| strings_at(old, "spec.externalIPs")).unwrap_or_default();
-    let mut errors = Vec::new();
+fn external_ips(obj: &Value, old: Option<&Value>, path: &Path) -> Errors {
+    let stored = old.into_iter().flat_map(|old| strings_at(old, "spec.externalIPs")).collect();
+    let mut errors = Errors::new();
     for (index, ip) in strings_at(obj, "spec.externalIPs").into_iter().enumerate() {
         let path = path.index(index);
         let syntax = validate_legacy_ip(&path, ip, Strictness::Strict, &stored);
@@ -287,9 +287,9 @@ fn external_ips(obj: &Value, old: Option<&Value>, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn node_ports(obj: &Value, path: &Path) -> Vec<Error> {
+fn node_ports(obj: &Value, path: &Path) -> Errors {
     let ports = list_at(obj, "spec.ports");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if str_at(obj, "spec.type") == "ClusterIP" {
         for (index, port) in ports.iter().enumerate() {
             if node_port(port) != 0 {
@@ -308,9 +308,9 @@ fn node_ports(obj: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn duplicate_ports(obj: &Value, path: &Path) -> Vec<Error> {
+fn duplicate_ports(obj: &Value, path: &Path) -> Errors {
     let mut seen = HashSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, port) in list_at(obj, "spec.ports").iter().enumerate() {
         let (protocol, number) = (str_at(port, "protocol"), int_at(port, "port").unwrap_or(0));
         if !seen.insert((protocol, number)) {
@@ -324,17 +324,17 @@ fn duplicate_ports(obj: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn source_ranges(obj: &Value, old: Option<&Value>) -> Vec<Error> {
+fn source_ranges(obj: &Value, old: Option<&Value>) -> Errors {
     let is_balancer = str_at(obj, "spec.type") == "LoadBalancer";
     let ranges = strings_at(obj, "spec.loadBalancerSourceRanges");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if !ranges.is_empty() {
         let path = Path::new("spec.LoadBalancerSourceRanges");
         if !is_balancer {
             errors.push(field::forbidden(&path, BALANCER_ONLY));
         }
         let stored = old.map(|old| strings_at(old, "spec.loadBalancerSourceRanges")).unwrap_or_default();
-        let stored: Vec<&str> = stored.into_iter().map(str::trim).collect();
+        let stored: BTreeSet<&str> = stored.into_iter().map(str::trim).collect();
         for (index, range) in ranges.into_iter().enumerate() {
             errors.extend(validate_legacy_cidr(
                 &path.index(index),
@@ -353,15 +353,15 @@ fn source_ranges(obj: &Value, old: Option<&Value>) -> Vec<Error> {
     let is_stored = old.and_then(|old| annotation(old, RANGES_ANNOTATION)) == Some(value);
     if !is_stored && !value.trim().is_empty() {
         for range in value.trim().split(',') {
-            errors.extend(validate_legacy_cidr(&path, range.trim(), Strictness::Strict, &[]));
+            errors.extend(validate_legacy_cidr(&path, range.trim(), Strictness::Strict, &Default::default()));
         }
     }
     errors
 }
 
-fn load_balancer_fields(obj: &Value, spec: &Path) -> Vec<Error> {
+fn load_balancer_fields(obj: &Value, spec: &Path) -> Errors {
     let is_balancer = str_at(obj, "spec.type") == "LoadBalancer";
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     match (is_balancer, at(obj, "spec.allocateLoadBalancerNodePorts").is_some()) {
         (false, true) => {
             errors.push(field::forbidden(&spec.child("allocateLoadBalancerNodePorts"), BALANCER_ONLY))
@@ -374,17 +374,19 @@ fn load_balancer_fields(obj: &Value, spec: &Path) -> Vec<Error> {
 }
 
 /// Validates the class itself. [`super::update`] rejects changes of it.
-pub(super) fn load_balancer_class(obj: &Value, spec: &Path) -> Vec<Error> {
+pub(super) fn load_balancer_class(obj: &Value, spec: &Path) -> Errors {
     let path = spec.child("loadBalancerClass");
     match at(obj, "spec.loadBalancerClass").and_then(Value::as_str) {
-        None => Vec::new(),
-        Some(_) if str_at(obj, "spec.type") != "LoadBalancer" => vec![field::forbidden(&path, BALANCER_ONLY)],
+        None => Errors::new(),
+        Some(_) if str_at(obj, "spec.type") != "LoadBalancer" => {
+            field::forbidden(&path, BALANCER_ONLY).into()
+        }
         Some(class) => field::invalid_each(&path, class, qualified_name(class)),
     }
 }
 
-fn external_policy(obj: &Value, spec: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn external_policy(obj: &Value, spec: &Path) -> Errors {
+    let mut errors = Errors::new();
     let path = spec.child("externalTrafficPolicy");
     match (is_externally_accessible(obj), str_at(obj, "spec.externalTrafficPolicy")) {
         (false, "") | (true, "Cluster" | "Local") => {}
@@ -424,24 +426,24 @@ fn distribution(obj: &Value, path: &Path) -> Option<Error> {
 }
 
 /// Validates the addresses that a load balancer reports.
-pub(super) fn load_balancer_status(obj: &Value, old: Option<&Value>) -> Vec<Error> {
+pub(super) fn load_balancer_status(obj: &Value, old: Option<&Value>) -> Errors {
     let path = Path::new("status.loadBalancer.ingress");
     let ingresses = list_at(obj, "status.loadBalancer.ingress");
     if str_at(obj, "spec.type") != "LoadBalancer" && !ingresses.is_empty() {
-        return vec![field::forbidden(&path, "may only be used when `spec.type` is 'LoadBalancer'")];
+        return field::forbidden(&path, "may only be used when `spec.type` is 'LoadBalancer'").into();
     }
     let stored: Vec<&str> = old
         .map(|old| {
             list_at(old, "status.loadBalancer.ingress").iter().map(|ingress| str_at(ingress, "ip")).collect()
         })
         .unwrap_or_default();
-    let stored: Vec<&str> = stored.into_iter().filter(|ip| !ip.is_empty()).collect();
+    let stored: BTreeSet<&str> = stored.into_iter().filter(|ip| !ip.is_empty()).collect();
     let each = ingresses.iter().enumerate();
     each.flat_map(|(index, ingress)| load_balancer_ingress(ingress, &stored, &path.index(index))).collect()
 }
 
-fn load_balancer_ingress(ingress: &Value, stored: &[&str], path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn load_balancer_ingress(ingress: &Value, stored: &BTreeSet<&str>, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let (ip, hostname) = (str_at(ingress, "ip"), str_at(ingress, "hostname"));
     if !ip.is_empty() {
         errors.extend(validate_legacy_ip(&path.child("ip"), ip, Strictness::Strict, stored));

@@ -9,7 +9,7 @@ use super::mounts::relative_path;
 use super::options::Options;
 use super::scheduling;
 use super::{Path, walk};
-use crate::field::{self, Error};
+use crate::field::{self, Error, Errors};
 use crate::meta::annotation;
 use crate::tree::{at, entries_at, str_at};
 
@@ -22,8 +22,8 @@ const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const LOCALHOST: &str = "localhost/";
 
 /// Validates the annotations that pods interpret. `owner` is the pod or template.
-pub(crate) fn validate(owner: &Value, spec: &Value, path: &Path, options: &Options) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(crate) fn validate(owner: &Value, spec: &Value, path: &Path, options: &Options) -> Errors {
+    let mut errors = Errors::new();
     if let Some(mirror) = annotation(owner, MIRROR).filter(|_| str_at(spec, "nodeName").is_empty()) {
         let text = "must set spec.nodeName if mirror pod annotation is set";
         errors.push(field::invalid(&path.key(MIRROR), mirror, text));
@@ -37,13 +37,13 @@ pub(crate) fn validate(owner: &Value, spec: &Value, path: &Path, options: &Optio
     errors
 }
 
-fn tolerations(owner: &Value, path: &Path, options: &Options) -> Vec<Error> {
+fn tolerations(owner: &Value, path: &Path, options: &Options) -> Errors {
     let Some(text) = annotation(owner, TOLERATIONS).filter(|text| !text.is_empty()) else {
-        return Vec::new();
+        return Errors::new();
     };
     match serde_json::from_str::<Vec<Value>>(text) {
         Ok(tolerations) => scheduling::tolerations(&tolerations, options, &path.child(TOLERATIONS)),
-        Err(error) => vec![field::invalid(path, TOLERATIONS, error.to_string())],
+        Err(error) => field::invalid(path, TOLERATIONS, error.to_string()).into(),
     }
 }
 
@@ -56,8 +56,8 @@ pub(super) fn deletion_cost_error(owner: &Value, path: &Path) -> Option<Error> {
     (!good).then(|| field::invalid(&path.key(DELETION_COST), cost, "must be a 32bit integer"))
 }
 
-fn seccomp(owner: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn seccomp(owner: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if let Some(profile) = annotation(owner, SECCOMP_POD) {
         errors.extend(seccomp_profile(profile, &path.child(SECCOMP_POD)));
     }
@@ -69,18 +69,18 @@ fn seccomp(owner: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn seccomp_profile(profile: &str, path: &Path) -> Vec<Error> {
+fn seccomp_profile(profile: &str, path: &Path) -> Errors {
     match profile {
-        "runtime/default" | "docker/default" | "unconfined" => Vec::new(),
+        "runtime/default" | "docker/default" | "unconfined" => Errors::new(),
         _ => match profile.strip_prefix(LOCALHOST) {
             Some(file) => relative_path(file, path),
-            None => vec![field::invalid(path, profile, "must be a valid seccomp profile")],
+            None => field::invalid(path, profile, "must be a valid seccomp profile").into(),
         },
     }
 }
 
-fn app_armor(owner: &Value, spec: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn app_armor(owner: &Value, spec: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for (name, profile) in entries_at(owner, "metadata.annotations") {
         let Some(container) = name.strip_prefix(APP_ARMOR) else { continue };
         if !walk::each(spec).any(|candidate| str_at(candidate, "name") == container) {
@@ -97,8 +97,8 @@ fn app_armor(owner: &Value, spec: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Rejects annotations that contradict the field that replaced them.
-pub(super) fn match_fields(owner: &Value, spec: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn match_fields(owner: &Value, spec: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if let (Some(profile), Some(text)) =
         (at(spec, "securityContext.seccompProfile"), annotation(owner, SECCOMP_POD))
     {
@@ -120,9 +120,9 @@ pub(super) fn match_fields(owner: &Value, spec: &Value, path: &Path) -> Vec<Erro
     errors
 }
 
-fn app_armor_matches(owner: &Value, spec: &Value, path: &Path) -> Vec<Error> {
+fn app_armor_matches(owner: &Value, spec: &Value, path: &Path) -> Errors {
     let of_pod = at(spec, "securityContext.appArmorProfile");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (path, container) in walk::all(spec, path) {
         let profile = at(container, "securityContext.appArmorProfile").or(of_pod);
         let name = format!("{APP_ARMOR}{}", str_at(container, "name"));

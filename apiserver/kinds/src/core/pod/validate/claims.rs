@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use schema::budget::FINDINGS_MAX;
 use serde_json::Value;
 
 use super::annotations::MIRROR;
 use super::{Path, label, subdomain, whole};
 use crate::core::pod::internal;
-use crate::field::{self, Error};
+use crate::field::{self, Errors};
 use crate::meta::annotation;
 use crate::tree::{at, list_at, str_at};
 
@@ -21,11 +22,11 @@ pub(super) fn names(spec: &Value) -> BTreeSet<&str> {
 }
 
 /// Validates the pod's resource claims.
-pub(super) fn validate(spec: &Value, pod_meta: Option<&Value>, path: &Path) -> Vec<Error> {
+pub(super) fn validate(spec: &Value, pod_meta: Option<&Value>, path: &Path) -> Errors {
     let is_mirror =
         pod_meta.is_some_and(|meta| annotation(&serde_json::json!({"metadata": meta}), MIRROR).is_some());
     let mut seen = BTreeSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, claim) in list_at(spec, "resourceClaims").iter().enumerate() {
         if is_mirror {
             errors.push(field::forbidden(&whole(), "static pods do not support resource claims"));
@@ -36,8 +37,8 @@ pub(super) fn validate(spec: &Value, pod_meta: Option<&Value>, path: &Path) -> V
     errors
 }
 
-fn claim_errors<'a>(claim: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn claim_errors<'a>(claim: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let name = str_at(claim, "name");
     let name_path = path.child("name");
     if name.is_empty() {
@@ -68,10 +69,13 @@ fn claim_errors<'a>(claim: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Path)
 }
 
 /// Validates a container's references to the pod's resource claims.
-pub(super) fn references(claims: &[Value], of_pod: &BTreeSet<&str>, path: &Path) -> Vec<Error> {
+pub(super) fn references(claims: &[Value], of_pod: &BTreeSet<&str>, path: &Path) -> Errors {
     let mut seen: BTreeSet<String> = BTreeSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, claim) in claims.iter().enumerate() {
+        if errors.is_full() {
+            break;
+        }
         let path = path.index(index);
         let (name, request) = (str_at(claim, "name"), str_at(claim, "request"));
         if name.is_empty() {
@@ -89,7 +93,9 @@ pub(super) fn references(claims: &[Value], of_pod: &BTreeSet<&str>, path: &Path)
             error.detail = "must be one of the names in pod.spec.resourceClaims".to_owned();
             error.detail += &match of_pod.is_empty() {
                 true => " which is empty".to_owned(),
-                false => format!(": {}", of_pod.iter().copied().collect::<Vec<_>>().join(", ")),
+                false => {
+                    format!(": {}", of_pod.iter().copied().take(FINDINGS_MAX).collect::<Vec<_>>().join(", "))
+                }
             };
             errors.push(error);
         }
@@ -98,12 +104,12 @@ pub(super) fn references(claims: &[Value], of_pod: &BTreeSet<&str>, path: &Path)
 }
 
 /// A container refers to a claim either as a whole or to individual requests of it, and only once to each.
-fn reference_errors(name: &str, request: &str, seen: &BTreeSet<String>, path: &Path) -> Vec<Error> {
+fn reference_errors(name: &str, request: &str, seen: &BTreeSet<String>, path: &Path) -> Errors {
     if request.is_empty() {
         let prefix = format!("{name}/");
         return seen
-            .iter()
-            .filter(|key| key.starts_with(&prefix))
+            .range(prefix.clone()..)
+            .take_while(|key| key.starts_with(&prefix))
             .map(|_| field::duplicate(path, name))
             .collect();
     }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::walk::is_sidecar;
 use super::{Path, Scope, env, label, mounts, probes, resources, restart, security, untrimmed_image};
-use crate::field::{self, Error};
+use crate::field::{self, Error, Errors};
 use crate::names::{port_name, port_number};
 use crate::tree::{at, int_at, list_at, str_at};
 
@@ -25,12 +25,12 @@ const NOT_FOR_EPHEMERAL: [&str; 9] = [
 ];
 
 /// Validates the main containers.
-pub(super) fn main(scope: &Scope<'_>, path: &Path) -> Vec<Error> {
+pub(super) fn main(scope: &Scope<'_>, path: &Path) -> Errors {
     let containers = list_at(scope.spec, "containers");
     if containers.is_empty() {
-        return vec![field::required(path, "")];
+        return field::required(path, "").into();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     let mut names = BTreeSet::new();
     for (index, container) in containers.iter().enumerate() {
         let path = path.index(index);
@@ -46,10 +46,10 @@ pub(super) fn main(scope: &Scope<'_>, path: &Path) -> Vec<Error> {
 }
 
 /// Validates the init containers.
-pub(super) fn init(scope: &Scope<'_>, path: &Path) -> Vec<Error> {
+pub(super) fn init(scope: &Scope<'_>, path: &Path) -> Errors {
     let mut names: BTreeSet<&str> =
         list_at(scope.spec, "containers").iter().map(|container| str_at(container, "name")).collect();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, container) in list_at(scope.spec, "initContainers").iter().enumerate() {
         let list_path = path;
         let path = path.index(index);
@@ -81,14 +81,14 @@ pub(super) fn init(scope: &Scope<'_>, path: &Path) -> Vec<Error> {
 }
 
 /// Validates the ephemeral containers.
-pub(super) fn ephemeral(scope: &Scope<'_>, path: &Path) -> Vec<Error> {
+pub(super) fn ephemeral(scope: &Scope<'_>, path: &Path) -> Errors {
     let others: BTreeSet<&str> = ["containers", "initContainers"]
         .into_iter()
         .flat_map(|list| list_at(scope.spec, list))
         .map(|container| str_at(container, "name"))
         .collect();
     let mut names = others.clone();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, container) in list_at(scope.spec, "ephemeralContainers").iter().enumerate() {
         let path = path.index(index);
         errors.extend(common(container, scope, &path));
@@ -105,13 +105,13 @@ pub(super) fn ephemeral(scope: &Scope<'_>, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn unsupported_ephemeral_fields(container: &Value, path: &Path) -> Vec<Error> {
+fn unsupported_ephemeral_fields(container: &Value, path: &Path) -> Errors {
     let text = "cannot be set for an Ephemeral Container";
     let is_set = |name: &str| match at(container, name) {
         Some(Value::Object(fields)) if name == "resources" => !fields.is_empty(),
         other => other.is_some(),
     };
-    let mut errors: Vec<Error> = NOT_FOR_EPHEMERAL
+    let mut errors: Errors = NOT_FOR_EPHEMERAL
         .iter()
         .filter(|name| is_set(name))
         .map(|name| field::forbidden(&path.child(name), text))
@@ -127,8 +127,8 @@ fn unsupported_ephemeral_fields(container: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Validates the fields that all containers have.
-fn common(container: &Value, scope: &Scope<'_>, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn common(container: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     match str_at(container, "name") {
         "" => errors.push(field::required(&path.child("name"), "")),
         name => errors.extend(label(name, &path.child("name"))),
@@ -156,8 +156,8 @@ fn common(container: &Value, scope: &Scope<'_>, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn ports(container: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn ports(container: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let mut names = BTreeSet::new();
     for (index, port) in list_at(container, "ports").iter().enumerate() {
         let path = path.index(index);
@@ -190,9 +190,9 @@ fn ports(container: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn host_port_conflicts(containers: &[Value], path: &Path) -> Vec<Error> {
+fn host_port_conflicts(containers: &[Value], path: &Path) -> Errors {
     let mut taken = BTreeSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, container) in containers.iter().enumerate() {
         let path = path.index(index).child("ports");
         for (index, port) in list_at(container, "ports").iter().enumerate() {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::{Path, label, mounts, qualified, subdomain, walk};
-use crate::field::{self, Error};
+use crate::field::{self, Error, Errors};
 use crate::names::{config_key, environment_variable};
 use crate::quantity::{self, Quantity};
 use crate::tree::{at, list_at, str_at};
@@ -60,8 +60,8 @@ const BYTE_DIVISORS: [&str; 13] =
     ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 
 /// Validates a container's environment variables.
-pub(super) fn variables(container: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn variables(container: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for (index, variable) in list_at(container, "env").iter().enumerate() {
         let path = path.index(index);
         match str_at(variable, "name") {
@@ -73,11 +73,11 @@ pub(super) fn variables(container: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn value_source(variable: &Value, path: &Path) -> Vec<Error> {
-    let Some(source) = at(variable, "valueFrom") else { return Vec::new() };
-    let mut errors = Vec::new();
+fn value_source(variable: &Value, path: &Path) -> Errors {
+    let Some(source) = at(variable, "valueFrom") else { return Errors::new() };
+    let mut errors = Errors::new();
     let mut sources = 0;
-    let mut found = |errors_of_source: Vec<Error>| {
+    let mut found = |errors_of_source: Errors| {
         sources += 1;
         errors.extend(errors_of_source);
     };
@@ -108,15 +108,19 @@ fn value_source(variable: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Validates a reference to a field of the pod, which must be one of `allowed`.
-pub(super) fn field_reference(reference: &Value, allowed: &[&str], path: &Path) -> Vec<Error> {
+pub(super) fn field_reference(reference: &Value, allowed: &[&str], path: &Path) -> Errors {
     let (version, name) = (str_at(reference, "apiVersion"), str_at(reference, "fieldPath"));
     for (field_name, value) in [("apiVersion", version), ("fieldPath", name)] {
         if value.is_empty() {
-            return vec![field::required(&path.child(field_name), "")];
+            return field::required(&path.child(field_name), "").into();
         }
     }
     let unknown = |text: String| {
-        vec![field::invalid(&path.child("fieldPath"), name, format!("error converting fieldPath: {text}"))]
+        Errors::from(field::invalid(
+            &path.child("fieldPath"),
+            name,
+            format!("error converting fieldPath: {text}"),
+        ))
     };
     if version != "v1" {
         return unknown(format!("unsupported pod version: {version}"));
@@ -133,9 +137,9 @@ pub(super) fn field_reference(reference: &Value, allowed: &[&str], path: &Path) 
     }
     let name = if name == "spec.host" { "spec.nodeName" } else { name };
     if allowed.contains(&name) {
-        Vec::new()
+        Errors::new()
     } else {
-        vec![field::not_supported(&path.child("fieldPath"), name, allowed)]
+        field::not_supported(&path.child("fieldPath"), name, allowed).into()
     }
 }
 
@@ -154,10 +158,10 @@ pub(super) enum Container {
 }
 
 /// Validates a reference to a resource of a container.
-pub(super) fn resource_reference(reference: &Value, container: Container, path: &Path) -> Vec<Error> {
+pub(super) fn resource_reference(reference: &Value, container: Container, path: &Path) -> Errors {
     let resource = str_at(reference, "resource");
     let huge = resource.starts_with("limits.hugepages-") || resource.starts_with("requests.hugepages-");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if container == Container::Named && str_at(reference, "containerName").is_empty() {
         errors.push(field::required(&path.child("containerName"), ""));
     } else if resource.is_empty() {
@@ -194,7 +198,7 @@ fn divisor(reference: &Value, resource: &str, huge: bool, path: &Path) -> Option
     }
 }
 
-fn key_reference(reference: &Value, path: &Path) -> Vec<Error> {
+fn key_reference(reference: &Value, path: &Path) -> Errors {
     let mut errors = subdomain(str_at(reference, "name"), &path.child("name"));
     match str_at(reference, "key") {
         "" => errors.push(field::required(&path.child("key"), "")),
@@ -203,8 +207,8 @@ fn key_reference(reference: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn file_reference(reference: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn file_reference(reference: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     match str_at(reference, "key") {
         "" => errors.push(field::required(&path.child("key"), "")),
         key => errors.extend(field::invalid_each(&path.child("key"), key, environment_variable(key))),
@@ -221,8 +225,8 @@ fn file_reference(reference: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Validates ConfigMaps and Secrets whose entries all become environment variables.
-pub(super) fn sources(container: &Value, list_path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn sources(container: &Value, list_path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for (index, source) in list_at(container, "envFrom").iter().enumerate() {
         let path = list_path.index(index);
         let prefix = str_at(source, "prefix");
@@ -260,10 +264,10 @@ pub(super) fn sources(container: &Value, list_path: &Path) -> Vec<Error> {
 }
 
 /// Validates the volumes that contain files with environment variables.
-pub(super) fn file_volumes(spec: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn file_volumes(spec: &Value, path: &Path) -> Errors {
     let volumes: BTreeMap<&str, &Value> =
         list_at(spec, "volumes").iter().map(|volume| (str_at(volume, "name"), volume)).collect();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (path, container) in walk::all(spec, path) {
         for (index, variable) in list_at(container, "env").iter().enumerate() {
             let Some(reference) = at(variable, "valueFrom.fileKeyRef") else { continue };

@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::containers as walk;
-use crate::field::{self, Error, Path};
+use crate::field::{self, Error, Errors, Path};
 use crate::meta::{self, validate_annotations, validate_labels};
 use crate::names::{dns_label, dns_subdomain, inclusive_range, qualified_name, subdomain_rule};
 use crate::tree::{at, bool_at, int_at, list_at, str_at};
@@ -56,7 +56,7 @@ impl Scope<'_> {
 }
 
 /// Validates a new pod.
-pub(crate) fn create(pod: &Value, options: &Options) -> Vec<Error> {
+pub(crate) fn create(pod: &Value, options: &Options) -> Errors {
     let spec = at(pod, "spec").unwrap_or(&Value::Null);
     let path = Path::new("spec");
     let mut errors = metadata_and_spec(pod, options);
@@ -72,7 +72,7 @@ pub(crate) fn create(pod: &Value, options: &Options) -> Vec<Error> {
 }
 
 /// Validates the metadata and the spec of a pod, on create and on update.
-pub(crate) fn metadata_and_spec(pod: &Value, options: &Options) -> Vec<Error> {
+pub(crate) fn metadata_and_spec(pod: &Value, options: &Options) -> Errors {
     let null = Value::Null;
     let spec = at(pod, "spec").unwrap_or(&null);
     let path = Path::new("spec");
@@ -90,8 +90,8 @@ pub(crate) fn metadata_and_spec(pod: &Value, options: &Options) -> Vec<Error> {
     errors
 }
 
-fn tokens_without_account(spec: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn tokens_without_account(spec: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for (index, volume) in list_at(spec, "volumes").iter().enumerate() {
         let sources = path.child("volumes").index(index).child("projected").child("sources");
         for (index, source) in list_at(volume, "projected.sources").iter().enumerate() {
@@ -115,7 +115,7 @@ fn untrimmed_image(container: &Value, path: &Path) -> Option<Error> {
 }
 
 /// Validates the labels and annotations of a pod template.
-pub(crate) fn template_metadata(template: &Value, path: &Path, options: &Options) -> Vec<Error> {
+pub(crate) fn template_metadata(template: &Value, path: &Path, options: &Options) -> Errors {
     let null = Value::Null;
     let meta = at(template, "metadata").unwrap_or(&null);
     let spec = at(template, "spec").unwrap_or(&null);
@@ -126,7 +126,7 @@ pub(crate) fn template_metadata(template: &Value, path: &Path, options: &Options
 }
 
 /// Validates a pod template.
-pub(crate) fn template(template: &Value, path: &Path, options: &Options) -> Vec<Error> {
+pub(crate) fn template(template: &Value, path: &Path, options: &Options) -> Errors {
     let null = Value::Null;
     let spec = at(template, "spec").unwrap_or(&null);
     let spec_path = path.child("spec");
@@ -141,8 +141,8 @@ pub(crate) fn template(template: &Value, path: &Path, options: &Options) -> Vec<
 }
 
 /// Validates a pod spec. `pod_meta` is the metadata of the pod; for templates it is absent.
-pub(crate) fn pod_spec(spec: &Value, pod_meta: Option<&Value>, path: &Path, options: &Options) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(crate) fn pod_spec(spec: &Value, pod_meta: Option<&Value>, path: &Path, options: &Options) -> Errors {
+    let mut errors = Errors::new();
     if at(spec, "terminationGracePeriodSeconds").is_none() {
         errors.push(field::required(&path.child("terminationGracePeriodSeconds"), ""));
     }
@@ -175,8 +175,8 @@ pub(crate) fn pod_spec(spec: &Value, pod_meta: Option<&Value>, path: &Path, opti
 }
 
 /// Validates the names of other objects and the fields that upstream validates between them.
-fn references(spec: &Value, path: &Path, options: &Options) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn references(spec: &Value, path: &Path, options: &Options) -> Errors {
+    let mut errors = Errors::new();
     errors.extend(optional_subdomain(spec, path, "serviceAccountName"));
     errors.extend(optional_subdomain(spec, path, "nodeName"));
     if let Some(seconds) =
@@ -202,9 +202,9 @@ fn references(spec: &Value, path: &Path, options: &Options) -> Vec<Error> {
     errors
 }
 
-fn optional_subdomain(spec: &Value, path: &Path, name: &str) -> Vec<Error> {
+fn optional_subdomain(spec: &Value, path: &Path, name: &str) -> Errors {
     let value = str_at(spec, name);
-    if value.is_empty() { Vec::new() } else { subdomain(value, &path.child(name)) }
+    if value.is_empty() { Errors::new() } else { subdomain(value, &path.child(name)) }
 }
 
 fn restart_policy(spec: &Value, path: &Path) -> Option<Error> {
@@ -224,26 +224,26 @@ fn preemption_policy(spec: &Value, path: &Path) -> Option<Error> {
     }
 }
 
-fn scheduling_group(spec: &Value, path: &Path) -> Vec<Error> {
-    let Some(group) = at(spec, "schedulingGroup") else { return Vec::new() };
+fn scheduling_group(spec: &Value, path: &Path) -> Errors {
+    let Some(group) = at(spec, "schedulingGroup") else { return Errors::new() };
     match at(group, "podGroupName").and_then(Value::as_str) {
         Some(name) => subdomain(name, &path.child("podGroupName")),
         None => {
             let path = path.child("podGroupName");
-            vec![field::invalid(&path, None, "must specify one of: `podGroupName`")]
+            field::invalid(&path, None, "must specify one of: `podGroupName`").into()
         }
     }
 }
 
-fn label(value: &str, path: &Path) -> Vec<Error> {
+fn label(value: &str, path: &Path) -> Errors {
     field::invalid_each(path, value, dns_label(value))
 }
 
-fn subdomain(value: &str, path: &Path) -> Vec<Error> {
+fn subdomain(value: &str, path: &Path) -> Errors {
     field::invalid_each(path, value, dns_subdomain(value))
 }
 
-fn qualified(value: &str, path: &Path) -> Vec<Error> {
+fn qualified(value: &str, path: &Path) -> Errors {
     field::invalid_each(path, value, qualified_name(value))
 }
 

@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::{Path, Scope};
-use crate::field::{self, Error};
-use crate::tree::{at, bool_at, list_at, str_at};
+use crate::field::{self, Error, Errors};
+use crate::tree::{at, bool_at, by_text, list_at, str_at};
 
 /// Validates a container's volume mounts.
-pub(super) fn mounts(container: &Value, scope: &Scope<'_>, list_path: &Path) -> Vec<Error> {
-    let devices = list_at(container, "volumeDevices");
+pub(super) fn mounts(container: &Value, scope: &Scope<'_>, list_path: &Path) -> Errors {
+    let [by_name, by_place] =
+        ["name", "devicePath"].map(|key| by_text(list_at(container, "volumeDevices"), key));
     let mut places = BTreeSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, mount) in list_at(container, "volumeMounts").iter().enumerate() {
         let path = list_path.index(index);
         let (name, place) = (str_at(mount, "name"), str_at(mount, "mountPath"));
@@ -28,10 +29,10 @@ pub(super) fn mounts(container: &Value, scope: &Scope<'_>, list_path: &Path) -> 
         if !places.insert(place) {
             errors.push(field::invalid(&path.child("mountPath"), place, "must be unique"));
         }
-        if devices.iter().any(|device| str_at(device, "name") == name) {
+        if by_name.contains_key(name) {
             errors.push(field::invalid(&path.child("name"), name, "must not already exist in volumeDevices"));
         }
-        if devices.iter().any(|device| str_at(device, "devicePath") == place) {
+        if by_place.contains_key(place) {
             let text = "must not already exist as a path in volumeDevices";
             errors.push(field::invalid(&path.child("mountPath"), place, text));
         }
@@ -43,9 +44,9 @@ pub(super) fn mounts(container: &Value, scope: &Scope<'_>, list_path: &Path) -> 
 }
 
 /// As upstream, most of these errors contain the path of the list instead of the mount.
-fn sub_paths(mount: &Value, list_path: &Path, path: &Path) -> Vec<Error> {
+fn sub_paths(mount: &Value, list_path: &Path, path: &Path) -> Errors {
     let (sub_path, expression) = (str_at(mount, "subPath"), str_at(mount, "subPathExpr"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if !sub_path.is_empty() {
         errors.extend(relative_path(sub_path, &list_path.child("subPath")));
     }
@@ -59,22 +60,22 @@ fn sub_paths(mount: &Value, list_path: &Path, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn propagation(mount: &Value, container: &Value, path: &Path) -> Vec<Error> {
-    let Some(mode) = at(mount, "mountPropagation").and_then(Value::as_str) else { return Vec::new() };
+fn propagation(mount: &Value, container: &Value, path: &Path) -> Errors {
+    let Some(mode) = at(mount, "mountPropagation").and_then(Value::as_str) else { return Errors::new() };
     let privileged = bool_at(container, "securityContext.privileged") == Some(true);
     match mode {
         "Bidirectional" if !privileged => {
             let text = "Bidirectional mount propagation is available only to privileged containers";
-            vec![field::forbidden(path, text)]
+            field::forbidden(path, text).into()
         }
-        "Bidirectional" | "HostToContainer" | "None" => Vec::new(),
-        other => vec![field::not_supported(path, other, &["Bidirectional", "HostToContainer", "None"])],
+        "Bidirectional" | "HostToContainer" | "None" => Errors::new(),
+        other => field::not_supported(path, other, &["Bidirectional", "HostToContainer", "None"]).into(),
     }
 }
 
-fn recursive_read_only(mount: &Value, path: &Path) -> Vec<Error> {
-    let Some(mode) = at(mount, "recursiveReadOnly").and_then(Value::as_str) else { return Vec::new() };
-    let mut errors = Vec::new();
+fn recursive_read_only(mount: &Value, path: &Path) -> Errors {
+    let Some(mode) = at(mount, "recursiveReadOnly").and_then(Value::as_str) else { return Errors::new() };
+    let mut errors = Errors::new();
     match mode {
         "Disabled" => {}
         "Enabled" | "IfPossible" => {
@@ -92,10 +93,11 @@ fn recursive_read_only(mount: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Validates a container's block devices.
-pub(super) fn devices(container: &Value, scope: &Scope<'_>, list_path: &Path) -> Vec<Error> {
-    let mounts = list_at(container, "volumeMounts");
+pub(super) fn devices(container: &Value, scope: &Scope<'_>, list_path: &Path) -> Errors {
+    let [by_name, by_place] =
+        ["name", "mountPath"].map(|key| by_text(list_at(container, "volumeMounts"), key));
     let (mut names, mut places) = (BTreeSet::new(), BTreeSet::new());
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, device) in list_at(container, "volumeDevices").iter().enumerate() {
         let path = list_path.index(index);
         let (name_path, place_path) = (path.child("name"), path.child("devicePath"));
@@ -126,10 +128,10 @@ pub(super) fn devices(container: &Value, scope: &Scope<'_>, list_path: &Path) ->
         } else {
             places.insert(place);
         }
-        if mounts.iter().any(|mount| str_at(mount, "name") == name) {
+        if by_name.contains_key(name) {
             errors.push(field::invalid(&name_path, name, "must not already exist in volumeMounts"));
         }
-        if mounts.iter().any(|mount| str_at(mount, "mountPath") == place) {
+        if by_place.contains_key(place) {
             errors.push(field::invalid(
                 &place_path,
                 place,
@@ -144,8 +146,8 @@ pub(super) fn devices(container: &Value, scope: &Scope<'_>, list_path: &Path) ->
 }
 
 /// Validates a path below another one: it must be relative and must not contain `..`.
-pub(super) fn relative_path(place: &str, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn relative_path(place: &str, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if place.starts_with('/') {
         errors.push(field::invalid(path, place, "must be a relative path"));
     }
@@ -159,7 +161,7 @@ pub(crate) fn no_backsteps(place: &str, path: &Path) -> Option<Error> {
 }
 
 /// Validates a path below a volume. Names that start with `..` are reserved for the kubelet.
-pub(super) fn unreserved_path(place: &str, path: &Path) -> Vec<Error> {
+pub(super) fn unreserved_path(place: &str, path: &Path) -> Errors {
     let mut errors = relative_path(place, path);
     if place.starts_with("..") && !place.starts_with("../") {
         errors.push(field::invalid(path, place, "must not start with '..'"));

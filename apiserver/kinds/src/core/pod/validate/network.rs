@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{Path, subdomain};
 use crate::core::pod::validate::options::Options;
-use crate::field::{self, Error};
+use crate::field::{self, Error, Errors};
 use crate::names::{dns_subdomain, max_characters, pattern};
 use crate::network::{Strictness, validate_legacy_ip};
 use crate::tree::{at, bool_at, int_at, list_at, str_at, strings_at};
@@ -18,11 +18,11 @@ const SEARCH_CHARACTERS_MAX: usize = 2048;
 const HOSTNAME_MAX: usize = 64;
 
 /// With host networking, the host port must equal the container port.
-pub(super) fn host_ports(spec: &Value, path: &Path, options: &Options) -> Vec<Error> {
+pub(super) fn host_ports(spec: &Value, path: &Path, options: &Options) -> Errors {
     if bool_at(spec, "hostNetwork") != Some(true) {
-        return Vec::new();
+        return Errors::new();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, container) in list_at(spec, "containers").iter().enumerate() {
         let path = path.child("containers").index(index).child("ports");
         for (index, port) in list_at(container, "ports").iter().enumerate() {
@@ -52,7 +52,7 @@ pub(super) fn dns_policy(spec: &Value, path: &Path) -> Option<Error> {
 }
 
 /// Validates the DNS configuration.
-pub(super) fn dns_config(spec: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn dns_config(spec: &Value, path: &Path) -> Errors {
     let config = at(spec, "dnsConfig");
     let none = str_at(spec, "dnsPolicy") == "None";
     let Some(config) = config else {
@@ -62,9 +62,9 @@ pub(super) fn dns_config(spec: &Value, path: &Path) -> Vec<Error> {
     let nameservers = strings_at(config, "nameservers");
     if none && nameservers.is_empty() {
         let text = "must provide at least one DNS nameserver when `dnsPolicy` is None";
-        return vec![field::required(&path.child("nameservers"), text)];
+        return field::required(&path.child("nameservers"), text).into();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     let nameservers_path = path.child("nameservers");
     if nameservers.len() > NAMESERVERS_MAX {
         let text = format!("must not have more than {NAMESERVERS_MAX} nameservers");
@@ -75,7 +75,7 @@ pub(super) fn dns_config(spec: &Value, path: &Path) -> Vec<Error> {
             &nameservers_path.index(index),
             nameserver,
             Strictness::Strict,
-            &[],
+            &Default::default(),
         ));
     }
     errors.extend(searches(config, &path.child("searches")));
@@ -87,9 +87,9 @@ pub(super) fn dns_config(spec: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn searches(config: &Value, path: &Path) -> Vec<Error> {
+fn searches(config: &Value, path: &Path) -> Errors {
     let searches = strings_at(config, "searches");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if searches.len() > SEARCHES_MAX {
         let text = format!("must not have more than {SEARCHES_MAX} search paths");
         errors.push(field::invalid(path, at(config, "searches"), text));
@@ -129,11 +129,16 @@ fn search_domain(value: &str) -> Vec<String> {
 }
 
 /// Validates the entries that are added to the pod's hosts file.
-pub(super) fn host_aliases(spec: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn host_aliases(spec: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for (index, alias) in list_at(spec, "hostAliases").iter().enumerate() {
         let path = path.index(index);
-        errors.extend(validate_legacy_ip(&path.child("ip"), str_at(alias, "ip"), Strictness::Strict, &[]));
+        errors.extend(validate_legacy_ip(
+            &path.child("ip"),
+            str_at(alias, "ip"),
+            Strictness::Strict,
+            &Default::default(),
+        ));
         for (index, name) in strings_at(alias, "hostnames").into_iter().enumerate() {
             errors.extend(subdomain(name, &path.child("hostnames").index(index)));
         }
@@ -142,10 +147,10 @@ pub(super) fn host_aliases(spec: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Validates a host name that overrides the default.
-pub(super) fn hostname_override(spec: &Value, path: &Path) -> Vec<Error> {
-    let Some(name) = at(spec, "hostnameOverride").and_then(Value::as_str) else { return Vec::new() };
+pub(super) fn hostname_override(spec: &Value, path: &Path) -> Errors {
+    let Some(name) = at(spec, "hostnameOverride").and_then(Value::as_str) else { return Errors::new() };
     let path = path.child("hostnameOverride");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if bool_at(spec, "setHostnameAsFQDN") == Some(true) {
         errors.push(field::forbidden(&path, "may not be specified when setHostnameAsFQDN is true"));
     }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{Path, Scope, not_negative};
-use crate::field::{self, Error};
+use crate::field::{self, Error, Errors};
 use crate::names::http_header;
 use crate::network::validate_port;
 use crate::tree::{at, int_at, list_at, str_at};
@@ -78,8 +78,8 @@ const STOP_SIGNALS: [&str; 65] = [
 ];
 
 /// Validates the lifecycle hooks and the probes of a container.
-pub(super) fn of_running(container: &Value, scope: &Scope<'_>, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn of_running(container: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if let Some(lifecycle) = at(container, "lifecycle") {
         errors.extend(self::lifecycle(lifecycle, scope, &path.child("lifecycle")));
     }
@@ -101,7 +101,7 @@ pub(super) fn of_running(container: &Value, scope: &Scope<'_>, path: &Path) -> V
     errors
 }
 
-fn probe(probe: &Value, path: &Path) -> Vec<Error> {
+fn probe(probe: &Value, path: &Path) -> Errors {
     let mut errors = handler(probe, &["exec", "httpGet", "tcpSocket", "grpc"], None, path);
     let numbers =
         ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"];
@@ -118,8 +118,8 @@ fn probe(probe: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn lifecycle(lifecycle: &Value, scope: &Scope<'_>, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn lifecycle(lifecycle: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for name in ["postStart", "preStop"] {
         if let Some(hook) = at(lifecycle, name) {
             let kinds = ["exec", "httpGet", "tcpSocket", "sleep"];
@@ -146,10 +146,10 @@ fn stop_signal(signal: &str, scope: &Scope<'_>, path: &Path) -> Option<Error> {
 }
 
 /// Validates that there is exactly one handler of the given kinds, and that it is valid.
-fn handler(handler: &Value, kinds: &[&str], grace: Option<i64>, path: &Path) -> Vec<Error> {
+fn handler(handler: &Value, kinds: &[&str], grace: Option<i64>, path: &Path) -> Errors {
     let mut given = kinds.iter().filter_map(|kind| at(handler, kind).map(|action| (*kind, action)));
     let Some((kind, action)) = given.next() else {
-        return vec![field::required(path, "must specify a handler type")];
+        return field::required(path, "must specify a handler type").into();
     };
     let mut errors = self::action(kind, action, grace, &path.child(kind));
     for (kind, _) in given {
@@ -158,18 +158,18 @@ fn handler(handler: &Value, kinds: &[&str], grace: Option<i64>, path: &Path) -> 
     errors
 }
 
-fn action(kind: &str, action: &Value, grace: Option<i64>, path: &Path) -> Vec<Error> {
+fn action(kind: &str, action: &Value, grace: Option<i64>, path: &Path) -> Errors {
     match kind {
-        "exec" if list_at(action, "command").is_empty() => vec![field::required(&path.child("command"), "")],
+        "exec" if list_at(action, "command").is_empty() => field::required(&path.child("command"), "").into(),
         "httpGet" => http_get(action, path),
         "tcpSocket" | "grpc" => validate_port(at(action, "port"), &path.child("port")),
         "sleep" => sleep(action, grace, path).into_iter().collect(),
-        _ => Vec::new(),
+        _ => Errors::new(),
     }
 }
 
-fn http_get(action: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn http_get(action: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if str_at(action, "path").is_empty() {
         errors.push(field::required(&path.child("path"), ""));
     }

@@ -10,14 +10,14 @@ use super::options::Options;
 use super::volume_sources::{downward_item, file_mode, key_to_path};
 use crate::core::pod::internal;
 use crate::core::serviceaccount::token_validity_error;
-use crate::field::{self, Error};
+use crate::field::{self, Error, Errors};
 use crate::names::dns_subdomain;
 use crate::selector::{Leniency, validate_label_selector};
 use crate::tree::{at, int_at, list_at, str_at};
 
 /// Validates a projected volume.
-pub(super) fn validate(source: &Value, path: &Path, options: &Options) -> Vec<Error> {
-    let mut errors: Vec<Error> = file_mode(source, "defaultMode", path).into_iter().collect();
+pub(super) fn validate(source: &Value, path: &Path, options: &Options) -> Errors {
+    let mut errors: Errors = file_mode(source, "defaultMode", path).into_iter().collect();
     let mut files = Files { path, taken: BTreeSet::new() };
     for (index, source) in list_at(source, "sources").iter().enumerate() {
         let path = path.child("sources").index(index);
@@ -42,8 +42,8 @@ impl<'a> Files<'a> {
     }
 }
 
-fn projection<'a>(source: &'a Value, path: &Path, files: &mut Files<'a>, options: &Options) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn projection<'a>(source: &'a Value, path: &Path, files: &mut Files<'a>, options: &Options) -> Errors {
+    let mut errors = Errors::new();
     for name in ["secret", "configMap"] {
         if let Some(keyed) = at(source, name) {
             errors.extend(self::keyed(keyed, &path.child(name), files));
@@ -68,9 +68,9 @@ fn projection<'a>(source: &'a Value, path: &Path, files: &mut Files<'a>, options
     errors
 }
 
-fn keyed<'a>(source: &'a Value, path: &Path, files: &mut Files<'a>) -> Vec<Error> {
+fn keyed<'a>(source: &'a Value, path: &Path, files: &mut Files<'a>) -> Errors {
     let name = str_at(source, "name");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if name.is_empty() {
         errors.push(field::required(&path.child("name"), ""));
     }
@@ -84,9 +84,9 @@ fn keyed<'a>(source: &'a Value, path: &Path, files: &mut Files<'a>) -> Vec<Error
     errors
 }
 
-fn token(token: &Value, path: &Path, volume_path: &Path, options: &Options) -> Vec<Error> {
+fn token(token: &Value, path: &Path, volume_path: &Path, options: &Options) -> Errors {
     let seconds = int_at(token, "expirationSeconds").unwrap_or(0);
-    let mut errors: Vec<Error> =
+    let mut errors: Errors =
         token_validity_error(seconds, &path.child("expirationSeconds")).into_iter().collect();
     match str_at(token, "path") {
         "" => errors.push(field::required(&volume_path.child("path"), "")),
@@ -96,9 +96,9 @@ fn token(token: &Value, path: &Path, volume_path: &Path, options: &Options) -> V
     errors
 }
 
-fn trust_bundle<'a>(bundle: &'a Value, path: &Path, files: &mut Files<'a>) -> Vec<Error> {
+fn trust_bundle<'a>(bundle: &'a Value, path: &Path, files: &mut Files<'a>) -> Errors {
     let text_of = |name: &str| at(bundle, name).and_then(Value::as_str);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     match (text_of("name"), text_of("signerName")) {
         (Some(_), Some(_)) => {
             let value = internal::bad_value("*ClusterTrustBundleProjection", Some(bundle));
@@ -124,9 +124,9 @@ fn trust_bundle<'a>(bundle: &'a Value, path: &Path, files: &mut Files<'a>) -> Ve
     errors
 }
 
-fn bundle_name(bundle: &Value, name: &str, path: &Path) -> Vec<Error> {
+fn bundle_name(bundle: &Value, name: &str, path: &Path) -> Errors {
     let name_path = path.child("name");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if name.is_empty() {
         errors.push(field::required(&name_path, "must be a valid object name"));
     }
@@ -142,13 +142,14 @@ fn bundle_name(bundle: &Value, name: &str, path: &Path) -> Vec<Error> {
 }
 
 /// Validates the name of a signer, which has the form `domain/path`.
-fn signer_name(name: &str, path: &Path) -> Vec<Error> {
+fn signer_name(name: &str, path: &Path) -> Errors {
     match name.split_once('/') {
-        None => vec![field::invalid(
+        None => field::invalid(
             path,
             name,
             "must be a fully qualified domain and path of the form 'example.com/signer-name'",
-        )],
+        )
+        .into(),
         Some((domain, rest)) => {
             let mut errors = field::invalid_each(path, name, dns_subdomain(domain));
             errors.extend(field::invalid_each(path, name, dns_subdomain(rest)));
@@ -157,7 +158,7 @@ fn signer_name(name: &str, path: &Path) -> Vec<Error> {
     }
 }
 
-fn pod_certificate<'a>(certificate: &'a Value, path: &Path, files: &mut Files<'a>) -> Vec<Error> {
+fn pod_certificate<'a>(certificate: &'a Value, path: &Path, files: &mut Files<'a>) -> Errors {
     const KEY_TYPES: [&str; 6] = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
     let mut errors = signer_name(str_at(certificate, "signerName"), &path.child("signerName"));
     let key_type = str_at(certificate, "keyType");

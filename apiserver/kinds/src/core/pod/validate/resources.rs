@@ -9,7 +9,7 @@ use super::{Path, Scope, claims};
 use crate::core::pod::resource_math::{
     aggregate, is_counted, is_extended, is_huge_page, is_native, is_pod_level, may_overcommit, resources_at,
 };
-use crate::field::{self, Error};
+use crate::field::{self, Error, Errors};
 use crate::meta;
 use crate::names::qualified_name;
 use crate::quantity::{self, Quantity};
@@ -47,30 +47,30 @@ enum Level {
 }
 
 /// Validates a container's resources.
-pub(super) fn container(container: &Value, scope: &Scope<'_>, path: &Path) -> Vec<Error> {
+pub(super) fn container(container: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
     let resources = at(container, "resources").unwrap_or(&Value::Null);
     requirements(resources, Level::Container, &scope.claims, scope.options, path)
 }
 
 /// Validates the overhead of a pod, which must be a valid list of limits.
-pub(super) fn overhead(spec: &Value, options: &Options, path: &Path) -> Vec<Error> {
-    let Some(overhead) = at(spec, "overhead") else { return Vec::new() };
+pub(super) fn overhead(spec: &Value, options: &Options, path: &Path) -> Errors {
+    let Some(overhead) = at(spec, "overhead") else { return Errors::new() };
     limits(overhead, options, path)
 }
 
 /// Validates a list of limits by the rules for a container without requests.
-pub(crate) fn limits(limits: &Value, options: &Options, path: &Path) -> Vec<Error> {
+pub(crate) fn limits(limits: &Value, options: &Options, path: &Path) -> Errors {
     requirements(&json!({"limits": limits}), Level::Container, &BTreeSet::new(), options, path)
 }
 
 /// Validates the pod-level resources.
-pub(super) fn pod_level(scope: &Scope<'_>, path: &Path) -> Vec<Error> {
-    let Some(resources) = at(scope.spec, "resources") else { return Vec::new() };
+pub(super) fn pod_level(scope: &Scope<'_>, path: &Path) -> Errors {
+    let Some(resources) = at(scope.spec, "resources") else { return Errors::new() };
     let path = path.child("resources");
     if str_at(scope.spec, "os.name") == "windows" {
-        return vec![field::forbidden(&path, "may not be set for a windows pod")];
+        return field::forbidden(&path, "may not be set for a windows pod").into();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if at(resources, "claims").is_some() {
         errors.push(field::forbidden(
             &path.child("claims"),
@@ -83,8 +83,8 @@ pub(super) fn pod_level(scope: &Scope<'_>, path: &Path) -> Vec<Error> {
 }
 
 /// Validates that the pod-level resources are sufficient for the containers.
-fn consistency(spec: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn consistency(spec: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let requests = resources_at(spec, "resources.requests");
     for (name, sum) in aggregate(spec, "resources.requests") {
         if let Some(request) = requests.get(&name).filter(|request| sum > **request) {
@@ -117,10 +117,10 @@ fn requirements(
     of_pod: &BTreeSet<&str>,
     options: &Options,
     path: &Path,
-) -> Vec<Error> {
+) -> Errors {
     let (limits, requests) = (resources_at(resources, "limits"), resources_at(resources, "requests"));
     let (limits_path, requests_path) = (path.child("limits"), path.child("requests"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (name, limit) in &limits {
         errors.extend(entry(name, limit, level, &limits_path.key(name)));
         errors.extend(huge_page_amount(name, limit, options, &limits_path.key(name)));
@@ -154,7 +154,7 @@ fn requirements(
 }
 
 /// Validates the name and the amount of one resource.
-fn entry(name: &str, amount: &Quantity, level: Level, path: &Path) -> Vec<Error> {
+fn entry(name: &str, amount: &Quantity, level: Level, path: &Path) -> Errors {
     let mut errors = match level {
         Level::Container => container_name(name, path),
         Level::Pod => pod_name(name, path),
@@ -169,10 +169,10 @@ fn entry(name: &str, amount: &Quantity, level: Level, path: &Path) -> Vec<Error>
 }
 
 /// Validates a resource name.
-pub(crate) fn resource_name(name: &str, path: &Path) -> Vec<Error> {
+pub(crate) fn resource_name(name: &str, path: &Path) -> Errors {
     let errors = field::invalid_each(path, name, qualified_name(name));
     if errors.is_empty() && !name.contains('/') && !STANDARD.contains(&name) && !is_quota_huge_page(name) {
-        return vec![field::invalid(path, name, "must be a standard resource type or fully qualified")];
+        return field::invalid(path, name, "must be a standard resource type or fully qualified").into();
     }
     errors
 }
@@ -182,7 +182,7 @@ fn is_quota_huge_page(name: &str) -> bool {
 }
 
 /// Validates the name of a resource that a container can request.
-pub(crate) fn container_name(name: &str, path: &Path) -> Vec<Error> {
+pub(crate) fn container_name(name: &str, path: &Path) -> Errors {
     let mut errors = resource_name(name, path);
     if !name.contains('/') {
         if !matches!(name, "cpu" | "memory" | "ephemeral-storage") && !is_huge_page(name) {
@@ -194,7 +194,7 @@ pub(crate) fn container_name(name: &str, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn pod_name(name: &str, path: &Path) -> Vec<Error> {
+fn pod_name(name: &str, path: &Path) -> Errors {
     let mut errors = resource_name(name, path);
     if errors.is_empty() && !is_pod_level(name) {
         errors.push(field::not_supported(path, name, &["cpu", "hugepages-", "memory"]));

@@ -4,21 +4,21 @@
 //! Import circle with `core::pod::validate::options`: the options are derived from the stored pod with the rules
 //! that they relax.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
 use super::selectors::{PREFERRED, REQUIRED, label_keys, old_label_keys};
 use super::{Options, Path, label, positive, qualified};
-use crate::field::{self, Error};
+use crate::field::{self, Error, Errors};
 use crate::meta::validate_label_name;
 use crate::names::{dns_subdomain, label_value};
 use crate::selector::{Leniency, validate_label_selector};
 use crate::tree::{at, int_at, list_at, str_at, strings_at};
 
 /// Validates the affinity.
-pub(super) fn affinity(spec: &Value, options: &Options, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(super) fn affinity(spec: &Value, options: &Options, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if let Some(affinity) = at(spec, "affinity.nodeAffinity") {
         errors.extend(node_affinity(affinity, options, &path.child("nodeAffinity")));
     }
@@ -30,8 +30,8 @@ pub(super) fn affinity(spec: &Value, options: &Options, path: &Path) -> Vec<Erro
     errors
 }
 
-fn node_affinity(affinity: &Value, options: &Options, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn node_affinity(affinity: &Value, options: &Options, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     if let Some(required) = at(affinity, REQUIRED) {
         errors.extend(node_selector(required, options.any_node_affinity_values, &path.child(REQUIRED)));
     }
@@ -45,11 +45,11 @@ fn node_affinity(affinity: &Value, options: &Options, path: &Path) -> Vec<Error>
 }
 
 /// Validates a node selector, which needs at least one term.
-pub(crate) fn node_selector(selector: &Value, any_values: bool, path: &Path) -> Vec<Error> {
+pub(crate) fn node_selector(selector: &Value, any_values: bool, path: &Path) -> Errors {
     let path = path.child("nodeSelectorTerms");
     let terms = list_at(selector, "nodeSelectorTerms");
     if terms.is_empty() {
-        return vec![field::required(&path, "must have at least one node selector term")];
+        return field::required(&path, "must have at least one node selector term").into();
     }
     let term_errors = |(index, term)| node_selector_term(term, any_values, &path.index(index));
     terms.iter().enumerate().flat_map(term_errors).collect()
@@ -64,8 +64,8 @@ pub(crate) fn has_invalid_node_value(owner: &Value, path: &str) -> bool {
         .any(|value| !label_value(value).is_empty())
 }
 
-fn node_selector_term(term: &Value, any_values: bool, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn node_selector_term(term: &Value, any_values: bool, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for (index, requirement) in list_at(term, "matchExpressions").iter().enumerate() {
         errors.extend(label_requirement(
             requirement,
@@ -79,10 +79,10 @@ fn node_selector_term(term: &Value, any_values: bool, path: &Path) -> Vec<Error>
     errors
 }
 
-fn label_requirement(requirement: &Value, any_values: bool, path: &Path) -> Vec<Error> {
+fn label_requirement(requirement: &Value, any_values: bool, path: &Path) -> Errors {
     let values = strings_at(requirement, "values");
     let values_path = path.child("values");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     match str_at(requirement, "operator") {
         "In" | "NotIn" if values.is_empty() => {
             errors
@@ -109,10 +109,10 @@ fn label_requirement(requirement: &Value, any_values: bool, path: &Path) -> Vec<
 }
 
 /// Validates a requirement for a field of the node. Only `metadata.name` is supported.
-fn field_requirement(requirement: &Value, path: &Path) -> Vec<Error> {
+fn field_requirement(requirement: &Value, path: &Path) -> Errors {
     let values = strings_at(requirement, "values");
     let values_path = path.child("values");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     match str_at(requirement, "operator") {
         "In" | "NotIn" if values.len() != 1 => {
             let text = "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
@@ -138,8 +138,8 @@ fn weight(term: &Value, path: &Path) -> Option<Error> {
         .then(|| field::invalid(&path.child("weight"), weight, "must be in the range 1-100"))
 }
 
-fn pod_affinity(affinity: &Value, options: &Options, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn pod_affinity(affinity: &Value, options: &Options, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for (index, term) in list_at(affinity, REQUIRED).iter().enumerate() {
         errors.extend(pod_affinity_term(term, options, &path.child(REQUIRED).index(index)));
     }
@@ -152,9 +152,9 @@ fn pod_affinity(affinity: &Value, options: &Options, path: &Path) -> Vec<Error> 
     errors
 }
 
-fn pod_affinity_term(term: &Value, options: &Options, path: &Path) -> Vec<Error> {
+fn pod_affinity_term(term: &Value, options: &Options, path: &Path) -> Errors {
     let leniency = Leniency { any_values: options.any_affinity_values, ..Leniency::default() };
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for name in ["labelSelector", "namespaceSelector"] {
         errors.extend(validate_label_selector(term, name, leniency, &path.child(name)));
     }
@@ -171,16 +171,16 @@ fn pod_affinity_term(term: &Value, options: &Options, path: &Path) -> Vec<Error>
 }
 
 /// Validates tolerations.
-pub(crate) fn tolerations(tolerations: &[Value], options: &Options, path: &Path) -> Vec<Error> {
+pub(crate) fn tolerations(tolerations: &[Value], options: &Options, path: &Path) -> Errors {
     let toleration_errors = |(index, toleration)| self::toleration(toleration, options, &path.index(index));
     tolerations.iter().enumerate().flat_map(toleration_errors).collect()
 }
 
-fn toleration(toleration: &Value, options: &Options, path: &Path) -> Vec<Error> {
+fn toleration(toleration: &Value, options: &Options, path: &Path) -> Errors {
     let (key, operator) = (str_at(toleration, "key"), str_at(toleration, "operator"));
     let (value, effect) = (str_at(toleration, "value"), str_at(toleration, "effect"));
     let operator_path = path.child("operator");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if !key.is_empty() {
         errors.extend(validate_label_name(key, &path.child("key")));
     } else if operator != "Exists" {
@@ -221,12 +221,12 @@ fn toleration(toleration: &Value, options: &Options, path: &Path) -> Vec<Error> 
 }
 
 /// Validates the value of a comparison, which must be a decimal integer.
-fn number(value: &str, path: &Path) -> Vec<Error> {
+fn number(value: &str, path: &Path) -> Errors {
     let digits = value.strip_prefix('-').unwrap_or(value);
     let canonical = value == "0"
         || (digits.starts_with(|c: char| matches!(c, '1'..='9'))
             && digits.bytes().all(|b| b.is_ascii_digit()));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if !canonical {
         let text = "must be a valid decimal integer in canonical form";
         errors.push(field::invalid(path, value, text));
@@ -243,16 +243,16 @@ fn number(value: &str, path: &Path) -> Vec<Error> {
 }
 
 /// Validates the readiness gates.
-pub(super) fn readiness_gates(spec: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn readiness_gates(spec: &Value, path: &Path) -> Errors {
     let gate_errors =
         |(index, gate)| qualified(str_at(gate, "conditionType"), &path.index(index).child("conditionType"));
     list_at(spec, "readinessGates").iter().enumerate().flat_map(gate_errors).collect()
 }
 
 /// Validates the scheduling gates.
-pub(super) fn gates(spec: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn gates(spec: &Value, path: &Path) -> Errors {
     let mut seen = BTreeSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, gate) in list_at(spec, "schedulingGates").iter().enumerate() {
         let name = str_at(gate, "name");
         errors.extend(qualified(name, &path.index(index)));
@@ -264,13 +264,20 @@ pub(super) fn gates(spec: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Validates the topology spread constraints.
-pub(super) fn spread_constraints(spec: &Value, options: &Options, path: &Path) -> Vec<Error> {
+pub(super) fn spread_constraints(spec: &Value, options: &Options, path: &Path) -> Errors {
     let constraints = list_at(spec, "topologySpreadConstraints");
-    let mut errors = Vec::new();
+    let last: BTreeMap<_, usize> = constraints.iter().map(spread_kind).zip(0..).collect();
+    let mut errors = Errors::new();
     for (index, constraint) in constraints.iter().enumerate() {
         let path = path.index(index);
         errors.extend(spread_topology(constraint, &path));
-        errors.extend(spread_repeated(constraint, &constraints[index + 1..], &path));
+        let (key, action) = spread_kind(constraint);
+        if last[&(key, action)] > index {
+            errors.push(field::duplicate(
+                &path.child("{topologyKey, whenUnsatisfiable}"),
+                format!("{{{key}, {action}}}"),
+            ));
+        }
         errors.extend(spread_policies(constraint, &path));
         errors.extend(if options.old_spread_keys {
             old_label_keys(constraint, &path.child("matchLabelKeys"))
@@ -285,9 +292,9 @@ pub(super) fn spread_constraints(spec: &Value, options: &Options, path: &Path) -
     errors
 }
 
-fn spread_topology(constraint: &Value, path: &Path) -> Vec<Error> {
+fn spread_topology(constraint: &Value, path: &Path) -> Errors {
     let action = str_at(constraint, "whenUnsatisfiable");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     errors.extend(positive(int_at(constraint, "maxSkew").unwrap_or(0), &path.child("maxSkew")));
     if str_at(constraint, "topologyKey").is_empty() {
         errors.push(field::required(&path.child("topologyKey"), "can not be empty"));
@@ -299,20 +306,14 @@ fn spread_topology(constraint: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-/// Returns an error if a later constraint has the same topology key and the same action.
-fn spread_repeated(constraint: &Value, later: &[Value], path: &Path) -> Option<Error> {
-    let kind = |constraint: &Value| {
-        (str_at(constraint, "topologyKey").to_owned(), str_at(constraint, "whenUnsatisfiable").to_owned())
-    };
-    let (key, action) = kind(constraint);
-    let repeated = later.iter().any(|other| kind(other) == (key.clone(), action.clone()));
-    let path = path.child("{topologyKey, whenUnsatisfiable}");
-    repeated.then(|| field::duplicate(&path, format!("{{{key}, {action}}}")))
+/// The topology key and the action, which only one constraint may have.
+fn spread_kind(constraint: &Value) -> (&str, &str) {
+    (str_at(constraint, "topologyKey"), str_at(constraint, "whenUnsatisfiable"))
 }
 
-fn spread_policies(constraint: &Value, path: &Path) -> Vec<Error> {
+fn spread_policies(constraint: &Value, path: &Path) -> Errors {
     let action = str_at(constraint, "whenUnsatisfiable");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if let Some(domains) = int_at(constraint, "minDomains") {
         let path = path.child("minDomains");
         errors.extend(positive(domains, &path));

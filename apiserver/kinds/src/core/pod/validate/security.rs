@@ -11,7 +11,7 @@ use super::mounts::relative_path;
 use super::options::Options;
 use super::{Path, Scope, walk};
 use crate::core::pod::internal;
-use crate::field::{self, Error};
+use crate::field::{self, Error, Errors};
 use crate::names::{dns_subdomain, numeric_id};
 use crate::tree::{at, bool_at, int_at, list_at, str_at, strings_at};
 
@@ -37,11 +37,11 @@ const IPC_SYSCTLS: [&str; 10] = [
 
 /// Validates the security context of the pod. The fields about namespaces of the host are next to it in the
 /// spec.
-pub(super) fn pod(spec: &Value, spec_path: &Path, options: &Options) -> Vec<Error> {
+pub(super) fn pod(spec: &Value, spec_path: &Path, options: &Options) -> Errors {
     let null = Value::Null;
     let context = at(spec, "securityContext").unwrap_or(&null);
     let path = spec_path.child("securityContext");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for name in ["fsGroup", "runAsUser", "runAsGroup"] {
         errors.extend(id(context, name, &path));
     }
@@ -67,9 +67,9 @@ pub(super) fn pod(spec: &Value, spec_path: &Path, options: &Options) -> Vec<Erro
 }
 
 /// Validates the security context of a container.
-pub(super) fn container(container: &Value, scope: &Scope<'_>, path: &Path) -> Vec<Error> {
-    let Some(context) = at(container, "securityContext") else { return Vec::new() };
-    let mut errors = Vec::new();
+pub(super) fn container(container: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
+    let Some(context) = at(container, "securityContext") else { return Errors::new() };
+    let mut errors = Errors::new();
     for name in ["runAsUser", "runAsGroup"] {
         errors.extend(id(context, name, path));
     }
@@ -86,12 +86,12 @@ pub(super) fn container(container: &Value, scope: &Scope<'_>, path: &Path) -> Ve
 }
 
 /// Rejects `allowPrivilegeEscalation: false` for containers that have all privileges anyway.
-fn escalation(context: &Value, path: &Path) -> Vec<Error> {
+fn escalation(context: &Value, path: &Path) -> Errors {
     if bool_at(context, "allowPrivilegeEscalation") != Some(false) {
-        return Vec::new();
+        return Errors::new();
     }
     let bad = |text: &str| field::invalid(path, internal::bad_value("*SecurityContext", Some(context)), text);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if bool_at(context, "privileged") == Some(true) {
         errors.push(bad("cannot set `allowPrivilegeEscalation` to false and `privileged` to true"));
     }
@@ -114,9 +114,9 @@ fn one_of(context: &Value, name: &str, supported: &[&str], path: &Path) -> Optio
     (!supported.contains(&value)).then(|| field::not_supported(&path.child(name), value, supported))
 }
 
-fn sysctls(spec: &Value, options: &Options, path: &Path) -> Vec<Error> {
+fn sysctls(spec: &Value, options: &Options, path: &Path) -> Errors {
     let mut seen = BTreeSet::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, sysctl) in list_at(spec, "securityContext.sysctls").iter().enumerate() {
         let (name, path) = (str_at(sysctl, "name"), path.index(index).child("name"));
         if name.is_empty() {
@@ -184,9 +184,9 @@ pub(super) fn has_shared_sysctl(spec: &Value) -> bool {
         .any(|sysctl| shared_with_host(spec, str_at(sysctl, "name")).is_some())
 }
 
-fn seccomp(context: &Value, path: &Path) -> Vec<Error> {
-    let Some(profile) = at(context, "seccompProfile") else { return Vec::new() };
-    let mut errors = Vec::new();
+fn seccomp(context: &Value, path: &Path) -> Errors {
+    let Some(profile) = at(context, "seccompProfile") else { return Errors::new() };
+    let mut errors = Errors::new();
     let types = ["Localhost", "RuntimeDefault", "Unconfined"];
     let ty = str_at(profile, "type");
     if ty.is_empty() {
@@ -213,15 +213,15 @@ fn seccomp(context: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn app_armor(context: &Value, path: &Path) -> Vec<Error> {
-    at(context, "appArmorProfile").map_or_else(Vec::new, |profile| app_armor_profile(profile, path))
+fn app_armor(context: &Value, path: &Path) -> Errors {
+    at(context, "appArmorProfile").map_or_else(Errors::new, |profile| app_armor_profile(profile, path))
 }
 
 /// Validates an AppArmor profile.
-pub(crate) fn app_armor_profile(profile: &Value, path: &Path) -> Vec<Error> {
+pub(crate) fn app_armor_profile(profile: &Value, path: &Path) -> Errors {
     let name_path = path.child("localhostProfile");
     let name = at(profile, "localhostProfile").and_then(Value::as_str);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     match (str_at(profile, "type"), name) {
         ("Localhost", None | Some("")) => {
             errors.push(field::required(&name_path, "must be set when AppArmor type is Localhost"));
@@ -252,10 +252,10 @@ pub(crate) fn app_armor_profile(profile: &Value, path: &Path) -> Vec<Error> {
 /// Maximum size of the credential spec of a group-managed service account.
 const CREDENTIAL_SPEC_MAX: usize = 64 * 1024;
 
-fn windows(context: &Value, path: &Path) -> Vec<Error> {
-    let Some(options) = at(context, "windowsOptions") else { return Vec::new() };
+fn windows(context: &Value, path: &Path) -> Errors {
+    let Some(options) = at(context, "windowsOptions") else { return Errors::new() };
     let text_of = |name: &str| at(options, name).and_then(Value::as_str);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if let Some(name) = text_of("gmsaCredentialSpecName") {
         errors.extend(field::invalid_each(&path.child("gmsaCredentialSpecName"), name, dns_subdomain(name)));
     }
@@ -327,13 +327,13 @@ fn is_dns(domain: &str) -> bool {
 }
 
 /// A separate user namespace cannot be combined with other namespaces of the host.
-pub(super) fn host_users(spec: &Value, path: &Path, options: &Options) -> Vec<Error> {
+pub(super) fn host_users(spec: &Value, path: &Path, options: &Options) -> Errors {
     if bool_at(spec, "hostUsers") != Some(false) {
-        return Vec::new();
+        return Errors::new();
     }
     let text = "when `hostUsers` is false";
     let on_host = |field: &str| bool_at(spec, field) == Some(true);
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if on_host("hostNetwork") && !options.users_with_host_network {
         errors.push(field::forbidden(&path.child("hostNetwork"), text));
     }

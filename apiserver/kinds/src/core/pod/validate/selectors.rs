@@ -1,11 +1,13 @@
 //! Selectors for other pods: the terms of pod affinity, and label keys whose values are taken from the pod.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::Value;
 
 use super::Path;
-use crate::field::{self, Error};
+use crate::field::{self, Errors};
 use crate::meta::validate_label_name;
-use crate::tree::{at, list_at, map_at, str_at, strings_at};
+use crate::tree::{at, by_text, list_at, map_at, str_at, strings_at};
 
 /// The list of required terms in an affinity.
 pub(crate) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -23,10 +25,10 @@ pub(crate) fn pod_affinity_terms(spec: &Value) -> impl Iterator<Item = &Value> {
 
 /// Validates `matchLabelKeys` and `mismatchLabelKeys` of a term or spread constraint. The selector already
 /// contains the requirements that were created from them.
-pub(super) fn label_keys(owner: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn label_keys(owner: &Value, path: &Path) -> Errors {
     let (matching, mismatching) =
         (strings_at(owner, "matchLabelKeys"), strings_at(owner, "mismatchLabelKeys"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (name, keys) in [("matchLabelKeys", &matching), ("mismatchLabelKeys", &mismatching)] {
         let path = path.child(name);
         if !keys.is_empty() && at(owner, "labelSelector").is_none() {
@@ -38,7 +40,8 @@ pub(super) fn label_keys(owner: &Value, path: &Path) -> Vec<Error> {
         }
     }
     errors.extend(selected_twice(owner, &matching, path));
-    for (index, key) in matching.iter().enumerate().filter(|(_, key)| mismatching.contains(key)) {
+    let mismatching = BTreeSet::from_iter(mismatching);
+    for (index, key) in matching.iter().enumerate().filter(|(_, key)| mismatching.contains(*key)) {
         let path = path.child("matchLabelKeys").index(index);
         errors.push(field::invalid(&path, *key, "exists in both matchLabelKeys and mismatchLabelKeys"));
     }
@@ -47,48 +50,44 @@ pub(super) fn label_keys(owner: &Value, path: &Path) -> Vec<Error> {
 
 /// Returns an error for each key that the selector contains in addition to the requirement from
 /// `matchLabelKeys`.
-fn selected_twice(owner: &Value, matching: &[&str], path: &Path) -> Vec<Error> {
-    let mut seen: Vec<&str> = map_at(owner, "labelSelector.matchLabels")
+fn selected_twice(owner: &Value, matching: &[&str], path: &Path) -> Errors {
+    let last: BTreeMap<&str, usize> = matching.iter().copied().zip(0..).collect();
+    let mut seen: BTreeSet<&str> = map_at(owner, "labelSelector.matchLabels")
         .into_iter()
         .flatten()
         .map(|(key, _)| key.as_str())
         .collect();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for expression in list_at(owner, "labelSelector.matchExpressions") {
         let key = str_at(expression, "key");
-        if let Some(index) =
-            matching.iter().rposition(|candidate| *candidate == key).filter(|_| seen.contains(&key))
+        if !seen.insert(key)
+            && let Some(&index) = last.get(key)
         {
             let text = "exists in both matchLabelKeys and labelSelector";
             errors.push(field::invalid(&path.index(index), key, text));
         }
-        seen.push(key);
     }
     errors
 }
 
 /// Validates the label keys of spread constraints that were stored before keys were merged into the selector.
-pub(super) fn old_label_keys(constraint: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn old_label_keys(constraint: &Value, path: &Path) -> Errors {
     let keys = strings_at(constraint, "matchLabelKeys");
     if keys.is_empty() {
-        return Vec::new();
+        return Errors::new();
     }
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if at(constraint, "labelSelector").is_none() {
         errors.push(field::forbidden(path, "must not be specified when labelSelector is not set"));
     }
     let in_labels = |key: &str| {
         at(constraint, "labelSelector.matchLabels").is_some_and(|labels| labels.get(key).is_some())
     };
-    let in_expressions = |key: &str| {
-        list_at(constraint, "labelSelector.matchExpressions")
-            .iter()
-            .any(|expression| str_at(expression, "key") == key)
-    };
+    let expressions = by_text(list_at(constraint, "labelSelector.matchExpressions"), "key");
     for (index, key) in keys.into_iter().enumerate() {
         let path = path.index(index);
         errors.extend(validate_label_name(key, &path));
-        if in_labels(key) || in_expressions(key) {
+        if in_labels(key) || expressions.contains_key(key) {
             errors.push(field::invalid(&path, key, "exists in both matchLabelKeys and labelSelector"));
         }
     }

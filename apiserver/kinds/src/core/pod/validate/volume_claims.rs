@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{Path, label, subdomain};
 use crate::core::claims::access_mode_errors;
-use crate::field::{self, Error};
+use crate::field::{self, Error, Errors};
 use crate::meta::{validate_annotations, validate_labels};
 use crate::names::dns_subdomain;
 use crate::quantity;
@@ -21,7 +21,7 @@ pub(crate) struct Leniency {
 }
 
 /// Validates a claim template, whose metadata may only contain labels and annotations.
-pub(super) fn template(template: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn template(template: &Value, path: &Path) -> Errors {
     let null = Value::Null;
     let meta = at(template, "metadata").unwrap_or(&null);
     let meta_path = path.child("metadata");
@@ -61,10 +61,10 @@ fn name_as_printed(name: &str) -> &str {
 }
 
 /// Validates the spec of a claim.
-pub(crate) fn claim_spec(spec: &Value, leniency: Leniency, path: &Path) -> Vec<Error> {
+pub(crate) fn claim_spec(spec: &Value, leniency: Leniency, path: &Path) -> Errors {
     let modes_path = path.child("accessModes");
     let of_selector = selector::Leniency { any_values: leniency.any_values, any_operator: false };
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if strings_at(spec, "accessModes").is_empty() {
         errors.push(field::required(&modes_path, "at least 1 access mode is required"));
     }
@@ -92,13 +92,13 @@ fn storage(spec: &Value, path: &Path) -> Option<Error> {
     }
 }
 
-fn class_name(spec: &Value, name: &str, path: &Path) -> Vec<Error> {
+fn class_name(spec: &Value, name: &str, path: &Path) -> Errors {
     let value = str_at(spec, name);
-    if value.is_empty() { Vec::new() } else { subdomain(value, &path.child(name)) }
+    if value.is_empty() { Errors::new() } else { subdomain(value, &path.child(name)) }
 }
 
-fn data_sources(spec: &Value, leniency: Leniency, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn data_sources(spec: &Value, leniency: Leniency, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     for name in ["dataSource", "dataSourceRef"] {
         if let Some(source) = at(spec, name) {
             errors.extend(data_source(source, leniency, &path.child(name)));
@@ -123,9 +123,9 @@ fn data_sources(spec: &Value, leniency: Leniency, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn data_source(source: &Value, leniency: Leniency, path: &Path) -> Vec<Error> {
+fn data_source(source: &Value, leniency: Leniency, path: &Path) -> Errors {
     let (kind, group) = (str_at(source, "kind"), str_at(source, "apiGroup"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for name in ["name", "kind"] {
         if str_at(source, name).is_empty() {
             errors.push(field::required(&path.child(name), ""));

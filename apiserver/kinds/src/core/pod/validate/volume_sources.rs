@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::mounts::{no_backsteps, relative_path, unreserved_path};
 use super::options::Options;
 use super::{Path, containers, env, label, projected, subdomain, volume_claims};
-use crate::field::{self, Error};
+use crate::field::{self, Error, Errors};
 use crate::names::inclusive_range;
 use crate::quantity;
 use crate::storage::driver_name;
@@ -20,7 +20,7 @@ pub(crate) const LONG_ISCSI: &str = "Total length of <volume name>:<iscsi.target
 const FILE_MODE_MAX: i64 = 0o777;
 
 /// Validates the source with this name.
-pub(crate) fn validate(name: &str, source: &Value, path: &Path, options: &Options) -> Vec<Error> {
+pub(crate) fn validate(name: &str, source: &Value, path: &Path, options: &Options) -> Errors {
     match name {
         "emptyDir" => empty_dir(source, path),
         "hostPath" => host_path(source, path),
@@ -34,8 +34,14 @@ pub(crate) fn validate(name: &str, source: &Value, path: &Path, options: &Option
         "glusterfs" => required(source, &["endpoints", "path"], path),
         "flocker" => flocker(source, path),
         "persistentVolumeClaim" => required(source, &["claimName"], path),
-        "rbd" => [list_required(source, "monitors", path), required(source, &["image"], path)].concat(),
-        "cinder" => [required(source, &["volumeID"], path), secret_reference(source, path)].concat(),
+        "rbd" => [list_required(source, "monitors", path), required(source, &["image"], path)]
+            .into_iter()
+            .flatten()
+            .collect(),
+        "cinder" => [required(source, &["volumeID"], path), secret_reference(source, path)]
+            .into_iter()
+            .flatten()
+            .collect(),
         "cephfs" => list_required(source, "monitors", path),
         "quobyte" => quobyte(source, path),
         "downwardAPI" => downward_api(source, path),
@@ -52,41 +58,41 @@ pub(crate) fn validate(name: &str, source: &Value, path: &Path, options: &Option
         "csi" => csi(source, path),
         "ephemeral" => match at(source, "volumeClaimTemplate") {
             Some(template) => volume_claims::template(template, &path.child("volumeClaimTemplate")),
-            None => vec![field::required(&path.child("volumeClaimTemplate"), "")],
+            None => field::required(&path.child("volumeClaimTemplate"), "").into(),
         },
         "image" => image(source, path, options),
-        _ => Vec::new(),
+        _ => Errors::new(),
     }
 }
 
-fn required(source: &Value, names: &[&str], path: &Path) -> Vec<Error> {
+fn required(source: &Value, names: &[&str], path: &Path) -> Errors {
     let missing = names.iter().filter(|name| str_at(source, name).is_empty());
     missing.map(|name| field::required(&path.child(name), "")).collect()
 }
 
-fn list_required(source: &Value, name: &str, path: &Path) -> Vec<Error> {
+fn list_required(source: &Value, name: &str, path: &Path) -> Errors {
     list_at(source, name).is_empty().then(|| field::required(&path.child(name), "")).into_iter().collect()
 }
 
-fn secret_reference(source: &Value, path: &Path) -> Vec<Error> {
+fn secret_reference(source: &Value, path: &Path) -> Errors {
     let nameless = at(source, "secretRef").is_some() && str_at(source, "secretRef.name").is_empty();
     nameless.then(|| field::required(&path.child("secretRef").child("name"), "")).into_iter().collect()
 }
 
-fn empty_dir(source: &Value, path: &Path) -> Vec<Error> {
+fn empty_dir(source: &Value, path: &Path) -> Errors {
     let negative = at(source, "sizeLimit").is_some_and(|limit| quantity::is_negative(&quantity::of(limit)));
     let text = "SizeLimit field must be a valid resource quantity";
     negative.then(|| field::forbidden(&path.child("sizeLimit"), text)).into_iter().collect()
 }
 
-fn host_path(source: &Value, path: &Path) -> Vec<Error> {
+fn host_path(source: &Value, path: &Path) -> Errors {
     const TYPES: [&str; 8] =
         ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
     let place = str_at(source, "path");
     if place.is_empty() {
-        return vec![field::required(&path.child("path"), "")];
+        return field::required(&path.child("path"), "").into();
     }
-    let mut errors: Vec<Error> = no_backsteps(place, &path.child("path")).into_iter().collect();
+    let mut errors: Errors = no_backsteps(place, &path.child("path")).into_iter().collect();
     let ty = str_at(source, "type");
     if !TYPES.contains(&ty) {
         errors.push(field::not_supported(&path.child("type"), ty, &TYPES));
@@ -94,13 +100,13 @@ fn host_path(source: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn git_repo(source: &Value, path: &Path) -> Vec<Error> {
+fn git_repo(source: &Value, path: &Path) -> Errors {
     let mut errors = required(source, &["repository"], path);
     errors.extend(relative_path(str_at(source, "directory"), &path.child("directory")));
     errors
 }
 
-fn disk(source: &Value, name: &str, path: &Path) -> Vec<Error> {
+fn disk(source: &Value, name: &str, path: &Path) -> Errors {
     let mut errors = required(source, &[name], path);
     let partition = int_at(source, "partition").unwrap_or(0);
     if !(0..=255).contains(&partition) {
@@ -110,7 +116,7 @@ fn disk(source: &Value, name: &str, path: &Path) -> Vec<Error> {
 }
 
 /// Validates a volume with the keys of a Secret or ConfigMap.
-fn keyed(source: &Value, name: &str, path: &Path) -> Vec<Error> {
+fn keyed(source: &Value, name: &str, path: &Path) -> Errors {
     let mut errors = required(source, &[name], path);
     errors.extend(file_mode(source, "defaultMode", path));
     for (index, item) in list_at(source, "items").iter().enumerate() {
@@ -120,7 +126,7 @@ fn keyed(source: &Value, name: &str, path: &Path) -> Vec<Error> {
 }
 
 /// Validates one key and the path of its file.
-pub(super) fn key_to_path(item: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn key_to_path(item: &Value, path: &Path) -> Errors {
     let mut errors = required(item, &["key", "path"], path);
     errors.extend(unreserved_path(str_at(item, "path"), &path.child("path")));
     errors.extend(file_mode(item, "mode", path));
@@ -134,7 +140,7 @@ pub(super) fn file_mode(owner: &Value, name: &str, path: &Path) -> Option<Error>
     (!(0..=FILE_MODE_MAX).contains(&mode)).then(|| field::invalid(&path.child(name), mode, text))
 }
 
-fn nfs(source: &Value, path: &Path) -> Vec<Error> {
+fn nfs(source: &Value, path: &Path) -> Errors {
     let mut errors = required(source, &["server", "path"], path);
     let place = str_at(source, "path");
     if !place.starts_with('/') {
@@ -143,7 +149,7 @@ fn nfs(source: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn iscsi(source: &Value, path: &Path) -> Vec<Error> {
+fn iscsi(source: &Value, path: &Path) -> Errors {
     let mut errors = required(source, &["targetPortal", "iqn"], path);
     let name = str_at(source, "iqn");
     if !name.is_empty() {
@@ -157,8 +163,8 @@ fn iscsi(source: &Value, path: &Path) -> Vec<Error> {
 }
 
 /// Validates the LUN of an iSCSI source, and that there is a secret if it uses CHAP authentication.
-pub(crate) fn iscsi_access(source: &Value, path: &Path) -> Vec<Error> {
-    let mut errors = Vec::new();
+pub(crate) fn iscsi_access(source: &Value, path: &Path) -> Errors {
+    let mut errors = Errors::new();
     let lun = int_at(source, "lun").unwrap_or(0);
     if !(0..=255).contains(&lun) {
         errors.push(field::invalid(&path.child("lun"), lun, inclusive_range(0, 255)));
@@ -204,9 +210,9 @@ fn is_iqn(rest: &str) -> bool {
     })
 }
 
-fn flocker(source: &Value, path: &Path) -> Vec<Error> {
+fn flocker(source: &Value, path: &Path) -> Errors {
     let (name, uuid) = (str_at(source, "datasetName"), str_at(source, "datasetUUID"));
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     match (name.is_empty(), uuid.is_empty()) {
         (true, true) => errors.push(field::required(path, "one of datasetName and datasetUUID is required")),
         (false, false) => {
@@ -221,10 +227,10 @@ fn flocker(source: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn quobyte(source: &Value, path: &Path) -> Vec<Error> {
+fn quobyte(source: &Value, path: &Path) -> Errors {
     let registry = str_at(source, "registry");
     let text = "must be a host:port pair or multiple pairs separated by commas";
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     if registry.is_empty() {
         errors.push(field::required(&path.child("registry"), text));
     } else if str_at(source, "tenant").len() >= 65 {
@@ -243,15 +249,15 @@ fn is_host_port(pair: &str) -> bool {
         .is_some_and(|(host, _)| !host.contains(':') || (host.starts_with('[') && host.ends_with(']')))
 }
 
-fn downward_api(source: &Value, path: &Path) -> Vec<Error> {
-    let mut errors: Vec<Error> = file_mode(source, "defaultMode", path).into_iter().collect();
+fn downward_api(source: &Value, path: &Path) -> Errors {
+    let mut errors: Errors = file_mode(source, "defaultMode", path).into_iter().collect();
     // As upstream, the error contains the path of the volume instead of the item.
     errors.extend(list_at(source, "items").iter().flat_map(|item| downward_item(item, path)));
     errors
 }
 
 /// Validates a file that contains a field of the pod.
-pub(super) fn downward_item(item: &Value, path: &Path) -> Vec<Error> {
+pub(super) fn downward_item(item: &Value, path: &Path) -> Errors {
     let mut errors = required(item, &["path"], path);
     errors.extend(unreserved_path(str_at(item, "path"), &path.child("path")));
     match (at(item, "fieldRef"), at(item, "resourceFieldRef")) {
@@ -274,10 +280,10 @@ pub(super) fn downward_item(item: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn fibre_channel(source: &Value, path: &Path) -> Vec<Error> {
+fn fibre_channel(source: &Value, path: &Path) -> Errors {
     let (targets, ids) = (strings_at(source, "targetWWNs"), strings_at(source, "wwids"));
     let targets_path = path.child("targetWWNs");
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     match (targets.is_empty(), ids.is_empty()) {
         (true, true) => {
             let text = "must specify either targetWWNs or wwids, but not both";
@@ -303,7 +309,7 @@ fn fibre_channel(source: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn flex_volume(source: &Value, path: &Path) -> Vec<Error> {
+fn flex_volume(source: &Value, path: &Path) -> Errors {
     let mut errors = required(source, &["driver"], path);
     for (key, _) in entries_at(source, "options") {
         let namespace =
@@ -316,7 +322,7 @@ fn flex_volume(source: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn azure_disk(source: &Value, path: &Path) -> Vec<Error> {
+fn azure_disk(source: &Value, path: &Path) -> Errors {
     let mut errors = required(source, &["diskName", "diskURI"], path);
     for (name, supported) in
         [("cachingMode", ["None", "ReadOnly", "ReadWrite"]), ("kind", ["Dedicated", "Managed", "Shared"])]
@@ -344,7 +350,7 @@ fn azure_disk(source: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn storage_os(source: &Value, path: &Path) -> Vec<Error> {
+fn storage_os(source: &Value, path: &Path) -> Errors {
     let mut errors = required(source, &["volumeName"], path);
     for name in ["volumeName", "volumeNamespace"] {
         let value = str_at(source, name);
@@ -356,7 +362,7 @@ fn storage_os(source: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn csi(source: &Value, path: &Path) -> Vec<Error> {
+fn csi(source: &Value, path: &Path) -> Errors {
     let mut errors = driver_name(str_at(source, "driver"), &path.child("driver"));
     if let Some(secret) = at(source, "nodePublishSecretRef") {
         match str_at(secret, "name") {
@@ -367,8 +373,8 @@ fn csi(source: &Value, path: &Path) -> Vec<Error> {
     errors
 }
 
-fn image(source: &Value, path: &Path, options: &Options) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn image(source: &Value, path: &Path, options: &Options) -> Errors {
+    let mut errors = Errors::new();
     if options.is_pod {
         errors.extend(required(source, &["reference"], path));
     }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::options::Options;
 use super::{Path, label, mounts, volume_sources};
-use crate::field::{self, Error};
+use crate::field::{self, Error, Errors};
 use crate::names::dns_subdomain;
 use crate::tree::{at, list_at, str_at};
 
@@ -51,7 +51,7 @@ pub(super) fn validate<'a>(
     pod_meta: Option<&Value>,
     path: &Path,
     options: &Options,
-) -> (BTreeMap<&'a str, &'a Value>, Vec<Error>) {
+) -> (BTreeMap<&'a str, &'a Value>, Errors) {
     let volumes = list_at(spec, "volumes");
     let pod_name = pod_meta.map_or("", |meta| str_at(meta, "name"));
     let created: BTreeSet<String> = volumes
@@ -61,7 +61,7 @@ pub(super) fn validate<'a>(
         .collect();
 
     let mut good = BTreeMap::new();
-    let mut errors = Vec::new();
+    let mut errors = Errors::new();
     for (index, volume) in volumes.iter().enumerate() {
         let path = path.index(index);
         let name = str_at(volume, "name");
@@ -88,8 +88,8 @@ pub(super) fn validate<'a>(
     (good, errors)
 }
 
-fn source(volume: &Value, pod_name: &str, path: &Path, options: &Options) -> Vec<Error> {
-    let mut errors = Vec::new();
+fn source(volume: &Value, pod_name: &str, path: &Path, options: &Options) -> Errors {
+    let mut errors = Errors::new();
     let mut found = false;
     for (name, second, own) in SOURCES {
         let Some(source) = at(volume, name) else { continue };
@@ -114,10 +114,10 @@ fn source(volume: &Value, pod_name: &str, path: &Path, options: &Options) -> Vec
 
 /// Validates the name of the claim for an ephemeral volume, which consists of the names of the pod and the
 /// volume.
-fn claim_name(volume: &Value, pod_name: &str, path: &Path) -> Vec<Error> {
+fn claim_name(volume: &Value, pod_name: &str, path: &Path) -> Errors {
     let name = str_at(volume, "name");
     if pod_name.is_empty() || name.is_empty() {
-        return Vec::new();
+        return Errors::new();
     }
     let claim = format!("{pod_name}-{name}");
     let text = |text| format!("PVC name {}: {text}", field::quote(&claim));
