@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use values::go;
 
+use super::coverage::{TooLarge, first_missing};
 use super::{Attributes, Forbidden, Found, GROUP, Roles, Rule, missing_role};
 use crate::Tree;
 use crate::chain::Authorizer;
@@ -137,7 +138,9 @@ fn confirm(roles: &dyn Roles, user: &UserInfo, namespace: &str, wanted: &[Rule])
         }
         true
     });
-    let missing = covers(&held, wanted);
+    let missing = first_missing(&held, wanted).map_err(|TooLarge| {
+        "its rules name too many permissions to compare them with those of the user: split the role, or let a user with the verbs escalate and bind write it"
+    })?;
     if missing.is_empty() {
         return Ok(());
     }
@@ -154,62 +157,6 @@ fn confirm(roles: &dyn Roles, user: &UserInfo, namespace: &str, wanted: &[Rule])
         why.push_str(&format!("; resolution errors: [{}]", go::aggregate(&errors)));
     }
     Err(why)
-}
-
-/// Splits `wanted` into rules with a single verb and resource, and returns those that no rule in `held` covers.
-pub fn covers(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
-    let parts = wanted.iter().flat_map(break_down);
-    parts.filter(|part| !held.iter().any(|rule| rule_covers(rule, part))).collect()
-}
-
-fn break_down(rule: &Rule) -> Vec<Rule> {
-    let one = |value: &String| vec![value.clone()];
-    let mut parts = Vec::new();
-    for group in &rule.api_groups {
-        for resource in &rule.resources {
-            for verb in &rule.verbs {
-                let part = Rule {
-                    api_groups: one(group),
-                    resources: one(resource),
-                    verbs: one(verb),
-                    ..Rule::default()
-                };
-                if rule.resource_names.is_empty() {
-                    parts.push(part);
-                } else {
-                    let named = |name: &String| Rule { resource_names: one(name), ..part.clone() };
-                    parts.extend(rule.resource_names.iter().map(named));
-                }
-            }
-        }
-    }
-    for url in &rule.non_resource_urls {
-        let part = |verb: &String| Rule { non_resource_urls: one(url), verbs: one(verb), ..Rule::default() };
-        parts.extend(rule.verbs.iter().map(part));
-    }
-    parts
-}
-
-/// Returns whether a rule covers `part`, which has at most one value in each field.
-fn rule_covers(rule: &Rule, part: &Rule) -> bool {
-    let has = |set: &[String], wanted: &[String]| {
-        set.iter().any(|have| have == "*") || wanted.iter().all(|value| set.contains(value))
-    };
-    let resources = part.resources.iter().all(|wanted| {
-        let any_parent = wanted.split_once('/').map(|(_, sub)| format!("*/{sub}"));
-        rule.resources.iter().any(|have| have == "*" || have == wanted || Some(have) == any_parent.as_ref())
-    });
-    let urls = part.non_resource_urls.iter().all(|wanted| {
-        let covers = |have: &String| {
-            have == wanted || (have.ends_with('*') && wanted.starts_with(have.trim_end_matches('*')))
-        };
-        rule.non_resource_urls.iter().any(covers)
-    });
-    // Only a rule without names covers a part without names, which stands for all objects.
-    let names = rule.resource_names.is_empty()
-        || (!part.resource_names.is_empty()
-            && part.resource_names.iter().all(|name| rule.resource_names.contains(name)));
-    has(&rule.verbs, &part.verbs) && has(&rule.api_groups, &part.api_groups) && resources && urls && names
 }
 
 /// Joins rules that differ only in the verb. Rules for paths are not joined, as in upstream's messages.

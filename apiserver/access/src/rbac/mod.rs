@@ -7,6 +7,7 @@
 mod aggregation;
 mod attributes;
 mod binding;
+mod coverage;
 mod escalation;
 mod index;
 mod review;
@@ -16,7 +17,8 @@ mod rule;
 pub use aggregation::aggregated_rules;
 pub use attributes::{Attributes, Forbidden, Operator, Requirement, forbidden};
 pub use binding::{Binding, Source};
-pub use escalation::{Refusal, RoleRef, changes_only_collection, check_binding, check_role, covers};
+pub use coverage::covers;
+pub use escalation::{Refusal, RoleRef, changes_only_collection, check_binding, check_role};
 pub use index::Index;
 pub use review::{
     Resolved, Specification, parse_fields, parse_labels, rules_for, rules_review_status, specification,
