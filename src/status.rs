@@ -38,6 +38,8 @@ pub struct Facts {
     pub workers: Option<Workers>,
     /// The report of `/kontiki/v1/store`, if the server has one.
     pub store: Option<Value>,
+    /// The report of `/kontiki/v1/unreadable`, if the server has one.
+    pub unreadable: Option<Value>,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -68,6 +70,27 @@ fn finding(health: Health, what: impl Into<String>, fix: impl Into<String>) -> F
     Finding { health, what: what.into(), fix: fix.into() }
 }
 
+/// One finding for each object that the report names, and one for the others.
+fn unreadable_findings(report: &Value) -> Vec<Finding> {
+    let items = report["items"].as_array().map_or(&[][..], Vec::as_slice);
+    let named = items.iter().map(|item| {
+        let [resource, namespace, name, reason] =
+            ["resource", "namespace", "name", "reason"].map(|field| item[field].as_str().unwrap_or_default());
+        let place = if namespace.is_empty() { String::new() } else { format!(" in {namespace}") };
+        let what = format!("{resource}/{name}{place} cannot be read whole: {reason}");
+        finding(Health::Degraded, what, "see \"Unreadable objects\" in docs/limits.md")
+    });
+    let others = report["count"].as_u64().unwrap_or(0).saturating_sub(items.len() as u64);
+    let others = (others > 0).then(|| {
+        finding(
+            Health::Degraded,
+            format!("{others} more objects cannot be read"),
+            "deal with the others first",
+        )
+    });
+    named.chain(others).collect()
+}
+
 impl Health {
     /// The health that findings amount to.
     pub fn of(findings: &[Finding]) -> Self {
@@ -80,6 +103,7 @@ impl Facts {
     pub async fn ask_api(&mut self, client: runtime::Client) {
         let asking = async {
             self.store = client.get_path("/kontiki/v1/store").await.ok();
+            self.unreadable = client.get_path("/kontiki/v1/unreadable").await.ok();
             if self.servers.may_fail().is_some() {
                 let found = workers::workers(&client).await;
                 self.workers =
@@ -139,6 +163,7 @@ impl Facts {
         }
         found.extend(self.backup_finding(now));
         found.extend(self.limit_findings());
+        found.extend(self.unreadable.iter().flat_map(unreadable_findings));
         for Troubled { name, reason, .. } in self.workers.iter().flat_map(|workers| &workers.unready_nodes) {
             found.push(finding(
                 Health::Degraded,

@@ -257,7 +257,7 @@ impl Strategy for Bindings {
         Resource::known("", "v1", "bindings")
     }
 
-    fn validate(&self, binding: &schema::Tree) -> Vec<kinds::field::Error> {
+    fn validate(&self, binding: &schema::Tree) -> kinds::field::Errors {
         kinds::core::binding::validate(binding)
     }
 
@@ -266,8 +266,8 @@ impl Strategy for Bindings {
         _: kinds::Subresource,
         _: &schema::Tree,
         _: &schema::Tree,
-    ) -> Vec<kinds::field::Error> {
-        Vec::new()
+    ) -> kinds::field::Errors {
+        kinds::field::Errors::new()
     }
 }
 

@@ -11,6 +11,7 @@ use access::{Authorizer, Mode};
 use arc_swap::ArcSwap;
 use mvcc::{ChangeKind, Interest, Revision};
 use raft_store::{Store, Watcher};
+use serde_json::json;
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -151,7 +152,16 @@ impl Feed {
         if unscheduled && present {
             return;
         }
-        let Ok(tree) = codec.tree(&self.kind, entry, entry.revision) else { return };
+        let key = &entry.object.key;
+        let tree = present.then(|| codec.tree(&self.kind, entry, entry.revision)).and_then(|tree| {
+            // An earlier version of the object must not stay in force.
+            tree.inspect_err(|error| tracing::error!(%key, %error, "cannot read an object that grants permissions; it grants none")).ok()
+        });
+        let present = tree.is_some();
+        let tree = tree.unwrap_or_else(|| {
+            let resource = &self.kind.resource;
+            json!({"apiVersion": self.kind.api_version, "kind": resource.kind, "metadata": {"namespace": *key.namespace, "name": *key.name}})
+        });
         let into = into.to_mut();
         match (self.kind.resource.group.as_str(), present) {
             ("rbac.authorization.k8s.io", true) => drop(into.roles.upsert(&tree)),

@@ -3,8 +3,11 @@
 //! codes, reasons, details and wording, and never writes a response.
 
 use schema::Tree;
+use schema::budget::Excess;
+use schema::default::DefaultsError;
 use schema::go::quote;
 use serde_json::{Map, json};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 /// The name of a resource in error messages: `pods` or `deployments.apps`.
@@ -236,20 +239,26 @@ fn invalid_text(group: &str, kind: &str, name: &str, causes: &[Cause], joined: O
     if let Some(joined) = joined {
         write!(text, ": {joined}").expect("writing to a string does not fail");
     } else if !causes.is_empty() {
-        let mut lines: Vec<String> = Vec::new();
+        let (mut lines, mut seen) = (Vec::new(), BTreeSet::new());
         for cause in causes {
             let line = if cause.field.is_empty() {
                 cause.message.clone()
             } else {
                 format!("{}: {}", cause.field, cause.message)
             };
-            if !lines.contains(&line) {
+            if seen.insert(line.clone()) {
                 lines.push(line);
             }
         }
         write!(text, ": {}", aggregate(&lines)).expect("writing to a string does not fail");
     }
     text
+}
+
+impl From<DefaultsError> for ApiError {
+    fn from(error: DefaultsError) -> Self {
+        Self::TooLarge(format!("Request entity too large: {error}"))
+    }
 }
 
 impl ApiError {
@@ -282,6 +291,11 @@ impl ApiError {
             causes: errors.iter().map(cause).collect(),
             joined: None,
         }
+    }
+
+    /// The object exceeds a limit of stored objects.
+    pub fn too_large(excess: Excess) -> Self {
+        Self::TooLarge(format!("Request entity too large: the object with its managedFields has {excess}"))
     }
 
     /// The HTTP status code.

@@ -91,7 +91,7 @@ fn page(health: &str, facts: &Facts, findings: &[Finding]) -> String {
     lines.push(format!("\n{}", member::table(&facts.servers)));
     for Finding { what, fix, .. } in findings.iter().take(FINDINGS_SHOWN_MAX) {
         // Messages contain what users wrote, which must not control the terminal.
-        lines.push(format!("\n{}\n  next  {fix}", what.replace(char::is_control, " ")));
+        lines.push(format!("\n{}\n  next  {}", crate::terminal::line(what), crate::terminal::line(fix)));
     }
     lines.extend(
         (findings.len() > FINDINGS_SHOWN_MAX)

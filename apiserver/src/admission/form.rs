@@ -4,6 +4,7 @@ use crate::catalog::{Kind, Sub, Translated};
 use crate::reviewers::{Operation, Target, Write};
 use kinds::autoscaling::scale;
 use kinds::tree;
+use schema::budget::{DOCUMENT, Size};
 use schema::go::quote;
 use schema::{Schema, Tree, decode};
 use serde_json::{Map, json};
@@ -84,8 +85,12 @@ impl<'a> Form<'a> {
                 let fields: Vec<String> = fields.iter().map(|path| decode::unknown_field(path)).collect();
                 return Err(format!("strict decoding error: {}", fields.join(", ")));
             }
-            schema::default::apply(schema, &mut shown);
+            schema::default::apply(schema, &mut shown).map_err(|error| error.to_string())?;
         }
+        // Each mutation is limited, but many of them add up.
+        let within = |limit: Size| limit.check(&shown);
+        let limited = within(DOCUMENT).or_else(|_| within(DOCUMENT.max(Size::of(object))));
+        limited.map_err(|excess| format!("the changed object has {excess}"))?;
         if self.sub == "scale" {
             let mut object = object.clone();
             scale::apply(&shown, &mut object, self.kind.replicas_path());

@@ -1,7 +1,8 @@
 //! Applies JSON patches of webhooks and policies, with the error texts of upstream's library. Pure.
 
 use kinds::tree;
-use schema::{Tree, patch};
+use schema::Tree;
+use schema::patch::{JsonPatcher, PatchError};
 
 /// Why an operation cannot be applied.
 pub(super) struct Failure {
@@ -12,9 +13,10 @@ pub(super) struct Failure {
 
 /// Applies the operations in order. After an error, the object contains the changes of the operations before.
 pub(super) fn apply(object: &mut Tree, operations: &Tree) -> Result<(), Failure> {
+    let mut patcher = JsonPatcher::default();
     for operation in operations.as_array().into_iter().flatten() {
-        patch::json_operation(object, operation).map_err(|_| Failure {
-            text: inapplicable(operation),
+        patcher.apply(object, operation).map_err(|error| Failure {
+            text: if let PatchError::TooLarge(text) = error { text } else { inapplicable(operation) },
             is_test: tree::str_at(operation, "op") == "test",
         })?;
     }

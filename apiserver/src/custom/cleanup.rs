@@ -24,7 +24,10 @@ const LOOK_MAX: Duration = Duration::from_secs(10);
 pub(super) fn begin(server: &Arc<State>, definitions: &mut Definitions) {
     for name in definitions.terminating() {
         if definitions.cleaned.insert(name.clone()) {
-            tokio::spawn(run(server.clone(), name));
+            let server = server.clone();
+            tokio::spawn(panics::retrying(super::definitions::COMPONENT, move || {
+                run(server.clone(), name.clone())
+            }));
         }
     }
 }

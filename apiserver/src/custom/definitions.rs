@@ -14,6 +14,9 @@ use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+/// The name under which panics are counted.
+pub(super) const COMPONENT: &str = "definitions";
+
 /// The definitions by name.
 #[derive(Default)]
 pub(super) struct Definitions {
@@ -65,7 +68,12 @@ impl Definitions {
         self.changed.insert(name.clone(), Vec::new());
     }
 
+    /// A definition that causes a panic keeps the kinds that it had, and does not affect the others.
     fn insert(&mut self, server: &Arc<State>, entry: &Arc<Entry>) {
+        panics::contain(COMPONENT, &entry.object.key.name, || self.read(server, entry));
+    }
+
+    fn read(&mut self, server: &Arc<State>, entry: &Arc<Entry>) {
         let catalog = server.catalog();
         let Some(kind) = catalog.find("apiextensions.k8s.io", "v1", "customresourcedefinitions") else {
             return;

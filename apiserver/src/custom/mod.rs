@@ -70,12 +70,13 @@ fn publish(server: &State, definitions: &mut Definitions, revision: Revision) {
 }
 
 async fn run(server: Arc<State>, mut definitions: Definitions) {
+    let mut attempts = panics::Attempts::of(definitions::COMPONENT);
     while !server.stopping.is_cancelled() {
         let after = *server.defined.borrow();
         match server.store.watch(Interest::Resource(DEFINITIONS.into()), after) {
             Ok(watcher) => {
-                let end = follow(&server, &mut definitions, watcher).await;
-                if matches!(end, Some(WatchEnd::Stopped)) {
+                let end = attempts.run("", follow(&server, &mut definitions, watcher)).await;
+                if matches!(end, Some(Some(WatchEnd::Stopped))) {
                     return;
                 }
             }

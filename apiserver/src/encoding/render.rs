@@ -4,7 +4,7 @@
 use crate::catalog::Kind;
 use crate::encoding::forms::{Form, FormKey, Forms};
 use crate::encoding::negotiate::{Accepted, Format, Shape};
-use crate::encoding::yaml;
+use crate::encoding::{indented, yaml};
 use crate::status::{ApiError, ApiResult};
 use crate::storage::codec::{Codec, Content};
 use bytes::Bytes;
@@ -81,6 +81,12 @@ pub struct Renderer<'a> {
 impl Renderer<'_> {
     /// Encodes a single object.
     pub fn single(&self, content: Content<'_>) -> ApiResult<Bytes> {
+        if let Content::Entry(entry, revision) = content
+            && (self.accepted.shape, self.accepted.format) == (Shape::Full, Format::Json)
+            && let Some(whole) = self.codec.untruncated(self.kind, entry, revision)
+        {
+            return Ok(whole.into());
+        }
         let mut out = match (self.accepted.shape, content) {
             (Shape::Full, Content::Entry(entry, _)) => {
                 Vec::with_capacity(entry.object.bytes.len() + REVISION_BYTES)
@@ -119,7 +125,7 @@ impl Renderer<'_> {
                 self.write_table(&[content], &object_meta(content), beta, true, &mut out)?
             }
         }
-        Ok(finish(out, self.accepted))
+        finish(out, self.accepted)
     }
 
     /// Encodes a list of stored objects.
@@ -146,7 +152,7 @@ impl Renderer<'_> {
             self.write_item(index, *content, &mut out)?;
         }
         out.extend_from_slice(frame.tail);
-        Ok(finish(out, self.accepted))
+        finish(out, self.accepted)
     }
 
     /// The JSON around the items of a list. Fails for a shape that a list cannot have.
@@ -455,12 +461,13 @@ impl ListMeta {
 }
 
 /// Converts JSON to the accepted format.
-fn finish(json: Vec<u8>, accepted: Accepted) -> Bytes {
-    if accepted.format == Format::Yaml || accepted.pretty {
-        let tree: Tree = serde_json::from_slice(&json).expect("the JSON was encoded here");
-        return encode(&tree, accepted);
-    }
-    json.into()
+fn finish(json: Vec<u8>, accepted: Accepted) -> ApiResult<Bytes> {
+    let converted = match accepted.format {
+        Format::Yaml => indented::yaml(&json),
+        Format::Json if accepted.pretty => indented::json(&json),
+        _ => Ok(json),
+    };
+    converted.map(Bytes::from).map_err(|error| ApiError::Internal(error.to_string()))
 }
 
 /// The Table of one object that is computed from a stored one, such as a scale.

@@ -7,6 +7,9 @@ use schema::Tree;
 /// Column after which a string is broken at the next space.
 const WIDTH: usize = 80;
 
+/// The factor by which indentation may lengthen a string. Beyond it, the string is written in one line.
+const GROWTH_MAX: usize = 8;
+
 /// Encodes a document.
 pub fn encode(tree: &Tree) -> String {
     let mut out = String::new();
@@ -86,6 +89,11 @@ fn write_scalar(out: &mut String, scalar: &Tree, indent: usize) {
 }
 
 fn write_text(out: &mut String, text: &str, indent: usize, is_key: bool) {
+    // Each line is indented, and far to the right each word is a line. A deep text of short lines would grow a hundredfold.
+    let starts_line = |byte: &u8| *byte == b'\n' || (*byte == b' ' && indent > WIDTH / 2);
+    if indent > GROWTH_MAX && text.bytes().filter(starts_line).count() * indent > GROWTH_MAX * text.len() {
+        return write_double_quoted(out, text);
+    }
     if !is_key
         && text.contains('\n')
         && text.chars().all(|c| c == '\n' || c == '\t' || is_printable(c))
@@ -226,7 +234,7 @@ fn is_plain(text: &str) -> bool {
 }
 
 /// Natural order of keys: numbers by value, letters after other characters.
-fn key_order(a: &str, b: &str) -> std::cmp::Ordering {
+pub(super) fn key_order(a: &str, b: &str) -> std::cmp::Ordering {
     let (a_chars, b_chars): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
     let mut digits = false;
     for at in 0..a_chars.len().min(b_chars.len()) {

@@ -70,7 +70,11 @@ impl Config {
     /// Parses a request body.
     pub(super) fn read(bytes: &[u8]) -> ApiResult<Self> {
         let bad = |why: String| ApiError::BadRequest(format!("error decoding YAML: {why}"));
-        let (tree, duplicates) = decode::yaml(bytes).map_err(|error| bad(format!("{YAML}{error}")))?;
+        // Most clients send JSON. Its parser is faster, and knows escapes that YAML lacks. Errors are those of YAML.
+        let json = bytes.starts_with(b"{").then(|| decode::json(bytes).ok()).flatten();
+        let read =
+            json.filter(|(_, duplicates)| duplicates.is_empty()).map_or_else(|| decode::yaml(bytes), Ok);
+        let (tree, duplicates) = read.map_err(|error| bad(format!("{YAML}{error}")))?;
         let tree = match tree {
             Tree::Object(_) => tree,
             Tree::Null => Tree::Object(serde_json::Map::new()),
@@ -102,7 +106,7 @@ impl Config {
         let result = self.run(context, &target, options, old)?;
         let mut tree = result.object;
         if result.changed {
-            schema::default::apply(&kind.schema, &mut tree);
+            schema::default::apply(&kind.schema, &mut tree)?;
             context.empties.note_labels(&tree);
             kind.strategy.default(&mut tree);
         }
@@ -220,13 +224,14 @@ fn refused(error: ApplyError) -> ApiError {
         ApplyError::Unfit(text) => ApiError::BadRequest(text),
         ApplyError::Malformed(text) => ApiError::Plain(text),
         ApplyError::Conflicts(conflicts) => ApiError::ApplyConflict {
-            text: apply::message(&conflicts),
+            text: conflicts.to_string(),
             causes: conflicts
-                .iter()
+                .listed()
+                .into_iter()
                 .map(|conflict| Cause {
                     reason: "FieldManagerConflict".into(),
                     message: conflict.message(),
-                    field: conflict.field(),
+                    field: conflict.field,
                 })
                 .collect(),
         },

@@ -1,5 +1,4 @@
-//! Request bodies: reads them within the size limit, decodes them, checks kind and version, and sets
-//! defaults.
+//! Request bodies: decodes them, checks kind and version, and sets defaults.
 //!
 //! Import circle with `registry::custom`: the body of a custom resource is decoded there, with the parser and the
 //! reports of this module.
@@ -9,37 +8,12 @@ use crate::context::Context;
 use crate::encoding::negotiate::{self, Format};
 use crate::request::options::FieldValidation;
 use crate::status::{ApiError, ApiResult};
-use axum::body::Body;
-use bytes::Bytes;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+use schema::decode::TypeError;
 use schema::{Schema, Tree, decode};
 use serde_json::{Map, json};
 
-/// Size limit of request bodies, as in upstream.
-const BYTES_MAX: usize = 3 * 1024 * 1024;
-
 /// Number of bytes of a body that an error message shows.
 const SNIPPET: usize = 30;
-
-/// Reads a request body. Fails if it is larger than [`BYTES_MAX`].
-pub(crate) async fn read(body: Body) -> ApiResult<Bytes> {
-    read_within(body, BYTES_MAX).await
-}
-
-/// Reads a request body of at most this size.
-pub(crate) async fn read_within(body: Body, bytes_max: usize) -> ApiResult<Bytes> {
-    // Most requests have no body.
-    if http_body::Body::is_end_stream(&body) {
-        return Ok(Bytes::new());
-    }
-    match Limited::new(body, bytes_max).collect().await {
-        Ok(collected) => Ok(collected.to_bytes()),
-        Err(error) if error.is::<LengthLimitError>() => {
-            Err(ApiError::TooLarge(format!("Request entity too large: limit is {bytes_max}")))
-        }
-        Err(error) => Err(ApiError::BadRequest(format!("unable to read the request body: {error}"))),
-    }
-}
 
 /// The kind that a body must have.
 #[derive(Clone, Copy)]
@@ -126,14 +100,16 @@ pub(crate) fn decode_as(
                 .map_err(|error| unhandled(&error))?
                 .strict
         }
-        Err(error) if format != Format::Json => return Err(unhandled(&error)),
+        Err(error) if format != Format::Json || matches!(error, TypeError::TooLarge(_)) => {
+            return Err(unhandled(&error));
+        }
         Err(error) => {
             let first = decode::typed(expected.schema, decode::Syntax::Json, body).err();
             return Err(first.map_or_else(|| unhandled(&error), |error| unhandled(&error)));
         }
     };
     report(context, expected, validation, &strict)?;
-    schema::default::apply(expected.schema, &mut tree);
+    schema::default::apply(expected.schema, &mut tree)?;
     Ok(Decoded { tree })
 }
 

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use kinds::{Subresource, tree, write};
 use mvcc::{Key, Precondition};
 use schema::Tree;
+use schema::budget::OBJECT;
 use serde_json::json;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -179,6 +180,7 @@ async fn store(
     mut effects: Effects,
     options: &WriteOptions,
 ) -> ApiResult<Attempt> {
+    OBJECT.check(&tree).map_err(ApiError::too_large)?;
     if options.dry_run {
         let settled = empties::settled(&kind.schema, Cow::Owned(tree)).into_owned();
         return Ok(Attempt::Done(Written::Only(settled, true)));

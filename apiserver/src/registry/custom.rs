@@ -58,7 +58,7 @@ pub(super) fn decode(
     let strict: Vec<String> =
         duplicates.chain(unknown.iter().map(|path| decode::unknown_field(path))).collect();
     body::report(context, expected, validation, &strict)?;
-    schema::default::apply(expected.schema, &mut tree);
+    schema::default::apply(expected.schema, &mut tree)?;
     Ok(Decoded { tree })
 }
 

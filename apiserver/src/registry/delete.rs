@@ -120,7 +120,10 @@ impl Attempt<'_> {
         if context.server.codec.is_lost(&entry.object) {
             return self.remove_lost().await;
         }
-        let old = context.server.codec.tree(kind, entry, entry.revision)?;
+        let old = match context.server.codec.tree(kind, entry, entry.revision) {
+            Err(_) if context.server.codec.is_malformed(&entry.object) => return self.remove_lost().await,
+            old => old?,
+        };
         let mut effects = Effects::requiring(Precondition::AtRevision(key.clone(), entry.revision));
         let (sub, operation, dry_run) = (Subresource::None, Operation::Delete, options.dry_run);
         let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
@@ -152,7 +155,7 @@ impl Attempt<'_> {
         self.store(tree, gone, effects).await
     }
 
-    /// Deletes an object that cannot be decrypted. As in upstream, its finalizers and admission are skipped, because
+    /// Deletes an object that cannot be decrypted or parsed. As in upstream, its finalizers and admission are skipped, because
     /// both need its content.
     async fn remove_lost(&self) -> ApiResult<Option<Deleted>> {
         let key = self.entry.object.key.clone();
@@ -161,7 +164,7 @@ impl Attempt<'_> {
         if self.options.dry_run {
             return Ok(Some(Deleted::Dry(tree, true)));
         }
-        tracing::warn!(%key, "deleting an object that cannot be decrypted");
+        tracing::warn!(%key, "deleting an object that cannot be read");
         let effects = Effects::requiring(Precondition::AtRevision(key, self.entry.revision));
         self.store(tree, true, effects).await
     }

@@ -10,6 +10,7 @@ use crate::storage::managed::reset_fields;
 use kinds::{Subresource, tree};
 use schema::Tree;
 use schema::fields::{self, Set, Version, Write};
+use std::collections::BTreeMap;
 
 /// Records the field manager that creates an object.
 pub(crate) fn on_create(context: &Context, kind: &Kind, options: &WriteOptions, wanted: &mut Tree) {
@@ -139,7 +140,18 @@ fn same_managers(wanted: &Tree, old: &Tree) -> bool {
         keys.into_iter().all(|key| key == "time" || a.get(key) == b.get(key))
     };
     let (mut wanted, old) = (items(wanted), items(old));
-    wanted.len() == old.len() && wanted.all(|entry| old.clone().any(|other| same(entry, other)))
+    // Only the order by time can differ, so an entry is compared with those of its manager.
+    let mut before: BTreeMap<_, Vec<&Tree>> = BTreeMap::new();
+    let is_as_long = wanted.len() == old.len();
+    old.for_each(|entry| before.entry(identity(entry)).or_default().push(entry));
+    is_as_long
+        && wanted.all(|entry| {
+            before.get(&identity(entry)).is_some_and(|all| all.iter().any(|other| same(entry, other)))
+        })
+}
+
+fn identity(entry: &Tree) -> [&str; 4] {
+    ["manager", "operation", "apiVersion", "subresource"].map(|name| tree::str_at(entry, name))
 }
 
 fn items(tree: &Tree) -> std::slice::Iter<'_, Tree> {

@@ -101,25 +101,24 @@ impl Patch {
         old: &Tree,
         validation: FieldValidation,
     ) -> ApiResult<Tree> {
-        let patched = match self.patch_type {
+        let patched = || match self.patch_type {
             PatchType::Json => patch::json(old, &self.tree),
             PatchType::Merge => patch::merge(old, &self.tree),
             _ => patch::strategic(expected.schema, old, &self.tree),
         };
-        let mut wanted = patched.map_err(patch_error)?;
+        let mut wanted = patched().map_err(patch_error)?;
         // Errors show the patched object as it was before conversion to the schema; for a strategic merge
         // patch they show the patch.
-        let raw = (self.patch_type != PatchType::Strategic).then(|| wanted.clone());
-        let shown = || match &raw {
-            None => patch::go_text(&self.tree),
-            Some(raw) => raw.to_string(),
+        let shown = || match self.patch_type {
+            PatchType::Strategic => patch::go_text(&self.tree),
+            _ => patched().unwrap_or_default().to_string(),
         };
         if expected.schema.custom.is_some() {
             custom::check_identity(expected, &wanted)?;
         }
         context.empties.note(expected.schema, &wanted);
         let unknown = self.conform(expected, &mut wanted).map_err(|why| invalid(&shown(), &why))?;
-        schema::default::apply(expected.schema, &mut wanted);
+        schema::default::apply(expected.schema, &mut wanted)?;
         let complaints: Vec<String> = self
             .strict
             .iter()

@@ -83,7 +83,7 @@ fn open<F: Future<Output = ()> + Send>(
 ) -> Reply {
     let record = ConnectionRecord::default();
     let kept = record.clone();
-    tokio::spawn(async move {
+    tokio::spawn(panics::contained("request", "websocket", async move {
         let _kept = kept;
         let Ok(connection) = upgrade.await else { return };
         let config = WebSocketConfig::default()
@@ -91,7 +91,7 @@ fn open<F: Future<Output = ()> + Send>(
             .max_frame_size(Some(MESSAGE_BYTES_MAX));
         serve(WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config)).await)
             .await;
-    });
+    }));
     let mut reply = accept(headers, protocol);
     reply.extensions_mut().insert(record);
     reply

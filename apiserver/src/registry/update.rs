@@ -12,11 +12,13 @@ use crate::request::options::{WriteOptions, WriteVerb};
 use crate::request::query::parse_uint;
 use crate::reviewers::Tries;
 use crate::status::{ApiError, ApiResult};
+use crate::storage::depth::TRUNCATED;
 use crate::storage::empties;
 use bytes::Bytes;
 use kinds::{Subresource, deletion, meta, tree, write};
 use mvcc::{Entry, Key, Precondition, View};
 use schema::Tree;
+use schema::budget::{Excess, OBJECT, Size};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -302,7 +304,26 @@ impl Update<'_> {
         deletion::finished_by_update(wanted, &self.old) && namespace_is_finished(self.kind, wanted)
     }
 
+    /// Refuses a result that exceeds the limits, or that lacks a part of the stored object without the writer's knowledge.
+    fn check_size(&self, wanted: &Tree) -> ApiResult<()> {
+        if wanted["metadata"]["annotations"].get(TRUNCATED).is_some()
+            && self.context.server.codec.is_too_deep(self.entry)
+        {
+            return Err(ApiError::Unprocessable(format!(
+                "the stored object has {}, and this update would drop the deeper ones: delete the object, or remove the \
+                 annotation {TRUNCATED} to accept that",
+                Excess::Depth(OBJECT.depth)
+            )));
+        }
+        // An object that is larger since an earlier release can be changed as long as it does not grow.
+        OBJECT
+            .check(wanted)
+            .or_else(|_| OBJECT.max(Size::of(&self.old)).check(wanted))
+            .map_err(ApiError::too_large)
+    }
+
     async fn store(&self, key: &Key, wanted: Tree, effects: Effects) -> ApiResult<Outcome> {
+        self.check_size(&wanted)?;
         if self.options.dry_run {
             return Ok(Outcome::Written(Written::Only(wanted, false)));
         }

@@ -32,6 +32,9 @@ use tokio_stream::wrappers::ReceiverStream;
 /// Number of events buffered for a slow client. The store ends the watch of a client that falls behind long
 /// before this uses much memory.
 const FRAMES_MAX: usize = 64;
+/// An event waits until one place of the buffer is free for each this many of its bytes. So a client that does not read holds at most
+/// 2 MiB and one large event.
+const PLACE_BYTES: usize = 1024;
 /// Interval between bookmarks.
 const BOOKMARK_SECONDS: u64 = 60;
 /// A watch without `timeoutSeconds` ends after this time plus a random part of up to the same length, so that
@@ -418,13 +421,16 @@ impl Stream {
         };
         self.first = false;
         self.reported.event_bytes.store(frame.len() as u64, Relaxed);
-        if self.sender.capacity() == 0 {
+        let places = (1 + frame.len() / PLACE_BYTES).min(FRAMES_MAX);
+        if self.sender.capacity() < places {
             self.reported
                 .blocked_ms
                 .store(crate::clock::now(&self.context.server.seams).as_millisecond(), Relaxed);
         }
         let sent = tokio::select! {
-            sent = self.sender.send(Ok(frame)) => sent.map_err(|_| Ended),
+            room = self.sender.reserve_many(places) => {
+                room.ok().and_then(|mut room| room.next()).map(|place| place.send(Ok(frame))).ok_or(Ended)
+            }
             () = tokio::time::sleep_until(self.deadline) => Err(Ended),
         };
         self.reported.blocked_ms.store(0, Relaxed);

@@ -6,6 +6,7 @@
 
 use crate::catalog::Kind;
 use crate::status::{ApiError, ApiResult, Cause};
+use crate::storage::depth;
 use crate::storage::empties;
 use crate::storage::exact;
 use access::seal::{Bond, Keyring, SystemRandom};
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use mvcc::{Entry, Key, Object, Revision};
 use schema::Tree;
+use schema::budget::{Excess, OBJECT};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -78,7 +80,8 @@ impl Codec {
         }
     }
 
-    /// Encodes a tree for the store, with its indexed attributes.
+    /// Encodes a tree for the store, with its indexed attributes. Every write passes here, so nothing is stored that is too deep
+    /// for a reader.
     pub fn object(&self, kind: &Kind, key: Key, tree: &Tree) -> ApiResult<Object> {
         if let Some(why) = kind.strategy.unstorable() {
             return Err(ApiError::Internal(why));
@@ -90,7 +93,11 @@ impl Codec {
         };
         let attributes = attributes(kind, tree, &stored);
         let version = kind.stored.api_version.clone();
-        Ok(self.sealed(assemble(key, version, &kind.stored.prefix, &stored, attributes)))
+        let object = assemble(key, version, &kind.stored.prefix, &stored, attributes);
+        if depth::is_excessive(&object.bytes) {
+            return Err(ApiError::too_large(Excess::Depth(OBJECT.depth)));
+        }
+        Ok(self.sealed(object))
     }
 
     /// Sets the resources that are encrypted besides Secrets.
@@ -129,7 +136,33 @@ impl Codec {
 
     /// The object as a tree in the version in which it is stored, without resourceVersion.
     pub fn stored_tree(&self, object: &Object) -> ApiResult<Tree> {
-        serde_json::from_slice(&self.plain(object)?).map_err(|error| ApiError::Internal(error.to_string()))
+        let plain = self.plain(object)?;
+        let tree = if depth::is_excessive(&plain) {
+            depth::truncated(&plain)
+        } else {
+            serde_json::from_slice(&plain)
+        };
+        tree.map_err(|error| ApiError::Internal(corrupt(object, &error.to_string())))
+    }
+
+    /// Whether readers get only a part of the object; see [`depth`]. The bytes of a version are looked at once.
+    pub fn is_too_deep(&self, entry: &Entry) -> bool {
+        let fits = |object: &Object| self.plain(object).is_ok_and(|plain| !depth::is_excessive(&plain));
+        !entry.passes(fits) && self.plain(&entry.object).is_ok()
+    }
+
+    /// Whether the stored bytes are there, but are no JSON. No release has written such bytes, and checksums protect them.
+    pub fn is_malformed(&self, object: &Object) -> bool {
+        self.plain(object).is_ok() && self.stored_tree(object).is_err()
+    }
+
+    /// Why the object cannot be read as it was written, if that is so.
+    pub fn damage(&self, entry: &Entry) -> Option<String> {
+        let is_known = |id: &str| self.keyring.as_ref().is_some_and(|keyring| keyring.contains(id));
+        match &entry.object.sealing {
+            Some(id) if !is_known(id) => Some(format!("its encryption key {id} is missing")),
+            _ => self.is_too_deep(entry).then(|| format!("it has {}", Excess::Depth(OBJECT.depth))),
+        }
     }
 
     /// A stored object as a webhook has converted it to the version of `kind`. Its `version` remains that in which it is
@@ -211,7 +244,13 @@ impl Codec {
 
     /// The object as a tree in the version of `kind`, with its resourceVersion.
     pub fn tree(&self, kind: &Kind, entry: &Entry, revision: Revision) -> ApiResult<Tree> {
-        self.served(kind, &entry.object, self.stored_tree(&entry.object)?, revision)
+        let stored = if self.is_too_deep(entry) {
+            self.stored_tree(&entry.object)?
+        } else {
+            let parsed = serde_json::from_slice(&self.plain(&entry.object)?);
+            parsed.map_err(|error| ApiError::Internal(corrupt(&entry.object, &error.to_string())))?
+        };
+        self.served(kind, &entry.object, stored, revision)
     }
 
     /// A stored tree as `kind` serves it.
@@ -238,6 +277,7 @@ impl Codec {
             Content::Entry(entry, revision) if self.is_lost(&entry.object) => {
                 Ok(self.remains(kind, &entry.object, revision))
             }
+            Content::Entry(entry, revision) if self.is_too_deep(entry) => self.tree(kind, entry, revision),
             Content::Entry(entry, revision) => {
                 let plain = self.plain(&entry.object)?;
                 let tree = crate::storage::lean::parse(&plain);
@@ -259,7 +299,7 @@ impl Codec {
     /// Writes the JSON of the object as `kind` serves it; list items omit kind and apiVersion.
     pub fn write(&self, kind: &Kind, content: Content<'_>, item: bool, out: &mut Vec<u8>) -> ApiResult<()> {
         match content {
-            Content::Entry(entry, revision) if !kind.converts => {
+            Content::Entry(entry, revision) if !kind.converts && !self.is_too_deep(entry) => {
                 let plain = self.plain(&entry.object)?;
                 splice(&plain, entry.object.revision_at as usize, revision, item, out);
             }
@@ -271,10 +311,20 @@ impl Codec {
         Ok(())
     }
 
+    /// The whole JSON of an object of which [`Self::write`] would leave out content, so that its owner can save it.
+    pub fn untruncated(&self, kind: &Kind, entry: &Entry, revision: Revision) -> Option<Vec<u8>> {
+        let is_as_stored =
+            !kind.converts || (kind.custom.is_some() && *entry.object.version == *kind.api_version);
+        let plain = (is_as_stored && self.is_too_deep(entry)).then(|| self.plain(&entry.object).ok())??;
+        let mut out = Vec::new();
+        splice(&plain, entry.object.revision_at as usize, revision, false, &mut out);
+        depth::loses_content(&plain).then_some(out)
+    }
+
     /// Writes the JSON of the metadata with the resourceVersion.
     pub fn write_metadata(&self, kind: &Kind, content: Content<'_>, out: &mut Vec<u8>) -> ApiResult<()> {
         match content {
-            Content::Entry(entry, revision) if is_plain(kind, entry) => {
+            Content::Entry(entry, revision) if is_plain(kind, entry) && !self.is_too_deep(entry) => {
                 let (at, end) = (entry.object.revision_at as usize, entry.object.metadata.end as usize);
                 out.push(b'{');
                 write_revision(revision, out);

@@ -2,6 +2,7 @@
 
 pub(crate) mod ages;
 pub(crate) mod codec;
+pub(crate) mod depth;
 pub(crate) mod empties;
 pub(crate) mod exact;
 pub(crate) mod lean;

@@ -2,6 +2,7 @@
 
 mod advisories;
 mod gates;
+mod growth;
 mod history;
 mod limit;
 #[allow(dead_code, reason = "these tests call no webhook over TLS")]

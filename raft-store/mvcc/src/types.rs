@@ -5,6 +5,7 @@
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
@@ -145,13 +146,43 @@ pub struct Entry {
     /// The revision that created the object.
     pub created: Revision,
     digest: Digest,
+    checked: Checked,
 }
+
+/// Whether the content has passed [`Entry::passes`]. It is no part of the state: it is neither stored nor compared.
+#[derive(Debug, Default)]
+struct Checked(AtomicBool);
+
+impl Clone for Checked {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+impl PartialEq for Checked {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Checked {}
 
 impl Entry {
     /// Creates a stored version and computes its digest for the state hash, which is needed more than once.
     pub fn new(object: Object, revision: Revision, created: Revision) -> Self {
         let digest = hash::digest(&object, revision, created);
-        Self { object, revision, created, digest }
+        Self { object, revision, created, digest, checked: Checked::default() }
+    }
+
+    /// Runs the check of the content that the reader of the store needs, unless this version has passed it before. All calls must
+    /// pass the same check.
+    pub fn passes(&self, check: impl FnOnce(&Object) -> bool) -> bool {
+        let has_passed = self.checked.0.load(Ordering::Relaxed);
+        if !has_passed && check(&self.object) {
+            self.checked.0.store(true, Ordering::Relaxed);
+            return true;
+        }
+        has_passed
     }
 
     /// The digest that this version adds to the state hash.

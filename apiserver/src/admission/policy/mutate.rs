@@ -16,6 +16,7 @@ use crate::status::{ApiError, ApiResult};
 use cel_k8s::{Struct, Value, limits};
 use kinds::tree;
 use schema::Tree;
+use schema::budget::{self, Budget, FINDINGS_MAX, GROWTH};
 use schema::fields::apply::overlay;
 use schema::go::quote;
 use serde_json::{Map, json};
@@ -223,7 +224,7 @@ fn operations(value: &Value<'_>) -> Result<Tree, String> {
     let Value::List(list) = value else {
         return Err("type mismatch: JSONPatchType.expression should evaluate to array".to_owned());
     };
-    let mut operations = Vec::new();
+    let (mut operations, mut growth) = (Vec::new(), Budget::new(GROWTH));
     for item in list.iter() {
         let item = item.map_err(|error| error.to_string())?;
         let Value::Struct(patch) = &item else {
@@ -236,7 +237,7 @@ fn operations(value: &Value<'_>) -> Result<Tree, String> {
         }
         let mut operation = Map::new();
         for (name, value) in &patch.fields {
-            let value = value.to_json().map_err(|error| {
+            let value = value.to_json_within(&mut growth).map_err(|error| {
                 format!(
                     "JSONPath valueExpression evaluated to a type that could not marshal to JSON: {error}"
                 )
@@ -276,7 +277,7 @@ fn check_names(root: &Struct<'_>) -> Result<(), String> {
 fn check_name(value: &Value<'_>, place: &str, errors: &mut Vec<String>) {
     match value {
         Value::Struct(object) => {
-            if *object.name != *place {
+            if *object.name != *place && errors.len() < FINDINGS_MAX {
                 errors.push(format!(
                     "unexpected type name {}, expected {}, which matches field name path from root Object type",
                     quote(&object.name),
@@ -284,7 +285,7 @@ fn check_name(value: &Value<'_>, place: &str, errors: &mut Vec<String>) {
                 ));
             }
             for (name, value) in &object.fields {
-                check_name(value, &format!("{place}.{name}"), errors);
+                check_name(value, &budget::path(format!("{place}.{name}")), errors);
             }
         }
         Value::List(list) => list.iter().flatten().for_each(|item| check_name(&item, place, errors)),

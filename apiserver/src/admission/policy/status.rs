@@ -25,7 +25,8 @@ type Seen = HashMap<Arc<str>, Revision>;
 
 /// Starts to check the types of policies.
 pub(crate) fn follow(server: &Arc<State>) {
-    tokio::spawn(run(server.clone()));
+    let server = server.clone();
+    tokio::spawn(panics::retrying("policy-status", move || run(server.clone())));
 }
 
 async fn run(server: Arc<State>) {

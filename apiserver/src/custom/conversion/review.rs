@@ -135,6 +135,9 @@ fn check_texts(field: &str, texts: &Map<String, Tree>) -> Result<(), String> {
     let mut problems = Vec::new();
     let mut bytes = 0;
     for (key, value) in texts {
+        if problems.len() >= schema::budget::FINDINGS_MAX {
+            break;
+        }
         let Some(text) = value.as_str() else {
             let ty = go_type(value);
             return Err(format!("metadata.{field}[{key}] must be a string, but is {ty} in converted object"));
