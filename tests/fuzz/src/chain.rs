@@ -52,7 +52,7 @@ fn read(kind: Kind, body: &[u8]) -> Option<Tree> {
 }
 
 fn complete(kind: Kind, tree: &mut Tree) {
-    default::apply(kind.schema, tree);
+    default::built_in(kind.schema, tree);
     kind.strategy.default(tree);
 }
 

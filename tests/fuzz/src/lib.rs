@@ -4,6 +4,8 @@
 //! A target asserts properties: nothing panics, accepted input can be encoded and decoded again, and two ways to the
 //! same result agree. Three drivers run the targets: ordinary tests with the corpus, a bounded number of seeded
 //! mutations, and libFuzzer (`.ci/fuzz TARGET SECONDS`). FOUND.md lists the bugs that they have found.
+//!
+//! The generators of [`growth`] build large inputs from a seed instead, and measure what they cost.
 
 #![allow(missing_docs, reason = "used by the fuzzer and the tests of this crate only")]
 
@@ -13,6 +15,8 @@ pub mod clients;
 pub mod dictionary;
 mod document;
 pub mod grow;
+pub mod growth;
+mod ingress_rules;
 pub mod members;
 pub mod mutate;
 pub mod nodes;

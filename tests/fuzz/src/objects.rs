@@ -135,11 +135,11 @@ pub(crate) fn conformed(kind: Kind, syntax: Syntax, body: &[u8]) -> Option<Tree>
 }
 
 fn defaulted(kind: Kind, mut tree: Tree) -> Tree {
-    default::apply(kind.schema, &mut tree);
+    default::built_in(kind.schema, &mut tree);
     kind.strategy.default(&mut tree);
     is_conformed(kind, &tree);
     let mut twice = tree.clone();
-    default::apply(kind.schema, &mut twice);
+    default::built_in(kind.schema, &mut twice);
     kind.strategy.default(&mut twice);
     assert_eq!(twice, tree, "applying defaults twice changes nothing");
     tree

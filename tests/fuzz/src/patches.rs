@@ -140,7 +140,7 @@ pub fn apply(data: &[u8]) {
 fn completed(kind: Kind, applied: apply::Applied) -> Tree {
     let apply::Applied { mut object, changed } = applied;
     if changed {
-        default::apply(kind.schema, &mut object);
+        default::built_in(kind.schema, &mut object);
         kind.strategy.default(&mut object);
     }
     object
