@@ -28,7 +28,7 @@ mod token;
 mod update;
 mod watch;
 
-pub(crate) use body::{decode as decode_body};
+pub(crate) use body::decode as decode_body;
 pub(crate) use create::{check_namespace, create_tree};
 pub(crate) use managed::on_create as record_creator;
 pub(crate) use resume::Token;

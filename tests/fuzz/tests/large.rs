@@ -106,6 +106,14 @@ fn long_lists_meet() {
     assert_eq!(merged["spec"]["containers"].as_array().map(Vec::len), Some(15_000));
 }
 
+/// Finds the items that occur twice in a long list whose items are matched by a key.
+#[test]
+fn the_paths_of_a_long_list() {
+    let containers: Vec<_> = (0..100_000).map(|name| json!({"name": format!("c{name}")})).collect();
+    let paths = schema::fields::of(pod(), &json!({"spec": {"containers": containers}})).to_tree();
+    assert_eq!(paths["f:spec"]["f:containers"].as_object().map(serde_json::Map::len), Some(100_000));
+}
+
 /// An empty `$setElementOrder` for a list of old and new items. The new items have no position among the old ones. A
 /// comparison that treats them as equal to all others would not be a valid order for a sort.
 #[test]

@@ -254,10 +254,10 @@ fn validate_versions(webhook: &Value, stored: Stored, path: &Path) -> Errors {
     if versions.is_empty() {
         return field::required(path, format!("must specify one of {known}")).into();
     }
-    let mut errors = Errors::new();
+    let (mut errors, mut seen) = (Errors::new(), HashSet::new());
     for (index, version) in versions.iter().enumerate() {
         let path = path.index(index);
-        if versions[..index].contains(version) {
+        if !seen.insert(version) {
             errors.push(field::invalid(&path, *version, "duplicate version"));
         } else {
             errors.extend(field::invalid_each(&path, version, dns_1035_label(version)));

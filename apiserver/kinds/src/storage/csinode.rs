@@ -1,6 +1,6 @@
 //! CSINodes: the CSI drivers on a node, and the ID of the node for each driver.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
@@ -37,9 +37,12 @@ impl Strategy for CsiNodes {
 
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(new);
+        let mut by_name: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
+        for now in list_at(new, "spec.drivers") {
+            by_name.entry(str_at(now, "name")).or_default().push(now);
+        }
         for before in list_at(old, "spec.drivers") {
-            let now = list_at(new, "spec.drivers").iter();
-            let same_name = now.filter(|now| str_at(now, "name") == str_at(before, "name"));
+            let same_name = by_name.remove(str_at(before, "name")).into_iter().flatten();
             errors.extend(same_name.filter_map(|now| fixed_driver(now, before)));
         }
         errors

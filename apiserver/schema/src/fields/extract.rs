@@ -1,5 +1,7 @@
 //! The paths that a tree sets.
 
+use std::collections::HashMap;
+
 use super::element;
 use super::set::Set;
 use crate::Tree;
@@ -66,10 +68,13 @@ pub(super) fn is_leaf(schema: &Schema, tree: &Tree, atomic: Option<bool>) -> boo
 fn list_items(list: &List, items: &[Tree]) -> Set {
     let mut set = Set::default();
     let elements: Vec<Option<Box<str>>> = items.iter().map(|item| element::item(list, item)).collect();
+    let mut twice: HashMap<&str, bool> = HashMap::with_capacity(items.len());
+    for name in elements.iter().flatten() {
+        twice.entry(name).and_modify(|twice| *twice = true).or_default();
+    }
     for (item, name) in items.iter().zip(&elements) {
         let Some(name) = name else { continue };
-        let twice = elements.iter().filter(|other| other.as_deref() == Some(name)).count() > 1;
-        let inner = if twice { Set::default() } else { below(&list.item, item, None) };
+        let inner = if twice[&**name] { Set::default() } else { below(&list.item, item, None) };
         set.attach(name, true, inner);
     }
     set

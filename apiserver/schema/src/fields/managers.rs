@@ -309,28 +309,33 @@ fn cap(records: &mut Vec<Record>) {
     let (mut updates, rest): (Vec<Record>, Vec<Record>) =
         std::mem::take(records).into_iter().partition(is_update);
     updates.sort_by(|a, b| age(&a.manager).cmp(&age(&b.manager)));
-    let mut index = 0;
-    while excess > 0 && index < updates.len() {
+    // By version: the place of the entry for merged managers, and that of the oldest manager.
+    let (mut buckets, mut oldest) = (BTreeMap::new(), BTreeMap::new());
+    for (index, record) in updates.iter().enumerate().filter(|(_, record)| is_bucket(&record.manager)) {
+        buckets.entry(record.manager.api_version.clone()).or_insert(index);
+    }
+    let mut stays = vec![true; updates.len()];
+    for index in 0..updates.len() {
         let version = &updates[index].manager.api_version;
-        let is_same_version = |other: &Record| other.manager.api_version == *version;
-        let first = updates[..index].iter().position(is_same_version);
-        let bucket = updates.iter().position(|other| is_same_version(other) && is_bucket(&other.manager));
-        let Some(first) = first.filter(|_| bucket != Some(index)) else {
-            index += 1;
+        let first = *oldest.entry(version.clone()).or_insert(index);
+        let bucket = buckets.get(version).copied().unwrap_or(first);
+        if index == first || index == bucket {
             continue;
-        };
-        let mut merged = updates.remove(index);
-        // If the entry for merged managers comes later in the list, it has moved forward by one.
-        let bucket = bucket.map_or(first, |bucket| if bucket > index { bucket - 1 } else { bucket });
+        }
+        stays[index] = false;
+        let (fields, time) = (std::mem::take(updates[index].fields()), updates[index].manager.time.take());
         let bucket = &mut updates[bucket];
         bucket.manager.name = ANCIENT.to_owned();
         bucket.manager.subresource.clear();
-        bucket.add(std::mem::take(merged.fields()));
-        bucket.manager.time = merged.manager.time;
+        bucket.add(fields);
+        bucket.manager.time = time;
         excess -= 1;
+        if excess == 0 {
+            break;
+        }
     }
     *records = rest;
-    records.append(&mut updates);
+    records.extend(updates.into_iter().zip(stays).filter_map(|(record, stays)| stays.then_some(record)));
 }
 
 fn age(manager: &Manager) -> (&Option<String>, &str, &str, &str) {

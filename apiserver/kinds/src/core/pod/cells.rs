@@ -189,6 +189,8 @@ fn readiness_gates(pod: &Value) -> String {
     if gates.is_empty() {
         return "<none>".to_owned();
     }
-    let open = gates.iter().filter(|gate| is_true(pod, str_at(gate, "conditionType"))).count();
+    let conditions = by_text(list_at(pod, "status.conditions"), "type");
+    let of_gates = gates.iter().filter_map(|gate| conditions.get(str_at(gate, "conditionType")));
+    let open = of_gates.filter(|condition| str_at(condition, "status") == "True").count();
     format!("{open}/{}", gates.len())
 }
