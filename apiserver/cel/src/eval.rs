@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::library;
 use crate::memory::{ITEMS_MAX, Memory};
 use crate::plan::{Call, Loop, Node, Plan, Select, fits, is_of_choice, no_overload};
+use crate::reading::{self, Reading};
 use crate::value::{Key, List, Map, Struct, Value};
 
 type Outcome<'a> = Result<Value<'a>, Error>;
@@ -49,13 +50,15 @@ impl<'p, 'a> Machine<'p, 'a> {
     }
 
     pub(crate) fn run(&mut self) -> Outcome<'a> {
-        let plan = self.plan;
-        self.eval(&plan.root)
+        let (plan, reading) = (self.plan, Reading::start(self.limit));
+        let outcome = self.eval(&plan.root);
+        self.cost = self.cost.max(reading.cost());
+        reading::values(0).and(outcome)
     }
 
     fn charge(&mut self, cost: u64) -> Result<(), Error> {
         self.cost = self.cost.saturating_add(cost);
-        if self.cost > self.limit { Err(Error::COST) } else { Ok(()) }
+        if self.cost > self.limit { Err(Error::COST) } else { reading::values(0) }
     }
 
     fn eval(&mut self, node: &'p Node) -> Outcome<'a> {
@@ -217,6 +220,7 @@ impl<'p, 'a> Machine<'p, 'a> {
             return Err(failure);
         }
         self.check_growth(call, &arguments)?;
+        reading::text(arguments.iter().filter_map(Value::as_str).map(str::len).sum())?;
         if !call.charge.is_of_result() {
             self.charge(call.charge.cost(&arguments, None))?;
         }
@@ -369,6 +373,7 @@ impl<'p, 'a> Machine<'p, 'a> {
                 }
             }
             (Value::Map(map), _) => {
+                reading::values(map.len())?;
                 for key in map.keys() {
                     let value = match body.second {
                         Some(_) => map.get(&key).map(|value| value.unwrap_or(Value::Null)),

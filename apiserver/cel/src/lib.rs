@@ -57,6 +57,7 @@ mod parser;
 pub mod pattern;
 mod plan;
 mod program;
+mod reading;
 mod schema;
 mod types;
 mod validator;

@@ -18,6 +18,7 @@ use crate::library::formats::NamedFormat;
 use crate::library::net::Cidr;
 use crate::library::semver::Semver;
 use crate::library::url::Url;
+use crate::reading;
 use crate::schema::Schema;
 
 mod convert;
@@ -174,6 +175,9 @@ impl<'a> Value<'a> {
 
     /// The cost of reading the whole value.
     pub(crate) fn traversal_cost(&self) -> u64 {
+        if reading::values(1).is_err() {
+            return 0;
+        }
         match self {
             Self::String(text) => text.len() as u64 / 10,
             Self::Bytes(bytes) => bytes.len() as u64 / 10,
@@ -206,6 +210,7 @@ impl<'a> Value<'a> {
 
     /// Compares two values for equality. Numbers of different types are equal if their values are.
     pub fn equals(&self, other: &Self) -> Result<bool, Error> {
+        reading::values(1)?;
         if matches!(self, Self::Null) || matches!(other, Self::Null) {
             return Ok(matches!((self, other), (Self::Null, Self::Null)));
         }
@@ -215,8 +220,14 @@ impl<'a> Value<'a> {
                 Self::Int(_) | Self::Uint(_) | Self::Double(_),
             ) => number::compare(self, other) == Some(Ordering::Equal),
             (Self::Bool(left), Self::Bool(right)) => left == right,
-            (Self::String(left), Self::String(right)) => **left == **right,
-            (Self::Bytes(left), Self::Bytes(right)) => left == right,
+            (Self::String(left), Self::String(right)) => {
+                reading::text(left.len().min(right.len()))?;
+                **left == **right
+            }
+            (Self::Bytes(left), Self::Bytes(right)) => {
+                reading::text(left.len().min(right.len()))?;
+                left == right
+            }
             (Self::Timestamp(left), Self::Timestamp(right)) => left == right,
             (Self::Duration(left), Self::Duration(right)) => left == right,
             (Self::Type(left), Self::Type(right)) => left == right,

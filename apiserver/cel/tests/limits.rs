@@ -144,3 +144,30 @@ fn programs_are_shared_between_threads() {
         }
     });
 }
+
+/// In upstream's units, each of these steps has a constant cost.
+#[test]
+fn reading_a_large_value_again_and_again_has_a_cost() {
+    let keys: serde_json::Map<_, _> = (0..5_000).map(|key| (key.to_string(), json!(1))).collect();
+    let object = json!({"list": vec![json!([]); 5_000], "map": keys, "text": "a".repeat(1 << 20)});
+    let variables = Variables::new().with("any", Value::json(&object));
+    for step in [
+        "[any.list] == [any.list]",
+        "[any.text] == [any.text]",
+        "any.list in [any.list]",
+        "[any.list, any.list].distinct().size() == 1",
+        "[any.list].indexOf(any.list) == 0",
+        "[any.list].flatten(2) == []",
+        "sets.contains([any.map], [any.map])",
+        "any.map.exists(key, true)",
+        "size(any.text) > 0",
+    ] {
+        let run = |times: usize| {
+            let program = compile(&format!("lists.range({times}).all(i, {step})")).expect(step);
+            program.evaluate(&variables, 10_000)
+        };
+        assert!(matches!(run(2).result, Ok(Value::Bool(true))), "{step}");
+        let often = run(100);
+        assert!(often.result.is_err_and(|error| error.is_cost_exceeded()) && often.cost > 10_000, "{step}");
+    }
+}

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use crate::error::Error;
 use crate::library::operators;
 use crate::memory::ITEMS_MAX;
+use crate::reading;
 use crate::value::{List, Value};
 
 /// Nested lists that `flatten` opens at most.
@@ -129,6 +130,7 @@ fn position(list: &List<'_>, wanted: &Value<'_>, places: impl Iterator<Item = us
 }
 
 fn flatten<'a>(list: &List<'a>, depth: i64, items: &mut Vec<Value<'a>>) -> Result<(), Error> {
+    reading::values(list.len())?;
     for item in list.iter() {
         match item? {
             Value::List(inner) if depth > 0 => flatten(&inner, depth - 1, items)?,

@@ -7,6 +7,7 @@ use serde_json::Value as Tree;
 
 use super::{Value, convert};
 use crate::error::Error;
+use crate::reading;
 use crate::schema::{ListKind, Schema};
 
 /// A list.
@@ -166,6 +167,7 @@ impl<'a> List<'a> {
 /// Returns what identifies an element: its keys, or the whole element.
 fn identity(kind: &ListKind, value: &Value<'_>) -> Result<String, Error> {
     let tree = value.to_json()?;
+    reading::tree(&tree)?;
     Ok(match kind {
         ListKind::Map(keys) => keys.iter().map(|key| format!("{},", tree[key.as_str()])).collect(),
         _ => tree.to_string(),

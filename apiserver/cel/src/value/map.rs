@@ -11,6 +11,7 @@ use serde_json::Value as Tree;
 
 use super::{Text, Value, convert};
 use crate::error::Error;
+use crate::reading;
 use crate::schema::{Object, Schema, Shape};
 
 type Json = serde_json::Map<String, Tree>;
@@ -184,6 +185,7 @@ impl<'a> Map<'a> {
         if self.len() != other.len() {
             return Ok(false);
         }
+        reading::values(self.len())?;
         for key in self.keys() {
             match (self.get(&key)?, other.get(&key)?) {
                 // An error of a comparison counts as equal, as in upstream.
@@ -196,7 +198,13 @@ impl<'a> Map<'a> {
         match (self, other) {
             (Self::Object(left, object), Self::Object(right, _)) => {
                 let hidden = left.iter().filter(|(key, _)| object.field_of_key(key).is_none());
-                Ok(hidden.into_iter().all(|(key, value)| right.get(key).is_none_or(|other| other == value)))
+                for (key, value) in hidden {
+                    reading::tree(value)?;
+                    if right.get(key).is_some_and(|other| other != value) {
+                        return Ok(false);
+                    }
+                }
+                Ok(true)
             }
             _ => Ok(true),
         }

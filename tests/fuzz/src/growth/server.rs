@@ -81,7 +81,8 @@ impl Server {
             .uri(path)
             .header("content-type", media[0])
             .header("accept", media[1]);
-        let request = request.body(Full::new(bytes::Bytes::from(body))).expect("a request");
+        // No listener passes on a path that is too long for a URI.
+        let Ok(request) = request.body(Full::new(bytes::Bytes::from(body))) else { return (414, Vec::new()) };
         let mut answer = (0, Vec::new());
         super::within(input_bytes, || {
             answer = self.runtime.block_on(async {
