@@ -1,4 +1,4 @@
-//! The command line: commands and flags, as docs/cli.md describes them. Each command is implemented in its own module.
+//! The command line: commands and flags, as docs/reference/cli.md describes them. Each command is implemented in its own module.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::terminal;
 
-/// Exit codes are a stable interface: see docs/cli.md.
+/// Exit codes are a stable interface: see docs/reference/cli.md.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Code {

@@ -95,7 +95,7 @@ fn unreadable_findings(report: &Value) -> Vec<Finding> {
             ["resource", "namespace", "name", "reason"].map(|field| item[field].as_str().unwrap_or_default());
         let place = if namespace.is_empty() { String::new() } else { format!(" in {namespace}") };
         let what = format!("{resource}/{name}{place} cannot be read whole: {reason}");
-        finding(Health::Degraded, what, "see \"Unreadable objects\" in docs/limits.md")
+        finding(Health::Degraded, what, "see \"Unreadable objects\" in docs/reference/limits.md")
     });
     let others = report["count"].as_u64().unwrap_or(0).saturating_sub(items.len() as u64);
     let others = (others > 0).then(|| {

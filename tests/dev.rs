@@ -12,7 +12,7 @@ use tests::api::{Access, Api};
 use tests::cluster::{Dev, kontiki};
 
 /// The metrics that kubernetes-mixin reads from the components of `kontiki dev`, and others that its dashboards are often
-/// extended with. docs/metrics.md lists them for users.
+/// extended with. docs/reference/metrics.md lists them for users.
 const METRICS: [(&str, &[&str]); 3] = [
     (
         "kube-apiserver",

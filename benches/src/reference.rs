@@ -1,5 +1,5 @@
 //! Upstream's results and our targets. Kubernetes 1.36.1 with etcd 3.6.8 on a Debian 12 machine with 2 cores and 24
-//! GiB, one etcd member with fsync, one API server, RBAC, no audit log. docs/performance.md describes the method.
+//! GiB, one etcd member with fsync, one API server, RBAC, no audit log. docs/reference/performance.md describes the method.
 
 const WRITE: Option<f64> = Some(0.1);
 const STATUS: Option<f64> = Some(0.2);

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use crate::load::{Outcome, percentile};
 use crate::reference;
 
-/// A row whose result exceeds the target by more than this factor is listed at the end. docs/performance.md explains
+/// A row whose result exceeds the target by more than this factor is listed at the end. docs/reference/performance.md explains
 /// such results.
 const MISS_FACTOR: f64 = 3.0;
 

@@ -1,5 +1,5 @@
 # Alerting rules for Prometheus about the store of Kontiki. kubernetes-mixin has those about Kubernetes itself.
-# The rules read the page /metrics of every server. docs/metrics.md describes the metrics.
+# The rules read the page /metrics of every server. docs/reference/metrics.md describes the metrics.
 groups:
 - name: kontiki
   rules:

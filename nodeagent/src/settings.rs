@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 use self::values::{Amount, Bytes, Cpus, NodeMemory, Reservation, Time};
 pub(crate) use self::values::{CpuPolicy, MemoryPolicy, Signal, TopologyPolicy, TopologyScope};
 
-/// The settings of the node agent that upstream's kubelet reads from a file, too. docs/configuration.md describes them.
+/// The settings of the node agent that upstream's kubelet reads from a file, too. docs/reference/configuration.md describes them.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Kubelet {

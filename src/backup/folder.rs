@@ -97,7 +97,7 @@ pub fn failed(path: &Path, error: &io::Error) -> Failure {
                 ErrorKind::NotFound => Code::NotFound,
                 _ => Code::Other,
             },
-            "check that the bucket exists, and its address and credentials in the environment; see docs/backup.md",
+            "check that the bucket exists, and its address and credentials in the environment; see docs/operate/backup.md",
         ),
         ErrorKind::PermissionDenied => {
             (Code::Permission, "use sudo, and a directory that the user of the server may write")

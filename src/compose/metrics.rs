@@ -34,7 +34,7 @@ mod tests {
     use super::*;
     use values::metrics::Text;
 
-    /// The metrics that kubernetes-mixin reads from the components of a worker node. docs/metrics.md lists them for users,
+    /// The metrics that kubernetes-mixin reads from the components of a worker node. docs/reference/metrics.md lists them for users,
     /// and what is missing.
     const METRICS: [(&str, &[&str]); 2] = [
         (

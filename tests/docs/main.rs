@@ -26,8 +26,11 @@ fn root() -> &'static Path {
 
 /// The pages relative to the root.
 fn pages() -> Vec<PathBuf> {
-    let docs = std::fs::read_dir(root().join("docs")).expect("docs/").flatten();
-    let mut pages: Vec<PathBuf> = docs.map(|entry| Path::new("docs").join(entry.file_name())).collect();
+    let mut pages = Vec::new();
+    for folder in ["docs", "docs/start", "docs/operate", "docs/reference", "docs/internals"] {
+        let entries = std::fs::read_dir(root().join(folder)).expect(folder).flatten();
+        pages.extend(entries.map(|entry| Path::new(folder).join(entry.file_name())));
+    }
     pages.retain(|page| page.extension().is_some_and(|extension| extension == "md"));
     pages.push("README.md".into());
     pages.sort();

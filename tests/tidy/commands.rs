@@ -13,7 +13,7 @@ use crate::docs::check;
 use crate::{files, read, root};
 
 /// Pages whose flags without a command belong to `kontiki`. On other pages such a flag may be one of kubectl or cargo.
-const MANUAL: [&str; 3] = ["README.md", "docs/cli.md", "docs/operations.md"];
+const MANUAL: [&str; 3] = ["README.md", "docs/reference/cli.md", "docs/operate/operations.md"];
 
 /// The beginning of a command line of `kontiki`, perhaps after a prompt, sudo and variables.
 static PROGRAM: LazyLock<Regex> =

@@ -1,4 +1,4 @@
-//! The endpoints below `/kontiki/v1/` for users of the API, which the command line and the web page read. docs/endpoints.md
+//! The endpoints below `/kontiki/v1/` for users of the API, which the command line and the web page read. docs/reference/endpoints.md
 //! describes them. They pass through the whole chain, in contrast to the pages for the join token.
 
 mod store;

@@ -161,7 +161,7 @@ async fn what_a_client_chooses_becomes_no_label_of_a_metric() {
 #[tokio::test]
 async fn the_policy_of_the_security_page_refuses_external_addresses() {
     let (_, admin) = server().await;
-    let page = include_str!("../../../docs/security.md");
+    let page = include_str!("../../../docs/operate/security.md");
     let manifest =
         page.split("```yaml").nth(1).and_then(|rest| rest.split("```").next()).expect("a manifest");
     let items: Value = apiserver::documents(manifest)

@@ -1,4 +1,4 @@
-//! The checks: one file for each guarantee of docs/guarantees.md, named after it.
+//! The checks: one file for each guarantee of docs/reference/guarantees.md, named after it.
 //!
 //! A check reads only the trace and the [`Timeline`] that is derived from it. It shares no code and no types with the
 //! store. Where the trace does not show enough, a check reports nothing.

@@ -1,7 +1,7 @@
 //! The limits of JSON trees: depth, number of values and bytes.
 //!
 //! Each step that builds a tree from a client's input spends a [`Budget`] *before* it allocates, so that a refusal is cheap.
-//! docs/limits.md lists the figures for users.
+//! docs/reference/limits.md lists the figures for users.
 //!
 //! The figures describe memory and not text. A value takes about 64 bytes, but a map takes 640 as soon as it has a member, so
 //! it counts as [`MAP`] values. A value also counts one byte for each level above it, because YAML and pretty JSON indent it.

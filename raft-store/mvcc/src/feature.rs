@@ -1,6 +1,6 @@
 //! Feature levels: what the servers of a cluster may write while some of them still run an older version.
 //!
-//! This module is the only place that decides which level a feature needs. docs/checklists/feature-level.md describes
+//! This module is the only place that decides which level a feature needs. docs/internals/checklists/feature-level.md describes
 //! how to add one.
 
 use crate::state::CommandBody;

@@ -1,4 +1,4 @@
-//! Tests of the guarantees in docs/guarantees.md, one file for each kind.
+//! Tests of the guarantees in docs/reference/guarantees.md, one file for each kind.
 
 mod durability;
 pub(crate) mod fixture;

@@ -10,7 +10,7 @@ use super::wires::{DELAY, Trio};
 use crate::MemberId;
 
 const WRITES: usize = 200;
-/// The longest time by which a member may be behind the others, as docs/guarantees.md states it.
+/// The longest time by which a member may be behind the others, as docs/reference/guarantees.md states it.
 const BEHIND_MAX: Duration = Duration::from_millis(10);
 
 /// A cluster whose first member leads, long after the last request of a follower.

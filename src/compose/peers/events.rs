@@ -6,7 +6,7 @@ use raft_store::{MemberId, MemberInfo, Store};
 
 /// How often a server of several looks for a change.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A server without contact for this long is not ready, see docs/guarantees.md.
+/// A server without contact for this long is not ready, see docs/reference/guarantees.md.
 const CONTACT_MAX: Duration = Duration::from_secs(5);
 
 /// The state of the cluster as one of its servers knows it.

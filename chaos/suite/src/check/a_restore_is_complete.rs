@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::verdict::Verdict;
 use crate::history::{Entry, Fact, Outcome, SECOND, Time};
 
-/// docs/backup.md promises 0.3 s for a directory, plus the time of the append. The rest is for that append.
+/// docs/operate/backup.md promises 0.3 s for a directory, plus the time of the append. The rest is for that append.
 pub const ARCHIVE_DELAY: Time = 2 * SECOND;
 
 pub fn check(history: &[Entry], verdict: &mut Verdict) {

@@ -1,4 +1,4 @@
-//! The checks, one file for each promise of docs/guarantees.md. They read only the history. Pure.
+//! The checks, one file for each promise of docs/reference/guarantees.md. They read only the history. Pure.
 
 mod a_restore_is_complete;
 mod a_service_keeps_answering;

@@ -103,7 +103,7 @@ fn lost_and_foreign_data_of_volumes_is_found() {
 
 #[test]
 fn every_promise_is_documented() {
-    let page = include_str!("../../../../docs/guarantees.md");
+    let page = include_str!("../../../../docs/reference/guarantees.md");
     for (promise, _) in super::PROMISES {
         assert!(page.contains(&format!("**{promise}**")), "{promise}");
     }
