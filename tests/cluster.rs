@@ -25,7 +25,7 @@ use crate::load::Load;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_servers_are_one_cluster() {
     if let Some(reason) = Hosts::unfit() {
-        eprintln!("skipped: three servers are one cluster ({reason})");
+        skipped::report!("three servers are one cluster ({reason})");
         return;
     }
     story().await.unwrap_or_else(|error| panic!("{error:?}"));

@@ -29,7 +29,7 @@ struct Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_without_a_node_reaches_pods() {
     if let Some(reason) = Hosts::unfit() {
-        eprintln!("skipped: a server without a node reaches pods ({reason})");
+        skipped::report!("a server without a node reaches pods ({reason})");
         return;
     }
     proxied().await.unwrap_or_else(|error| panic!("{error:?}"));
@@ -38,7 +38,7 @@ async fn a_server_without_a_node_reaches_pods() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_address_moves_to_a_living_server() {
     if let Some(reason) = Hosts::unfit() {
-        eprintln!("skipped: an address moves to a living server ({reason})");
+        skipped::report!("an address moves to a living server ({reason})");
         return;
     }
     for vip in VIPS {

@@ -90,7 +90,7 @@ impl Cluster {
 #[test]
 fn pods_on_different_nodes_reach_each_other() -> Result<()> {
     if let Some(reason) = Local::unfit() {
-        eprintln!("skipped: pods on different nodes reach each other ({reason})");
+        skipped::report!("pods on different nodes reach each other ({reason})");
         return Ok(());
     }
     let began = Instant::now();

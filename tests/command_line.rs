@@ -149,7 +149,7 @@ fn listens(port: u16) -> bool {
 #[test]
 fn a_local_cluster_remembers_its_settings() {
     if let Some(reason) = Local::unfit() {
-        eprintln!("skipped: a local cluster ({reason})");
+        skipped::report!("a local cluster ({reason})");
         return;
     }
     let sudo = vec![("SUDO_UID", CALLER.to_string()), ("SUDO_GID", CALLER.to_string())];

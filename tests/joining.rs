@@ -253,7 +253,7 @@ fn check(what: &str, output: &Output, code: i32, parts: &[&str]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
     if let Some(reason) = Hosts::unfit() {
-        eprintln!("skipped: a host that cannot join is told why ({reason})");
+        skipped::report!("a host that cannot join is told why ({reason})");
         return Ok(());
     }
     let cluster = Cluster::start()?;
@@ -274,7 +274,7 @@ async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
                 check("wrong clock", &output, 4, &["the clock of this host is", direction, "synchronize"]);
             }
         } else {
-            eprintln!("skipped: a host with a wrong clock (libfaketime is missing)");
+            skipped::report!("a host with a wrong clock (libfaketime is missing)");
         }
 
         let port = if *role == "server" { 6443 } else { 10_250 };
@@ -303,7 +303,7 @@ async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
 #[test]
 fn a_node_joins_as_soon_as_the_clock_of_the_server_is_set_back() -> Result<()> {
     let Some(library) = faketime().filter(|_| Hosts::unfit().is_none()) else {
-        eprintln!("skipped: a server with a wrong clock (needs root and libfaketime)");
+        skipped::report!("a server with a wrong clock (needs root and libfaketime)");
         return Ok(());
     };
     let folder = tempfile::tempdir()?;
@@ -331,7 +331,7 @@ fn a_node_joins_as_soon_as_the_clock_of_the_server_is_set_back() -> Result<()> {
 #[test]
 fn tokens_are_limited_and_replaced() -> Result<()> {
     if let Some(reason) = Hosts::unfit() {
-        eprintln!("skipped: tokens are limited and replaced ({reason})");
+        skipped::report!("tokens are limited and replaced ({reason})");
         return Ok(());
     }
     let cluster = Cluster::start()?;
@@ -366,7 +366,7 @@ fn tokens_are_limited_and_replaced() -> Result<()> {
 #[test]
 fn a_token_for_servers_has_a_lifetime_and_a_number_of_uses() -> Result<()> {
     if let Some(reason) = Hosts::unfit() {
-        eprintln!("skipped: {reason}");
+        skipped::report!("{reason}");
         return Ok(());
     }
     let cluster = Cluster::start()?;
@@ -414,7 +414,7 @@ fn a_token_for_servers_has_a_lifetime_and_a_number_of_uses() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_use_of_a_token_is_recorded_and_cannot_be_undone() -> Result<()> {
     if let Some(reason) = Hosts::unfit() {
-        eprintln!("skipped: {reason}");
+        skipped::report!("{reason}");
         return Ok(());
     }
     let cluster = Cluster::start()?;
@@ -463,7 +463,7 @@ async fn the_use_of_a_token_is_recorded_and_cannot_be_undone() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_belongs_to_the_host_that_joined_first() -> Result<()> {
     if let Some(reason) = Hosts::unfit() {
-        eprintln!("skipped: {reason}");
+        skipped::report!("{reason}");
         return Ok(());
     }
     let cluster = Cluster::start()?;

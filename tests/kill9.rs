@@ -67,7 +67,7 @@ async fn rig(kills: u64, seed: u64) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_survive_the_death_of_the_node_agent() {
     if let Some(reason) = Local::unfit() {
-        eprintln!("skipped: containers survive the death of the node agent ({reason})");
+        skipped::report!("containers survive the death of the node agent ({reason})");
         return;
     }
     survive(kills(KILLS)).await.unwrap_or_else(|error| panic!("{error:?}"));

@@ -147,7 +147,7 @@ fn check_lists(packages: &Packages) -> Result<()> {
 #[test]
 fn a_server_starts_from_each_package() -> Result<()> {
     if let Some(reason) = Hosts::unfit() {
-        eprintln!("skipped: a server starts from each package ({reason})");
+        skipped::report!("a server starts from each package ({reason})");
         return Ok(());
     }
     let packages = Packages { hosts: Hosts::make(1)?, folder: tempfile::tempdir()? };

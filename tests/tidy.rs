@@ -27,7 +27,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log.
-const EDGES: [(&str, &[&str]); 27] = [
+const EDGES: [(&str, &[&str]); 28] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
     ("lib/cron", &["values"]),
@@ -79,6 +79,7 @@ const EDGES: [(&str, &[&str]); 27] = [
     ),
     ("chaos/suite", &["tests"]),
     ("tests", &[]),
+    ("tests/skipped", &[]),
     ("tests/fields", &["access", "apiserver", "k8s", "kinds", "raft-store", "schema", "tests"]),
     (
         "tests/fuzz",

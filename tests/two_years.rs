@@ -207,7 +207,7 @@ async fn a_cluster_runs_for_two_years_without_a_restart() -> Result<()> {
     };
     let (Some(library), None) = (faketime(), &missing) else {
         let why = missing.unwrap_or_else(|| "libfaketime is missing".to_owned());
-        eprintln!("skipped: a cluster runs for two years without a restart ({why})");
+        skipped::report!("a cluster runs for two years without a restart ({why})");
         return Ok(());
     };
     let (hosts, folder) = (Hosts::make(3)?, tempfile::tempdir()?);

@@ -32,7 +32,7 @@ async fn two_versions_form_one_cluster() {
     let reason =
         Hosts::unfit().or_else(|| old.is_none().then(|| "OLD does not name an older kontiki".into()));
     if let Some(reason) = reason {
-        eprintln!("skipped: two versions form one cluster ({reason})");
+        skipped::report!("two versions form one cluster ({reason})");
         return;
     }
     let versions = Versions { old: old.expect("checked above"), new: kontiki().expect("it is built") };

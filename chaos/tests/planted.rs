@@ -9,7 +9,7 @@ use suite::testbed::local::Kontiki;
 #[test]
 fn every_bug_of_a_real_cluster_fails_exactly_its_check() {
     if let Some(reason) = Kontiki::unfit() {
-        eprintln!("skipped: bugs on a real cluster ({reason})");
+        skipped::report!("bugs on a real cluster ({reason})");
         return;
     }
     for bug in Bug::value_variants().iter().filter(|bug| bug.breaks().0.needs_hosts()) {

@@ -234,7 +234,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let space = Space::of(dir.path());
         if space.refill().is_err() {
-            eprintln!("skipped: the file system cannot allocate space in advance");
+            skipped::report!("the file system cannot allocate space in advance");
             return;
         }
         assert_eq!(space.kept(), RESERVE_BYTES);

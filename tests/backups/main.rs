@@ -20,7 +20,7 @@ use crate::server::Server;
 #[test]
 fn backups_are_ordered_by_the_log() -> Result<()> {
     if let Some(reason) = Hosts::unfit() {
-        eprintln!("SKIPPED: {reason}");
+        skipped::report!("{reason}");
         return Ok(());
     }
     let hosts = &Hosts::make(7)?;

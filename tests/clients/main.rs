@@ -105,8 +105,8 @@ fn folder(client: &str) -> PathBuf {
 fn fetched(name: &str) -> Result<Option<PathBuf>> {
     let path = cache()?.join("clients").join(name);
     if !path.exists() {
-        eprintln!(
-            "SKIPPED: {name} was not tested: {} does not exist (.ci/deps clients installs it)",
+        skipped::report!(
+            "{name} was not tested: {} does not exist (.ci/deps clients installs it)",
             path.display()
         );
         return Ok(None);

@@ -10,7 +10,7 @@ use crate::page::Step;
 #[test]
 fn an_installation_pulls_through_its_proxy_and_its_mirrors() -> Result<()> {
     if let Some(reason) = Local::unfit().or_else(Hosts::unfit) {
-        eprintln!("skipped: the images of an installation ({reason})");
+        skipped::report!("the images of an installation ({reason})");
         return Ok(());
     }
     let (folder, hosts) = (tempfile::tempdir()?, Hosts::make(1)?);

@@ -51,7 +51,7 @@ fn commands_of_the_documentation_work() {
         })
         .collect();
     if let Some(reason) = Local::unfit().or_else(Hosts::unfit) {
-        eprintln!("skipped: commands of the documentation ({reason})");
+        skipped::report!("commands of the documentation ({reason})");
         return;
     }
     let mut failed = Vec::new();

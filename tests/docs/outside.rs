@@ -159,7 +159,7 @@ const FILES: [(&str, &str); 4] = [
 #[test]
 fn a_node_has_its_own_files() {
     if let Some(reason) = Local::unfit().or_else(Hosts::unfit) {
-        eprintln!("skipped: files of a local cluster ({reason})");
+        skipped::report!("files of a local cluster ({reason})");
         return;
     }
     let played = || -> Result<()> {
@@ -176,7 +176,7 @@ fn a_node_has_its_own_files() {
 #[test]
 fn a_local_cluster_reaches_registries_and_the_internet() {
     if let Some(reason) = Local::unfit().or_else(Hosts::unfit) {
-        eprintln!("skipped: the way out of a local cluster ({reason})");
+        skipped::report!("the way out of a local cluster ({reason})");
         return;
     }
     play().unwrap_or_else(|error| panic!("{error:#}"));

@@ -32,7 +32,7 @@ const STEPS: [[&str; 2]; 6] = [
 #[test]
 fn clusters_work_on_each_kind_of_host() -> Result<()> {
     if let Some(reason) = Local::unfit().or_else(Hosts::unfit) {
-        eprintln!("SKIPPED: the profiles of hosts ({reason})");
+        skipped::report!("the profiles of hosts ({reason})");
         return Ok(());
     }
     let selected = std::env::var("KONTIKI_PROFILES").ok();
@@ -44,8 +44,11 @@ fn clusters_work_on_each_kind_of_host() -> Result<()> {
         if packages.is_empty() || cache()?.join("hosts").join(packages).exists() {
             names.push(name);
         } else {
-            eprintln!("SKIPPED: the profile {name} (as root, .ci/deps hosts unpacks {packages})");
+            skipped::report!("the profile {name} (as root, .ci/deps hosts unpacks {packages})");
         }
+    }
+    if !std::path::Path::new("/lib/systemd/systemd-networkd").exists() {
+        skipped::report!("the part of the profiles that needs systemd-networkd");
     }
     // More clusters at a time would wait for the CPUs.
     for names in names.chunks(4) {

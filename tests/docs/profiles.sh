@@ -60,7 +60,7 @@ ubuntu() {
     mount --bind /run/stub /etc/resolv.conf
     echo --cni vxlan >/run/flags
     touch "$shared/closed"
-    [ -x /lib/systemd/systemd-networkd ] || { echo "SKIPPED: systemd-networkd is missing" && return 0; }
+    [ -x /lib/systemd/systemd-networkd ] || return 0
     bus
     install -d -o systemd-network -g systemd-network /run/systemd/netif
     printf '[Match]\nName=eth0\n[Network]\nLinkLocalAddressing=no\nKeepConfiguration=yes\n' >/etc/systemd/network/10-eth0.network

@@ -10,7 +10,7 @@ use crate::page::Step;
 #[test]
 fn installations_start_their_own_containerd_or_keep_the_runtime_they_have() {
     if let Some(reason) = Local::unfit().or_else(Hosts::unfit) {
-        eprintln!("skipped: the containerd of an installation ({reason})");
+        skipped::report!("the containerd of an installation ({reason})");
         return;
     }
     play().unwrap_or_else(|error| panic!("{error:#}"));

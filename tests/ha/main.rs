@@ -51,7 +51,7 @@ enum Victim {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hosts_fail_without_lost_requests() {
     if let Some(reason) = Local::unfit() {
-        eprintln!("skipped: hosts fail without lost requests ({reason})");
+        skipped::report!("hosts fail without lost requests ({reason})");
         return;
     }
     story().await.unwrap_or_else(|error| panic!("{error:?}"));

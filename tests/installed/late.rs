@@ -45,7 +45,7 @@ impl Drop for Runtime {
 async fn a_node_joins_when_its_runtime_appears() -> Result<()> {
     let Some(machine) = Machine::new("a node joins when its runtime appears")? else { return Ok(()) };
     if Command::new("containerd").arg("--version").stdout(Stdio::null()).status().is_err() {
-        eprintln!("skipped: a node joins when its runtime appears (containerd is missing)");
+        skipped::report!("a node joins when its runtime appears (containerd is missing)");
         return Ok(());
     }
     let folder = machine.folder.path().join("machine");

@@ -31,7 +31,7 @@ impl Machine {
     /// Creates the machine, or prints why a test is skipped.
     pub fn new(test: &str) -> Result<Option<Self>> {
         if let Some(reason) = Hosts::unfit() {
-            eprintln!("skipped: {test} ({reason})");
+            skipped::report!("{test} ({reason})");
             return Ok(None);
         }
         Ok(Some(Self { hosts: Hosts::make(1)?, folder: tempfile::tempdir()? }))

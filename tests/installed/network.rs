@@ -119,7 +119,7 @@ fn machine(test: &str, programs: &[&str]) -> Result<Option<Machine>> {
         Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
     };
     if let Some(missing) = programs.iter().find(|program| !runs(program)) {
-        eprintln!("skipped: {test} ({missing} is missing)");
+        skipped::report!("{test} ({missing} is missing)");
         return Ok(None);
     }
     Machine::new(test)

@@ -18,7 +18,7 @@ fn play(name: &str, agents: u8) -> Result<()> {
 
 fn play_projects(name: &str, agents: u8) -> Result<()> {
     if std::env::var_os("PROJECTS").is_none() {
-        eprintln!("SKIPPED: PROJECTS is not set");
+        skipped::report!("PROJECTS is not set");
         return Ok(());
     }
     play(name, agents)
@@ -40,7 +40,7 @@ fn play_with(
     (variable, value): (&'static str, &str),
 ) -> Result<()> {
     if let Some(reason) = Local::unfit() {
-        eprintln!("SKIPPED: {reason}");
+        skipped::report!("{reason}");
         return Ok(());
     }
     let (here, work) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("node"), tempfile::tempdir()?);
@@ -85,7 +85,7 @@ fn disks_of_storage_networks_are_mounted_on_one_node_and_programs_mount_flex_vol
 #[test]
 fn pods_have_their_own_users_on_containerd_2() -> Result<()> {
     let Ok(folder) = std::env::var("CONTAINERD") else {
-        eprintln!("SKIPPED: CONTAINERD is not set");
+        skipped::report!("CONTAINERD is not set");
         return Ok(());
     };
     play_with("users", (1, 0), format!("{folder}:{}", std::env::var("PATH")?), ("KONTIKI_IP_FAMILY", "ipv4"))
@@ -144,7 +144,7 @@ fn network_plugins_with_their_own_range_get_names_and_services() -> Result<()> {
 #[test]
 fn the_published_flannel_connects_pods() -> Result<()> {
     if std::env::var_os("PROJECTS").is_none() {
-        eprintln!("SKIPPED: PROJECTS is not set");
+        skipped::report!("PROJECTS is not set");
         return Ok(());
     }
     play_without_network("flannel")

@@ -53,7 +53,7 @@ admin_on() { on "$1" "$KONTIKI" "${@:2}" --data-dir "$FOLDER/$1"; }
 admin() { admin_on server-0 "$@"; }
 
 # has PROGRAM: whether a program is installed. Says what is skipped if it is not.
-has() { command -v "$1" >/dev/null || { echo "SKIPPED: what needs $1 (as root, .ci/deps operate installs it)" >&2; false; }; }
+has() { command -v "$1" >/dev/null || { echo "SKIPPED: what needs $1 (as root, .ci/deps operate installs it)" | tee -a "${KONTIKI_SKIPS:-/dev/null}" >&2; false; }; }
 
 # field OBJECT PATH: prints a field.
 field() { kubectl get "$1" -o "jsonpath={$2}"; }

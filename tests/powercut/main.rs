@@ -33,7 +33,7 @@ const RECOVERY_MAX: Duration = Duration::from_secs(60);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_acknowledged_is_lost() {
     if let Some(reason) = Disk::unfit() {
-        eprintln!("skipped: power cuts ({reason})");
+        skipped::report!("power cuts ({reason})");
         return;
     }
     let cuts = std::env::var("KONTIKI_CUTS").ok().and_then(|cuts| cuts.parse().ok()).unwrap_or(CUTS);
@@ -49,7 +49,7 @@ async fn nothing_acknowledged_is_lost() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_writes_are_found_on_a_kernel_that_does_not_sync() {
     if let Some(reason) = Disk::unfit() {
-        eprintln!("skipped: power cuts without sync ({reason})");
+        skipped::report!("power cuts without sync ({reason})");
         return;
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -63,7 +63,7 @@ async fn lost_writes_are_found_on_a_kernel_that_does_not_sync() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_refuses_writes_and_recovers() {
     if let Some(reason) = Disk::unfit() {
-        eprintln!("skipped: a full disk ({reason})");
+        skipped::report!("a full disk ({reason})");
         return;
     }
     full_disk().await.unwrap_or_else(|error| panic!("{error:?}"));
@@ -72,7 +72,7 @@ async fn a_full_disk_refuses_writes_and_recovers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_and_deletions_pass_from_the_reserve_of_a_full_disk() {
     if let Some(reason) = Disk::unfit() {
-        eprintln!("skipped: a full disk ({reason})");
+        skipped::report!("a full disk ({reason})");
         return;
     }
     reserve().await.unwrap_or_else(|error| panic!("{error:?}"));

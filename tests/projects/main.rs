@@ -59,7 +59,7 @@ fn manifests_are_accepted() -> Result<()> {
 #[test]
 fn manifests_have_the_same_results_as_upstream() -> Result<()> {
     let (Some(projects), Some(binaries)) = (stage::projects(), tests::upstream::folder()) else {
-        eprintln!("SKIPPED: the comparison with upstream needs PROJECTS and UPSTREAM");
+        skipped::report!("the comparison with upstream needs PROJECTS and UPSTREAM");
         return Ok(());
     };
     with_stage(|stage| same::results(stage, &projects.join("manifests"), &binaries))

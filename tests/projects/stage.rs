@@ -50,7 +50,7 @@ impl Stage {
         static ALONE: Mutex<()> = Mutex::new(());
         let Some(projects) = projects() else { return Ok(None) };
         if let Some(why) = Hosts::unfit() {
-            eprintln!("SKIPPED: published operators, because {why}");
+            skipped::report!("published operators, because {why}");
             return Ok(None);
         }
         let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
@@ -231,7 +231,7 @@ impl Stage {
 pub(crate) fn projects() -> Option<PathBuf> {
     let folder = std::env::var_os("PROJECTS").map(PathBuf::from);
     if folder.is_none() {
-        eprintln!("SKIPPED: published projects, because PROJECTS is not set");
+        skipped::report!("published projects, because PROJECTS is not set");
     }
     folder
 }

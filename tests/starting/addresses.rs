@@ -24,7 +24,7 @@ const RUNTIME: [&str; 4] = ["--runtime-endpoint", "/run/containerd/containerd.so
 fn cloud() -> Result<Option<(Site, Process)>> {
     let Some(site) = Site::enter()? else { return Ok(None) };
     if site.shell("containerd --version && nft --version").is_err() {
-        eprintln!("skipped: hosts in a cloud (containerd or nft is missing)");
+        skipped::report!("hosts in a cloud (containerd or nft is missing)");
         return Ok(None);
     }
     site.shell(&format!("{CLOUD}\nmkdir cni"))?;

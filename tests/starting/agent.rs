@@ -26,7 +26,7 @@ fn agent(site: &Site, flags: &[&str]) -> Result<Process> {
 async fn a_worker_node_names_each_lost_file_and_follows_its_only_server() -> Result<()> {
     let Some(site) = Site::enter()? else { return Ok(()) };
     if site.shell("containerd --version").is_err() {
-        eprintln!("skipped: a worker node follows its server (containerd is missing)");
+        skipped::report!("a worker node follows its server (containerd is missing)");
         return Ok(());
     }
     std::fs::write(site.path("containerd.toml"), CONTAINERD)?;

@@ -110,7 +110,7 @@ async fn a_node_keeps_its_name_unless_it_is_given_another() -> Result<()> {
 async fn a_server_answers_after_its_clock_was_corrected() -> Result<()> {
     let Some(site) = Site::enter()? else { return Ok(()) };
     let Some(library) = faketime().map(|library| library.with_file_name("libfaketimeMT.so.1")) else {
-        eprintln!("skipped: a server with a wrong clock (libfaketime is missing)");
+        skipped::report!("a server with a wrong clock (libfaketime is missing)");
         return Ok(());
     };
     let with_clock = |offset: &str| {

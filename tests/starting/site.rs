@@ -36,7 +36,7 @@ impl Site {
     /// Enters the namespaces, or prints why the test is skipped.
     pub fn enter() -> Result<Option<Self>> {
         if let Some(reason) = Hosts::unfit() {
-            eprintln!("skipped: {} ({reason})", std::thread::current().name().unwrap_or_default());
+            skipped::report!("{reason}");
             return Ok(None);
         }
         unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS)?;

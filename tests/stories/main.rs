@@ -108,7 +108,7 @@ fn stories_without_a_node() {
 #[test]
 fn stories_on_upstream() {
     let Some(binaries) = upstream::folder() else {
-        eprintln!("skipped: stories on upstream (the variable UPSTREAM is not set)");
+        skipped::report!("stories on upstream (the variable UPSTREAM is not set)");
         return;
     };
     let peer = Upstream::start(&binaries).expect("upstream's control plane");
@@ -119,7 +119,7 @@ fn stories_on_upstream() {
 #[test]
 fn stories_on_a_node() {
     if let Some(reason) = Local::unfit() {
-        eprintln!("skipped: stories on a node ({reason})");
+        skipped::report!("stories on a node ({reason})");
         return;
     }
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples");

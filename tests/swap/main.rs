@@ -35,7 +35,7 @@ fn play(sources: [Source; 5]) -> Result<()> {
     let missing =
         (upstream.is_none() && sources.contains(&Upstream)).then(|| "UPSTREAM is not set".to_owned());
     if let Some(reason) = missing.or_else(Local::unfit) {
-        eprintln!("SKIPPED: {reason}");
+        skipped::report!("{reason}");
         return Ok(());
     }
     let (tests, work, hosts) = (Path::new(env!("CARGO_MANIFEST_DIR")), tempfile::tempdir()?, Hosts::make(1)?);

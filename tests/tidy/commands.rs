@@ -22,7 +22,7 @@ static PROGRAM: LazyLock<Regex> =
 #[test]
 fn documents_name_commands_and_flags_of_kontiki_that_exist() {
     let Some(program) = current_program() else {
-        eprintln!("skipped: kontiki is not built from the present sources (cargo build -p kontiki)");
+        skipped::report!("kontiki is not built from the present sources (cargo build -p kontiki)");
         return;
     };
     let help = Help::of(&program, &[]);

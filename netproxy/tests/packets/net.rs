@@ -97,11 +97,13 @@ impl Net {
     pub fn inside<T: Send>(&self, host: &str, act: impl FnOnce() -> T + Send) -> T {
         let namespace = File::open(format!("/run/netns/{}", self.name(host))).expect("the host's namespace");
         std::thread::scope(|scope| {
-            let thread = scope.spawn(move || {
+            // Panics and reports of skipped parts name the thread.
+            let test = std::thread::current().name().unwrap_or_default().to_owned();
+            let thread = std::thread::Builder::new().name(test).spawn_scoped(scope, move || {
                 setns(namespace, CloneFlags::CLONE_NEWNET).expect("root enters a namespace");
                 act()
             });
-            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            thread.expect("a new thread").join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
 
@@ -193,9 +195,8 @@ impl Drop for Net {
 }
 
 /// Prints that a test was skipped, because its result looks like a success.
-#[allow(clippy::print_stderr, reason = "a skipped test has to be visible")]
 pub fn skip(why: &str) {
-    eprintln!("SKIPPED: no packet was sent, because {why}");
+    skipped::report!("no packet was sent, because {why}");
 }
 
 fn pick(family: Family, v4: &str, v6: &str) -> IpAddr {

@@ -297,9 +297,8 @@ impl Drop for Net {
 }
 
 /// Prints that a test was skipped, because its result looks like a success.
-#[allow(clippy::print_stderr, reason = "a skipped test has to be visible")]
 pub fn skip(why: &str) {
-    eprintln!("SKIPPED: no packet was sent, because {why}");
+    skipped::report!("no packet was sent, because {why}");
 }
 
 /// A runtime for the current thread, whose programs and sockets belong to its network namespace.

@@ -73,9 +73,8 @@ fn missing() -> Option<String> {
     path.or_else(|| programs.into_iter().find(|program| !found(program)).map(str::to_owned))
 }
 
-#[allow(clippy::print_stderr, reason = "people must see that nothing was tested")]
 fn skip(missing: &str) {
-    eprintln!("SKIPPED: the test with containerd needs {missing}");
+    skipped::report!("the test with containerd needs {missing}");
 }
 
 struct Host {

@@ -64,7 +64,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a writable temporary directory");
         file.as_file().set_len(FILE_BYTES as u64).expect("writable");
         let Some(mut direct) = Direct::open(file.path()) else {
-            return eprintln!("SKIPPED: the temporary directory has no direct writes");
+            return skipped::report!("the temporary directory has no direct writes");
         };
         let mut written = Vec::new();
         for bytes in [1, BLOCK_BYTES - 1, BLOCK_BYTES, 5000, 2 * BUFFER_BYTES + 1, 3, 0] {
