@@ -1,101 +1,47 @@
 //! The Kubernetes API server.
 //!
-//! Serves the API over HTTPS and, without network, to components in this process. Contains authentication,
-//! authorization, admission, validation and the encoding of responses. Controllers and the node agent are in
+//! Serves the API over HTTPS and, without network, to components in this process. Controllers and the node agent are in
 //! other crates.
 //!
-//! The modules are declared in the order of their dependencies: no module imports one from a later group.
+//! A request passes through four folders:
 //!
-//! All requests are handled by the same chain ([`chain`]), all errors are defined in one module ([`status`]),
-//! and all resources have the same handlers ([`registry`]).
+//! 1. `server` accepts the connection. Its `chain` contains the order of all following steps.
+//! 2. `filters` authenticate, audit, queue and authorize the request.
+//! 3. `handlers` execute it. All resources have the same handlers, in `registry`, and `admission` checks each write.
+//! 4. `resources` converts the objects for the store and for the response. Its `status` defines all errors.
+//!
+//! Two folders support them: `state` holds what a server and a request share, and `remote` connects to other servers.
+//!
+//! A folder imports only folders that follow it in this list: `server`, `handlers`, `state`, `filters`, `remote`,
+//! `resources`.
+//!
+//! Upstream: `cmd/kube-apiserver/app`, `pkg/controlplane`.
 
-// Served resources, their storage and their encoding.
-mod status;
-
-mod catalog;
-mod clock;
-mod settings;
-
-mod storage;
-
-mod encoding;
-mod request;
-
-// Authentication, authorization and other steps before the handlers.
-mod files;
-mod manifests;
-mod permissions;
-pub mod tunnel;
-
+mod config_files;
+mod filters;
+mod handlers;
 mod remote;
-
-mod audit;
-mod bodies;
-mod flow;
-mod identity;
-mod metrics;
-mod reviewers;
-mod sessions;
-mod traces;
-
-// State of the server and of a request.
-mod config;
-
-mod state;
-
-mod context;
-mod local;
-mod record;
-
-// Custom resources.
-mod custom;
-
-// Handlers.
-mod history;
-
-mod admission;
-mod registry;
-
-mod transaction;
-
-mod connect;
-mod discovery;
-mod endpoints;
-
-// The request chain, and modules that use it.
-mod chain;
-
-mod upkeep;
-
+mod resources;
 mod server;
-
-mod census;
-mod given;
-
-#[cfg(test)]
-mod reads;
-
-pub mod proxy;
 pub mod signing;
+mod state;
 pub mod untrusted;
 
-pub use audit::{Audit, AuditError, AuditLimits, AuditWebhook, read_audit_policy};
-pub use census::Census;
-pub use config::{
-    Advertised, Authorized, ComponentMetrics, Config, Host, OWN_PAGES, OwnAnswer, OwnPages, Tls,
-};
-pub use context::Fence;
-pub use files::{
+pub use config_files::{
     FileError, read_admission, read_authentication, read_authorizers, read_token_file, read_yaml,
 };
-pub use identity::{Remotes, RemotesError, RequestHeader, TokenWebhook};
+pub use filters::audit::{Audit, AuditError, AuditLimits, AuditWebhook, read_audit_policy};
+pub use filters::authentication::{Remotes, RemotesError, RequestHeader, TokenWebhook};
+pub use filters::authorization::AuthorizationWebhooks;
+pub use filters::traces::Collector;
 pub use kinds::coordination::until_renewal;
-pub use local::Local;
-pub use manifests::{Support, documents, support};
-pub use permissions::AuthorizationWebhooks;
-pub use remote::{Client, Kubelet};
+pub use remote::{Client, Kubelet, tunnel};
+pub use resources::manifests::{Support, documents, support};
+pub use resources::settings::{DEFAULTS as SETTINGS, NAME as SETTINGS_NAME, check_setting};
 pub use schema::selectors::names as label_names;
-pub use server::{ApiServer, ServeError};
-pub use settings::{DEFAULTS as SETTINGS, NAME as SETTINGS_NAME, check_setting};
-pub use traces::Collector;
-pub use upkeep::bootstrap::Endpoints;
+pub use server::{ApiServer, Census, Endpoints, ServeError, proxy};
+pub use state::config::{
+    Advertised, Authorized, ComponentMetrics, Config, Host, OWN_PAGES, OwnPageResponse, OwnPages, Tls,
+};
+pub use state::context::Fence;
+pub use state::local::Local;

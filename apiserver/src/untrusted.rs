@@ -5,13 +5,13 @@
 //! must be a Status that the client can get. Objects and patches are parsed by
 //! the schema crate, which is public.
 
-use crate::encoding::negotiate::{self, Offer};
-use crate::encoding::yaml;
-use crate::registry::Token;
-use crate::request;
-use crate::request::options::{DeleteOptions, ListOptions, WriteOptions, WriteVerb};
-use crate::request::query::Query;
-use crate::status::ApiError;
+use crate::handlers::registry::ContinueToken;
+use crate::resources::encoding::negotiate::{self, Offer};
+use crate::resources::encoding::yaml;
+use crate::resources::request;
+use crate::resources::request::options::{DeleteOptions, ListOptions, WriteOptions, WriteVerb};
+use crate::resources::request::query::Query;
+use crate::resources::status::ApiError;
 use schema::Tree;
 
 /// Parses a query string.
@@ -51,12 +51,12 @@ pub fn accepted(accept: &str) -> Option<&'static str> {
 /// # Errors
 /// Returns the text for the client.
 pub fn continue_token(text: &str) -> Result<(i64, String), String> {
-    Token::decode(text).map(|token| (token.revision, token.start))
+    ContinueToken::decode(text).map(|token| (token.revision, token.start))
 }
 
 /// The continue token for a revision and a key.
 pub fn continue_token_of(revision: i64, start: &str) -> String {
-    Token { revision, start: start.to_owned(), passed: None }.encode()
+    ContinueToken { revision, start: start.to_owned(), passed: None }.encode()
 }
 
 /// Encodes a YAML document.

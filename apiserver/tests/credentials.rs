@@ -1,7 +1,7 @@
 //! Tokens that are stored in Secrets, and tokens of a token file.
 
 use access::authn::TokenFile;
-use access::tokens::kept::SecretClaims;
+use access::tokens::legacy::SecretClaims;
 use access::tokens::{Reference, Signer};
 use access::{UserInfo, groups};
 use apiserver::{ApiServer, Config, Local, Remotes};

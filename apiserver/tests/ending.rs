@@ -1,7 +1,7 @@
 //! Graceful shutdown: the server reports that it is not ready, accepts no new
 //! connections, ends watches regularly, and answers requests in flight.
 
-use access::pki::{Authority, Renewable};
+use access::pki::{Authority, RenewableCertificate};
 use access::tokens::Signer;
 use access::{UserInfo, groups};
 use apiserver::{ApiServer, Config, Tls};
@@ -43,7 +43,7 @@ impl Server {
         let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a store");
         let mut config = Config::new(Signer::generate());
         config.tls = Some(Tls {
-            certificate: Renewable::of(&own).expect("a certificate with its key"),
+            certificate: RenewableCertificate::of(&own).expect("a certificate with its key"),
             client_roots: vec![authority.certificate().clone()],
         });
         let api = ApiServer::new(config, store);

@@ -3,7 +3,7 @@
 
 use access::authn::Anonymous;
 use access::authn::configuration::AuthenticationConfiguration;
-use access::pki::{Authority, Issued, Renewable};
+use access::pki::{Authority, IssuedCertificate, RenewableCertificate};
 use access::tokens::Signer;
 use access::{UserInfo, groups};
 use apiserver::{ApiServer, Config, Remotes, Tls, TokenWebhook};
@@ -30,7 +30,7 @@ fn authority() -> Authority {
     Authority::create("outside", jiff::Timestamp::now()).expect("an authority")
 }
 
-fn serving(authority: &Authority) -> Issued {
+fn serving(authority: &Authority) -> IssuedCertificate {
     authority.server("localhost", &["127.0.0.1".to_owned()], jiff::Timestamp::now()).expect("a certificate")
 }
 
@@ -44,7 +44,7 @@ async fn outside(
 
 /// The same with a given certificate.
 async fn outside_as(
-    issued: &Issued,
+    issued: &IssuedCertificate,
     answer: impl Fn(&str, &Value) -> (u16, Value) + Send + Sync + 'static,
 ) -> u16 {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -103,7 +103,7 @@ impl Server {
         let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a store");
         let mut config = Config::new(Signer::generate());
         config.tls = Some(Tls {
-            certificate: Renewable::of(&issued).expect("a certificate with its key"),
+            certificate: RenewableCertificate::of(&issued).expect("a certificate with its key"),
             client_roots: vec![own.certificate().clone()],
         });
         config.remotes = remotes;
@@ -188,12 +188,12 @@ impl IssuerKey {
 
 /// The certificate that `openssl req -x509 -addext subjectAltName=IP:127.0.0.1` creates: a CA certificate, which the server
 /// uses as its own.
-fn self_signed() -> Issued {
+fn self_signed() -> IssuedCertificate {
     let key = rcgen::KeyPair::generate().expect("a key");
     let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).expect("names");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let certificate = params.self_signed(&key).expect("a certificate");
-    Issued::from_pem(certificate.pem().as_bytes(), key.serialize_pem().as_bytes()).expect("PEM")
+    IssuedCertificate::from_pem(certificate.pem().as_bytes(), key.serialize_pem().as_bytes()).expect("PEM")
 }
 
 fn issuer_file(url: &str, authority_pem: &str) -> AuthenticationConfiguration {

@@ -1,7 +1,7 @@
 //! Every file that a user writes for the server, in the forms in which editors, Windows and spreadsheets save it. Each form
 //! gives the same result, or an error that names the file and the fix.
 
-use access::pki::{Authority, Issued, JoinToken};
+use access::pki::{Authority, IssuedCertificate, JoinToken};
 use access::text_file;
 use apiserver::{
     Remotes, TokenWebhook, read_audit_policy, read_authentication, read_authorizers, read_token_file,
@@ -99,7 +99,7 @@ fn join_token(path: &Path) -> Result<String, Box<dyn Error>> {
 fn authority(path: &Path) -> Result<String, Box<dyn Error>> {
     text_file::read(path)?;
     let read = |name: &str| std::fs::read(path.with_file_name(name));
-    let issued = Issued::from_pem(&read("own.crt")?, &read("own.key")?).ok_or("not PEM")?;
+    let issued = IssuedCertificate::from_pem(&read("own.crt")?, &read("own.key")?).ok_or("not PEM")?;
     Ok(Authority::from_issued(issued)?.pin()?)
 }
 

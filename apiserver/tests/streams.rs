@@ -1,7 +1,7 @@
 //! Requests that the API server forwards: the log of a pod, and the pages of an application behind the proxy
 //! of a node. The node agent and the application are mocks on loopback.
 
-use access::pki::{Authority, Renewable};
+use access::pki::{Authority, RenewableCertificate};
 use access::tokens::Signer;
 use access::{UserInfo, groups};
 use apiserver::{ApiServer, Config, Kubelet, Local};
@@ -117,7 +117,7 @@ async fn client_of(proxies_to_loopback: bool) -> Local {
     let mut config = Config::new(Signer::generate());
     config.proxies_to_loopback = proxies_to_loopback;
     config.kubelet = Some(Kubelet {
-        certificate: Renewable::of(&own).expect("a certificate with its key"),
+        certificate: RenewableCertificate::of(&own).expect("a certificate with its key"),
         roots: vec![authority.certificate().clone()],
     });
     let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");

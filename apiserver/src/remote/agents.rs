@@ -1,7 +1,9 @@
 //! TLS settings for connections to node agents and pods.
+//!
+//! Upstream: `pkg/kubelet/client`.
 
-use crate::tunnel::Tunnels;
-use access::pki::{Renewable, Roots};
+use crate::remote::tunnel::Tunnels;
+use access::pki::{RenewableCertificate, Roots};
 use rustls::pki_types::CertificateDer;
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
@@ -10,7 +12,7 @@ use tokio_rustls::TlsConnector;
 #[derive(Debug)]
 pub struct Kubelet {
     /// The client certificate. The owner of the configuration renews it.
-    pub certificate: Renewable,
+    pub certificate: RenewableCertificate,
     /// CA certificates for the serving certificates of agents.
     pub roots: Vec<CertificateDer<'static>>,
 }

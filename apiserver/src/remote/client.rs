@@ -2,7 +2,7 @@
 //! server as upstream's clients do. The caller reads the kubeconfig and adds the credentials of a request.
 
 use super::https::{Https, authorities};
-use crate::request::query::escape;
+use crate::resources::request::query::escape;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::WARNING;
@@ -62,6 +62,6 @@ impl Client {
 
     /// The texts of the warnings in an answer.
     pub fn warnings(headers: &HeaderMap) -> Vec<String> {
-        headers.get_all(WARNING).iter().map(crate::encoding::reply::warning_text).collect()
+        headers.get_all(WARNING).iter().map(crate::resources::encoding::reply::warning_text).collect()
     }
 }

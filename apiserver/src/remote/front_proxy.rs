@@ -1,6 +1,6 @@
 //! The client certificate with which this server proves to aggregated API servers that it may name the user of a request.
 
-use access::pki::{ClientIdentity, Issued, Lineage};
+use access::pki::{ClientIdentity, IssuedCertificate, Lineage};
 use jiff::Timestamp;
 use rustls::pki_types::CertificateDer;
 
@@ -11,7 +11,7 @@ pub(crate) const NAME: &str = "front-proxy-client";
 pub(crate) struct FrontProxy {
     /// The certificates of the trusted authorities (PEM).
     pub(crate) authority_pem: String,
-    client: Issued,
+    client: IssuedCertificate,
     issuers: Vec<CertificateDer<'static>>,
 }
 

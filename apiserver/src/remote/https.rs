@@ -1,6 +1,7 @@
 //! HTTPS requests to token issuers and webhooks: one connection each, with limits
 //! for time and size.
 
+use super::host_roots;
 use super::proxy::{self, Stream};
 use access::pki::{connect_error, trusting};
 use access::text_file;
@@ -28,13 +29,6 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Number of connections without a request that a client keeps. More requests at the same time open more connections, which
 /// are closed afterwards.
 const IDLE_MAX: usize = 16;
-/// Files with the authorities that the host trusts, by distribution.
-const HOST_ROOTS: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
 
 /// Why a request got no answer.
 #[derive(Debug, thiserror::Error)]
@@ -112,8 +106,8 @@ impl Credential {
     }
 }
 
-/// An answer.
-pub(crate) struct Answer {
+/// The status and the whole body of a response.
+pub(crate) struct HttpsResponse {
     pub(crate) status: StatusCode,
     pub(crate) body: Bytes,
 }
@@ -177,12 +171,17 @@ impl Https {
     }
 
     /// Sends a GET request.
-    pub(crate) async fn get(&self, url: &str) -> Result<Answer, HttpsError> {
+    pub(crate) async fn get(&self, url: &str) -> Result<HttpsResponse, HttpsError> {
         self.ask(None, url, Method::GET, Bytes::new(), Duration::from_secs(ANSWER_SECONDS_MAX)).await
     }
 
     /// Posts a JSON document.
-    pub(crate) async fn post(&self, url: &str, body: Bytes, timeout: Duration) -> Result<Answer, HttpsError> {
+    pub(crate) async fn post(
+        &self,
+        url: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<HttpsResponse, HttpsError> {
         self.ask(None, url, Method::POST, body, timeout).await
     }
 
@@ -193,7 +192,7 @@ impl Https {
         url: &str,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<Answer, HttpsError> {
+    ) -> Result<HttpsResponse, HttpsError> {
         self.ask(address, url, Method::POST, body, timeout).await
     }
 
@@ -204,7 +203,7 @@ impl Https {
         method: Method,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<Answer, HttpsError> {
+    ) -> Result<HttpsResponse, HttpsError> {
         let uri: Uri = url.parse().map_err(|_| HttpsError::Url(url.to_owned()))?;
         match tokio::time::timeout(timeout, self.exchange(address, uri, method, body)).await {
             Ok(answer) => answer,
@@ -218,7 +217,7 @@ impl Https {
         uri: Uri,
         method: Method,
         body: Bytes,
-    ) -> Result<Answer, HttpsError> {
+    ) -> Result<HttpsResponse, HttpsError> {
         let host = host_of(&uri)?;
         let address = address.unwrap_or_else(|| (host.to_owned(), uri.port_u16().unwrap_or(443)));
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
@@ -239,7 +238,7 @@ impl Https {
         let body = Limited::new(body, self.answer_max).collect().await;
         let body = body.map_err(|error| failed(&error))?.to_bytes();
         self.keep(address, sender);
-        Ok(Answer { status: head.status, body })
+        Ok(HttpsResponse { status: head.status, body })
     }
 
     /// Sends a request to the server of its URL, and returns as soon as the answer begins. The body may last for ever.
@@ -353,10 +352,11 @@ fn failed(error: &dyn std::fmt::Display) -> HttpsError {
 }
 
 pub(super) fn authorities(roots: &str) -> Result<Vec<CertificateDer<'static>>, HttpsError> {
-    let host = || HOST_ROOTS.iter().find_map(|path| std::fs::read(path).ok()).unwrap_or_default();
-    let pem = if roots.is_empty() { host() } else { roots.as_bytes().to_vec() };
-    let found: Vec<_> = CertificateDer::pem_slice_iter(&pem).flatten().collect();
-    if found.is_empty() && !roots.is_empty() {
+    if roots.is_empty() {
+        return Ok(host_roots::read());
+    }
+    let found: Vec<_> = CertificateDer::pem_slice_iter(roots.as_bytes()).flatten().collect();
+    if found.is_empty() {
         return Err(HttpsError::Certificates(
             "data does not contain any valid RSA or ECDSA certificates".into(),
         ));

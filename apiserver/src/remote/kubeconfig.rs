@@ -1,9 +1,11 @@
 //! Reads the address and the credentials of a webhook from the current context of a
 //! kubeconfig. A field that has no effect here, but would change the connection, is
 //! refused.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/util/webhook`.
 
 use super::https::{Credential, Https, HttpsError};
-use crate::files::{FileError, read_yaml};
+use crate::config_files::{FileError, read_yaml};
 use access::text_file;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,15 +1,19 @@
-//! Connections to other servers: webhooks and token issuers over HTTPS, node
-//! agents over TLS.
+//! Connections to other servers: webhooks, token issuers, aggregated API servers and node agents. [`Client`] is the
+//! command line's connection to an API server.
+//!
+//! Filters and handlers call these modules, which import only `resources` and `config_files`.
 
 mod agents;
 mod backend;
 mod client;
 mod front_proxy;
+mod host_roots;
 mod https;
 mod kubeconfig;
 pub(crate) mod proxy;
 mod registered;
 mod services;
+pub mod tunnel;
 mod webhook;
 
 pub(crate) use agents::Agents;
@@ -19,6 +23,6 @@ pub use client::Client;
 pub(crate) use front_proxy::{FrontProxy, NAME as FRONT_PROXY_NAME};
 pub(crate) use https::{ANSWER_BYTES_MAX, Https, HttpsError};
 pub(crate) use kubeconfig::{Remote, read};
-pub(crate) use registered::{ApiService, Described, Origin, Registered};
+pub(crate) use registered::{AggregatedServer, ApiService, ApiServices, RemoteDiscovery};
 pub(crate) use services::Services;
 pub(crate) use webhook::{Webhook, WebhookError, decode_review};

@@ -1,7 +1,5 @@
 //! The HTTP proxy through which this process reaches token issuers and webhooks, and the hosts that it reaches directly.
 //! Like the variables that it comes from, the setting belongs to the process.
-//!
-//! Import circle with `remote::https`: both trust the authorities of the host.
 
 use arc_swap::ArcSwapOption;
 use base64::Engine as _;
@@ -120,7 +118,7 @@ impl std::str::FromStr for Proxy {
         let (tls, port) = match &*scheme.to_ascii_lowercase() {
             "http" => (None, 80),
             "https" => {
-                let roots = super::https::authorities("").unwrap_or_default();
+                let roots = super::host_roots::read();
                 let config =
                     access::pki::trusting(roots, None).map_err(|_| "the host trusts no authority")?;
                 (Some(TlsConnector::from(Arc::new(config))), 443)

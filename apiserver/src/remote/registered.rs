@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// All APIServices.
 #[derive(Default)]
-pub(crate) struct Registered {
+pub(crate) struct ApiServices {
     /// Sorted by name.
     pub(crate) services: Vec<Arc<ApiService>>,
     /// Those of other servers.
@@ -29,11 +29,11 @@ pub(crate) struct ApiService {
     /// Whether the cluster creates and deletes it with its definitions.
     pub(crate) is_managed: bool,
     /// The server that answers; `None` for the cluster's own API servers.
-    pub(crate) remote: Option<Origin>,
+    pub(crate) remote: Option<AggregatedServer>,
 }
 
 /// A server behind a Service.
-pub(crate) struct Origin {
+pub(crate) struct AggregatedServer {
     pub(crate) namespace: String,
     pub(crate) service: String,
     pub(crate) port: i64,
@@ -43,12 +43,12 @@ pub(crate) struct Origin {
     /// Whether the condition Available is true.
     pub(crate) is_available: bool,
     /// What the server says about its resources, once it was asked.
-    pub(crate) described: Arc<ArcSwapOption<Described>>,
+    pub(crate) described: Arc<ArcSwapOption<RemoteDiscovery>>,
 }
 
 /// What another server serves in a group version.
 #[derive(Clone, Default)]
-pub(crate) struct Described {
+pub(crate) struct RemoteDiscovery {
     /// The resources as in aggregated discovery.
     pub(crate) resources: Tree,
     /// The URL of the OpenAPI v3 document, with its hash.
@@ -59,7 +59,7 @@ pub(crate) struct Described {
     pub(crate) hash: String,
 }
 
-impl Registered {
+impl ApiServices {
     /// The APIService of another server for a path: that of a group version or of something below it.
     pub(crate) fn remote(&self, path: &str) -> Option<&Arc<ApiService>> {
         if self.remotes.is_empty() {
@@ -73,7 +73,7 @@ impl Registered {
 
 impl ApiService {
     /// What the other server has said about its resources, unless it is unavailable.
-    pub(crate) fn described(&self) -> Option<Arc<Described>> {
+    pub(crate) fn described(&self) -> Option<Arc<RemoteDiscovery>> {
         let remote = self.remote.as_ref().filter(|remote| remote.is_available)?;
         remote.described.load_full()
     }

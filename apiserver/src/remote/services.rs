@@ -1,8 +1,10 @@
 //! Finds the servers behind a Service, for requests of the API server itself.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/util/proxy`.
 
-use crate::catalog::Catalog;
-use crate::storage::codec::Codec;
-use crate::storage::objects::Objects;
+use crate::resources::catalog::Catalog;
+use crate::resources::storage::codec::Codec;
+use crate::resources::storage::objects::Objects;
 use kinds::tree;
 use raft_store::{Seams, Store};
 use schema::Tree;

@@ -1,5 +1,7 @@
 //! Sends reviews to a webhook of the cluster: at a URL, or through the endpoints of a Service. Connections are kept for
 //! the next request.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/util/webhook`.
 
 use super::https::{Https, HttpsError};
 use super::services::Services;
@@ -25,18 +27,18 @@ pub(crate) enum WebhookError {
     Call(String),
 }
 
-/// How a webhook is reached.
+/// A client of one webhook.
 pub(crate) struct Webhook {
     /// PEM of the authorities for its certificate; those of the host if empty.
     authorities: String,
-    place: Place,
+    place: Destination,
     /// Made for the first call, so that a broken configuration is reported there.
     https: OnceLock<Result<Https, WebhookError>>,
     /// Size limit of its answers in bytes.
     answer_max: usize,
 }
 
-enum Place {
+enum Destination {
     Url(String),
     Service { namespace: String, name: String, port: i64, path: String },
 }
@@ -47,14 +49,14 @@ impl Webhook {
         let text = |name: &str| tree::str_at(client, name).to_owned();
         let authorities = STANDARD.decode(text("caBundle")).unwrap_or_default();
         let place = if tree::at(client, "service").is_some() {
-            Place::Service {
+            Destination::Service {
                 namespace: text("service.namespace"),
                 name: text("service.name"),
                 port: tree::int_at(client, "service.port").unwrap_or(DEFAULT_PORT),
                 path: text("service.path"),
             }
         } else {
-            Place::Url(text("url"))
+            Destination::Url(text("url"))
         };
         Self {
             authorities: String::from_utf8_lossy(&authorities).into_owned(),
@@ -67,8 +69,8 @@ impl Webhook {
     /// Namespace and name of the Service, if the webhook has one.
     pub(crate) fn service(&self) -> Option<(&str, &str)> {
         match &self.place {
-            Place::Service { namespace, name, .. } => Some((namespace, name)),
-            Place::Url(_) => None,
+            Destination::Service { namespace, name, .. } => Some((namespace, name)),
+            Destination::Url(_) => None,
         }
     }
 
@@ -82,8 +84,8 @@ impl Webhook {
         let https = self.https.get_or_init(|| self.connector()).as_ref().map_err(Clone::clone)?;
         let seconds = timeout.as_secs();
         let url = match &self.place {
-            Place::Url(url) => format!("{url}?timeout={seconds}s"),
-            Place::Service { namespace, name, port, path } => {
+            Destination::Url(url) => format!("{url}?timeout={seconds}s"),
+            Destination::Service { namespace, name, port, path } => {
                 let path = if path.starts_with('/') { path.clone() } else { format!("/{path}") };
                 format!("https://{name}.{namespace}.svc:{port}{path}?timeout={seconds}s")
             }
@@ -106,8 +108,8 @@ impl Webhook {
         let https = Https::new(&self.authorities, None).map_err(failed)?;
         let https = https.keeping_connections().with_answer_max(self.answer_max);
         match &self.place {
-            Place::Url(_) => Ok(https),
-            Place::Service { namespace, name, .. } => {
+            Destination::Url(_) => Ok(https),
+            Destination::Service { namespace, name, .. } => {
                 https.direct().with_server_name(&format!("{name}.{namespace}.svc")).map_err(failed)
             }
         }
@@ -115,7 +117,7 @@ impl Webhook {
 
     /// The address of an endpoint of the Service; `None` for the host of the URL.
     fn address(&self, services: Services<'_>) -> Result<Option<(String, u16)>, String> {
-        let Place::Service { namespace, name, port, .. } = &self.place else { return Ok(None) };
+        let Destination::Service { namespace, name, port, .. } = &self.place else { return Ok(None) };
         services.address(namespace, name, *port).map(Some)
     }
 }

@@ -1,8 +1,11 @@
 //! Replaces the authorities of a running server, and follows the client certificates of open connections.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/server/dynamiccertificates`.
 
-use crate::identity::Caller;
+use crate::filters::authentication::Caller;
 use crate::remote::FrontProxy;
-use crate::state::{State, Trusted};
+use crate::resources::clock;
+use crate::state::{ClientAuthorities, State};
 use access::pki::{Lineage, Phase, Roots, issuer_name};
 use access::sightings::{Sighting, Sightings};
 use listener::Connection;
@@ -21,25 +24,26 @@ pub(super) fn replace(server: &State, cluster: &Lineage, front_proxy: &Lineage) 
     if server.trusted.borrow().as_ref().is_some_and(|trusted| trusted.pem == pem) {
         return;
     }
-    match FrontProxy::new(front_proxy, crate::clock::now(&server.seams)) {
+    match FrontProxy::new(front_proxy, clock::now(&server.seams)) {
         Some(front_proxy) => server.front_proxy.store(Some(Arc::new(front_proxy))),
         None => tracing::error!("cannot use the new authority of the front proxy"),
     }
     server.agents.roots.replace(&roots);
     server.sessions.set_retired(cluster.former().len());
-    let trusted = Trusted { pem, roots: Roots::new(&roots), is_rotating: cluster.phase() != Phase::Single };
+    let trusted =
+        ClientAuthorities { pem, roots: Roots::new(&roots), is_rotating: cluster.phase() != Phase::Single };
     server.trusted.send_replace(Some(Arc::new(trusted)));
 }
 
 /// The certificate of an open connection, which is followed until this is dropped.
-pub(super) struct Following {
+pub(super) struct CertificateWatch {
     sighting: Option<Sighting>,
     sightings: Sightings,
     first_use: Once,
     _task: AbortOnDropHandle<()>,
 }
 
-impl Following {
+impl CertificateWatch {
     /// Records the first request that is not a health check. A load balancer checks the health from the address that all
     /// its clients share, so its new certificate says nothing about theirs.
     pub(super) fn request(&self, path: &str) {
@@ -57,8 +61,8 @@ pub(super) fn follow(
     (caller, peer): (&Caller, IpAddr),
     chain: &[CertificateDer<'static>],
     connection: &Connection,
-    mut trusted: watch::Receiver<Option<Arc<Trusted>>>,
-) -> Option<Following> {
+    mut trusted: watch::Receiver<Option<Arc<ClientAuthorities>>>,
+) -> Option<CertificateWatch> {
     let user = match caller {
         Caller::FrontProxy(own) => &**own,
         _ => caller,
@@ -89,5 +93,10 @@ pub(super) fn follow(
             }
         }
     }));
-    Some(Following { sighting, sightings: server.sightings.clone(), first_use: Once::new(), _task: task })
+    Some(CertificateWatch {
+        sighting,
+        sightings: server.sightings.clone(),
+        first_use: Once::new(),
+        _task: task,
+    })
 }

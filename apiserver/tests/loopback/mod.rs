@@ -23,7 +23,7 @@ use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt as _;
 
 /// Answers a request for a path with a JSON body.
-pub type Answer = fn(&http::request::Parts, &Value) -> (u16, Value);
+pub type Responder = fn(&http::request::Parts, &Value) -> (u16, Value);
 
 /// The server.
 pub struct Loopback {
@@ -36,12 +36,12 @@ pub struct Loopback {
 }
 
 impl Loopback {
-    pub async fn start(answer: Answer) -> Self {
+    pub async fn start(answer: Responder) -> Self {
         Self::start_for(answer, None).await
     }
 
     /// With `clients`, the server requires a certificate of these authorities.
-    pub async fn start_for(answer: Answer, clients: Option<Roots>) -> Self {
+    pub async fn start_for(answer: Responder, clients: Option<Roots>) -> Self {
         let clients: Arc<dyn ClientCertVerifier> = match clients {
             Some(roots) => Arc::new(roots),
             None => Arc::new(NoClientAuth),
@@ -88,7 +88,7 @@ impl Loopback {
 
 async fn respond(
     request: Request<Incoming>,
-    answer: Answer,
+    answer: Responder,
     seen: Arc<Mutex<Vec<Value>>>,
 ) -> Result<Response<String>, Infallible> {
     let (parts, body) = request.into_parts();

@@ -2,10 +2,10 @@
 //! the audit log says about them.
 
 use super::{MAPS, TRANSACTIONS, assert_says, limited, map};
-use access::pki::{Authority, Issued, Renewable, trusting};
+use access::pki::{Authority, IssuedCertificate, RenewableCertificate, trusting};
 use access::tokens::Signer;
 use access::{UserInfo, groups, users};
-use apiserver::{ApiServer, Audit, AuditLimits, Config, OwnAnswer, Tls};
+use apiserver::{ApiServer, Audit, AuditLimits, Config, OwnPageResponse, Tls};
 use futures::FutureExt as _;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
@@ -42,15 +42,17 @@ impl Server {
             .expect("a certificate");
         let (mut config, folder) = (Config::new(Signer::generate()), tempfile::tempdir().expect("a folder"));
         let client_roots = vec![authority.certificate().clone()];
-        config.tls =
-            Some(Tls { certificate: Renewable::of(&own).expect("a certificate with its key"), client_roots });
+        config.tls = Some(Tls {
+            certificate: RenewableCertificate::of(&own).expect("a certificate with its key"),
+            client_roots,
+        });
         config.audit = Some(
             Audit::open(Some(policy), &folder.path().join("log"), AuditLimits::default())
                 .expect("an audit log"),
         );
         config.own_pages = Some(Arc::new(|parts, _| match parts.uri.path() {
             "/kontiki/keys" => {
-                Some(async { OwnAnswer { status: 200, text: "\"t0p\"".into(), user: None } }.boxed())
+                Some(async { OwnPageResponse { status: 200, text: "\"t0p\"".into(), user: None } }.boxed())
             }
             "/kontiki/fault" => Some(async { panic!("on purpose") }.boxed()),
             _ => None,
@@ -67,11 +69,11 @@ impl Server {
         Self { api, authority, port, folder }
     }
 
-    fn master(&self, name: &str, now: Timestamp) -> Issued {
+    fn master(&self, name: &str, now: Timestamp) -> IssuedCertificate {
         self.authority.client(name, Some(groups::MASTERS), now).expect("a certificate")
     }
 
-    fn connector(&self, issued: Option<&Issued>) -> TlsConnector {
+    fn connector(&self, issued: Option<&IssuedCertificate>) -> TlsConnector {
         let identity = issued.map(|issued| (vec![issued.certificate.clone()], issued.key()));
         TlsConnector::from(Arc::new(
             trusting([self.authority.certificate().clone()], identity).expect("a client"),

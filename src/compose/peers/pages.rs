@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use access::UserInfo;
 use access::pki::JoinToken;
-use apiserver::{Authorized, OwnAnswer, OwnPages};
+use apiserver::{Authorized, OwnPageResponse, OwnPages};
 use futures::FutureExt as _;
 use http::{Method, header};
 use raft_store::{MemberId, MembershipError, Store};
@@ -57,7 +57,7 @@ pub(super) fn pages(
                 true => (pages.content(page, &query).await, None),
                 false => pages.answer(page, (&shown, peer), &query).await,
             };
-            OwnAnswer { status, text, user }
+            OwnPageResponse { status, text, user }
         };
         Some(answer.boxed())
     })

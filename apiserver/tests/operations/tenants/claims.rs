@@ -3,8 +3,8 @@
 use super::{SHOP, UNDELETE_SHOP, move_in, move_out};
 use crate::loopback::must;
 use crate::{NONE, object, server};
+use api_objects::directories::{self, KEPT, PROVISIONED_BY, PROVISIONER, RECLAIMING, RELEASED};
 use apiserver::{ApiServer, Local};
-use kinds::core::directories::{self, KEPT, PROVISIONED_BY, PROVISIONER, RECLAIMING, RELEASED};
 use serde_json::{Value, json};
 
 const CLAIMS: &str = "/api/v1/namespaces/shop/persistentvolumeclaims";

@@ -1,0 +1,143 @@
+//! The audit log: an audit policy decides what is recorded of a request ([`policy`]), events are serialized
+//! to JSON ([`event`]) and written to a file ([`log`]) and to a [`webhook`].
+//!
+//! Upstream: `k8s.io/apiserver/pkg/audit`.
+
+mod event;
+mod log;
+mod object_identity;
+mod policy;
+pub(crate) mod redact;
+mod webhook;
+
+pub(crate) use event::{EventDraft, RequestFacts, ResponseFacts, SourceAddresses};
+pub use log::AuditLimits;
+pub(crate) use object_identity::ObjectIdentity;
+pub(crate) use policy::{Level, Stage};
+pub use webhook::AuditWebhook;
+
+use crate::config_files::FileError;
+use jiff::Timestamp;
+use log::Log;
+use policy::Policy;
+use std::cell::RefCell;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use webhook::Webhook;
+
+/// Capacity of the buffer that a thread keeps for its events; an event of level Metadata takes about a fifth
+/// of it.
+const LINE_BYTES_KEPT: usize = 4096;
+
+thread_local! {
+    /// Buffer in which this thread serializes an event before adding it to the log.
+    static LINE: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Why the audit log cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum AuditError {
+    /// The audit policy is invalid.
+    #[error("invalid audit policy: {why}")]
+    Policy {
+        /// What is wrong with it.
+        why: String,
+    },
+    /// The file or its folder cannot be created or opened.
+    #[error(transparent)]
+    Log(#[from] std::io::Error),
+}
+
+/// Reads an audit policy and checks it.
+pub fn read_audit_policy(path: &Path) -> Result<String, FileError> {
+    let text = access::text_file::read(path)?;
+    Policy::parse(&text).map_err(|why| FileError::Content { path: path.to_owned(), why })?;
+    Ok(text)
+}
+
+/// An audit log with its policy.
+pub struct Audit {
+    policy: Policy,
+    log: Option<Log>,
+    pub(crate) webhook: Option<Webhook>,
+    made: AtomicU64,
+}
+
+impl Audit {
+    /// Opens an audit log. Without a policy, the metadata of all requests except probes is recorded.
+    ///
+    /// # Errors
+    /// The policy is invalid, or the file cannot be opened.
+    pub fn open(policy: Option<&str>, path: &Path, limits: AuditLimits) -> Result<Self, AuditError> {
+        let audit = Self::without_file(policy)?;
+        Ok(Self { log: Some(Log::open(path, limits)?), ..audit })
+    }
+
+    /// Like [`Audit::open`], for events that only a webhook gets.
+    ///
+    /// # Errors
+    /// The policy is invalid.
+    pub fn without_file(policy: Option<&str>) -> Result<Self, AuditError> {
+        let policy = match policy {
+            Some(text) => Policy::parse(text).map_err(|why| AuditError::Policy { why })?,
+            None => Policy::builtin(),
+        };
+        Ok(Self { policy, log: None, webhook: None, made: AtomicU64::new(0) })
+    }
+
+    /// Also sends the events to a webhook.
+    ///
+    /// # Errors
+    /// Its kubeconfig cannot be used.
+    pub fn with_webhook(self, settings: AuditWebhook) -> Result<Self, FileError> {
+        Ok(Self { webhook: Some(Webhook::new(settings)?), ..self })
+    }
+
+    /// Starts the record of a request; `None` if the policy ignores the request.
+    pub(crate) fn begin(&self, arrival: RequestFacts) -> Option<EventDraft> {
+        let decision = *self.policy.decide(&arrival.user, &arrival.info);
+        if decision.level == Level::None {
+            return None;
+        }
+        let draft = EventDraft::new(arrival, decision);
+        self.record(&draft, Stage::RequestReceived, None, draft.received());
+        Some(draft)
+    }
+
+    /// Writes the event of a stage unless the policy omits it.
+    pub(crate) fn record(
+        &self,
+        draft: &EventDraft,
+        stage: Stage,
+        outcome: Option<&ResponseFacts<'_>>,
+        now: Timestamp,
+    ) {
+        if !draft.decision.records(stage) {
+            return;
+        }
+        self.made.fetch_add(1, Ordering::Relaxed);
+        LINE.with_borrow_mut(|line| {
+            draft.write(stage, outcome, now, line);
+            self.log.iter().for_each(|log| log.add(line));
+            self.webhook.iter().for_each(|webhook| webhook.add(line));
+            line.clear();
+            // Do not keep the memory that an event with a large body needed.
+            line.shrink_to(LINE_BYTES_KEPT);
+        });
+    }
+
+    /// Number of events written or dropped so far.
+    pub(crate) fn made(&self) -> u64 {
+        self.made.load(Ordering::Relaxed)
+    }
+
+    /// Number of events dropped because the disk was slower than the requests.
+    pub(crate) fn lost(&self) -> u64 {
+        self.log.as_ref().map_or(0, Log::lost)
+    }
+
+    /// Waits until all events recorded so far are written. Blocks the thread.
+    pub fn flush(&self) {
+        self.log.iter().for_each(Log::flush);
+    }
+}

@@ -1,0 +1,164 @@
+//! Request-header authentication: a proxy in front of this server proves who it is with a client certificate, and names the
+//! user of each request in headers.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/authentication/request/headerrequest`.
+
+use super::Caller;
+use crate::resources::request::query;
+use access::UserInfo;
+use http::{HeaderMap, HeaderName};
+use rustls::RootCertStore;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use std::sync::Arc;
+
+/// Which proxies may name users, and in which headers. The first header with a value applies.
+#[derive(Clone, Debug)]
+pub struct RequestHeader {
+    /// Authorities of the proxies' certificates.
+    pub authorities: Vec<CertificateDer<'static>>,
+    /// Common names of the proxies; any if empty.
+    pub allowed_names: Vec<String>,
+    /// Headers with the name of the user.
+    pub username_headers: Vec<String>,
+    /// Headers with the UID of the user.
+    pub uid_headers: Vec<String>,
+    /// Headers with a group of the user each.
+    pub group_headers: Vec<String>,
+    /// Beginnings of headers with further attributes of the user.
+    pub extra_prefixes: Vec<String>,
+}
+
+impl RequestHeader {
+    /// The user that the headers name, if any.
+    pub(super) fn user(&self, headers: &HeaderMap) -> Option<UserInfo> {
+        let all = |names: &[String]| -> Vec<String> {
+            let values = names.iter().flat_map(|name| headers.get_all(name.as_str()));
+            let values = values.filter_map(|value| value.to_str().ok()).filter(|value| !value.is_empty());
+            values.map(str::to_owned).collect()
+        };
+        let mut user = UserInfo::new(all(&self.username_headers).into_iter().next()?, &[]);
+        user.uid = all(&self.uid_headers).into_iter().next().unwrap_or_default();
+        user.groups = all(&self.group_headers);
+        for (name, value) in headers {
+            if let (Some(key), Ok(value)) = (self.extra_key(name), value.to_str()) {
+                user.extra.entry(key).or_default().push(value.to_owned());
+            }
+        }
+        user.mark_authenticated();
+        Some(user)
+    }
+
+    /// Whether a header is one of those that name a user.
+    pub(crate) fn names_user(&self, name: &HeaderName) -> bool {
+        let mut known = self.username_headers.iter().chain(&self.uid_headers).chain(&self.group_headers);
+        known.any(|known| known.eq_ignore_ascii_case(name.as_str())) || self.extra_key(name).is_some()
+    }
+
+    /// The attribute in the name of a header.
+    fn extra_key(&self, name: &HeaderName) -> Option<String> {
+        let prefixes = self.extra_prefixes.iter().map(|prefix| prefix.to_ascii_lowercase());
+        let mut keys = prefixes.filter_map(|prefix| name.as_str().strip_prefix(&prefix).map(str::to_owned));
+        let key = keys.next()?;
+        Some(query::decode(&key, false).unwrap_or(key))
+    }
+}
+
+/// Tells the certificates of proxies from those of users. A TLS server can only say that one of both is valid.
+pub(crate) struct FrontProxies {
+    users: Arc<dyn ClientCertVerifier>,
+    proxies: Arc<dyn ClientCertVerifier>,
+    settings: Arc<RequestHeader>,
+}
+
+impl FrontProxies {
+    pub(crate) fn new(
+        users: &[CertificateDer<'static>],
+        settings: Arc<RequestHeader>,
+    ) -> Result<Self, VerifierBuilderError> {
+        Ok(Self { users: verifier(users)?, proxies: verifier(&settings.authorities)?, settings })
+    }
+
+    /// The sender of a connection with this certificate chain.
+    pub(crate) fn caller(&self, chain: &[CertificateDer<'static>]) -> Caller {
+        let Some((leaf, others)) = chain.split_first() else { return Caller::Unknown };
+        let is_of = |verifier: &Arc<dyn ClientCertVerifier>| {
+            verifier.verify_client_cert(leaf, others, UnixTime::now()).is_ok()
+        };
+        let own = if is_of(&self.users) { Caller::of_certificate(Some(leaf)) } else { Caller::Unknown };
+        let name = access::authn::user_of_certificate(leaf).unwrap_or_default().name;
+        let allowed = &self.settings.allowed_names;
+        if is_of(&self.proxies) && (allowed.is_empty() || allowed.contains(&name)) {
+            return Caller::FrontProxy(Box::new(own));
+        }
+        own
+    }
+}
+
+fn verifier(roots: &[CertificateDer<'static>]) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
+    let mut store = RootCertStore::empty();
+    store.add_parsable_certificates(roots.iter().cloned());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider).build()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use access::pki::Authority;
+    use http::HeaderValue;
+
+    fn settings(authority: &Authority) -> RequestHeader {
+        let one = |name: &str| vec![name.to_owned()];
+        RequestHeader {
+            authorities: vec![authority.certificate().clone()],
+            allowed_names: one("front"),
+            username_headers: one("X-Remote-User"),
+            uid_headers: one("X-Remote-Uid"),
+            group_headers: one("X-Remote-Group"),
+            extra_prefixes: one("X-Remote-Extra-"),
+        }
+    }
+
+    #[test]
+    fn only_allowed_proxies_name_users() {
+        let now = jiff::Timestamp::now();
+        let authority = |name: &str| Authority::create(name, now).expect("an authority");
+        let (users, proxies) = (authority("users"), authority("proxies"));
+        let known = [users.certificate().clone()];
+        let all = FrontProxies::new(&known, Arc::new(settings(&proxies))).expect("authorities");
+        let shown = |issuer: &Authority, name: &str| {
+            let issued = issuer.client(name, None, now).expect("a certificate");
+            match all.caller(std::slice::from_ref(&issued.certificate)) {
+                Caller::FrontProxy(_) => "proxy",
+                Caller::Known(_) => "user",
+                Caller::Unknown | Caller::Unreadable => "unknown",
+            }
+        };
+        assert_eq!(shown(&proxies, "front"), "proxy");
+        assert_eq!(shown(&proxies, "other"), "unknown", "its certificate names no user of this cluster");
+        assert_eq!(shown(&users, "front"), "user");
+    }
+
+    #[test]
+    fn headers_name_a_user_with_groups_and_attributes() {
+        let settings = settings(&Authority::create("a", jiff::Timestamp::now()).expect("an authority"));
+        let mut headers = HeaderMap::new();
+        assert_eq!(settings.user(&headers), None);
+        for (name, value) in [
+            ("x-remote-user", "una"),
+            ("x-remote-group", "a"),
+            ("x-remote-group", "b"),
+            ("x-remote-extra-example.org%2fscopes", "x"),
+        ] {
+            headers.append(HeaderName::from_static(name), HeaderValue::from_static(value));
+        }
+        let user = settings.user(&headers).expect("a user");
+        assert_eq!(
+            (user.name.as_str(), user.groups),
+            ("una", ["a", "b", "system:authenticated"].map(str::to_owned).to_vec())
+        );
+        assert_eq!(user.extra["example.org/scopes"], ["x"]);
+    }
+}

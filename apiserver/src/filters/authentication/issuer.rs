@@ -1,0 +1,150 @@
+//! The keys of an external token issuer (OpenID Connect). They are found through
+//! its discovery document, cached, and fetched again when a token was signed with
+//! an unknown key. The access crate verifies the tokens.
+//!
+//! Upstream: `k8s.io/apiserver/plugin/pkg/authenticator/token/oidc`.
+
+use crate::remote::{Https, HttpsError};
+use access::UserInfo;
+use access::authn::configuration::JwtConfiguration;
+use access::authn::jwt::{JwtAuthenticator, JwtError, KeySet};
+use arc_swap::ArcSwapOption;
+use jiff::Timestamp;
+use serde::Deserialize;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+const WELL_KNOWN: &str = "/.well-known/openid-configuration";
+/// Pause between attempts to reach an issuer for the first time, as upstream.
+const RETRY: Duration = Duration::from_secs(10);
+/// Shortest time between two fetches of the keys, however many unknown keys are seen.
+const REFRESH_MIN: Duration = Duration::from_secs(1);
+
+/// Why the keys could not be fetched.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error(transparent)]
+    Https(#[from] HttpsError),
+    #[error("{url} answered with status {status}")]
+    Status { url: String, status: http::StatusCode },
+    #[error("invalid document at {url}: {why}")]
+    Document { url: String, why: String },
+    #[error("oidc: issuer did not match the issuer returned by provider, expected {expected:?} got {got:?}")]
+    OtherIssuer { expected: String, got: String },
+}
+
+#[derive(Deserialize)]
+struct Discovery {
+    issuer: String,
+    jwks_uri: String,
+}
+
+/// An external token issuer.
+pub(crate) struct Issuer {
+    authenticator: JwtAuthenticator,
+    https: Https,
+    keys: ArcSwapOption<KeySet>,
+    /// URL of the keys and time of the last fetch. The lock allows one fetch at a time.
+    source: Mutex<Option<KeySource>>,
+}
+
+struct KeySource {
+    url: String,
+    fetched: Instant,
+}
+
+impl Issuer {
+    /// An issuer from a validated configuration.
+    pub(crate) fn new(configuration: JwtConfiguration) -> Result<Self, HttpsError> {
+        let https = Https::new(&configuration.issuer.certificate_authority, None)?;
+        let authenticator = JwtAuthenticator::new(configuration);
+        Ok(Self { authenticator, https, keys: ArcSwapOption::empty(), source: Mutex::new(None) })
+    }
+
+    /// Retries until the keys of the issuer are fetched.
+    pub(crate) async fn run(self: Arc<Self>, stopping: CancellationToken) {
+        while let Err(error) = self.discover().await {
+            let issuer = &self.authenticator.configuration().issuer.url;
+            tracing::warn!(%issuer, %error, "failed to fetch the keys of the issuer, retrying");
+            tokio::select! {
+                () = stopping.cancelled() => return,
+                () = tokio::time::sleep(RETRY) => {}
+            }
+        }
+    }
+
+    pub(crate) fn url(&self) -> &str {
+        &self.authenticator.configuration().issuer.url
+    }
+
+    /// Whether the token names this issuer.
+    pub(crate) fn is_named_by(&self, token: &str) -> bool {
+        self.authenticator.is_named_by(token)
+    }
+
+    /// The user of a token from this issuer.
+    pub(crate) async fn user(&self, token: &str, now: Timestamp) -> Result<UserInfo, JwtError> {
+        let keys = self.keys.load_full().ok_or(JwtError::NotInitialized)?;
+        match self.authenticator.user(token, &keys, now) {
+            Err(JwtError::Signature) => {
+                let fresh = self.refetch(&keys).await.ok_or(JwtError::Signature)?;
+                self.authenticator.user(token, &fresh, now)
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn discover(&self) -> Result<(), FetchError> {
+        let issuer = &self.authenticator.configuration().issuer;
+        let elsewhere = issuer.discovery_url.clone().filter(|url| !url.is_empty());
+        let url = elsewhere.unwrap_or_else(|| format!("{}{WELL_KNOWN}", issuer.url.trim_end_matches('/')));
+        let bytes = self.read(&url).await?;
+        let found: Discovery = serde_json::from_slice(&bytes)
+            .map_err(|error| FetchError::Document { url, why: error.to_string() })?;
+        if found.issuer != issuer.url {
+            return Err(FetchError::OtherIssuer { expected: issuer.url.clone(), got: found.issuer });
+        }
+        let mut source = self.source.lock().await;
+        self.fetch(&found.jwks_uri).await?;
+        *source = Some(KeySource { url: found.jwks_uri, fetched: Instant::now() });
+        Ok(())
+    }
+
+    /// Fetches newer keys than `known`, if the issuer may be asked now.
+    async fn refetch(&self, known: &Arc<KeySet>) -> Option<Arc<KeySet>> {
+        let mut source = self.source.lock().await;
+        // Another request fetched them while this one waited for the lock.
+        let newer = self.keys.load_full().filter(|keys| !Arc::ptr_eq(keys, known));
+        let source = source.as_mut().filter(|_| newer.is_none());
+        let Some(source) = source.filter(|source| source.fetched.elapsed() >= REFRESH_MIN) else {
+            return newer;
+        };
+        source.fetched = Instant::now();
+        match self.fetch(&source.url).await {
+            Ok(keys) => Some(keys),
+            Err(error) => {
+                tracing::warn!(%error, "failed to refresh the keys of an issuer");
+                None
+            }
+        }
+    }
+
+    async fn fetch(&self, url: &str) -> Result<Arc<KeySet>, FetchError> {
+        let bytes = self.read(url).await?;
+        let keys = KeySet::parse(&bytes).map_err(|why| FetchError::Document { url: url.to_owned(), why })?;
+        let keys = Arc::new(keys);
+        self.keys.store(Some(keys.clone()));
+        Ok(keys)
+    }
+
+    async fn read(&self, url: &str) -> Result<bytes::Bytes, FetchError> {
+        let answer = self.https.get(url).await?;
+        if answer.status != http::StatusCode::OK {
+            return Err(FetchError::Status { url: url.to_owned(), status: answer.status });
+        }
+        Ok(answer.body)
+    }
+}

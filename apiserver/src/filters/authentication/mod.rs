@@ -1,0 +1,258 @@
+//! Authentication and impersonation: finds the user of a request. The rules are
+//! in the access crate; this module fetches what they need from other servers,
+//! the keys of issuers and the answers of token webhooks.
+//!
+//! Upstream: `pkg/kubeapiserver/authenticator`, `k8s.io/apiserver/pkg/endpoints/filters/impersonation`.
+
+mod front_proxy;
+mod issuer;
+mod remotes;
+mod webhook;
+
+pub(crate) use front_proxy::FrontProxies;
+pub use front_proxy::RequestHeader;
+pub use remotes::{Remotes, RemotesError, TokenWebhook};
+
+use crate::filters::authorization::Snapshot;
+use crate::resources::catalog::Catalog;
+use crate::resources::settings::Tokens;
+use crate::resources::status::{ApiError, ApiResult};
+use crate::resources::storage::codec::Codec;
+use crate::resources::storage::objects::Objects;
+use access::UserInfo;
+use access::authn::{self, Anonymous, Bearer, Credentials, TokenIdentity, Unauthorized, impersonation};
+use access::rbac::Attributes;
+use access::tokens::legacy::TokenSecret;
+use access::tokens::{Signer, Verifier, VerifyError};
+use arc_swap::ArcSwap;
+use http::HeaderMap;
+use jiff::Timestamp;
+use raft_store::Store;
+use remotes::TokenQuery;
+use std::net::IpAddr;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// What the transport knows about the sender before a header is read.
+#[derive(Clone)]
+pub(crate) enum Caller {
+    /// No client certificate that names a user; the headers identify the sender.
+    Unknown,
+    /// A client certificate that cannot be parsed or has expired.
+    Unreadable,
+    /// The user of a client certificate or of an in-memory client.
+    Known(Arc<UserInfo>),
+    /// A proxy that may name the user in headers. Without them, it acts for itself.
+    FrontProxy(Box<Caller>),
+}
+
+impl Caller {
+    /// The user that a verified certificate (DER) names. The one for node agents names none: a node can give the address of
+    /// a server as its own, and the proxy of that node would then call the API with every permission (CVE-2022-3294).
+    pub(crate) fn of_certificate(der: Option<&[u8]>) -> Self {
+        match der.map(authn::user_of_certificate) {
+            None => Self::Unknown,
+            Some(None) => Self::Unreadable,
+            Some(Some(user)) if user.name.is_empty() || user.name == access::users::KUBELET_CLIENT => {
+                Self::Unknown
+            }
+            Some(Some(user)) => Self::Known(Arc::new(user)),
+        }
+    }
+}
+
+/// The origin of a request, as its transport knows it.
+#[derive(Clone)]
+pub(crate) struct Origin {
+    pub(crate) caller: Caller,
+    /// Address of the client; `None` for requests of this process.
+    pub(crate) peer: Option<IpAddr>,
+}
+
+/// The connection of a request from the network, in its extensions.
+#[derive(Clone)]
+pub(crate) struct ConnectionInfo {
+    pub(crate) connection: listener::Connection,
+    /// When the client certificate expires.
+    pub(crate) expiry: Option<Timestamp>,
+    /// Whether the certificate is the one that the servers of this cluster show to node agents.
+    pub(crate) is_server: bool,
+}
+
+/// Access to the stored objects that a token is bound to.
+pub(crate) struct TokenObjects<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) codec: &'a Codec,
+    pub(crate) catalog: &'a Catalog,
+}
+
+/// The result of authentication.
+pub(crate) struct Authenticated {
+    pub(crate) user: ApiResult<Arc<UserInfo>>,
+    /// The token, if it is stored in a Secret. Its use is recorded there, whether it was accepted or not.
+    pub(crate) kept: Option<TokenSecret>,
+}
+
+impl Authenticated {
+    fn without_secret(user: ApiResult<Arc<UserInfo>>) -> Self {
+        Self { user, kept: None }
+    }
+}
+
+/// Authenticates requests.
+pub(crate) struct Identities {
+    signer: Signer,
+    anonymous: Anonymous,
+    /// Replaced with its cache when the settings change, so that no token of a removed issuer stays valid.
+    own: ArcSwap<ClusterTokens>,
+    impersonation: impersonation::Impersonation,
+    remotes: Remotes,
+    request_header: Option<Arc<RequestHeader>>,
+}
+
+/// Verifies the tokens of this cluster.
+struct ClusterTokens {
+    tokens: Tokens,
+    authenticator: authn::Authenticator,
+}
+
+impl ClusterTokens {
+    fn new(signer: &Signer, anonymous: &Anonymous, tokens: Tokens) -> Self {
+        let verifier =
+            Verifier::new(signer.clone(), tokens.issuer(), tokens.audiences()).with_earlier(&tokens.issuers);
+        Self { authenticator: authn::Authenticator::new(verifier, anonymous.clone()), tokens }
+    }
+}
+
+impl Identities {
+    pub(crate) fn new(
+        signer: Signer,
+        anonymous: Anonymous,
+        remotes: Remotes,
+        request_header: Option<Arc<RequestHeader>>,
+    ) -> Self {
+        Self {
+            own: ArcSwap::from_pointee(ClusterTokens::new(&signer, &anonymous, Tokens::default())),
+            signer,
+            anonymous,
+            impersonation: impersonation::Impersonation::default(),
+            remotes,
+            request_header,
+        }
+    }
+
+    /// Accepts the tokens of these issuers and audiences from now on.
+    pub(crate) fn accept(&self, tokens: &Tokens) {
+        if self.own.load().tokens != *tokens {
+            self.own.store(Arc::new(ClusterTokens::new(&self.signer, &self.anonymous, tokens.clone())));
+        }
+    }
+
+    /// Whether the configuration of this server has an external issuer with this URL.
+    pub(crate) fn is_external(&self, issuer: &str) -> bool {
+        self.remotes.has_issuer(issuer)
+    }
+
+    /// Starts to fetch the keys of external issuers.
+    pub(crate) fn start(&self, stopping: &CancellationToken) {
+        self.remotes.start(stopping);
+    }
+
+    /// The user of a request before impersonation.
+    pub(crate) async fn authenticate(
+        &self,
+        caller: &Caller,
+        credentials: Credentials<'_>,
+        now: Timestamp,
+        stored: TokenObjects<'_>,
+    ) -> Authenticated {
+        let own = match (caller, &self.request_header) {
+            (Caller::FrontProxy(own), Some(settings)) => match settings.user(credentials.headers) {
+                Some(user) => return Authenticated::without_secret(Ok(Arc::new(user))),
+                None => &**own,
+            },
+            _ => caller,
+        };
+        match own {
+            Caller::Known(user) => return Authenticated::without_secret(Ok(user.clone())),
+            Caller::Unreadable => return Authenticated::without_secret(Err(ApiError::Unauthorized)),
+            Caller::Unknown | Caller::FrontProxy(_) => {}
+        }
+        let headers = credentials.headers;
+        let identified = {
+            let view = stored.store.view();
+            let objects = Objects { codec: stored.codec, catalog: stored.catalog, view: &view };
+            self.own.load().authenticator.authenticate(credentials, now, &objects)
+        };
+        let refused = match identified {
+            Ok(TokenIdentity { user, kept, .. }) => return Authenticated { user: Ok(user), kept },
+            Err(refused) => refused,
+        };
+        let user = match (refused, authn::bearer(headers)) {
+            (Unauthorized::Token(VerifyError::MarkedInvalid { kept, .. }), _) => {
+                return Authenticated { user: Err(ApiError::Unauthorized), kept: Some(*kept) };
+            }
+            (Unauthorized::Token(_), Ok(Bearer::Token(token))) if !self.remotes.is_empty() => {
+                // Boxed, so that this rare case does not enlarge the future of every request.
+                let identified = Box::pin(self.ask_remotes(&token, &[], now)).await;
+                identified.map(|identified| identified.user).map_err(|_| ApiError::Unauthorized)
+            }
+            _ => Err(ApiError::Unauthorized),
+        };
+        Authenticated::without_secret(user)
+    }
+
+    /// The user that `user` impersonates.
+    pub(crate) async fn impersonate(
+        &self,
+        user: &UserInfo,
+        wanted: &UserInfo,
+        snapshot: &Snapshot,
+        request: &Attributes,
+    ) -> ApiResult<UserInfo> {
+        Ok(snapshot
+            .decide(|authorizer| self.impersonation.impersonate(authorizer, user, wanted, request))
+            .await?)
+    }
+
+    /// The user of a token, or the errors of all authenticators that were asked.
+    pub(crate) async fn identify(
+        &self,
+        token: &str,
+        audiences: &[String],
+        now: Timestamp,
+        objects: &Objects<'_>,
+    ) -> Result<TokenIdentity, Vec<String>> {
+        let identified = self.own.load().authenticator.identify(token, audiences, now, objects);
+        match identified {
+            Ok(identified) => Ok(identified),
+            Err(error) => {
+                let others = self.ask_remotes(token, audiences, now).await;
+                others.map_err(|errors| [error.to_string()].into_iter().chain(errors).collect())
+            }
+        }
+    }
+
+    /// Asks the external authenticators about a token that this cluster did not issue.
+    async fn ask_remotes(
+        &self,
+        token: &str,
+        audiences: &[String],
+        now: Timestamp,
+    ) -> Result<TokenIdentity, Vec<String>> {
+        let own = self.own.load_full();
+        let question = TokenQuery {
+            issuers: &own.tokens.issuers,
+            token,
+            wanted: audiences,
+            own: &own.authenticator.agnostic(&[]),
+            common: &own.authenticator.agnostic(audiences),
+        };
+        self.remotes.identify(question, now).await
+    }
+}
+
+/// The user that the headers ask to impersonate.
+pub(crate) fn wanted(headers: &HeaderMap) -> ApiResult<Option<UserInfo>> {
+    impersonation::wanted(headers).map_err(|missing| ApiError::BadRequest(missing.to_string()))
+}

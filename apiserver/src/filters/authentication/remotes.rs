@@ -1,0 +1,144 @@
+//! Authenticators for tokens that this cluster did not issue: a token file,
+//! external issuers, and a webhook.
+
+use super::issuer::Issuer;
+use super::webhook::Webhook;
+use crate::config_files::FileError;
+use crate::remote::{self, HttpsError};
+use access::authn::configuration::JwtConfiguration;
+use access::authn::{TokenFile, TokenIdentity};
+use jiff::Timestamp;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// Why the external authenticators cannot be used as configured.
+#[derive(Debug, thiserror::Error)]
+pub enum RemotesError {
+    /// The kubeconfig of the webhook is invalid.
+    #[error(transparent)]
+    Webhook(#[from] FileError),
+    /// The authorities of an issuer are invalid.
+    #[error("jwt[{at}].issuer.certificateAuthority: Invalid value: \"<omitted>\": {why}")]
+    Authority {
+        /// Index of the issuer in the configuration.
+        at: usize,
+        /// What is wrong with them.
+        why: String,
+    },
+}
+
+/// A webhook that reviews tokens.
+#[derive(Clone, Debug)]
+pub struct TokenWebhook {
+    /// Kubeconfig with the address and credentials of the webhook.
+    pub kubeconfig: PathBuf,
+    /// Version of `authentication.k8s.io` in which reviews are sent.
+    pub version: String,
+    /// Time for which its answers are cached.
+    pub cache_ttl: Duration,
+}
+
+/// The external authenticators in the order in which they are asked. None by default.
+#[derive(Default)]
+pub struct Remotes {
+    file: TokenFile,
+    issuers: Vec<Arc<Issuer>>,
+    webhook: Option<Webhook>,
+}
+
+/// A token and the audiences that it must be valid for.
+#[derive(Clone, Copy)]
+pub(super) struct TokenQuery<'a> {
+    pub(super) token: &'a str,
+    /// The issuers of this cluster.
+    pub(super) issuers: &'a [String],
+    /// The audiences asked for; empty stands for those of the API server.
+    pub(super) wanted: &'a [String],
+    /// The audiences of the API server.
+    pub(super) own: &'a [String],
+    /// The audiences in both lists. A token without audiences is valid for them.
+    pub(super) common: &'a [String],
+}
+
+impl Remotes {
+    /// Authenticators from validated configurations.
+    pub fn new(issuers: &[JwtConfiguration], webhook: Option<&TokenWebhook>) -> Result<Self, RemotesError> {
+        let authority = |at, error: HttpsError| RemotesError::Authority { at, why: error.to_string() };
+        let issuers = issuers
+            .iter()
+            .enumerate()
+            .map(|(at, jwt)| Issuer::new(jwt.clone()).map(Arc::new).map_err(|error| authority(at, error)));
+        let webhook = webhook.map(|webhook| {
+            let remote = remote::read(&webhook.kubeconfig)?;
+            Ok::<_, RemotesError>(Webhook::new(remote, &webhook.version, webhook.cache_ttl))
+        });
+        Ok(Self {
+            file: TokenFile::default(),
+            issuers: issuers.collect::<Result<_, _>>()?,
+            webhook: webhook.transpose()?,
+        })
+    }
+
+    /// Adds a token file, which is searched first.
+    #[must_use]
+    pub fn with_file(self, file: TokenFile) -> Self {
+        Self { file, ..self }
+    }
+
+    pub(super) fn start(&self, stopping: &CancellationToken) {
+        for issuer in &self.issuers {
+            let (issuer, stopping) = (issuer.clone(), stopping.clone());
+            tokio::spawn(panics::retrying("oidc", move || issuer.clone().run(stopping.clone())));
+        }
+    }
+
+    pub(super) fn has_issuer(&self, url: &str) -> bool {
+        self.issuers.iter().any(|issuer| issuer.url() == url)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.file.is_empty() && self.issuers.is_empty() && self.webhook.is_none()
+    }
+
+    /// The user of a token, or the errors of all authenticators that were asked.
+    pub(super) async fn identify(
+        &self,
+        question: TokenQuery<'_>,
+        now: Timestamp,
+    ) -> Result<TokenIdentity, Vec<String>> {
+        let TokenQuery { token, issuers, wanted, own, common } = question;
+        if let Some(user) = self.file.user(token).filter(|_| !common.is_empty()) {
+            return Ok(TokenIdentity {
+                user: Arc::new(user.clone()),
+                audiences: common.to_vec(),
+                kept: None,
+            });
+        }
+        let mut errors = Vec::new();
+        let named = self.issuers.iter().filter(|issuer| !common.is_empty() && issuer.is_named_by(token));
+        // Only the cluster knows whether the account or the pod of one of its tokens still exists.
+        let named: Vec<_> = named.filter(|issuer| !issuers.iter().any(|url| url == issuer.url())).collect();
+        for issuer in named {
+            match issuer.user(token, now).await {
+                Ok(user) => {
+                    return Ok(TokenIdentity {
+                        user: Arc::new(user),
+                        audiences: common.to_vec(),
+                        kept: None,
+                    });
+                }
+                Err(error) => errors.push(error.to_string()),
+            }
+        }
+        if let Some(webhook) = &self.webhook {
+            let wanted = if wanted.is_empty() { own } else { wanted };
+            match webhook.identify(token, wanted, own).await {
+                Ok(identified) => return Ok(identified),
+                Err(why) => errors.extend(why),
+            }
+        }
+        Err(errors)
+    }
+}

@@ -1,0 +1,199 @@
+//! Sends SubjectAccessReviews to authorization webhooks, and caches their answers.
+//!
+//! The check of a request itself waits without a thread, see [`Round`]. Further checks are made by code that cannot await,
+//! such as admission plugins and CEL expressions. They block their thread if the answer is not cached.
+//!
+//! Upstream: `k8s.io/apiserver/plugin/pkg/authorizer/webhook`.
+
+use crate::config_files::FileError;
+use crate::remote::{self, Remote};
+use access::rbac::{Attributes, Verdict};
+use access::{UserInfo, WebhookConfiguration, Webhooks};
+use bytes::Bytes;
+use http::StatusCode;
+use sha2::{Digest as _, Sha256};
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+/// Number of cached answers of a webhook, as upstream.
+const ANSWERS_MAX: usize = 8192;
+/// Number of threads that wait for a webhook: a quarter of those that the runtime may start. Further checks are denied.
+const BLOCKED_MAX: usize = 128;
+/// Attempts when a webhook fails temporarily, and the first pause between them, as upstream.
+const TRIES_MAX: u32 = 5;
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// The authorization webhooks of a server. None by default.
+pub struct AuthorizationWebhooks {
+    hooks: Vec<Hook>,
+    blocked: Semaphore,
+}
+
+struct Hook {
+    configuration: WebhookConfiguration,
+    remote: Remote,
+    /// With the time at which they were asked for, by the hash of their review.
+    answers: Mutex<VerdictCache>,
+    is_failing: AtomicBool,
+}
+
+type VerdictCache = HashMap<[u8; 32], (Instant, Verdict)>;
+
+/// A review for the webhook at a position.
+pub(super) type PendingReview = (usize, String);
+
+/// One run of a check that must not block. It is repeated with the answer to its open question.
+pub(super) struct Round<'a> {
+    pub(super) webhooks: &'a AuthorizationWebhooks,
+    pub(super) answered: &'a [(PendingReview, Verdict)],
+    pub(super) open: RefCell<Option<PendingReview>>,
+}
+
+impl Default for AuthorizationWebhooks {
+    fn default() -> Self {
+        Self { hooks: Vec::new(), blocked: Semaphore::new(BLOCKED_MAX) }
+    }
+}
+
+impl AuthorizationWebhooks {
+    /// Reads the kubeconfigs of validated webhooks.
+    ///
+    /// # Errors
+    /// A kubeconfig cannot be used.
+    pub fn new(configurations: Vec<WebhookConfiguration>) -> Result<Self, FileError> {
+        let mut webhooks = Self::default();
+        for configuration in configurations {
+            let mut remote = remote::read(&configuration.kubeconfig)?;
+            remote.https = remote.https.keeping_connections();
+            let (answers, is_failing) = (Mutex::default(), AtomicBool::new(false));
+            webhooks.hooks.push(Hook { configuration, remote, answers, is_failing });
+        }
+        Ok(webhooks)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.hooks.is_empty()
+    }
+
+    /// Returns the answer if it is known without the webhook, and otherwise the question.
+    fn known(&self, at: usize, user: &UserInfo, attributes: &Attributes) -> Result<Verdict, PendingReview> {
+        let Some(hook) = self.hooks.get(at) else {
+            return Ok(Verdict::failed("no such authorization webhook"));
+        };
+        let review = match hook.configuration.review(user, attributes) {
+            Ok(review) => review,
+            Err(verdict) => return Ok(verdict),
+        };
+        let key: [u8; 32] = Sha256::digest(&review).into();
+        let cached = hook.answers().get(&key).filter(|answer| hook.is_fresh(answer)).cloned();
+        cached.map(|(_, verdict)| verdict).ok_or((at, review))
+    }
+
+    /// Asks a webhook. Failures are not cached.
+    pub(super) async fn send(&self, (at, review): &PendingReview) -> Verdict {
+        let (hook, asked) = (&self.hooks[*at], Instant::now());
+        let WebhookConfiguration { name, timeout, .. } = &hook.configuration;
+        let answer = tokio::time::timeout(*timeout, hook.send(review)).await;
+        let answer = answer.unwrap_or_else(|_| Err(format!("no response within {timeout:?}")));
+        let was_failing = hook.is_failing.swap(answer.is_err(), Ordering::Relaxed);
+        match answer {
+            Ok(verdict) => {
+                if was_failing {
+                    tracing::info!(name, "the authorization webhook answers again");
+                }
+                hook.keep(review, (asked, verdict.clone()));
+                verdict
+            }
+            Err(why) => {
+                if !was_failing {
+                    tracing::warn!(
+                        name,
+                        why,
+                        "failed to ask the authorization webhook, applying its failure policy"
+                    );
+                }
+                hook.configuration.failure(&why)
+            }
+        }
+    }
+}
+
+impl Webhooks for AuthorizationWebhooks {
+    fn ask(&self, at: usize, user: &UserInfo, attributes: &Attributes) -> Verdict {
+        self.known(at, user, attributes).unwrap_or_else(|question| {
+            let runtime = Handle::try_current().ok();
+            let runtime = runtime.filter(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+            // Not the failure policy: a client that makes the server busy must not get around a webhook that works.
+            let (Some(runtime), Ok(_permit)) = (runtime, self.blocked.try_acquire()) else {
+                return Verdict::failed("too many checks wait for authorization webhooks");
+            };
+            tokio::task::block_in_place(|| runtime.block_on(self.send(&question)))
+        })
+    }
+}
+
+impl Webhooks for Round<'_> {
+    fn ask(&self, at: usize, user: &UserInfo, attributes: &Attributes) -> Verdict {
+        self.webhooks.known(at, user, attributes).unwrap_or_else(|question| {
+            match self.answered.iter().find(|(asked, _)| *asked == question) {
+                Some((_, verdict)) => verdict.clone(),
+                None => {
+                    self.open.borrow_mut().get_or_insert(question);
+                    Verdict::failed("the authorization webhook has not been asked yet")
+                }
+            }
+        })
+    }
+}
+
+impl Hook {
+    async fn send(&self, review: &str) -> Result<Verdict, String> {
+        let (body, mut pause, mut tries) = (Bytes::from(review.to_owned()), PAUSE, 1);
+        loop {
+            let answer =
+                self.remote.https.post(&self.remote.url, body.clone(), self.configuration.timeout).await;
+            let answer = answer.map_err(|error| error.to_string())?;
+            match answer.status {
+                status if status.is_success() => {
+                    let (tree, _) = schema::decode::json(&answer.body).map_err(|error| error.to_string())?;
+                    return self.configuration.verdict(&tree);
+                }
+                StatusCode::INTERNAL_SERVER_ERROR
+                | StatusCode::GATEWAY_TIMEOUT
+                | StatusCode::TOO_MANY_REQUESTS
+                    if tries < TRIES_MAX => {}
+                status => return Err(format!("it answered with status {status}")),
+            }
+            tokio::time::sleep(pause).await;
+            (pause, tries) = (pause + pause / 2, tries + 1);
+        }
+    }
+
+    fn is_fresh(&self, (asked, verdict): &(Instant, Verdict)) -> bool {
+        let WebhookConfiguration { authorized_ttl, unauthorized_ttl, .. } = self.configuration;
+        asked.elapsed() < if verdict.allowed { authorized_ttl } else { unauthorized_ttl }
+    }
+
+    fn keep(&self, review: &str, answer: (Instant, Verdict)) {
+        let key: [u8; 32] = Sha256::digest(review).into();
+        let mut answers = self.answers();
+        if answers.len() >= ANSWERS_MAX {
+            answers.retain(|_, answer| self.is_fresh(answer));
+            // Leaves room, so that the next answers do not search the cache again.
+            if answers.len() > ANSWERS_MAX / 4 * 3 {
+                answers.clear();
+            }
+        }
+        answers.insert(key, answer);
+    }
+
+    fn answers(&self) -> MutexGuard<'_, VerdictCache> {
+        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

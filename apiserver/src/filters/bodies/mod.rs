@@ -1,0 +1,281 @@
+//! Bounds the memory of the request bodies in flight. A request gets this memory only after it is authorized.
+//!
+//! The bytes of a body count in a [`ledger`] from the start. That step never waits, because an unread body would block the
+//! other requests of its HTTP/2 connection. The request then waits in a [`queue`] until there is room for the trees that it
+//! builds, by its [`weight`]. A request holds one place in a queue at most, and a transaction holds none while its items
+//! wait, so no request waits for itself. Small requests and the components of this process pass both steps at once.
+//! A large response counts as [`unsent`] until the client has read it.
+
+mod ledger;
+mod queue;
+#[cfg(test)]
+mod tests;
+mod unsent;
+pub(crate) mod weight;
+
+use crate::resources::status::{ApiError, ApiResult};
+use access::UserInfo;
+use axum::body::Body;
+use bytes::Bytes;
+use futures::StreamExt as _;
+use http_body::Body as _;
+use ledger::{Entry, Ledger};
+use listener::Connection;
+use queue::{Queue, Turn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout, timeout_at};
+use unsent::UnsentResponses;
+
+/// Size limit of a body, as in upstream.
+pub(crate) const BYTES_MAX: usize = 3 << 20;
+/// Bytes of all bodies together.
+const RECEIVED_BYTES_MAX: usize = 128 << 20;
+/// A body of this size is not counted. The seats of the priority levels bound their number.
+const SMALL_BYTES: usize = 16 << 10;
+/// Time that a client has for a body, and the number of bytes for which it gets another second. A request holds its seats
+/// meanwhile, so this is shorter than the time that other requests wait for them.
+const RECEIVE_MAX: Duration = Duration::from_secs(10);
+const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
+/// Longest time to read the rest of a body that is not needed.
+const DRAIN_MAX: Duration = Duration::from_secs(1);
+
+/// A request of this weight does not wait: that of a Lease, an Event or a simple pod.
+const FREE_WEIGHT: usize = 128 << 10;
+/// A request above this weight has its own queue, so that ordinary objects never wait for it, and runs on its own thread.
+const LIGHT_WEIGHT: usize = 2 << 20;
+/// Weight of the running requests of each queue. A write holds about four trees, so they take four times as much memory.
+const QUEUE_WEIGHT_MAX: usize = 48 << 20;
+/// Longest time in a queue, which is also that for seats.
+const WAIT_MAX: Duration = Duration::from_secs(15);
+/// One pass over this many bytes is too long for a thread that also serves other requests.
+pub(crate) const PASS_BYTES_MAX: usize = 128 << 10;
+
+/// The bodies of one server.
+pub(crate) struct Bodies {
+    received: Arc<Ledger>,
+    light: Arc<Queue>,
+    heavy: Arc<Queue>,
+    unsent: Arc<UnsentResponses>,
+    /// One permit for each heavy request that computes.
+    processors: Semaphore,
+}
+
+/// The memory of one request. It is released when this is dropped.
+#[derive(Default)]
+pub(crate) struct MemoryShare {
+    /// `None` for a component of this process: it has a fixed number of workers, and a request may be waiting for it.
+    tenant: Option<Arc<UserInfo>>,
+    entry: Option<Entry>,
+    turn: Option<Turn>,
+    is_heavy: bool,
+}
+
+/// The party among which memory and connections are shared fairly. An editor of a namespace can create any number of service
+/// accounts, so those of one namespace are one party.
+pub(crate) fn party(user: &UserInfo) -> &str {
+    let account = user.name.rsplit_once(':').filter(|_| user.name.starts_with("system:serviceaccount:"));
+    account.map_or(&user.name, |(namespace, _)| namespace)
+}
+
+impl MemoryShare {
+    pub(crate) fn of(tenant: Option<Arc<UserInfo>>) -> Self {
+        Self { tenant, ..Self::default() }
+    }
+
+    /// Makes the request run like a heavy one. It keeps no tree while it waits, so it needs no turn.
+    pub(crate) fn set_heavy(&mut self) {
+        self.is_heavy = true;
+    }
+
+    /// Runs work that ends early if the bytes of this request have to make room for those of another party.
+    async fn unless_revoked<T>(&self, work: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
+        match &self.entry {
+            Some(entry) => entry.revoked().run_until_cancelled(work).await.unwrap_or_else(|| Err(crowded())),
+            None => work.await,
+        }
+    }
+}
+
+impl Default for Bodies {
+    fn default() -> Self {
+        Self {
+            received: Ledger::new(RECEIVED_BYTES_MAX),
+            light: Queue::new(QUEUE_WEIGHT_MAX),
+            heavy: Queue::new(QUEUE_WEIGHT_MAX),
+            unsent: Arc::default(),
+            processors: Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)),
+        }
+    }
+}
+
+impl Bodies {
+    /// Reads a body of at most `bytes_max`. After an error, the rest of it is left in `body`.
+    pub(crate) async fn receive(
+        &self,
+        share: &mut MemoryShare,
+        body: &mut Body,
+        bytes_max: usize,
+    ) -> ApiResult<Bytes> {
+        // Most requests have no body.
+        if body.is_end_stream() {
+            return Ok(Bytes::new());
+        }
+        let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+        let (began, mut bytes) = (Instant::now(), Vec::new());
+        self.reserve(share, &mut bytes, declared, bytes_max)?;
+        loop {
+            let deadline =
+                began + RECEIVE_MAX + Duration::from_secs(bytes.len() as u64 / BYTES_PER_SECOND_MIN);
+            let Some(piece) = share.unless_revoked(next_piece(body, deadline)).await? else {
+                return Ok(bytes.into());
+            };
+            let needed = bytes.len() + piece.len();
+            self.reserve(share, &mut bytes, needed, bytes_max)?;
+            bytes.extend_from_slice(&piece);
+        }
+    }
+
+    /// Grows a buffer, and counts its whole capacity.
+    fn reserve(
+        &self,
+        share: &mut MemoryShare,
+        bytes: &mut Vec<u8>,
+        needed: usize,
+        bytes_max: usize,
+    ) -> ApiResult<()> {
+        if needed > bytes_max {
+            return Err(too_large(bytes_max));
+        }
+        if needed > bytes.capacity() {
+            let capacity = needed.max(bytes.capacity() * 2).min(bytes_max);
+            self.count(share, capacity)?;
+            bytes.reserve_exact(capacity - bytes.len());
+        }
+        Ok(())
+    }
+
+    /// Raises the number of bytes that a request holds to `bytes`.
+    pub(crate) fn count(&self, share: &mut MemoryShare, bytes: usize) -> ApiResult<()> {
+        let Some(tenant) = share.tenant.as_ref().filter(|_| bytes > SMALL_BYTES) else { return Ok(()) };
+        let entry = share.entry.get_or_insert_with(|| self.received.open(party(tenant)));
+        if entry.raise(bytes) { Ok(()) } else { Err(crowded()) }
+    }
+
+    /// Waits until there is room for trees of this weight. From then on, the request keeps its memory.
+    pub(crate) async fn admit(&self, share: &mut MemoryShare, weight: usize) -> ApiResult<()> {
+        share.is_heavy = weight > LIGHT_WEIGHT;
+        if let Some(tenant) = share.tenant.as_ref().filter(|_| weight > FREE_WEIGHT) {
+            let queue = if share.is_heavy { &self.heavy } else { &self.light };
+            let waiting =
+                async { timeout(WAIT_MAX, queue.enter(party(tenant), weight)).await.map_err(|_| crowded()) };
+            share.turn = Some(share.unless_revoked(waiting).await?);
+        }
+        // The response to a write cannot be refused afterwards, and is about as large as the request.
+        if share.turn.is_some() || share.entry.is_some() {
+            self.check_unsent(share)?;
+        }
+        if share.entry.as_ref().is_none_or(Entry::keep) { Ok(()) } else { Err(crowded()) }
+    }
+
+    /// Fails if the response to a read is large, and its party has not read enough of the earlier ones.
+    pub(crate) fn check_response(&self, share: &MemoryShare, response: &Body) -> ApiResult<()> {
+        if unsent::bytes_of(response) > SMALL_BYTES { self.check_unsent(share) } else { Ok(()) }
+    }
+
+    fn check_unsent(&self, share: &MemoryShare) -> ApiResult<()> {
+        if share.tenant.as_ref().is_none_or(|tenant| self.unsent.has_room(party(tenant))) {
+            return Ok(());
+        }
+        Err(retry("too many large responses to this user have not been read yet; retry later"))
+    }
+
+    /// Counts a large response until its connection has written it.
+    pub(crate) fn send(&self, share: &MemoryShare, connection: Option<Connection>, response: Body) -> Body {
+        match (&share.tenant, connection) {
+            (Some(tenant), Some(connection)) if unsent::bytes_of(&response) > SMALL_BYTES => {
+                self.unsent.count(party(tenant), connection, response)
+            }
+            _ => response,
+        }
+    }
+
+    /// Runs the work of an admitted request. Each step of a heavy one runs while another thread serves the other requests.
+    pub(crate) async fn run<T>(&self, share: &MemoryShare, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        if !share.is_heavy {
+            return work.await;
+        }
+        loop {
+            let permit = match share.tenant {
+                Some(_) => self.processors.acquire().await.ok(),
+                None => None,
+            };
+            let step = std::future::poll_fn(|context| Poll::Ready(aside(|| work.as_mut().poll(context))));
+            if let Poll::Ready(result) = step.await {
+                return result;
+            }
+            // The work has registered the waker of this task, and needs no processor until that is woken.
+            drop(permit);
+            futures::pending!();
+        }
+    }
+}
+
+/// Runs a function that makes one pass over this number of bytes, without delaying other requests.
+pub(crate) fn pass<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+    if bytes > PASS_BYTES_MAX { aside(work) } else { work() }
+}
+
+/// Hands the other tasks of this thread to another one, if the runtime has several.
+fn aside<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::current().runtime_flavor() {
+        RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
+        _ => work(),
+    }
+}
+
+/// Discards the rest of a body, so that the client can finish sending and read the response.
+pub(crate) async fn drain(body: Body) {
+    if body.is_end_stream() {
+        return;
+    }
+    let (mut pieces, mut bytes) = (body.into_data_stream(), 0);
+    let reading = async {
+        // A body that is a little too large should get its status 413 as well.
+        while let Some(Ok(piece)) = pieces.next().await.filter(|_| bytes <= 8 * BYTES_MAX) {
+            bytes += piece.len();
+        }
+    };
+    // The connection or stream is closed if a part is left.
+    let _ = timeout(DRAIN_MAX, reading).await;
+}
+
+async fn next_piece(body: &mut Body, deadline: Instant) -> ApiResult<Option<Bytes>> {
+    match timeout_at(deadline, http_body_util::BodyExt::frame(body)).await {
+        Ok(None) => Ok(None),
+        Ok(Some(Ok(frame))) => Ok(Some(frame.into_data().unwrap_or_default())),
+        Ok(Some(Err(error))) => {
+            Err(ApiError::BadRequest(format!("unable to read the request body: {error}")))
+        }
+        Err(_) => Err(ApiError::Timeout(format!(
+            "the request body arrives too slowly: after {RECEIVE_MAX:?}, it needs {BYTES_PER_SECOND_MIN} bytes per second"
+        ))),
+    }
+}
+
+fn too_large(bytes_max: usize) -> ApiError {
+    ApiError::TooLarge(format!("Request entity too large: limit is {bytes_max}"))
+}
+
+fn crowded() -> ApiError {
+    retry("the server has no memory for another large request; retry later, or send fewer at once")
+}
+
+fn retry(text: &str) -> ApiError {
+    ApiError::TooManyRequests { text: text.into(), causes: Vec::new(), retry_after: 1 }
+}

@@ -1,0 +1,397 @@
+//! A priority level at run time: requests take seats, wait for them and give them back.
+
+use super::counts::Counts;
+use super::queues::{Arrival, QueueView, Queues, Rejection, Seat, Ticket, Work};
+use super::retry_after::RetryAfter;
+use super::running::{Request, RunningRequest, RunningRequests};
+use super::seats::{self, SeatLimits};
+use super::table::{self, Limited};
+use super::watches::WatchGuard;
+use super::{ActiveSchema, RejectedRequest};
+use http::header::HeaderValue;
+use raft_store::Clock;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// A priority level at run time.
+pub(super) struct Level {
+    pub(super) name: String,
+    pub(super) uid: String,
+    pub(super) header: Option<HeaderValue>,
+    /// `None` if the level is exempt: requests never wait, and are counted by FlowSchema only.
+    pub(super) limited: Option<LimitedLevel>,
+}
+
+/// Seats and queues of a level that is not exempt.
+pub(super) struct LimitedLevel {
+    config: Limited,
+    pub(super) share: SeatLimits,
+    state: Mutex<State>,
+}
+
+/// The state that requests change.
+pub(super) struct State {
+    queues: Queues,
+    /// Waiting requests, and the channels that hand them their seats.
+    waiters: HashMap<Ticket, Waiter>,
+    running: RunningRequests,
+    retry_after: RetryAfter,
+    rejected: u64,
+    cancelled: u64,
+    /// Whether a task waits for seats that become free at a known time.
+    is_timer_set: bool,
+}
+
+struct Waiter {
+    entry: Option<WaitingRequest>,
+    sender: oneshot::Sender<OccupiedSeats>,
+}
+
+/// A waiting request, for the debug pages.
+pub(super) struct WaitingRequest {
+    pub(super) flows: Arc<ActiveSchema>,
+    pub(super) request: Request,
+    pub(super) arrived: Duration,
+}
+
+/// The seats of an executing request, and its index among the executing requests.
+#[derive(Clone, Copy)]
+struct OccupiedSeats {
+    seat: Seat,
+    index: usize,
+}
+
+/// The seat numbers of a level, for metrics.
+pub(crate) struct Seats {
+    pub(crate) level: String,
+    /// Seats by concurrency shares, and the limits for lending and borrowing.
+    pub(crate) nominal: u32,
+    pub(crate) min: u32,
+    pub(crate) max: u32,
+    /// The current number of seats, after lending and borrowing.
+    pub(crate) now: u32,
+    /// The virtual time of the level.
+    pub(crate) virtual_time: f64,
+}
+
+/// Seats of a request, held until this is dropped.
+pub(crate) struct SeatGuard {
+    flows: Arc<ActiveSchema>,
+    watched: Option<WatchGuard>,
+    is_watch: bool,
+    seats: i64,
+    /// How long the request waited.
+    waited: Duration,
+    started: Duration,
+    held: Option<OccupiedSeats>,
+    clock: Arc<dyn Clock>,
+}
+
+/// The state of a level, for the debug pages.
+pub(super) struct LevelSnapshot {
+    pub(super) queues: Vec<QueueView>,
+    pub(super) executing: u32,
+    pub(super) waiting: usize,
+    pub(super) rejected: u64,
+    pub(super) cancelled: u64,
+}
+
+/// Takes seats for a request, waiting for them for at most `wait_max`.
+pub(super) async fn take_seats(
+    flows: Arc<ActiveSchema>,
+    request: Request,
+    work: Work,
+    watched: Option<WatchGuard>,
+    clock: &Arc<dyn Clock>,
+    wait_max: Duration,
+) -> Result<SeatGuard, RejectedRequest> {
+    let arrived = clock.now();
+    let is_watch = request.info.verb == "watch";
+    let held = match &flows.level.limited {
+        None => None,
+        Some(bounded) => match bounded.take_or_wait(&flows, request, work, clock, wait_max, arrived).await {
+            Ok(place) => Some(place),
+            Err(rejection) => {
+                flows.counts.reject(rejection);
+                flows.counts.waited_rejected.observe_time(clock.now().saturating_sub(arrived));
+                let retry_after = bounded.reject(rejection, clock.now());
+                return Err(RejectedRequest { flows: Some(flows), retry_after });
+            }
+        },
+    };
+    let started = held.map_or(arrived, |place| place.seat.started());
+    let seats = i64::from(held.map_or(work, |place| place.seat.work()).seats());
+    let counts = &flows.counts;
+    let waited = started.saturating_sub(arrived);
+    if held.is_some() {
+        counts.waited.observe_time(waited);
+    }
+    counts.dispatched.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+    counts.execute(1, seats);
+    Ok(SeatGuard { clock: clock.clone(), flows, watched, is_watch, seats, waited, started, held })
+}
+
+impl SeatGuard {
+    /// The FlowSchema and priority level that apply to the request.
+    pub(crate) fn flows(&self) -> &Arc<ActiveSchema> {
+        &self.flows
+    }
+
+    /// How long the request waited for its seats.
+    pub(crate) fn waited(&self) -> Duration {
+        self.waited
+    }
+
+    /// The watch entry, which lives longer than the seats.
+    pub(crate) fn take_watched(&mut self) -> Option<WatchGuard> {
+        self.watched.take()
+    }
+}
+
+impl Drop for SeatGuard {
+    fn drop(&mut self) {
+        let (now, counts) = (self.clock.now(), &self.flows.counts);
+        counts.execute(-1, -self.seats);
+        let took = if self.is_watch { &counts.executed_watches } else { &counts.executed };
+        took.observe_time(now.saturating_sub(self.started));
+        if let (Some(bounded), Some(place)) = (&self.flows.level.limited, self.held) {
+            let (entry, due) = {
+                let mut state = bounded.state();
+                state.queues.leave(place.seat, now);
+                let entry = state.running.remove(place.index);
+                (entry, state.dispatch(now))
+            };
+            drop(entry);
+            start_timer(&self.flows.level, due, &self.clock);
+        }
+    }
+}
+
+/// Starts a task that dispatches waiting requests at `due`, when seats become free, and again as long as
+/// requests wait for such seats.
+fn start_timer(level: &Arc<Level>, due: Option<Duration>, clock: &Arc<dyn Clock>) {
+    let Some(mut at) = due else { return };
+    let (level, clock) = (level.clone(), clock.clone());
+    tokio::spawn(async move {
+        let bounded = level.limited.as_ref().expect("requests wait only for levels with seats");
+        loop {
+            // Timers have a resolution of one millisecond.
+            let soon = at.saturating_sub(clock.now()).max(Duration::from_millis(1));
+            tokio::time::sleep(soon).await;
+            let mut state = bounded.state();
+            state.is_timer_set = false;
+            match state.dispatch(clock.now()) {
+                Some(next) => at = next,
+                None => return,
+            }
+        }
+    });
+}
+
+/// A waiting request. When it is dropped, the request leaves the queue, or gives back the seats it got in the
+/// meantime.
+struct QueuedRequest<'a> {
+    level: &'a Arc<Level>,
+    bounded: &'a LimitedLevel,
+    ticket: Ticket,
+    receiver: oneshot::Receiver<OccupiedSeats>,
+    clock: &'a Arc<dyn Clock>,
+    counts: &'a Counts,
+    seats: i64,
+}
+
+impl Drop for QueuedRequest<'_> {
+    fn drop(&mut self) {
+        self.counts.wait(-1, -self.seats);
+        let due = {
+            let mut state = self.bounded.state();
+            let now = self.clock.now();
+            if state.waiters.remove(&self.ticket).is_some() {
+                state.queues.cancel(self.ticket, now);
+                state.cancelled += 1;
+            } else if let Ok(place) = self.receiver.try_recv() {
+                state.leave(place, now);
+            }
+            state.dispatch(now)
+        };
+        start_timer(self.level, due, self.clock);
+    }
+}
+
+impl LimitedLevel {
+    async fn take_or_wait(
+        &self,
+        flows: &Arc<ActiveSchema>,
+        request: Request,
+        work: Work,
+        clock: &Arc<dyn Clock>,
+        wait_max: Duration,
+        now: Duration,
+    ) -> Result<OccupiedSeats, Rejection> {
+        let flow = match self.config.queuing {
+            Some(queuing) if queuing.queues > 1 => flows.schema.flow(&request.user, &request.info),
+            _ => 0,
+        };
+        let (ticket, receiver, due) = {
+            let mut state = self.state();
+            match state.queues.arrive(flow, work, now) {
+                Arrival::Runs(seat) => {
+                    let entry = RunningRequest { flows: flows.clone(), request, seat, arrived: now };
+                    return Ok(OccupiedSeats { seat, index: state.running.add(entry) });
+                }
+                Arrival::Rejected(rejection) => return Err(rejection),
+                Arrival::Waits(ticket) => {
+                    let (sender, receiver) = oneshot::channel();
+                    let entry = Some(WaitingRequest { flows: flows.clone(), request, arrived: now });
+                    state.waiters.insert(ticket, Waiter { entry, sender });
+                    flows.counts.lengths.observe(state.queues.waiting() as u64);
+                    (ticket, receiver, state.dispatch(now))
+                }
+            }
+        };
+        start_timer(&flows.level, due, clock);
+        let (counts, seats) = (&flows.counts, i64::from(work.seats()));
+        counts.wait(1, seats);
+        let mut queued =
+            QueuedRequest { level: &flows.level, bounded: self, ticket, receiver, clock, counts, seats };
+        match tokio::time::timeout(wait_max, &mut queued.receiver).await {
+            Ok(Ok(place)) => Ok(place),
+            _ => Err(Rejection::TimeOut),
+        }
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no panic while the lock is held")
+    }
+
+    /// Counts a rejection and returns the value for `Retry-After`.
+    fn reject(&self, rejection: Rejection, now: Duration) -> u64 {
+        let mut state = self.state();
+        // A timed-out request was counted when it left the queue.
+        state.rejected += u64::from(rejection != Rejection::TimeOut);
+        state.retry_after.reject(now.as_secs())
+    }
+}
+
+impl State {
+    /// Gives seats to all waiting requests that can run now. Returns when more seats become free, if requests
+    /// wait for them and no task is waiting for that time yet.
+    fn dispatch(&mut self, now: Duration) -> Option<Duration> {
+        while let Some((ticket, seat)) = self.queues.next(now) {
+            let Some(Waiter { entry: Some(WaitingRequest { flows, request, arrived }), sender }) =
+                self.waiters.remove(&ticket)
+            else {
+                self.queues.leave(seat, now);
+                continue;
+            };
+            let place = OccupiedSeats {
+                seat,
+                index: self.running.add(RunningRequest { flows, request, seat, arrived }),
+            };
+            if let Err(place) = sender.send(place) {
+                self.leave(place, now);
+            }
+        }
+        let due = self.queues.due().filter(|_| !self.is_timer_set)?;
+        self.is_timer_set = true;
+        Some(due)
+    }
+
+    fn leave(&mut self, place: OccupiedSeats, now: Duration) {
+        self.queues.leave(place.seat, now);
+        self.running.remove(place.index);
+    }
+
+    pub(super) fn take_peak(&mut self) -> u32 {
+        self.queues.take_peak()
+    }
+
+    /// The state for the debug pages.
+    pub(super) fn view(&self) -> LevelSnapshot {
+        LevelSnapshot {
+            queues: self.queues.queue_views().collect(),
+            executing: self.queues.executing(),
+            waiting: self.queues.waiting(),
+            rejected: self.rejected + self.cancelled,
+            cancelled: self.cancelled,
+        }
+    }
+
+    pub(super) fn running(&self) -> impl Iterator<Item = &RunningRequest> {
+        self.running.iter()
+    }
+
+    pub(super) fn waiting(&self, ticket: Ticket) -> Option<&WaitingRequest> {
+        self.waiters.get(&ticket)?.entry.as_ref()
+    }
+}
+
+impl Level {
+    /// Creates the run-time state of a level whose seats are its part of `sum` shares, or returns the known
+    /// state if nothing changed.
+    pub(super) fn new(level: table::Level, sum: u32, known: &[Arc<Self>], now: Duration) -> Arc<Self> {
+        let limited = level.limited.map(|config| {
+            let (lent, borrowed) = (config.lendable_percent, config.borrowing_percent);
+            (config, SeatLimits::of(seats::TOTAL, config.shares, sum, lent, borrowed))
+        });
+        let same = |known: &&Arc<Self>| {
+            let bounds = known.limited.as_ref().map(|bounded| (bounded.config, bounded.share));
+            known.name == level.name && known.uid == level.uid && bounds == limited
+        };
+        if let Some(known) = known.iter().find(same) {
+            return known.clone();
+        }
+        let limited = limited.map(|(config, share)| {
+            let state = State {
+                queues: Queues::new(config.queuing, share.nominal, now),
+                waiters: HashMap::new(),
+                running: RunningRequests::default(),
+                retry_after: RetryAfter::default(),
+                rejected: 0,
+                cancelled: 0,
+                is_timer_set: false,
+            };
+            LimitedLevel { config, share, state: Mutex::new(state) }
+        });
+        let header = HeaderValue::from_str(&level.uid).ok().filter(|uid| !uid.is_empty());
+        Arc::new(Self { name: level.name, uid: level.uid, header, limited })
+    }
+
+    /// Changes the number of seats. Does nothing for an exempt level.
+    pub(super) fn resize(self: &Arc<Self>, seats: u32, clock: &Arc<dyn Clock>) {
+        let Some(bounded) = &self.limited else { return };
+        let due = {
+            let mut state = bounded.state();
+            let now = clock.now();
+            state.queues.resize(seats, now);
+            state.dispatch(now)
+        };
+        start_timer(self, due, clock);
+    }
+
+    /// Seat limit of one request, if the level has one.
+    pub(super) fn request_max(&self) -> Option<u32> {
+        let bounded = self.limited.as_ref()?;
+        Some(bounded.share.request_max(bounded.config.queuing?.hand))
+    }
+
+    /// The seat numbers, or `None` for an exempt level.
+    pub(super) fn seats(&self) -> Option<Seats> {
+        let bounded = self.limited.as_ref()?;
+        let SeatLimits { nominal, min, max } = bounded.share;
+        let queues = &bounded.state().queues;
+        let (now, virtual_time) = (queues.seats_max(), queues.virtual_time());
+        Some(Seats { level: self.name.clone(), nominal, min, max, now, virtual_time })
+    }
+}
+
+#[cfg(test)]
+impl Level {
+    /// Number of held seats and of waiting requests.
+    pub(super) fn held_and_waiting(&self) -> (u32, usize) {
+        let state = self.limited.as_ref().expect("a level with seats").state();
+        (state.queues.held(), state.queues.waiting())
+    }
+}

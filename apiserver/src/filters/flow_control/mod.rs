@@ -1,0 +1,251 @@
+//! API priority and fairness. Each request except long-running ones takes seats of a priority level until it
+//! is answered; it may wait for them in one of the level's queues or be rejected with status 429. A watch
+//! holds seats until its initial state is sent. [`table`], [`queues`], [`seats`] and [`estimate`] are pure
+//! and decide about levels, flows and seats; this module holds their state, updates it from the store and
+//! waits for seats.
+//!
+//! The lock of a level is held only for a few operations on its queues, never across an await.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/util/flowcontrol`.
+
+mod counts;
+mod dump;
+mod estimate;
+mod initial_seats;
+mod level;
+mod queues;
+mod retry_after;
+mod running;
+mod seats;
+mod table;
+mod watches;
+
+pub(crate) use counts::{Counts, Histogram};
+pub(crate) use initial_seats::InitialSeats;
+pub(crate) use level::{SeatGuard, Seats};
+pub(crate) use watches::WatchGuard;
+
+use crate::resources::catalog::Kind;
+use crate::resources::request::info::RequestInfo;
+use crate::resources::request::query::Query;
+use access::UserInfo;
+use arc_swap::ArcSwap;
+use estimate::{Cost, ObjectStats};
+use http::HeaderMap;
+use http::header::{HeaderName, HeaderValue};
+use kinds::flowcontrol::bootstrap::shipped;
+use kinds::tree::str_at;
+use level::{Level, LimitedLevel};
+use mvcc::View;
+use queues::Work;
+use raft_store::Clock;
+use running::Request;
+use schema::Tree;
+use seats::SeatLimits;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use table::Schema;
+use watches::Watches;
+
+/// Interval at which seats are lent and borrowed between levels.
+const BORROWING_PERIOD_MS: u64 = 10_000;
+/// Number of objects whose mean size is taken for all objects of a kind.
+const SAMPLE: usize = 10;
+
+/// The FlowSchema for requests that match no other.
+const CATCH_ALL: &str = "catch-all";
+static SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
+static LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
+
+/// A FlowSchema with its priority level and counters.
+pub(crate) struct ActiveSchema {
+    schema: Schema,
+    level: Arc<Level>,
+    counts: Arc<Counts>,
+    uid: Option<HeaderValue>,
+}
+
+/// All FlowSchemas, in order of precedence, and all priority levels.
+struct Table {
+    flows: Vec<Arc<ActiveSchema>>,
+    levels: Vec<Arc<Level>>,
+}
+
+/// API priority and fairness of one server.
+pub(crate) struct FlowControl {
+    table: ArcSwap<Table>,
+    clock: Arc<dyn Clock>,
+    watches: Watches,
+    /// When seats were last lent and borrowed, in milliseconds.
+    rebalanced_at: AtomicU64,
+}
+
+/// A request that was rejected.
+pub(crate) struct RejectedRequest {
+    /// Its FlowSchema and level; `None` if no FlowSchema matched.
+    pub(crate) flows: Option<Arc<ActiveSchema>>,
+    /// The value for `Retry-After` in seconds.
+    pub(crate) retry_after: u64,
+}
+
+impl FlowControl {
+    /// Starts with the built-in objects; [`FlowControl::update`] replaces them by those in the store.
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        let table = Table::new(shipped().iter().map(|shipped| &shipped.object), None, clock.now());
+        let rebalanced_at = AtomicU64::new(milliseconds(clock.now()));
+        Self { table: ArcSwap::from_pointee(table), watches: Watches::default(), rebalanced_at, clock }
+    }
+
+    /// Takes seats for a request, waiting for them for at most `wait_max`. `stored` is called for lists only.
+    pub(crate) async fn admit(
+        &self,
+        user: &Arc<UserInfo>,
+        info: &Arc<RequestInfo>,
+        query: &Query,
+        wait_max: Duration,
+        stored: impl FnOnce() -> Option<ObjectStats>,
+    ) -> Result<SeatGuard, RejectedRequest> {
+        let flows = {
+            let table = self.table.load();
+            self.rebalance(&table);
+            table.find(user, info).cloned()
+        };
+        let Some(flows) = flows else { return Err(RejectedRequest { flows: None, retry_after: 1 }) };
+        let work = self.work(&flows, info, query, stored);
+        let watched = (info.verb == "watch").then(|| self.watches.begin(info, query)).flatten();
+        let request = Request { user: user.clone(), info: info.clone() };
+        level::take_seats(flows, request, work, watched, &self.clock, wait_max).await
+    }
+
+    fn work(
+        &self,
+        flows: &ActiveSchema,
+        info: &RequestInfo,
+        query: &Query,
+        stored: impl FnOnce() -> Option<ObjectStats>,
+    ) -> Work {
+        let seats_max = flows.level.request_max();
+        let work = match Cost::of(info, query) {
+            Cost::Plain => Work::of(1),
+            Cost::List => {
+                stored().map_or(Work::of(1), |stored| estimate::list(info, query, stored, seats_max))
+            }
+            Cost::Write => {
+                let watchers = self.watches.count_for(info);
+                flows.counts.watches.observe(u64::from(watchers));
+                estimate::write(watchers, seats_max)
+            }
+        };
+        flows.counts.seats.observe(u64::from(work.seats()));
+        work
+    }
+
+    /// Lends and borrows seats between levels if [`BORROWING_PERIOD_MS`] have passed.
+    fn rebalance(&self, table: &Table) {
+        let now = self.clock.now();
+        let (last, at) = (self.rebalanced_at.load(Ordering::Relaxed), milliseconds(now));
+        let is_time = at.saturating_sub(last) >= BORROWING_PERIOD_MS;
+        // Of concurrent requests, the one that sets the time continues.
+        if !is_time
+            || self.rebalanced_at.compare_exchange(last, at, Ordering::Relaxed, Ordering::Relaxed).is_err()
+        {
+            return;
+        }
+        let limited: Vec<(&Arc<Level>, &LimitedLevel)> =
+            table.levels.iter().filter_map(|level| Some((level, level.limited.as_ref()?))).collect();
+        let wanted: Vec<(SeatLimits, u32)> =
+            limited.iter().map(|(_, bounded)| (bounded.share, bounded.state().take_peak())).collect();
+        for ((level, _), seats) in limited.iter().zip(seats::allocate(seats::TOTAL, &wanted)) {
+            level.resize(seats, &self.clock);
+        }
+    }
+
+    /// Replaces the table by the FlowSchemas and PriorityLevelConfigurations from the store.
+    pub(crate) fn update(&self, objects: &[Tree]) {
+        let table = Table::new(objects.iter(), Some(&self.table.load()), self.clock.now());
+        self.table.store(Arc::new(table));
+    }
+
+    /// Whether the table comes from the store and is no longer the built-in one.
+    pub(crate) fn is_synced(&self) -> bool {
+        self.table.load().levels.iter().any(|level| !level.uid.is_empty())
+    }
+
+    /// The counters of each FlowSchema, with the names of the schema and its level.
+    pub(crate) fn counts(&self) -> Vec<(String, String, Arc<Counts>)> {
+        let table = self.table.load();
+        let row = |flows: &Arc<ActiveSchema>| {
+            (flows.schema.name.clone(), flows.level.name.clone(), flows.counts.clone())
+        };
+        table.flows.iter().map(row).collect()
+    }
+
+    /// The seat numbers of each level.
+    pub(crate) fn seats(&self) -> Vec<Seats> {
+        self.table.load().levels.iter().filter_map(|level| level.seats()).collect()
+    }
+
+    /// The debug page `page`, or `None` if there is no such page.
+    pub(crate) fn dump(&self, page: &str, details: bool) -> Option<String> {
+        dump::page(&self.table.load(), page, details)
+    }
+}
+
+impl ActiveSchema {
+    /// Adds the UIDs of the FlowSchema and priority level to the response headers.
+    pub(crate) fn add_headers(&self, headers: &mut HeaderMap) {
+        for (name, uid) in [(&LEVEL_UID, &self.level.header), (&SCHEMA_UID, &self.uid)] {
+            if let Some(uid) = uid {
+                headers.insert(name.clone(), uid.clone());
+            }
+        }
+    }
+}
+
+fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Table {
+    /// Builds a table from objects. Levels and counters that did not change are taken from the previous
+    /// table.
+    fn new<'a>(objects: impl Iterator<Item = &'a Tree>, before: Option<&Self>, now: Duration) -> Self {
+        let (schemas, levels): (Vec<&Tree>, Vec<&Tree>) =
+            objects.partition(|object| str_at(object, "kind") == "FlowSchema");
+        let levels: Vec<table::Level> = levels.into_iter().map(table::Level::read).collect();
+        let sum = levels.iter().filter_map(|level| level.limited).map(|limited| limited.shares).sum();
+        let known = before.map_or(&[][..], |table| &table.levels);
+        let levels: Vec<Arc<Level>> =
+            levels.into_iter().map(|level| Level::new(level, sum, known, now)).collect();
+        let mut schemas: Vec<Schema> = schemas.into_iter().map(Schema::read).collect();
+        schemas.sort_by(|one, other| (one.precedence, &one.name).cmp(&(other.precedence, &other.name)));
+        let flows = schemas.into_iter().filter_map(|schema| {
+            let level = levels.iter().find(|level| level.name == schema.level)?.clone();
+            let known =
+                before.and_then(|table| table.flows.iter().find(|flows| flows.schema.name == schema.name));
+            let counts = known.map(|flows| flows.counts.clone()).unwrap_or_default();
+            let uid = HeaderValue::from_str(&schema.uid).ok();
+            Some(Arc::new(ActiveSchema { schema, level, counts, uid }))
+        });
+        Self { flows: flows.collect(), levels }
+    }
+
+    /// The first FlowSchema that matches a request.
+    fn find(&self, user: &UserInfo, info: &RequestInfo) -> Option<&Arc<ActiveSchema>> {
+        let first = self.flows.iter().find(|flows| flows.schema.matches(user, info));
+        first.or_else(|| self.flows.iter().find(|flows| flows.schema.name == CATCH_ALL))
+    }
+}
+
+/// Number and mean size of the stored objects of a kind in all namespaces.
+pub(crate) fn stored(view: &View, kind: &Kind) -> ObjectStats {
+    let objects = view.count(&kind.stored_as, None) as u64;
+    let sizes =
+        view.list(&kind.stored_as, None, None).take(SAMPLE).map(|entry| entry.object.bytes.len() as u64);
+    let (count, sum) = sizes.fold((0_u64, 0_u64), |(count, sum), size| (count + 1, sum + size));
+    ObjectStats { objects, mean_bytes: sum / count.max(1) }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,217 @@
+//! Tests of waiting for seats, of cancelled requests and of configuration updates.
+
+use super::*;
+use serde_json::json;
+
+/// The paused clock of the Tokio runtime.
+struct PausedClock(tokio::time::Instant);
+
+impl Clock for PausedClock {
+    fn now(&self) -> Duration {
+        self.0.elapsed()
+    }
+}
+
+fn objects(shares: u32, queues: Tree) -> Vec<Tree> {
+    vec![
+        json!({"kind": "PriorityLevelConfiguration", "metadata": {"name": "few", "uid": "level"}, "spec": {
+            "type": "Limited", "limited": {"nominalConcurrencyShares": shares, "limitResponse": queues},
+        }}),
+        json!({"kind": "PriorityLevelConfiguration", "metadata": {"name": "many", "uid": "other"}, "spec": {
+            "type": "Limited", "limited": {"nominalConcurrencyShares": 600 - shares},
+        }}),
+        json!({"kind": "FlowSchema", "metadata": {"name": "all", "uid": "schema"}, "spec": {
+            "priorityLevelConfiguration": {"name": "few"}, "distinguisherMethod": {"type": "ByUser"},
+            "rules": [{
+                "subjects": [{"kind": "Group", "group": {"name": "*"}}, {"kind": "User", "user": {"name": "*"}}],
+                "nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["*"]}],
+                "resourceRules": [{
+                    "verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "clusterScope": true, "namespaces": ["*"],
+                }],
+            }],
+        }}),
+    ]
+}
+
+/// A server with `seats` seats for the first of two levels.
+fn flow(seats: u32, queues: Tree) -> FlowControl {
+    let objects = objects(seats, queues);
+    let table = Table::new(objects.iter(), None, Duration::ZERO);
+    FlowControl {
+        table: ArcSwap::from_pointee(table),
+        clock: Arc::new(PausedClock(tokio::time::Instant::now())),
+        watches: Watches::default(),
+        rebalanced_at: AtomicU64::new(0),
+    }
+}
+
+async fn send(
+    flow: &FlowControl,
+    user: &str,
+    method: &str,
+    target: &str,
+) -> Result<SeatGuard, RejectedRequest> {
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let query = Query::parse(query);
+    let info = Arc::new(crate::resources::request::info::parse(method, path, &query));
+    let stored = || Some(ObjectStats { objects: 1000, mean_bytes: 1000 });
+    flow.admit(&Arc::new(UserInfo::new(user, &[])), &info, &query, Duration::from_secs(15), stored).await
+}
+
+async fn ask(flow: &FlowControl, user: &str) -> Result<SeatGuard, RejectedRequest> {
+    send(flow, user, "GET", "/version").await
+}
+
+fn queued() -> Tree {
+    json!({"type": "Queue", "queuing": {"queues": 1, "handSize": 1, "queueLengthLimit": 2}})
+}
+
+/// Number of held seats and of waiting requests of the first level.
+fn held_and_waiting(flow: &FlowControl) -> (u32, usize) {
+    flow.table.load().levels[0].held_and_waiting()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_request_gets_the_next_free_seat() {
+    let flow = flow(1, queued());
+    let first = ask(&flow, "a").await.ok().expect("a seat is free");
+    let mut headers = HeaderMap::new();
+    first.flows().add_headers(&mut headers);
+    assert_eq!(
+        (&headers[&SCHEMA_UID], &headers[&LEVEL_UID]),
+        (&"schema".parse().expect("text"), &"level".parse().expect("text"))
+    );
+    let mut second = Box::pin(ask(&flow, "b"));
+    assert!(futures::poll!(&mut second).is_pending());
+    assert_eq!(held_and_waiting(&flow), (1, 1));
+    drop(first);
+    assert!(second.await.is_ok());
+    assert_eq!(held_and_waiting(&flow), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_and_timed_out_requests_leave_the_queue() {
+    let flow = flow(1, queued());
+    let first = ask(&flow, "a").await.ok().expect("a seat is free");
+    let mut cancelled = Box::pin(ask(&flow, "b"));
+    assert!(futures::poll!(&mut cancelled).is_pending());
+    drop(cancelled);
+    assert_eq!(held_and_waiting(&flow), (1, 0));
+    let rejected = ask(&flow, "c").await.err().expect("the paused clock advances to the timeout");
+    assert!(rejected.flows.is_some_and(|flows| flows.schema.name == "all"));
+    assert_eq!((rejected.retry_after, held_and_waiting(&flow)), (1, (1, 0)));
+    let (_, _, counts) = flow.counts().remove(0);
+    assert_eq!(counts.rejections().last(), Some(("time-out", 1)));
+    assert_eq!(counts.waited_rejected.count(), 1);
+    // A request that is cancelled after it got a seat gives the seat back.
+    let mut granted = Box::pin(ask(&flow, "d"));
+    assert!(futures::poll!(&mut granted).is_pending());
+    drop(first);
+    assert_eq!(held_and_waiting(&flow), (1, 0));
+    drop(granted);
+    assert_eq!(held_and_waiting(&flow), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_level_without_queues_rejects_at_once() {
+    let flow = flow(1, json!({"type": "Reject"}));
+    let _first = ask(&flow, "a").await.ok().expect("a seat is free");
+    assert!(ask(&flow, "b").await.is_err());
+    let (_, _, counts) = flow.counts().remove(0);
+    assert_eq!(counts.rejections().next(), Some(("concurrency-limit", 1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_update_keeps_unchanged_levels() {
+    let flow = flow(1, queued());
+    let first = ask(&flow, "a").await.ok().expect("a seat is free");
+    let same = objects(1, queued());
+    flow.table.store(Arc::new(Table::new(same.iter(), Some(&flow.table.load()), Duration::ZERO)));
+    assert_eq!(held_and_waiting(&flow), (1, 0));
+    let wider = objects(2, queued());
+    flow.table.store(Arc::new(Table::new(wider.iter(), Some(&flow.table.load()), Duration::ZERO)));
+    assert_eq!(
+        held_and_waiting(&flow),
+        (0, 0),
+        "a changed level starts empty; requests of the old one end there"
+    );
+    drop(first);
+    assert_eq!(held_and_waiting(&flow), (0, 0));
+}
+
+const WATCH: &str = "/api/v1/namespaces/a/configmaps?watch=1&resourceVersion=5";
+
+#[tokio::test(start_paused = true)]
+async fn a_write_holds_seats_while_watches_are_notified() {
+    let flow = flow(1, queued());
+    let mut watched = Vec::new();
+    for _ in 0..25 {
+        let mut granted =
+            send(&flow, "w", "GET", WATCH).await.ok().expect("earlier watches gave back their seats");
+        watched.extend(granted.take_watched());
+    }
+    let write = send(&flow, "a", "POST", "/api/v1/namespaces/a/configmaps").await.ok().expect("free");
+    drop(write);
+    assert_eq!(held_and_waiting(&flow), (1, 0), "three seats for five milliseconds become one for fifteen");
+    let before = flow.clock.now();
+    assert!(ask(&flow, "b").await.is_ok(), "a task dispatches the request when the seat becomes free");
+    let waited = flow.clock.now() - before;
+    assert!((15..=17).contains(&waited.as_millis()), "{waited:?}");
+    drop(watched);
+    drop(send(&flow, "a", "POST", "/api/v1/namespaces/a/configmaps").await);
+    assert_eq!(held_and_waiting(&flow), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_holds_seats_until_its_initial_state_is_sent() {
+    let flow = flow(600, queued());
+    let watch = send(&flow, "w", "GET", "/api/v1/configmaps?watch=1").await.ok().expect("free");
+    assert_eq!(held_and_waiting(&flow), (10, 0));
+    let seats = InitialSeats::new(watch);
+    let other = seats.clone();
+    other.release();
+    assert_eq!(held_and_waiting(&flow), (0, 0));
+    drop(seats);
+    let (_, _, counts) = flow.counts().remove(0);
+    assert_eq!((counts.executed_watches.count(), counts.executed.count()), (1, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn debug_pages_show_levels_queues_and_requests() {
+    let flow = flow(1, queued());
+    let runs = send(&flow, "a", "GET", "/api/v1/namespaces/x/pods/p").await.ok().expect("free");
+    tokio::time::advance(Duration::from_millis(1500)).await;
+    let mut waits = Box::pin(send(&flow, "b", "PUT", "/apis/apps/v1/namespaces/y/deployments/d/scale"));
+    assert!(futures::poll!(&mut waits).is_pending());
+    let cells = |page: &str, details: bool| -> Vec<Vec<String>> {
+        let text = flow.dump(page, details).expect("a page");
+        let line = |line: &str| line.split(',').map(|cell| cell.trim().to_owned()).collect();
+        text.lines().map(line).collect()
+    };
+    let levels = cells("dump_priority_levels", false);
+    assert_eq!(levels[1], ["few", "1", "false", "false", "1", "1", "1", "0", "0", "0"]);
+    assert_eq!(levels[2], ["many", "0", "true", "false", "0", "0", "0", "0", "0", "0"]);
+    let queues = cells("dump_queues", false);
+    assert_eq!(queues[1], ["few", "0", "1", "1", "1", "1.50000000ss", "1", "1", "0.00300000ss"]);
+    let requests = cells("dump_requests", true);
+    let times = ["1970-01-01T00:00:00Z", "1970-01-01T00:00:01.5Z"];
+    let waiting = ["few", "all", "0", "0", "b", times[1], "1", "0", "0s", "0001-01-01T00:00:00Z"];
+    assert_eq!(requests[1][..10], waiting);
+    assert_eq!(
+        requests[1][10..],
+        [
+            "b",
+            "update",
+            "/apis/apps/v1/namespaces/y/deployments/d/scale",
+            "y",
+            "d",
+            "apps/v1",
+            "deployments",
+            "scale"
+        ]
+    );
+    assert_eq!(requests[2][..10], ["few", "all", "0", "-1", "a", times[0], "1", "0", "0s", times[0]]);
+    assert_eq!(cells("dump_requests", false)[1].len(), 10);
+    assert_eq!(flow.dump("dump_everything", false), None);
+    drop(runs);
+}

@@ -1,0 +1,257 @@
+//! Counts what each client costs this server: its requests, the size of its lists, its writes and its open watches.
+
+use bytes::Bytes;
+use jiff::Timestamp;
+use schema::Tree;
+use serde_json::json;
+use std::collections::{BTreeMap, HashMap};
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+use tokio::sync::mpsc::WeakSender;
+use values::metrics::{Text, label};
+
+/// Number of users, and of programs of one user. The one with the fewest requests makes room for a new one.
+const USERS_MAX: usize = 1024;
+const PROGRAMS_MAX: usize = 16;
+/// Number of managers in the metric of one resource; further ones are counted as `other`.
+const MANAGERS_MAX: usize = 16;
+/// Number of clients and of watches in a report.
+const REPORTED_MAX: usize = 200;
+/// Length of a user agent that is kept.
+const AGENT_CHARS_MAX: usize = 80;
+
+#[derive(Default)]
+pub(crate) struct Activity {
+    clients: Mutex<HashMap<String, Vec<Arc<Client>>>>,
+    writes: Mutex<HashMap<Arc<str>, BTreeMap<String, u64>>>,
+    watches: Mutex<Vec<Weak<Watch>>>,
+    /// The watches that ended because they were too slow, and because their revision was compacted.
+    cut: [AtomicU64; 2],
+}
+
+/// One program of one user.
+#[derive(Default)]
+pub(crate) struct Client {
+    user: String,
+    agent: String,
+    requests: AtomicU64,
+    errors: AtomicU64,
+    micros: AtomicU64,
+    lists: AtomicU64,
+    pub(crate) list_bytes: AtomicU64,
+    watches: AtomicU64,
+    cut: AtomicU64,
+}
+
+/// An open watch.
+pub(crate) struct Watch {
+    pub(crate) client: Arc<Client>,
+    /// The path with the selectors.
+    pub(crate) target: String,
+    pub(crate) began: Timestamp,
+    pub(crate) queue: WeakSender<Result<Bytes, Infallible>>,
+    /// The size of the last event, which stands for all in the queue.
+    pub(crate) event_bytes: AtomicU64,
+    /// When the queue became full, in milliseconds since 1970; 0 while it has room.
+    pub(crate) blocked_ms: AtomicI64,
+}
+
+/// Why the server has ended a watch.
+#[derive(Clone, Copy)]
+pub(crate) enum CutReason {
+    Slow,
+    Compacted,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no panic while the lock is held")
+}
+
+impl Activity {
+    pub(crate) fn client(&self, user: &str, agent: &str) -> Arc<Client> {
+        let agent = &agent[..agent.floor_char_boundary(AGENT_CHARS_MAX)];
+        let mut clients = lock(&self.clients);
+        if let Some(known) = clients.get(user).and_then(|own| own.iter().find(|client| client.agent == agent))
+        {
+            return known.clone();
+        }
+        let requests = |client: &Arc<Client>| client.requests.load(Relaxed);
+        if clients.len() >= USERS_MAX && !clients.contains_key(user) {
+            let quietest = clients.iter().min_by_key(|(_, own)| own.iter().map(requests).sum::<u64>());
+            let quietest = quietest.map(|(user, _)| user.clone()).unwrap_or_default();
+            clients.remove(&quietest);
+        }
+        let own = clients.entry(user.to_owned()).or_default();
+        own.sort_by_cached_key(|client| std::cmp::Reverse(requests(client)));
+        own.truncate(PROGRAMS_MAX - 1);
+        let client = Arc::new(Client { user: user.to_owned(), agent: agent.to_owned(), ..Client::default() });
+        own.push(client.clone());
+        client
+    }
+
+    pub(crate) fn written(&self, resource: &Arc<str>, manager: &str) {
+        let mut writes = lock(&self.writes);
+        let managers = writes.entry(resource.clone()).or_default();
+        match managers.get_mut(manager) {
+            Some(count) => *count += 1,
+            None => {
+                *managers
+                    .entry(if managers.len() < MANAGERS_MAX { manager } else { "other" }.to_owned())
+                    .or_default() += 1
+            }
+        }
+    }
+
+    /// Reports a watch until the result is dropped.
+    pub(crate) fn watching(&self, watch: Watch) -> Arc<Watch> {
+        watch.client.watches.fetch_add(1, Relaxed);
+        let (watch, mut watches) = (Arc::new(watch), lock(&self.watches));
+        // Ended watches are removed when the list would have to grow, which keeps the cost per watch constant.
+        if watches.len() == watches.capacity() {
+            watches.retain(|watch| watch.strong_count() > 0);
+            let living = watches.len();
+            watches.reserve(living);
+        }
+        watches.push(Arc::downgrade(&watch));
+        watch
+    }
+
+    pub(crate) fn cut(&self, watch: &Watch, reason: CutReason) {
+        watch.client.cut.fetch_add(1, Relaxed);
+        self.cut[reason as usize].fetch_add(1, Relaxed);
+    }
+
+    /// The most expensive clients, the watches that are furthest behind, and the writers.
+    pub(crate) fn report(&self, now: Timestamp) -> Tree {
+        let mut clients: Vec<Arc<Client>> = lock(&self.clients).values().flatten().cloned().collect();
+        clients.sort_by_cached_key(|client| std::cmp::Reverse(client.micros.load(Relaxed)));
+        let mut watches = self.open_watches();
+        watches.sort_by_cached_key(|watch| {
+            (std::cmp::Reverse((watch.lag(now), watch.queued_bytes())), watch.began)
+        });
+        let mut writes = self.writes();
+        writes.sort_by_key(|(_, _, count)| std::cmp::Reverse(*count));
+        let write =
+            |(resource, manager, count)| json!({"resource": resource, "manager": manager, "writes": count});
+        json!({
+            "clients": clients.iter().take(REPORTED_MAX).map(|client| client.report()).collect::<Tree>(),
+            "watchCount": watches.len(),
+            "watches": watches.iter().take(REPORTED_MAX).map(|watch| watch.report(now)).collect::<Tree>(),
+            "writes": writes.into_iter().take(REPORTED_MAX).map(write).collect::<Tree>(),
+        })
+    }
+
+    pub(crate) fn write(&self, now: Timestamp, out: &mut Text) {
+        let name = "kontiki_store_writes_total";
+        out.family(name, "counter", "Number of writes that this server has proposed for clients.");
+        for (resource, manager, count) in self.writes() {
+            out.sample(
+                name,
+                &format!("{},{}", label("manager", &manager), label("resource", &resource)),
+                count,
+            );
+        }
+        let watches = self.open_watches();
+        let lag = watches.iter().map(|watch| watch.lag(now)).max().unwrap_or_default();
+        out.gauge("kontiki_watch_active", "Number of open watches.", watches.len());
+        out.gauge(
+            "kontiki_watch_lag_seconds",
+            "Longest time that a watch has been waiting for its client.",
+            lag.as_secs_f64(),
+        );
+        let queued: u64 = watches.iter().map(|watch| watch.queued_bytes()).sum();
+        out.gauge(
+            "kontiki_watch_queued_bytes",
+            "Estimated size of the events that clients have not read.",
+            queued,
+        );
+        out.family(
+            "kontiki_watch_cut_total",
+            "counter",
+            "Number of watches that the server has ended early.",
+        );
+        for (reason, count) in ["slow", "compacted"].iter().zip(&self.cut) {
+            out.sample("kontiki_watch_cut_total", &label("reason", reason), count.load(Relaxed));
+        }
+    }
+
+    fn open_watches(&self) -> Vec<Arc<Watch>> {
+        lock(&self.watches).iter().filter_map(Weak::upgrade).collect()
+    }
+
+    fn writes(&self) -> Vec<(Arc<str>, String, u64)> {
+        let mut all = Vec::new();
+        for (resource, managers) in &*lock(&self.writes) {
+            all.extend(managers.iter().map(|(manager, count)| (resource.clone(), manager.clone(), *count)));
+        }
+        all
+    }
+}
+
+impl Client {
+    pub(crate) fn answered(&self, code: u16, took: Duration, is_list: bool) {
+        self.requests.fetch_add(1, Relaxed);
+        self.micros.fetch_add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Relaxed);
+        if code >= 400 {
+            self.errors.fetch_add(1, Relaxed);
+        }
+        if is_list {
+            self.lists.fetch_add(1, Relaxed);
+        }
+    }
+
+    fn report(&self) -> Tree {
+        json!({
+            "user": self.user, "agent": self.agent, "requests": self.requests, "errors": self.errors,
+            "milliseconds": self.micros.load(Relaxed) / 1000, "lists": self.lists, "listBytes": self.list_bytes,
+            "watches": self.watches, "cutWatches": self.cut,
+        })
+    }
+}
+
+impl Watch {
+    fn lag(&self, now: Timestamp) -> Duration {
+        let blocked = Some(self.blocked_ms.load(Relaxed)).filter(|since| *since > 0);
+        Duration::from_millis(
+            blocked.and_then(|since| u64::try_from(now.as_millisecond() - since).ok()).unwrap_or(0),
+        )
+    }
+
+    fn queued_bytes(&self) -> u64 {
+        let events = self.queue.upgrade().map_or(0, |queue| queue.max_capacity() - queue.capacity());
+        events as u64 * self.event_bytes.load(Relaxed)
+    }
+
+    fn report(&self, now: Timestamp) -> Tree {
+        json!({
+            "user": self.client.user, "agent": self.client.agent, "target": self.target, "began": self.began,
+            "lagSeconds": self.lag(now).as_secs_f64(), "queuedBytes": self.queued_bytes(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_clients_choose_take_bounded_room() {
+        let (activity, resource) = (Activity::default(), Arc::from("pods"));
+        activity.client("busy", "kubectl").answered(200, Duration::from_secs(1), false);
+        for number in 0..2 * USERS_MAX {
+            activity.client(&number.to_string(), "a");
+            activity.client("busy", &format!("{number}{}", "ä".repeat(200)));
+            activity.written(&resource, &format!("\"{number}\n"));
+        }
+        assert_eq!(lock(&activity.clients).len(), USERS_MAX);
+        assert_eq!(lock(&activity.clients)["busy"].len(), PROGRAMS_MAX);
+        assert_eq!(activity.report(Timestamp::UNIX_EPOCH)["clients"][0]["agent"], "kubectl");
+        let mut out = Text::default();
+        activity.write(Timestamp::UNIX_EPOCH, &mut out);
+        let text = out.into_string();
+        assert!(text.contains(r#"{manager="\"0\n",resource="pods"} 1"#), "{text}");
+        assert_eq!(text.matches("resource=").count(), MANAGERS_MAX + 1);
+    }
+}

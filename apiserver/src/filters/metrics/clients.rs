@@ -1,0 +1,141 @@
+//! Counts the requests that the clients in this process send, for each component (`rest_client_*`).
+//!
+//! Upstream: `k8s.io/component-base/metrics/prometheus/restclient`.
+
+use http::{Method, StatusCode};
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Instant;
+use values::metrics::{Histogram, Text};
+
+/// Upper bounds of the durations in seconds, as in upstream.
+const SECONDS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
+const METHODS: [Method; 5] = [Method::GET, Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
+/// Status codes that are counted separately. Others are counted by their class, such as `5xx`.
+const CODES: [u16; 20] =
+    [200, 201, 202, 400, 401, 403, 404, 405, 406, 409, 410, 413, 415, 422, 429, 500, 501, 502, 503, 504];
+const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
+/// Clients in this process have no address.
+const HOST: &str = "localhost";
+
+/// The clients by the names of their components. The names come from the code, so their number is bounded.
+#[derive(Default)]
+pub(crate) struct Clients(Mutex<BTreeMap<String, Arc<Counts>>>);
+
+/// What the clients of one component have sent.
+pub(crate) struct Counts {
+    by_method: [OfMethod; METHODS.len()],
+}
+
+struct OfMethod {
+    codes: [AtomicU64; CODES.len() + CLASSES.len()],
+    durations: Histogram,
+}
+
+impl Clients {
+    /// The counters of a component.
+    pub(crate) fn of(&self, component: &str) -> Arc<Counts> {
+        let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(counts) = clients.get(component) {
+            return counts.clone();
+        }
+        let method = || OfMethod {
+            codes: std::array::from_fn(|_| AtomicU64::new(0)),
+            durations: Histogram::new(&SECONDS),
+        };
+        let counts = Arc::new(Counts { by_method: std::array::from_fn(|_| method()) });
+        clients.insert(component.to_owned(), counts.clone());
+        counts
+    }
+}
+
+impl Counts {
+    fn count(&self, method: usize, status: StatusCode, began: Instant) {
+        let Some(counts) = self.by_method.get(method) else { return };
+        let known = CODES.iter().position(|code| *code == status.as_u16());
+        let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES.len()) - 1;
+        counts.codes[known.unwrap_or(CODES.len() + class)].fetch_add(1, Ordering::Relaxed);
+        counts.durations.observe(began.elapsed());
+    }
+
+    pub(crate) fn write(&self, out: &mut Text) {
+        let codes = CODES.iter().map(u16::to_string).chain(CLASSES.map(str::to_owned));
+        let codes: Vec<String> = codes.collect();
+        let name = "rest_client_requests_total";
+        out.family(name, "counter", "Number of requests to the API server.");
+        for (method, counts) in METHODS.iter().zip(&self.by_method) {
+            for (code, count) in codes.iter().zip(&counts.codes) {
+                let count = count.load(Ordering::Relaxed);
+                if count > 0 {
+                    let labels = format!("code=\"{code}\",host=\"{HOST}\",method=\"{method}\"");
+                    out.sample(name, &labels, count);
+                }
+            }
+        }
+        let name = "rest_client_request_duration_seconds";
+        out.family(name, "histogram", "Time until the API server answered.");
+        for (method, counts) in METHODS.iter().zip(&self.by_method) {
+            counts.durations.write(name, &format!("host=\"{HOST}\",verb=\"{method}\""), out);
+        }
+    }
+}
+
+/// A request in progress that is counted when it is answered.
+pub struct CountedRequest<F> {
+    answer: F,
+    counts: Arc<Counts>,
+    /// Index in [`METHODS`].
+    method: usize,
+    began: Instant,
+}
+
+impl<F> CountedRequest<F> {
+    pub(crate) fn new(answer: F, counts: Arc<Counts>, method: &Method) -> Self {
+        let method = METHODS.iter().position(|known| known == method).unwrap_or(METHODS.len());
+        Self { answer, counts, method, began: Instant::now() }
+    }
+}
+
+impl<F, B, E> Future for CountedRequest<F>
+where
+    F: Future<Output = Result<http::Response<B>, E>> + Unpin,
+{
+    type Output = F::Output;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let answer = std::task::ready!(Pin::new(&mut self.answer).poll(context));
+        if let Ok(answer) = &answer {
+            self.counts.count(self.method, answer.status(), self.began);
+        }
+        Poll::Ready(answer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_counted_by_method_and_code() {
+        let clients = Clients::default();
+        let counts = clients.of("kube-scheduler");
+        for code in [200, 200, 409, 418] {
+            let status = StatusCode::from_u16(code).expect("a code");
+            clients.of("kube-scheduler").count(1, status, Instant::now());
+        }
+        let mut out = Text::default();
+        counts.write(&mut out);
+        let text = out.into_string();
+        for (code, count) in [("200", 2), ("409", 1), ("4xx", 1)] {
+            let line = format!(
+                "rest_client_requests_total{{code=\"{code}\",host=\"localhost\",method=\"POST\"}} {count}\n"
+            );
+            assert!(text.contains(&line), "{line} in {text}");
+        }
+        assert!(text.contains("duration_seconds_count{host=\"localhost\",verb=\"POST\"} 4\n"), "{text}");
+    }
+}

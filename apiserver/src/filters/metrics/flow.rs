@@ -1,0 +1,150 @@
+//! Metrics of API priority and fairness.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/util/flowcontrol/metrics`.
+
+use crate::filters::flow_control::{Counts, FlowControl, Histogram};
+use std::fmt::Display;
+use std::sync::atomic::Ordering;
+use values::metrics::Text;
+
+/// The labels of a FlowSchema and its counters.
+type Row = (String, std::sync::Arc<Counts>);
+
+pub(super) fn write(flow: &FlowControl, out: &mut Text) {
+    let rows: Vec<Row> = flow
+        .counts()
+        .into_iter()
+        .map(|(schema, level, counts)| {
+            (format!("flow_schema=\"{schema}\",priority_level=\"{level}\""), counts)
+        })
+        .collect();
+    requests(&rows, out);
+    durations(&rows, out);
+    sizes(&rows, out);
+    seats(flow, out);
+}
+
+fn requests(rows: &[Row], out: &mut Text) {
+    let name = "apiserver_flowcontrol_dispatched_requests_total";
+    out.family(name, "counter", "Number of requests that got seats.");
+    each(name, rows, out, |counts| counts.dispatched.load(Ordering::Relaxed));
+    let name = "apiserver_flowcontrol_rejected_requests_total";
+    out.family(name, "counter", "Number of rejected requests.");
+    for (labels, counts) in rows {
+        for (reason, count) in counts.rejections().filter(|(_, count)| *count > 0) {
+            out.sample(name, &format!("{labels},reason=\"{reason}\""), count);
+        }
+    }
+    let mut gauge = |name: &str, help: &str, value: fn(&Counts) -> i64| {
+        out.family(name, "gauge", help);
+        each(name, rows, out, value);
+    };
+    gauge("apiserver_flowcontrol_current_executing_requests", "Number of executing requests.", |counts| {
+        counts.executing.load(Ordering::Relaxed)
+    });
+    gauge(
+        "apiserver_flowcontrol_current_executing_seats",
+        "Number of seats held by executing requests.",
+        |counts| counts.executing_seats.load(Ordering::Relaxed),
+    );
+    gauge(
+        "apiserver_flowcontrol_current_inqueue_requests",
+        "Number of requests waiting in queues.",
+        |counts| counts.waiting.load(Ordering::Relaxed),
+    );
+    gauge(
+        "apiserver_flowcontrol_current_inqueue_seats",
+        "Number of seats needed by waiting requests.",
+        |counts| counts.waiting_seats.load(Ordering::Relaxed),
+    );
+}
+
+fn each<T: Display>(name: &str, rows: &[Row], out: &mut Text, value: impl Fn(&Counts) -> T) {
+    for (labels, counts) in rows {
+        out.sample(name, labels, value(counts));
+    }
+}
+
+fn durations(rows: &[Row], out: &mut Text) {
+    let name = "apiserver_flowcontrol_request_wait_duration_seconds";
+    out.family(name, "histogram", "Time that requests waited for seats.");
+    for (labels, counts) in rows {
+        histogram(name, &format!("{labels},execute=\"true\""), &counts.waited, seconds, out);
+        histogram(name, &format!("{labels},execute=\"false\""), &counts.waited_rejected, seconds, out);
+    }
+    let name = "apiserver_flowcontrol_request_execution_seconds";
+    out.family(
+        name,
+        "histogram",
+        "Time that requests held seats. Watches hold them until the initial state is sent.",
+    );
+    for (labels, counts) in rows {
+        histogram(name, &format!("{labels},type=\"regular\""), &counts.executed, seconds, out);
+        histogram(name, &format!("{labels},type=\"watch\""), &counts.executed_watches, seconds, out);
+    }
+}
+
+/// Selects a histogram of a FlowSchema.
+type HistogramSelector = fn(&Counts) -> &Histogram;
+
+fn sizes(rows: &[Row], out: &mut Text) {
+    let families: [(&str, &str, HistogramSelector); 3] = [
+        ("work_estimated_seats", "Estimated number of seats per request.", |counts| &counts.seats),
+        ("watch_count_samples", "Number of watches notified by a write.", |counts| &counts.watches),
+        (
+            "request_queue_length_after_enqueue",
+            "Number of waiting requests after a request was added.",
+            |counts| &counts.lengths,
+        ),
+    ];
+    for (name, help, of) in families {
+        let name = format!("apiserver_flowcontrol_{name}");
+        out.family(&name, "histogram", help);
+        for (labels, counts) in rows {
+            histogram(&name, labels, of(counts), whole, out);
+        }
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "sums of histograms are far below 2^53")]
+fn whole(value: u64) -> f64 {
+    value as f64
+}
+
+fn seconds(nanoseconds: u64) -> f64 {
+    whole(nanoseconds) / 1e9
+}
+
+/// Writes a histogram unless it is empty.
+fn histogram(name: &str, labels: &str, of: &Histogram, unit: fn(u64) -> f64, out: &mut Text) {
+    let count = of.count();
+    if count == 0 {
+        return;
+    }
+    for (bound, count) in of.cumulative() {
+        out.sample(&format!("{name}_bucket"), &format!("{labels},le=\"{}\"", unit(bound)), count);
+    }
+    out.sample(&format!("{name}_bucket"), &format!("{labels},le=\"+Inf\""), count);
+    out.sample(&format!("{name}_sum"), labels, unit(of.sum()));
+    out.sample(&format!("{name}_count"), labels, count);
+}
+
+fn seats(flow: &FlowControl, out: &mut Text) {
+    let levels = flow.seats();
+    let mut gauge = |name: &str, help: &str, value: fn(&crate::filters::flow_control::Seats) -> f64| {
+        let name = format!("apiserver_flowcontrol_{name}");
+        out.family(&name, "gauge", help);
+        for seats in &levels {
+            out.sample(&name, &format!("priority_level=\"{}\"", seats.level), value(seats));
+        }
+    };
+    gauge("nominal_limit_seats", "Number of seats by concurrency shares.", |seats| seats.nominal.into());
+    gauge("lower_limit_seats", "Number of seats that are never lent.", |seats| seats.min.into());
+    gauge("upper_limit_seats", "Number of seats including all that can be borrowed.", |seats| {
+        seats.max.into()
+    });
+    gauge("current_limit_seats", "Number of seats after lending and borrowing.", |seats| seats.now.into());
+    gauge("current_r", "Virtual time of the priority level, in seat-seconds per queue.", |seats| {
+        seats.virtual_time
+    });
+}

@@ -1,0 +1,266 @@
+//! The metrics of the API server, under upstream's names. Counting a request takes one lock and one lookup. [`text`]
+//! writes the metrics, and [`clients`] counts the requests of the other components in this process.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/endpoints/metrics`.
+
+pub(crate) mod activity;
+pub(crate) mod admission;
+mod clients;
+mod flow;
+pub(crate) mod process;
+pub(crate) mod store;
+pub(crate) mod text;
+
+pub(crate) use clients::{Clients, CountedRequest, Counts};
+
+use crate::resources::catalog::{Kind, SubresourceInfo};
+use crate::resources::request::info::RequestInfo;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use values::metrics::Histogram;
+
+/// Upper bounds of the duration buckets in milliseconds, as in upstream.
+const BUCKETS_MS: [u64; 23] = [
+    5, 25, 50, 100, 200, 400, 600, 800, 1000, 1250, 1500, 2000, 3000, 4000, 5000, 6000, 8000, 10_000, 15_000,
+    20_000, 30_000, 45_000, 60_000,
+];
+
+/// Index of the first bound of `apiserver_request_sli_duration_seconds`, which has the same ones from there.
+const SLI_FROM: usize = 2;
+
+/// Upper bounds for the remaining lifetime of client certificates: from half an hour to a year.
+const LIFETIMES: [f64; 14] = [
+    0.0,
+    1800.0,
+    3600.0,
+    7200.0,
+    21_600.0,
+    43_200.0,
+    86_400.0,
+    172_800.0,
+    345_600.0,
+    604_800.0,
+    2_592_000.0,
+    7_776_000.0,
+    15_552_000.0,
+    31_104_000.0,
+];
+
+/// The labels of a request, also the key of its counters. Each field has few values, so the number of keys is
+/// bounded. The key is small, so that hashing is cheap.
+pub(crate) struct Labels {
+    key: Key,
+    kind: Option<Arc<Kind>>,
+}
+
+/// The labels as the key of a row. Everything in it is one of few values, so the table is bounded, and it is small enough to
+/// be hashed at once.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Key {
+    /// Index in [`VERBS`].
+    verb: u8,
+    /// Index of the subresource among those of the kind, starting at one; zero for none.
+    subresource: u8,
+    scope: Scope,
+    dry_run: bool,
+    kind: Option<u32>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Scope {
+    None,
+    Resource,
+    Namespace,
+    Cluster,
+}
+
+/// Verbs of requests and their labels. The last entry is for subresources that are forwarded to a node, the
+/// one before it for all other verbs.
+const VERBS: [(&str, &str); 14] = [
+    ("get", "GET"),
+    ("list", "LIST"),
+    ("watch", "WATCH"),
+    ("create", "POST"),
+    ("post", "POST"),
+    ("update", "PUT"),
+    ("put", "PUT"),
+    ("patch", "PATCH"),
+    ("delete", "DELETE"),
+    ("deletecollection", "DELETECOLLECTION"),
+    ("head", "HEAD"),
+    ("options", "OPTIONS"),
+    ("", "other"),
+    ("", "CONNECT"),
+];
+
+impl Labels {
+    /// The labels of a request for a kind or for another path.
+    pub(crate) fn of(info: &RequestInfo, kind: Option<&Arc<Kind>>, dry_run: bool) -> Self {
+        let place = |subs: &[SubresourceInfo]| subs.iter().position(|sub| sub.name == info.subresource);
+        let sub = kind.and_then(|kind| place(&kind.subresources));
+        let streams = matches!(&*info.subresource, "attach" | "exec" | "portforward" | "proxy");
+        let verb = match sub {
+            Some(_) if streams => VERBS.len() - 1,
+            _ => VERBS.iter().position(|(verb, _)| *verb == info.verb).unwrap_or(VERBS.len() - 2),
+        };
+        let scope = match () {
+            () if !info.is_resource => Scope::None,
+            () if !info.name.is_empty() || info.verb == "create" => Scope::Resource,
+            () if !info.namespace.is_empty() => Scope::Namespace,
+            () => Scope::Cluster,
+        };
+        let place =
+            |place: usize| u8::try_from(place).expect("there are fewer than 256 verbs and subresources");
+        let subresource = place(sub.map_or(0, |sub| sub + 1));
+        let key = Key { verb: place(verb), kind: kind.map(|kind| kind.id), subresource, scope, dry_run };
+        Self { key, kind: kind.cloned() }
+    }
+}
+
+/// Counters of requests with the same labels.
+#[derive(Default)]
+struct Row {
+    /// The kind that the requests were about, which may not be served any more.
+    kind: Option<Arc<Kind>>,
+    codes: Vec<(u16, u64)>,
+    /// Durations from the arrival to the answer.
+    whole: DurationHistogram,
+    /// The same without the time that requests waited for seats.
+    served: DurationHistogram,
+    /// Number of requests that got no seats.
+    refused: u64,
+    /// Number of requests that exceeded their time limit.
+    late: u64,
+    /// Number of requests that ended without an answer.
+    aborted: u64,
+    /// Number of long-running requests in progress.
+    running: i64,
+}
+
+/// A histogram of durations.
+#[derive(Default)]
+struct DurationHistogram {
+    /// Number of requests per bucket. The last bucket is for durations above every bound.
+    buckets: [u64; BUCKETS_MS.len() + 1],
+    sum: Duration,
+}
+
+/// How long a request took.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Latency {
+    pub(crate) whole: Duration,
+    /// The part in which it waited for seats.
+    pub(crate) waited: Duration,
+}
+
+impl DurationHistogram {
+    fn measure(&mut self, took: Duration) {
+        let bucket = BUCKETS_MS.iter().position(|bound| took <= Duration::from_millis(*bound));
+        self.buckets[bucket.unwrap_or(BUCKETS_MS.len())] += 1;
+        self.sum += took;
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.buckets.iter_mut().zip(other.buckets).for_each(|(sum, count)| *sum += count);
+        self.sum += other.sum;
+    }
+}
+
+impl Row {
+    fn count(&mut self, code: u16) {
+        match self.codes.iter_mut().find(|(known, _)| *known == code) {
+            Some((_, count)) => *count += 1,
+            None => self.codes.push((code, 1)),
+        }
+    }
+
+    /// Adds what was counted under the same labels, for a kind that was removed and defined again.
+    fn add(&mut self, other: &Self) {
+        for (code, count) in &other.codes {
+            match self.codes.iter_mut().find(|(known, _)| known == code) {
+                Some((_, sum)) => *sum += count,
+                None => self.codes.push((*code, *count)),
+            }
+        }
+        self.whole.add(&other.whole);
+        self.served.add(&other.served);
+        self.refused += other.refused;
+        self.late += other.late;
+        self.aborted += other.aborted;
+        self.running += other.running;
+    }
+}
+
+/// The request metrics of a server.
+pub(crate) struct Metrics {
+    rows: Mutex<HashMap<Key, Row>>,
+    mutating: AtomicI64,
+    reading: AtomicI64,
+    /// Remaining lifetime of client certificates.
+    certificates: Histogram,
+    /// The clients in this process.
+    pub(crate) clients: Clients,
+    pub(crate) admission: admission::AdmissionMetrics,
+    pub(crate) activity: activity::Activity,
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        Self {
+            rows: Mutex::default(),
+            mutating: AtomicI64::new(0),
+            reading: AtomicI64::new(0),
+            certificates: Histogram::new(&LIFETIMES),
+            clients: Clients::default(),
+            admission: admission::AdmissionMetrics::default(),
+            activity: activity::Activity::default(),
+        }
+    }
+}
+
+impl Metrics {
+    fn row<T>(&self, labels: &Labels, act: impl FnOnce(&mut Row) -> T) -> T {
+        let mut rows = self.rows.lock().expect("no panic while the lock is held");
+        act(rows.entry(labels.key).or_insert_with(|| Row { kind: labels.kind.clone(), ..Row::default() }))
+    }
+
+    /// Counts a response. `took` is `None` for long-running requests, whose duration is not measured.
+    pub(crate) fn answered(&self, labels: &Labels, code: u16, took: Option<Latency>) {
+        self.row(labels, |row| {
+            row.count(code);
+            if let Some(took) = took {
+                row.whole.measure(took.whole);
+                row.served.measure(took.whole.saturating_sub(took.waited));
+            }
+            row.late += u64::from(code == 504);
+        });
+    }
+
+    /// Counts a request that got no seats.
+    pub(crate) fn refused(&self, labels: &Labels) {
+        self.row(labels, |row| row.refused += 1);
+    }
+
+    /// Counts a request that ended without an answer, because its client closed the connection.
+    pub(crate) fn aborted(&self, labels: &Labels) {
+        self.row(labels, |row| row.aborted += 1);
+    }
+
+    /// Counts a request with a client certificate that is valid for another `left`.
+    pub(crate) fn certificate(&self, left: Duration) {
+        self.certificates.observe(left);
+    }
+
+    /// Changes the number of long-running requests in progress.
+    pub(crate) fn streams(&self, labels: &Labels, by: i64) {
+        self.row(labels, |row| row.running += by);
+    }
+
+    /// Changes the number of other requests in progress.
+    pub(crate) fn in_flight(&self, mutating: bool, by: i64) {
+        let gauge = if mutating { &self.mutating } else { &self.reading };
+        gauge.fetch_add(by, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,203 @@
+//! Traces of single requests, sent to a collector of OpenTelemetry as JSON over HTTP. A client asks for one with the header
+//! `traceparent` of W3C Trace Context; other requests cost nothing.
+//!
+//! Upstream: `k8s.io/component-base/tracing`.
+
+use crate::remote::Https;
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HOST};
+use http::{HeaderMap, Request, StatusCode, Uri};
+use http_body_util::Full;
+use hyper_util::rt::TokioIo;
+use raft_store::Seams;
+use schema::Tree;
+use serde_json::json;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Number of traces that are being sent. Further ones are dropped.
+const SENDING_MAX: usize = 16;
+const SEND_MAX: Duration = Duration::from_secs(5);
+/// Number of steps of one trace. A write that is tried again repeats them.
+const SPANS_MAX: usize = 256;
+/// The kinds of span, and the status of a failed one.
+const INTERNAL: u8 = 1;
+const SERVER: u8 = 2;
+const ERROR: u8 = 2;
+
+/// The receiver of traces.
+#[derive(Clone)]
+pub struct Collector {
+    url: Uri,
+    https: Option<Https>,
+    sending: Arc<Semaphore>,
+}
+
+/// The steps of one request.
+pub(crate) struct Trace {
+    id: String,
+    /// The span of the client, and that of this request.
+    parent: String,
+    own: String,
+    began: Duration,
+    seams: Seams,
+    spans: Mutex<Vec<Tree>>,
+}
+
+/// A step, which ends when this is dropped.
+pub(crate) struct Span {
+    trace: Arc<Trace>,
+    name: &'static str,
+    began: Duration,
+}
+
+impl std::fmt::Debug for Collector {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.url.fmt(formatter)
+    }
+}
+
+impl std::str::FromStr for Collector {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let base = text.trim_end_matches('/').trim_end_matches("/v1/traces");
+        let url = format!("{base}/v1/traces")
+            .parse::<Uri>()
+            .ok()
+            .filter(|url| url.host().is_some_and(|host| !host.is_empty()));
+        let url = url.filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
+        let url =
+            url.ok_or("expected the URL of a collector for OTLP over HTTP, such as http://localhost:4318")?;
+        let https = (url.scheme_str() == Some("https")).then(|| Https::new("", None)).transpose();
+        Ok(Self {
+            url,
+            https: https.map_err(|error| error.to_string())?,
+            sending: Arc::new(Semaphore::new(SENDING_MAX)),
+        })
+    }
+}
+
+impl Collector {
+    /// Ends a trace and sends it in the background.
+    pub(crate) fn send(&self, trace: &Trace, name: &str, code: u16, attributes: &[(&str, &str)], host: &str) {
+        let Ok(permit) = self.sending.clone().try_acquire_owned() else { return };
+        let mut whole = trace.described(name, trace.began, &trace.own, &trace.parent);
+        let code_attribute =
+            json!({"key": "http.response.status_code", "value": {"intValue": code.to_string()}});
+        (whole["kind"], whole["attributes"]) =
+            (json!(SERVER), attributes.iter().map(attribute).chain([code_attribute]).collect());
+        if code >= 500 {
+            whole["status"] = json!({"code": ERROR});
+        }
+        let mut spans = std::mem::take(&mut *trace.spans.lock().expect("no panic while the lock is held"));
+        spans.insert(0, whole);
+        let resource =
+            [("service.name", "kube-apiserver"), ("host.name", host)].iter().map(attribute).collect::<Tree>();
+        let scope = json!({"scope": {"name": "kontiki"}, "spans": spans});
+        let body = json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [scope]}]});
+        let collector = self.clone();
+        tokio::spawn(async move {
+            match tokio::time::timeout(SEND_MAX, collector.post(body.to_string().into())).await {
+                Ok(Ok(code)) if code.is_success() => {}
+                result => tracing::warn!(url = %collector.url, ?result, "failed to send a trace"),
+            }
+            drop(permit);
+        });
+    }
+
+    async fn post(&self, body: Bytes) -> Result<StatusCode, Box<dyn std::error::Error + Send + Sync>> {
+        if let Some(https) = &self.https {
+            return Ok(https.post(&self.url.to_string(), body, SEND_MAX).await?.status);
+        }
+        let host = self.url.host().unwrap_or_default();
+        let stream = tokio::net::TcpStream::connect((
+            host.trim_matches(['[', ']']),
+            self.url.port_u16().unwrap_or(80),
+        ))
+        .await?;
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        let request =
+            Request::post(self.url.path()).header(HOST, host).header(CONTENT_TYPE, "application/json");
+        Ok(sender.send_request(request.body(Full::new(body))?).await?.status())
+    }
+}
+
+fn attribute((key, value): &(&str, &str)) -> Tree {
+    json!({"key": key, "value": {"stringValue": value}})
+}
+
+impl Trace {
+    /// Begins a trace if the headers ask for one.
+    pub(crate) fn of(headers: &HeaderMap, seams: &Seams) -> Option<Arc<Self>> {
+        let (id, parent) = sampled(headers.get("traceparent")?.to_str().ok()?)?;
+        let (own, began) = (span_id(seams), seams.clock.now());
+        Some(Arc::new(Self {
+            id: id.into(),
+            parent: parent.into(),
+            own,
+            began,
+            seams: seams.clone(),
+            spans: Mutex::default(),
+        }))
+    }
+
+    pub(crate) fn span(self: &Arc<Self>, name: &'static str) -> Span {
+        Span { trace: self.clone(), name, began: self.seams.clock.now() }
+    }
+
+    fn described(&self, name: &str, began: Duration, id: &str, parent: &str) -> Tree {
+        let [began, ended] = [began, self.seams.clock.now()].map(|time| time.as_nanos().to_string());
+        json!({
+            "traceId": self.id, "spanId": id, "parentSpanId": parent, "name": name, "kind": INTERNAL,
+            "startTimeUnixNano": began, "endTimeUnixNano": ended,
+        })
+    }
+}
+
+impl Drop for Span {
+    fn drop(&mut self) {
+        let trace = &self.trace;
+        let mut spans = trace.spans.lock().expect("no panic while the lock is held");
+        if spans.len() < SPANS_MAX {
+            spans.push(trace.described(self.name, self.began, &span_id(&trace.seams), &trace.own));
+        }
+    }
+}
+
+fn span_id(seams: &Seams) -> String {
+    format!("{:016x}", seams.random.next().max(1))
+}
+
+/// The ids of the trace and of the client's span, if the header is valid and has the flag `sampled`.
+fn sampled(header: &str) -> Option<(&str, &str)> {
+    let is_id = |id: &str, digits| {
+        id.len() == digits
+            && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+            && id.contains(|digit| digit != '0')
+    };
+    let ["00", id, parent, flags] = header.split('-').collect::<Vec<_>>()[..] else { return None };
+    (is_id(id, 32) && is_id(parent, 16) && u8::from_str_radix(flags, 16).ok()? & 1 == 1)
+        .then_some((id, parent))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_valid_header_with_the_flag_asks_for_a_trace() {
+        let (id, parent, zero) = ("ab".repeat(16), "0c".repeat(8), "0".repeat(16));
+        assert_eq!(sampled(&format!("00-{id}-{parent}-01")), Some((&*id, &*parent)));
+        for other in [
+            format!("00-{id}-{parent}-00"),
+            format!("00-{id}-{zero}-01"),
+            format!("00-{parent}-{parent}-01"),
+            id,
+        ] {
+            assert_eq!(sampled(&other), None, "{other}");
+        }
+    }
+}

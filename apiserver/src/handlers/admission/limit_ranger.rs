@@ -1,0 +1,46 @@
+//! Enforces the LimitRanges of a namespace on pods and claims, and sets the
+//! defaults that they define for pods.
+//!
+//! Upstream: `plugin/pkg/admission/limitranger`.
+
+use super::{Operation, Review};
+use crate::resources::status::{ApiError, ApiResult};
+use kinds::core::limits;
+use kinds::{Subresource, tree};
+use schema::Tree;
+
+pub(super) fn mutate(review: &Review<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if review.kind.resource.plural == "pods" && applies(review, old) {
+        limits::default_pod(object, &ranges(review));
+    }
+    Ok(())
+}
+
+pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if !applies(review, old) {
+        return Ok(());
+    }
+    let check = if review.kind.resource.plural == "pods" { limits::check_pod } else { limits::check_claim };
+    let name = tree::str_at(object, "metadata.name");
+    check(object, &ranges(review))
+        .map_err(|text| ApiError::forbidden(&review.kind.group_resource, name, text))
+}
+
+/// Applies to new pods, resizes of pods, and new or changed claims, but not to objects that are being deleted.
+fn applies(review: &Review<'_>, old: Option<&Tree>) -> bool {
+    if !review.kind.resource.group.is_empty()
+        || old.is_some_and(|old| tree::at(old, "metadata.deletionTimestamp").is_some())
+    {
+        return false;
+    }
+    matches!(
+        (review.kind.resource.plural.as_str(), review.sub, review.operation),
+        ("pods" | "persistentvolumeclaims", Subresource::None, Operation::Create)
+            | ("persistentvolumeclaims", Subresource::None, Operation::Update)
+            | ("pods", Subresource::Resize, Operation::Update)
+    )
+}
+
+fn ranges(review: &Review<'_>) -> Vec<Tree> {
+    review.objects().in_namespace("", "limitranges", &review.context.info.namespace)
+}

@@ -1,0 +1,342 @@
+//! Admission changes a write and checks it against the rest of the cluster. Each plugin is a file, and this module
+//! calls the plugins in their order.
+//!
+//! There are two kinds of phases. In a **pinned** phase, plugins read one view
+//! of the store and nothing else, and never wait; what they read becomes
+//! preconditions of the write. In an **asynchronous** phase, reviewers such as
+//! webhooks are asked. No view of the store, lock or turn is held while they
+//! answer. Every try of a write goes through the phases in this order:
+//!
+//! 1. [`ask_to_mutate`] (asynchronous): reviewers change the object. They see
+//!    it as the plugins of the next phase would leave it.
+//! 2. [`mutate`], [`allocate`], [`validate`] (pinned, on a view that is newer
+//!    than the answers): plugins change, complete and check the object. The
+//!    kind's strategy prepares and validates it in between.
+//! 3. [`ask_to_validate`] (asynchronous): reviewers accept or refuse the object
+//!    as it will be stored.
+//!
+//! Then the write is proposed. If one of its preconditions does not hold any
+//! more, it is tried again, and a reviewer is asked again only if the object it
+//! saw, or the stored object that this replaces, has changed.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/admission`, `pkg/kubeapiserver/options`.
+
+mod certificates;
+mod claim_resize;
+mod connections;
+mod default_ingress_class;
+mod default_tolerations;
+mod device_claims;
+mod expression;
+mod form;
+mod joining;
+mod json_patch;
+mod limit_ranger;
+mod namespace_lifecycle;
+mod node_claims;
+mod node_restriction;
+mod options;
+mod pod_group;
+mod pod_resize;
+mod pod_security;
+mod policy;
+mod priority;
+mod resource_quota;
+mod role_escalation;
+mod rule;
+mod runtime_class;
+mod selectors;
+mod self_repair;
+mod service_account;
+pub(crate) mod service_addresses;
+pub(crate) mod service_allocation;
+mod settings;
+mod storage_class;
+mod storage_protection;
+mod taint_nodes;
+mod variables;
+mod watched;
+mod webhook;
+
+use crate::resources::catalog::Kind;
+use crate::resources::request::options::DeleteOptions;
+use crate::resources::status::ApiResult;
+use crate::resources::storage::objects::Objects;
+use crate::state::context::Context;
+pub(crate) use crate::state::reviewers::Operation;
+use crate::state::reviewers::{Attempts, Cluster, NoteLists, Notes, Plugins, Reviewer, Write, WriteTarget};
+pub(crate) use connections::ask_to_connect;
+use kinds::Subresource;
+use mvcc::{Precondition, View};
+pub(crate) use policy::{Policies, follow_types};
+use schema::Tree;
+use std::sync::Arc;
+pub(crate) use webhook::Webhooks;
+
+/// What admission adds to a write: preconditions that must hold when it is applied, and operations on other objects in the
+/// same transaction. The object itself is written last, so that the last revision of the transaction is its own.
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    pub(crate) preconditions: Vec<Precondition>,
+    operations: Vec<mvcc::Operation>,
+}
+
+impl Effects {
+    /// Effects with one precondition.
+    pub(crate) fn requiring(precondition: Precondition) -> Self {
+        Self { preconditions: vec![precondition], operations: Vec::new() }
+    }
+
+    /// The parts of the transaction, with `last` as the last operation. Allocated in their exact size, because the log keeps
+    /// them.
+    pub(crate) fn with(self, last: mvcc::Operation) -> (Vec<Precondition>, Vec<mvcc::Operation>) {
+        let mut operations = Vec::with_capacity(self.operations.len() + 1);
+        operations.extend(self.operations);
+        operations.push(last);
+        let mut preconditions = Vec::with_capacity(self.preconditions.len());
+        preconditions.extend(self.preconditions);
+        (preconditions, operations)
+    }
+}
+
+/// The attributes of a write that are the same in all of its attempts.
+#[derive(Clone, Copy)]
+pub(crate) struct WriteAttributes<'a> {
+    pub(crate) context: &'a Context,
+    pub(crate) kind: &'a Kind,
+    pub(crate) sub: &'a str,
+    pub(crate) operation: Operation,
+    pub(crate) dry_run: bool,
+    /// The options of a deletion.
+    pub(crate) delete: Option<&'a DeleteOptions>,
+}
+
+impl<'a> WriteAttributes<'a> {
+    fn target(&self) -> WriteTarget<'a> {
+        let Self { context, kind, sub, operation, .. } = *self;
+        let server = &context.server;
+        let cluster = Cluster {
+            store: &server.store,
+            staging: context.staging.as_deref(),
+            codec: &server.codec,
+            catalog: &context.catalog,
+            seams: &server.seams,
+            permissions: &server.permissions,
+            metrics: &server.metrics.admission,
+        };
+        WriteTarget { kind, sub, operation, namespace: context.namespace(), cluster }
+    }
+
+    /// The reviewers that may change the object, usually none.
+    fn mutating(&self) -> Vec<&'a Arc<dyn Reviewer>> {
+        let target = self.target();
+        self.context.server.reviewers.iter().filter(|reviewer| reviewer.mutates(&target)).collect()
+    }
+
+    /// The reviewers that may refuse the write, usually none.
+    fn validating(&self) -> Vec<&'a Arc<dyn Reviewer>> {
+        let target = self.target();
+        self.context.server.reviewers.iter().filter(|reviewer| reviewer.validates(&target)).collect()
+    }
+
+    /// Whether any reviewer may change the object.
+    pub(crate) fn is_mutated(&self) -> bool {
+        let target = self.target();
+        self.context.server.reviewers.iter().any(|reviewer| reviewer.mutates(&target))
+    }
+
+    fn write(&self, notes: &'a Notes, plugins: &'a Plugins<'a>) -> Write<'a> {
+        Write {
+            target: self.target(),
+            name: &self.context.info.path_name,
+            user: &self.context.user,
+            dry_run: self.dry_run || self.context.staging.as_ref().is_some_and(|staging| staging.dry_run),
+            options: options::of(self),
+            notes,
+            plugins,
+        }
+    }
+
+    /// Passes on what the reviewers said.
+    fn report(&self, notes: Notes) {
+        let NoteLists { warnings, annotations } = notes.into_inner();
+        warnings.into_iter().for_each(|text| self.context.warnings.add(text));
+        self.context.annotations.add(annotations);
+    }
+}
+
+/// Lets the reviewers change an object before it is admitted.
+pub(crate) async fn ask_to_mutate(
+    subject: WriteAttributes<'_>,
+    mut object: Tree,
+    old: Option<&Tree>,
+    tries: &mut Attempts,
+) -> ApiResult<Tree> {
+    let reviewers = subject.mutating();
+    if reviewers.is_empty() {
+        return Ok(object);
+    }
+    let WriteAttributes { context, kind, sub, operation, dry_run, .. } = subject;
+    let sub = Subresource::parse(sub).unwrap_or(Subresource::None);
+    let plugins = |object: &mut Tree| {
+        // The effects are dropped: the pinned phase runs again on the view that the write is decided on.
+        let (view, mut effects) = (subject.target().cluster.view(), Effects::default());
+        let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+        mutate(&mut review, object, old)
+    };
+    plugins(&mut object)?;
+    let notes = Notes::default();
+    // Boxed, so that what few writes need is not part of every write's future.
+    let _span = context.span("mutating admission");
+    let asked =
+        Box::pin(async { tries.mutate(&reviewers, &subject.write(&notes, &plugins), object, old).await });
+    let outcome = asked.await;
+    subject.report(notes);
+    outcome
+}
+
+/// Asks the reviewers whether an object may be stored. The caller holds no view of the store.
+pub(crate) async fn ask_to_validate(
+    subject: WriteAttributes<'_>,
+    object: &Tree,
+    old: Option<&Tree>,
+    tries: &mut Attempts,
+) -> ApiResult<()> {
+    let reviewers = subject.validating();
+    if reviewers.is_empty() {
+        return Ok(());
+    }
+    let notes = Notes::default();
+    let _span = subject.context.span("validating admission");
+    let asked = Box::pin(async {
+        tries.validate(&reviewers, &subject.write(&notes, &|_| Ok(())), object, old).await
+    });
+    let outcome = asked.await;
+    subject.report(notes);
+    outcome
+}
+
+/// Asks the reviewers about an object that is not stored itself, such as a binding, a review or the options of a
+/// connection. Returns it with their changes.
+pub(crate) async fn ask_about(subject: WriteAttributes<'_>, object: Tree) -> ApiResult<Tree> {
+    let (mutating, validating) = (subject.mutating(), subject.validating());
+    if mutating.is_empty() && validating.is_empty() {
+        return Ok(object);
+    }
+    let notes = Notes::default();
+    let asked = Box::pin(async {
+        let (write, mut tries) = (subject.write(&notes, &|_| Ok(())), Attempts::default());
+        let object = tries.mutate(&mutating, &write, object, None).await?;
+        tries.validate(&validating, &write, &object, None).await?;
+        Ok(object)
+    });
+    let outcome = asked.await;
+    subject.report(notes);
+    outcome
+}
+
+/// A write that admission plugins check.
+pub(crate) struct Review<'a> {
+    pub(crate) context: &'a Context,
+    pub(crate) kind: &'a Kind,
+    pub(crate) sub: Subresource,
+    pub(crate) operation: Operation,
+    pub(crate) view: &'a View,
+    pub(crate) dry_run: bool,
+    effects: &'a mut Effects,
+}
+
+impl<'a> Review<'a> {
+    pub(crate) fn new(
+        context: &'a Context,
+        kind: &'a Kind,
+        sub: Subresource,
+        operation: Operation,
+        view: &'a View,
+        dry_run: bool,
+        effects: &'a mut Effects,
+    ) -> Self {
+        Self { context, kind, sub, operation, view, dry_run, effects }
+    }
+
+    /// Makes the store refuse the write unless the precondition holds.
+    pub(crate) fn require(&mut self, precondition: Precondition) {
+        self.effects.preconditions.push(precondition);
+    }
+
+    /// Adds an operation on another object to the transaction.
+    pub(crate) fn also(&mut self, operation: mvcc::Operation) {
+        self.effects.operations.push(operation);
+    }
+
+    /// The objects of the view.
+    pub(crate) fn objects(&self) -> Objects<'a> {
+        self.context.objects(self.view)
+    }
+
+    /// Whether the write is on this core resource, and not on a subresource.
+    pub(crate) fn is_core(&self, plural: &str) -> bool {
+        self.kind.resource.group.is_empty()
+            && self.kind.resource.plural == plural
+            && self.sub == Subresource::None
+    }
+
+    /// Whether the write is on this subresource of a resource of any group.
+    pub(crate) fn is_on(&self, group: &str, plural: &str, sub: Subresource) -> bool {
+        self.kind.resource.group == group && self.kind.resource.plural == plural && self.sub == sub
+    }
+}
+
+/// Runs the plugins that change the object, in upstream's order.
+pub(crate) fn mutate(review: &mut Review<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
+    namespace_lifecycle::admit(review, object)?;
+    limit_ranger::mutate(review, object, old)?;
+    service_account::mutate(review, object)?;
+    node_restriction::admit(review, object, old)?;
+    taint_nodes::mutate(review, object);
+    priority::mutate(review, object, old)?;
+    default_tolerations::mutate(review, object);
+    default_ingress_class::mutate(review, object);
+    storage_protection::mutate(review, object);
+    runtime_class::mutate(review, object)?;
+    storage_class::mutate(review, object);
+    Ok(())
+}
+
+/// Sets fields that depend on the cluster or the request: addresses and ports, the requester, times. Runs after the strategy
+/// has prepared the object.
+pub(crate) fn allocate(review: &mut Review<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
+    certificates::complete(review, object, old);
+    device_claims::complete(review, object);
+    device_claims::check(review, object, old)?;
+    service_allocation::allocate(review, object, old)
+}
+
+/// Releases addresses before an object is deleted.
+pub(crate) fn release(review: &mut Review<'_>, old: &Tree) {
+    service_addresses::release(review, None, old);
+}
+
+/// Plugins that accept or refuse the object, after the strategy has validated it.
+pub(crate) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if review.operation == Operation::Delete {
+        namespace_lifecycle::admit(review, object)?;
+        node_restriction::admit(review, object, old)?;
+    }
+    limit_ranger::validate(review, object, old)?;
+    pod_security::validate(review, object, old)?;
+    priority::validate(review, object)?;
+    claim_resize::validate(review, object, old)?;
+    runtime_class::validate(review, object)?;
+    pod_group::validate(review, object)?;
+    pod_resize::validate(review, object, old)?;
+    certificates::validate(review, object, old)?;
+    node_claims::validate(review, object, old)?;
+    role_escalation::validate(review, object, old)?;
+    policy::validate_params(review, object, old)?;
+    settings::validate(review, object)?;
+    resource_quota::validate(review, object, old)
+}
+
+#[cfg(test)]
+mod tests;

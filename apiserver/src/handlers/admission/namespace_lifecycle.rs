@@ -1,0 +1,77 @@
+//! Refuses new objects in a namespace that is missing or being deleted, and the
+//! deletion of system namespaces.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/admission/plugin/namespace/lifecycle`.
+
+use super::{Operation, Review};
+use crate::resources::status::{ApiError, ApiResult, Cause, GroupResource};
+use crate::resources::storage::objects::Objects;
+use kinds::tree;
+use mvcc::{Object, Precondition};
+use schema::Tree;
+use std::sync::Arc;
+
+/// Attribute that is indexed for the state of a namespace.
+const PHASE: &str = "status.phase";
+
+/// Its value while objects can be created.
+const ACTIVE: &str = "Active";
+/// Namespaces that cannot be deleted.
+const PROTECTED: [&str; 3] = ["default", "kube-public", "kube-system"];
+
+pub(super) fn admit(review: &mut Review<'_>, object: &Tree) -> ApiResult<()> {
+    let info = &review.context.info;
+    if review.is_core("namespaces") {
+        let name = &info.path_name;
+        if review.operation == Operation::Delete && PROTECTED.contains(&name.as_str()) {
+            return Err(ApiError::forbidden(
+                &review.kind.group_resource,
+                name,
+                "this namespace may not be deleted",
+            ));
+        }
+        return Ok(());
+    }
+    if !review.kind.resource.namespaced || review.operation != Operation::Create || !review.kind.is_stored() {
+        return Ok(());
+    }
+    let namespace = info.namespace.clone();
+    let resource = GroupResource::new("", "namespaces");
+    let Objects { codec, view, .. } = review.objects();
+    let stored =
+        view.find("namespaces", "", &namespace).ok_or_else(|| ApiError::not_found(&resource, &namespace))?;
+    if is_in_phase(&stored.object, "Terminating") || codec.deleted(&stored.object)?.is_some() {
+        return Err(terminating(review, object, &namespace));
+    }
+    let key = stored.object.key.clone();
+    let (name, value) = active(&stored.object);
+    review.require(Precondition::Attribute { key, name, value });
+    Ok(())
+}
+
+/// The attribute of an active namespace. Shared with the stored object where possible, so that the log keeps no copy for every
+/// create.
+fn active(namespace: &Object) -> (Arc<str>, Arc<str>) {
+    let own = namespace.attributes.iter().find(|(name, value)| &**name == PHASE && &**value == ACTIVE);
+    own.cloned().unwrap_or_else(|| (PHASE.into(), ACTIVE.into()))
+}
+
+/// Whether a stored namespace has a phase. Called for every create, so the object is not decoded.
+fn is_in_phase(namespace: &Object, phase: &str) -> bool {
+    namespace.attributes.iter().any(|(name, value)| &**name == PHASE && &**value == phase)
+}
+
+fn terminating(review: &Review<'_>, object: &Tree, namespace: &str) -> ApiError {
+    let name = tree::str_at(object, "metadata.name");
+    let message = format!("namespace {namespace} is being terminated");
+    ApiError::Forbidden {
+        resource: review.kind.group_resource.clone(),
+        name: name.to_owned(),
+        text: format!("unable to create new content in namespace {namespace} because it is being terminated"),
+        causes: vec![Cause {
+            reason: "NamespaceTerminating".into(),
+            message,
+            field: "metadata.namespace".into(),
+        }],
+    }
+}

@@ -1,0 +1,96 @@
+//! Keeps a node from writing into its Node object what belongs to others: a range of addresses, or a WireGuard key.
+//!
+//! Both checks read all Nodes. They run only for a write that changes the value, which a node does once when its host starts.
+
+use super::Review;
+use crate::resources::status::{ApiError, ApiResult};
+use kinds::networking::service_cidr;
+use kinds::tree;
+use schema::Tree;
+use schema::go::quote;
+use std::net::IpAddr;
+
+/// The annotation with the public key of a node, as the routes between nodes read it.
+const WIREGUARD_KEY: &str = "kontiki.local/wireguard-key";
+/// The length of the prefix that the cluster assigns to a node. A larger range would use up the addresses of later nodes.
+const PREFIX_V4: u8 = 24;
+const PREFIX_V6: u8 = 64;
+
+type Range = (IpAddr, u8);
+
+pub(super) fn validate(review: &Review<'_>, node: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if !review.is_on("", "nodes", review.sub) {
+        return Ok(());
+    }
+    let Some(name) = access::node::identity(&review.context.user) else { return Ok(()) };
+    let old = old.unwrap_or(&Tree::Null);
+    match foreign_range(review, node, old).or_else(|| foreign_key(review, node, old)) {
+        None => Ok(()),
+        Some(why) => {
+            let text = format!("node {} is not allowed to use {why}", quote(name));
+            Err(ApiError::forbidden(&review.kind.group_resource, name, text))
+        }
+    }
+}
+
+fn foreign_range(review: &Review<'_>, node: &Tree, old: &Tree) -> Option<String> {
+    let wanted = ranges(node);
+    if wanted.is_empty() || wanted == ranges(old) {
+        return None;
+    }
+    let refusal = |(address, bits): Range, why: &str| {
+        format!(
+            "the pod range {address}/{bits}, which {why}; leave spec.podCIDR empty, and the cluster assigns one"
+        )
+    };
+    let is_large = |(address, bits): &&Range| *bits < if address.is_ipv4() { PREFIX_V4 } else { PREFIX_V6 };
+    if let Some(range) = wanted.iter().find(is_large) {
+        return Some(refusal(*range, &format!("is larger than /{PREFIX_V4}, or /{PREFIX_V6} for IPv6")));
+    }
+    let objects = review.objects();
+    let services = objects.all("networking.k8s.io", "servicecidrs");
+    let nodes = objects.all("", "nodes");
+    let services = services.iter().map(|owner| ("ServiceCIDR", owner, service_cidr::ranges(owner)));
+    services.chain(nodes.iter().map(|owner| ("node", owner, ranges(owner)))).find_map(
+        |(kind, owner, taken)| {
+            let range = wanted.iter().find(|range| taken.iter().any(|taken| overlap(**range, *taken)))?;
+            Some(refusal(
+                *range,
+                &format!("overlaps that of {kind} {}", quote(tree::str_at(owner, "metadata.name"))),
+            ))
+        },
+    )
+}
+
+/// WireGuard identifies a peer by its key, so a copy would redirect the packets for the node that has the key.
+fn foreign_key(review: &Review<'_>, node: &Tree, old: &Tree) -> Option<String> {
+    let wanted = key(node).filter(|wanted| !wanted.is_empty() && key(old) != Some(wanted))?;
+    let is_mentioned = |json: &[u8]| std::str::from_utf8(json).is_ok_and(|json| json.contains(wanted));
+    let nodes = review.objects().core_where("nodes", "", is_mentioned);
+    let owner = tree::str_at(nodes.iter().find(|other| key(other) == Some(wanted))?, "metadata.name");
+    Some(format!(
+        "the WireGuard key of node {}; if this host had that name before, delete that node",
+        quote(owner)
+    ))
+}
+
+fn key(node: &Tree) -> Option<&str> {
+    node["metadata"]["annotations"][WIREGUARD_KEY].as_str()
+}
+
+fn ranges(node: &Tree) -> Vec<Range> {
+    let parse = |text: &str| {
+        let (address, bits) = text.split_once('/')?;
+        Some((address.parse().ok()?, bits.parse().ok()?))
+    };
+    tree::strings_at(node, "spec.podCIDRs").into_iter().filter_map(parse).collect()
+}
+
+fn overlap((one, one_bits): Range, (other, other_bits): Range) -> bool {
+    let same_bits = match (one, other) {
+        (IpAddr::V4(one), IpAddr::V4(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
+        (IpAddr::V6(one), IpAddr::V6(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
+        _ => return false,
+    };
+    same_bits >= u32::from(one_bits.min(other_bits))
+}

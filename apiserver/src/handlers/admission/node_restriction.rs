@@ -1,0 +1,75 @@
+//! Restricts the writes of node agents to their own node and its pods. The rules
+//! are in the access crate.
+//!
+//! Upstream: `plugin/pkg/admission/noderestriction`.
+
+use super::{Operation, Review, certificates};
+use crate::filters::authorization::Snapshot;
+use crate::resources::status::{ApiError, ApiResult, GroupResource};
+use crate::resources::storage::objects::Objects;
+use access::UserInfo;
+use access::node::restriction::{self, Refusal, Write};
+use access::rbac::{Attributes, Decision};
+use schema::Tree;
+
+pub(super) fn admit(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    let context = review.context;
+    let Some(node) = access::node::identity(&context.user) else { return Ok(()) };
+    let permissions = context.server.permissions();
+    let objects = RestrictionLookup { objects: review.objects(), permissions: &permissions };
+    let name = match context.info.path_name.as_str() {
+        "" => object.pointer("/metadata/name").and_then(Tree::as_str).unwrap_or_default(),
+        name => name,
+    };
+    let write = Write {
+        operation: match review.operation {
+            Operation::Create => restriction::Operation::Create,
+            Operation::Update => restriction::Operation::Update,
+            Operation::Delete => restriction::Operation::Delete,
+            Operation::Connect => return Ok(()),
+        },
+        group: &review.kind.resource.group,
+        resource: &review.kind.resource.plural,
+        subresource: review.sub.as_str(),
+        namespace: &context.info.namespace,
+        name,
+        object,
+        old: old.unwrap_or(&Tree::Null),
+    };
+    restriction::admit(&objects, &context.user, &write).map_err(|refusal| match refusal {
+        Refusal::Forbidden(forbidden) => ApiError::Denied(forbidden),
+        Refusal::NotFound { resource, name } => ApiError::not_found(&GroupResource::new("", resource), &name),
+    })?;
+    certificates::restrict_node(review, object, node)
+}
+
+/// Gives the rules access to stored objects and current permissions.
+struct RestrictionLookup<'a> {
+    objects: Objects<'a>,
+    permissions: &'a Snapshot,
+}
+
+impl restriction::Objects for RestrictionLookup<'_> {
+    fn pod(&self, namespace: &str, name: &str) -> Option<Tree> {
+        self.objects.core("pods", namespace, name)
+    }
+
+    fn node(&self, name: &str) -> Option<Tree> {
+        self.objects.core("nodes", "", name)
+    }
+
+    fn driver_audiences(&self, pod: &Tree) -> Vec<String> {
+        let volumes = pod["spec"]["volumes"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let drivers = volumes.iter().filter_map(|volume| self.objects.driver(pod, volume));
+        let wanted = drivers.filter_map(|name| {
+            let driver = self.objects.get("storage.k8s.io", "csidrivers", "", &name)?;
+            driver["spec"]["tokenRequests"].as_array().cloned()
+        });
+        let audience = |request: Tree| request["audience"].as_str().map(str::to_owned);
+        wanted.flatten().filter_map(audience).collect()
+    }
+
+    fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Decision {
+        self.permissions.authorizer().authorize(user, attributes)
+    }
+}

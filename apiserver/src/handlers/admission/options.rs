@@ -1,0 +1,52 @@
+//! The options of a request as reviewers see them: an object of the group meta.k8s.io.
+
+use super::{Operation, WriteAttributes};
+use crate::resources::request::options::DeleteOptions;
+use kinds::deletion::Propagation;
+use schema::Tree;
+use serde_json::json;
+
+pub(super) fn of(subject: &WriteAttributes<'_>) -> Tree {
+    let kind = match subject.operation {
+        Operation::Create => "CreateOptions",
+        Operation::Update => "UpdateOptions",
+        Operation::Delete => "DeleteOptions",
+        Operation::Connect => return Tree::Null,
+    };
+    let mut options = json!({"kind": kind, "apiVersion": "meta.k8s.io/v1"});
+    if subject.dry_run {
+        options["dryRun"] = json!(["All"]);
+    }
+    if let Some(delete) = subject.delete {
+        add_deletion(delete, &mut options);
+        return options;
+    }
+    for name in ["fieldManager", "fieldValidation"] {
+        match subject.context.query.text(name) {
+            "" => {}
+            text => options[name] = json!(text),
+        }
+    }
+    options
+}
+
+fn add_deletion(delete: &DeleteOptions, options: &mut Tree) {
+    if let Some(seconds) = delete.grace {
+        options["gracePeriodSeconds"] = json!(seconds);
+    }
+    if let Some(orphans) = delete.orphan_dependents {
+        options["orphanDependents"] = json!(orphans);
+    }
+    if let Some(propagation) = delete.propagation {
+        options["propagationPolicy"] = json!(match propagation {
+            Propagation::Foreground => "Foreground",
+            Propagation::Background => "Background",
+            Propagation::Orphan => "Orphan",
+        });
+    }
+    for (name, value) in [("uid", &delete.uid), ("resourceVersion", &delete.revision)] {
+        if let Some(value) = value {
+            options["preconditions"][name] = json!(value);
+        }
+    }
+}

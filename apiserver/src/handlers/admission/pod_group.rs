@@ -1,0 +1,33 @@
+//! A PodGroup that refers to a template can only be created if the template exists.
+//!
+//! Upstream: `plugin/pkg/admission/podgroup`.
+
+use super::{Operation, Review};
+use crate::resources::status::{ApiError, ApiResult};
+use kinds::{Subresource, tree};
+use schema::Tree;
+
+const GROUP: &str = "scheduling.k8s.io";
+
+pub(super) fn validate(review: &Review<'_>, object: &Tree) -> ApiResult<()> {
+    if review.operation != Operation::Create || !review.is_on(GROUP, "podgroups", Subresource::None) {
+        return Ok(());
+    }
+    let Some(reference) = tree::at(object, "spec.podGroupTemplateRef.workload") else { return Ok(()) };
+    let [name, template] = ["workloadName", "podGroupTemplateName"].map(|path| tree::str_at(reference, path));
+    let kind = review.context.catalog.find(GROUP, &review.kind.resource.version, "workloads");
+    let workload = kind.and_then(|kind| review.objects().of_kind(kind, review.context.namespace(), name));
+    let has_template = |workload| {
+        tree::list_at(workload, "spec.podGroupTemplates").iter().any(|known| known["name"] == template)
+    };
+    let why = match &workload {
+        None => format!("Workload {name:?} not found"),
+        Some(workload) if tree::at(workload, "metadata.deletionTimestamp").is_some() => {
+            format!("Workload {name:?} is being deleted")
+        }
+        Some(workload) if has_template(workload) => return Ok(()),
+        Some(_) => format!("PodGroupTemplate {template:?} not found in Workload {name:?}"),
+    };
+    let name = tree::str_at(object, "metadata.name");
+    Err(ApiError::forbidden(&review.kind.group_resource, name, format!("PodGroup rejected: {why}")))
+}

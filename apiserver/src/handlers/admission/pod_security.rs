@@ -1,0 +1,222 @@
+//! Pod Security: refuses pods that violate the level that their namespace
+//! enforces, and warns about pods and templates. The standards are in the kinds
+//! crate; this module reads the namespace and its pods.
+//!
+//! Upstream: `plugin/pkg/admission/security/podsecurity`, `k8s.io/pod-security-admission/admission`.
+
+use super::{Operation, Review};
+use crate::resources::settings::PodSecurity;
+use crate::resources::status::{ApiError, ApiResult};
+use kinds::pod_security::{
+    self as standards, Level, Policy, Standard, Subject, details, reasons, violations,
+};
+use kinds::{Subresource, tree};
+use mvcc::Key;
+use schema::Tree;
+use schema::go::quote;
+use std::collections::{BTreeMap, HashSet};
+
+/// Number of pods that are checked when a namespace becomes stricter, as upstream.
+const PODS_MAX: usize = 3000;
+
+pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if review.operation == Operation::Delete {
+        return Ok(());
+    }
+    let resource = &review.kind.resource;
+    match (resource.group.as_str(), resource.plural.as_str()) {
+        ("", "namespaces") if review.sub == Subresource::None => namespace(review, object, old),
+        ("", "pods") => pod(review, object, old),
+        _ if review.sub == Subresource::None => template(review, object),
+        _ => Ok(()),
+    }
+}
+
+fn policy_of(review: &Review<'_>, namespace: &str) -> Option<Policy> {
+    let entry = review.view.entry(&Key::new("namespaces", "", namespace))?;
+    let defaults = review.context.server.settings.load().pod_security.defaults;
+    Some(Policy::with_defaults(entry.object.labels.iter().map(|(key, value)| (&**key, &**value)), defaults))
+}
+
+/// Whether the settings exempt a pod or a template. The audit log says why.
+fn is_exempt(review: &Review<'_>, namespace: &str, pod: &Tree) -> bool {
+    let settings = review.context.server.settings.load();
+    let PodSecurity { exempt_namespaces, exempt_users, exempt_runtime_classes, .. } = &settings.pod_security;
+    let reasons = [
+        ("namespace", exempt_namespaces.contains(namespace)),
+        ("user", exempt_users.contains(&review.context.user.name)),
+        ("runtimeClass", exempt_runtime_classes.contains(tree::str_at(pod, "spec.runtimeClassName"))),
+    ];
+    let reason = reasons.into_iter().find(|(_, applies)| *applies);
+    reason.inspect(|(reason, _)| annotate(review, "exempt", (*reason).to_owned())).is_some()
+}
+
+fn annotate(review: &Review<'_>, key: &str, value: String) {
+    review.context.annotations.add(vec![(format!("pod-security.kubernetes.io/{key}"), value)]);
+}
+
+/// The message about an object that violates a standard which is not enforced.
+fn would_violate(standard: Standard, subject: &Subject<'_>) -> Option<String> {
+    let broken = violations(standard, subject);
+    (!broken.is_empty())
+        .then(|| format!("would violate PodSecurity {}: {}", quote(&standard.to_string()), details(&broken)))
+}
+
+fn audit(review: &Review<'_>, policy: &Policy, subject: &Subject<'_>) {
+    if let Some(text) = would_violate(policy.audit, subject) {
+        annotate(review, "audit-violations", text);
+    }
+}
+
+fn pod(review: &Review<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if matches!(review.sub, Subresource::Status | Subresource::Binding | Subresource::Eviction) {
+        return Ok(());
+    }
+    let namespace = tree::str_at(pod, "metadata.namespace");
+    let Some(policy) = policy_of(review, namespace) else { return Ok(()) };
+    if old.is_some_and(|old| !standards::is_significant(pod, old)) || is_exempt(review, namespace, pod) {
+        return Ok(());
+    }
+    let subject = Subject::of(pod);
+    if policy.enforce.level != Level::Privileged {
+        annotate(review, "enforce-policy", policy.enforce.to_string());
+    }
+    audit(review, &policy, &subject);
+    let broken = violations(policy.enforce, &subject);
+    if broken.is_empty() {
+        warn(review, &policy, &subject);
+        return Ok(());
+    }
+    let text = format!("violates PodSecurity {}: {}", quote(&policy.enforce.to_string()), details(&broken));
+    Err(ApiError::forbidden(&review.kind.group_resource, tree::str_at(pod, "metadata.name"), text))
+}
+
+/// Objects with pod templates only get warnings; their pods are refused when they are created.
+fn template(review: &Review<'_>, object: &Tree) -> ApiResult<()> {
+    let resource = &review.kind.resource;
+    let path = match (resource.group.as_str(), resource.plural.as_str()) {
+        ("", "podtemplates") => "template",
+        ("", "replicationcontrollers")
+        | ("apps", "replicasets" | "deployments" | "statefulsets" | "daemonsets")
+        | ("batch", "jobs") => "spec.template",
+        ("batch", "cronjobs") => "spec.jobTemplate.spec.template",
+        _ => return Ok(()),
+    };
+    let namespace = tree::str_at(object, "metadata.namespace");
+    if let (Some(policy), Some(template)) = (policy_of(review, namespace), tree::at(object, path))
+        && !is_exempt(review, namespace, template)
+    {
+        let subject = Subject::of(template);
+        audit(review, &policy, &subject);
+        warn(review, &policy, &subject);
+    }
+    Ok(())
+}
+
+fn warn(review: &Review<'_>, policy: &Policy, subject: &Subject<'_>) {
+    if let Some(text) = would_violate(policy.warn, subject) {
+        review.context.warnings.add(text);
+    }
+}
+
+/// Validates the labels of a namespace. If it becomes stricter, warnings name the pods that violate the new level.
+fn namespace(review: &Review<'_>, new: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    let settings = review.context.server.settings.load_full();
+    let PodSecurity { defaults, exempt_namespaces, .. } = &settings.pod_security;
+    let policy_of =
+        |namespace: &Tree| Policy::with_defaults(tree::entries_at(namespace, "metadata.labels"), *defaults);
+    let (policy, before) = (policy_of(new), old.map(policy_of));
+    let known = before.as_ref().is_some_and(|before| before.errors == policy.errors);
+    let name = tree::str_at(new, "metadata.name");
+    if !policy.errors.is_empty() && !known {
+        return Err(ApiError::invalid("", "Namespace", name, &policy.errors));
+    }
+    if exempt_namespaces.contains(name) {
+        if policy.enforce.asks_more_than(before.map_or(defaults.enforce, |before| before.enforce)) {
+            let (name, standard) = (quote(name), policy.enforce);
+            let text = format!(
+                "namespace {name} is exempt from Pod Security, and the policy (enforce={standard}) will be ignored"
+            );
+            review.context.warnings.add(text);
+        }
+    } else if before.is_some_and(|before| policy.enforce.asks_more_than(before.enforce)) {
+        for text in warnings_about_pods(review, name, policy.enforce)? {
+            review.context.warnings.add(text);
+        }
+    }
+    Ok(())
+}
+
+fn warnings_about_pods(review: &Review<'_>, namespace: &str, standard: Standard) -> ApiResult<Vec<String>> {
+    let mut pods = pods_of(review, namespace)?;
+    let settings = review.context.server.settings.load_full();
+    pods.retain(|pod| {
+        !settings.pod_security.exempt_runtime_classes.contains(tree::str_at(pod, "spec.runtimeClassName"))
+    });
+    let mut by_reason: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for pod in pods.iter().take(PODS_MAX) {
+        let broken = violations(standard, &Subject::of(pod));
+        if !broken.is_empty() {
+            by_reason.entry(reasons(&broken)).or_default().push(tree::str_at(pod, "metadata.name"));
+        }
+    }
+    let mut warnings = Vec::new();
+    if pods.len() > PODS_MAX {
+        let total = pods.len();
+        warnings.push(format!(
+            "new PodSecurity enforce level only checked against the first {PODS_MAX} of {total} existing pods"
+        ));
+    }
+    if !by_reason.is_empty() {
+        let (namespace, standard) = (quote(namespace), quote(&standard.to_string()));
+        warnings.push(format!(
+            "existing pods in namespace {namespace} violate the new PodSecurity enforce level {standard}"
+        ));
+    }
+    let mut named: Vec<String> =
+        by_reason.into_iter().map(|(reason, pods)| format!("{}: {reason}", some_of(&pods))).collect();
+    named.sort();
+    warnings.extend(named);
+    Ok(warnings)
+}
+
+/// The first pod by name, and the number of others.
+fn some_of(pods: &[&str]) -> String {
+    let first = pods.iter().min().copied().unwrap_or_default();
+    match pods.len() {
+        0 | 1 => first.to_owned(),
+        2 => format!("{first} (and 1 other pod)"),
+        count => format!("{first} (and {} other pods)", count - 1),
+    }
+}
+
+/// The pods of a namespace, starting with one pod of each controller.
+fn pods_of(review: &Review<'_>, namespace: &str) -> ApiResult<Vec<Tree>> {
+    let Some(kind) = review.context.catalog.find("", "v1", "pods") else { return Ok(Vec::new()) };
+    let mut seen: HashSet<String> = HashSet::new();
+    let (mut first, mut others) = (Vec::new(), Vec::new());
+    for entry in review.view.list("pods", Some(namespace), None) {
+        let pod = review.context.server.codec.tree(kind, entry, entry.revision)?;
+        let owners = tree::list_at(&pod, "metadata.ownerReferences").iter();
+        let controller = owners
+            .filter(|owner| tree::bool_at(owner, "controller") == Some(true))
+            .map(|owner| tree::str_at(owner, "uid"))
+            .next();
+        let is_new = controller.is_none_or(|uid| seen.insert(uid.to_owned()));
+        if is_new { first.push(pod) } else { others.push(pod) }
+    }
+    first.extend(others);
+    Ok(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn several_pods_are_summarized() {
+        assert_eq!(some_of(&["b"]), "b");
+        assert_eq!(some_of(&["b", "a"]), "a (and 1 other pod)");
+        assert_eq!(some_of(&["b", "a", "c"]), "a (and 2 other pods)");
+    }
+}

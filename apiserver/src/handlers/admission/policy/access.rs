@@ -1,0 +1,115 @@
+//! A policy or binding can only use parameters that its author can read.
+//!
+//! Upstream: `pkg/registry/admissionregistration/validatingadmissionpolicy`,
+//! `pkg/registry/admissionregistration/validatingadmissionpolicybinding`.
+
+use super::GROUP;
+use super::params::ParamKind;
+use crate::handlers::admission::{Operation, Review};
+use crate::resources::status::{ApiError, ApiResult};
+use access::rbac::Attributes;
+use access::{UserInfo, groups};
+use kinds::Subresource;
+use kinds::field::{self, Path};
+use kinds::tree;
+use schema::Tree;
+
+/// Checks the permissions for the parameters of a new or changed policy or binding.
+pub(in crate::handlers::admission) fn validate(
+    review: &Review<'_>,
+    object: &Tree,
+    old: Option<&Tree>,
+) -> ApiResult<()> {
+    let resource = &review.kind.resource;
+    let is_checked = resource.group == GROUP
+        && review.sub == Subresource::None
+        && review.operation != Operation::Delete
+        && !review.context.user.groups.iter().any(|group| group == groups::MASTERS);
+    if !is_checked {
+        return Ok(());
+    }
+    let (place, checked) = match resource.plural.as_str() {
+        "validatingadmissionpolicies" | "mutatingadmissionpolicies" => {
+            ("paramKind", check_policy(review, object, old))
+        }
+        "validatingadmissionpolicybindings" => {
+            ("paramRef", check_binding(review, object, "validatingadmissionpolicies"))
+        }
+        "mutatingadmissionpolicybindings" => {
+            ("paramRef", check_binding(review, object, "mutatingadmissionpolicies"))
+        }
+        _ => return Ok(()),
+    };
+    checked.map_err(|why| {
+        let errors = [field::forbidden(&Path::new("spec").child(place), why)];
+        let (word, group) = review.kind.strategy.error_kind();
+        ApiError::invalid(group, word, tree::str_at(object, "metadata.name"), &errors)
+    })
+}
+
+/// Group, version and resource of a kind. What is not known must be permitted for all.
+fn place(review: &Review<'_>, kind: &ParamKind) -> (String, String, String) {
+    let (group, version) = kind.version();
+    let found = kind.find(&review.context.catalog);
+    let plural = found.map_or("*", |found| found.resource.plural.as_str());
+    (group.to_owned(), version.to_owned(), plural.to_owned())
+}
+
+fn is_allowed(review: &Review<'_>, attributes: &Attributes) -> bool {
+    let permissions = review.context.server.permissions();
+    permissions.authorizer().authorize(&review.context.user, attributes).is_allowed()
+}
+
+fn check_policy(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> Result<(), String> {
+    let Some(kind) = tree::at(object, "spec.paramKind") else { return Ok(()) };
+    if old.is_some_and(|old| tree::same_at(object, old, "spec.paramKind")) {
+        return Ok(());
+    }
+    let kind = ParamKind::read(kind);
+    let (group, version, plural) = place(review, &kind);
+    let attributes = Attributes { version, ..Attributes::resource("get", &group, &plural) };
+    if is_allowed(review, &attributes.in_namespace("*").named("*")) {
+        return Ok(());
+    }
+    Err(format!(
+        "user {} must have \"get\" permission on all objects of the referenced paramKind (kind={}, apiVersion={})",
+        print(&review.context.user),
+        kind.kind,
+        kind.api_version
+    ))
+}
+
+fn check_binding(review: &Review<'_>, object: &Tree, policies: &str) -> Result<(), String> {
+    let Some(reference) = tree::at(object, "spec.paramRef") else { return Ok(()) };
+    let (name, policy_name) = (tree::str_at(reference, "name"), tree::str_at(object, "spec.policyName"));
+    let policy = review.objects().get(GROUP, policies, "", policy_name);
+    let kind = policy.as_ref().and_then(|policy| tree::at(policy, "spec.paramKind")).map(ParamKind::read);
+    let all = || ("*".to_owned(), "*".to_owned(), "*".to_owned());
+    let (group, version, plural) = kind.as_ref().map_or_else(all, |kind| place(review, kind));
+    let verb = if name.is_empty() { "list" } else { "get" };
+    let attributes = Attributes { version, ..Attributes::resource(verb, &group, &plural) };
+    let attributes = attributes.in_namespace(tree::str_at(reference, "namespace")).named(name);
+    if is_allowed(review, &attributes) {
+        return Ok(());
+    }
+    let user = print(&review.context.user);
+    let rest =
+        format!("and user {user} does not have \"{verb}\" permission for all groups, versions and resources");
+    Err(match &kind {
+        _ if policy.is_none() => {
+            format!("unable to get policy {policy_name} to determine minimum required permissions {rest}")
+        }
+        Some(kind) if plural == "*" => format!(
+            "unable to resolve paramKind &ParamKind{{APIVersion:{},Kind:{},}} to determine minimum required permissions {rest}",
+            kind.api_version, kind.kind
+        ),
+        _ => format!("user {user} does not have \"{verb}\" permission on the object referenced by paramRef"),
+    })
+}
+
+/// Prints a user as Go prints the structure.
+fn print(user: &UserInfo) -> String {
+    let extra = user.extra.iter().map(|(key, values)| format!("{key}:[{}]", values.join(" ")));
+    let extra: Vec<String> = extra.collect();
+    format!("&{{{} {} [{}] map[{}]}}", user.name, user.uid, user.groups.join(" "), extra.join(" "))
+}

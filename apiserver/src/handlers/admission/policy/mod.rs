@@ -1,0 +1,126 @@
+//! Admission policies: CEL expressions of ValidatingAdmissionPolicies and MutatingAdmissionPolicies. A policy is compiled once
+//! after each change, and it is effective for the requests that one of its bindings selects.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/admission/plugin/policy/generic`.
+
+mod access;
+mod constraints;
+mod decision;
+mod mutate;
+mod params;
+mod refusal;
+mod source;
+mod status;
+mod types;
+mod validate;
+
+use super::self_repair;
+use crate::resources::catalog::TranslationCache;
+use crate::resources::status::ApiResult;
+use crate::state::reviewers::{Operation, Reviewer, Rounds, Write, WriteTarget};
+use futures::future::BoxFuture;
+use schema::Tree;
+use source::PolicySource;
+
+pub(super) use access::validate as validate_params;
+pub(crate) use status::follow as follow_types;
+
+/// The API group of policies and bindings.
+const GROUP: &str = "admissionregistration.k8s.io";
+
+/// The policies of a cluster.
+pub(crate) struct Policies {
+    mutating: PolicySource,
+    validating: PolicySource,
+}
+
+impl Default for Policies {
+    fn default() -> Self {
+        Self {
+            mutating: PolicySource::new(
+                ["mutatingadmissionpolicies", "mutatingadmissionpolicybindings"],
+                &[
+                    "mutatingadmissionpolicybindings.admissionregistration.k8s.io",
+                    "mutatingadmissionpolicies.admissionregistration.k8s.io",
+                ],
+            ),
+            validating: PolicySource::new(
+                ["validatingadmissionpolicies", "validatingadmissionpolicybindings"],
+                &[
+                    "validatingadmissionpolicybindings.admissionregistration.k8s.io",
+                    "validatingadmissionpolicies.admissionregistration.k8s.io",
+                ],
+            ),
+        }
+    }
+}
+
+/// Whether no policy is about such writes: changes of policies and bindings, so that a broken policy can always be deleted,
+/// access reviews, which evaluate policies of their own, and leases of the system.
+fn is_exempt(target: &WriteTarget<'_>) -> bool {
+    let resource = &target.kind.resource;
+    match resource.group.as_str() {
+        GROUP => !resource.plural.ends_with("webhookconfigurations"),
+        "authentication.k8s.io" | "authorization.k8s.io" => true,
+        _ => self_repair::is_system_lease(target),
+    }
+}
+
+/// Whether a policy may be about a write.
+fn concern(source: &PolicySource, target: &WriteTarget<'_>) -> bool {
+    let index = source.current(&target.cluster);
+    index.is_some_and(|index| {
+        !is_exempt(target) && index.candidates(target).any(|bound| bound.policy.constraints.concern(target))
+    })
+}
+
+impl Reviewer for Policies {
+    fn mutates(&self, target: &WriteTarget<'_>) -> bool {
+        target.operation != Operation::Delete && concern(&self.mutating, target)
+    }
+
+    fn validates(&self, target: &WriteTarget<'_>) -> bool {
+        concern(&self.validating, target)
+    }
+
+    /// Only the conversion of a custom resource has to wait.
+    fn is_immediate(&self) -> bool {
+        true
+    }
+
+    fn mutate<'a>(
+        &'a self,
+        write: &'a Write<'a>,
+        object: Tree,
+        old: Option<&'a Tree>,
+        rounds: &'a mut Rounds,
+    ) -> BoxFuture<'a, ApiResult<Tree>> {
+        Box::pin(async move {
+            match self.mutating.current(&write.target.cluster) {
+                Some(index) => mutate::run(&index, write, object, old, rounds).await,
+                None => Ok(object),
+            }
+        })
+    }
+
+    fn validate<'a>(
+        &'a self,
+        write: &'a Write<'a>,
+        object: &'a Tree,
+        old: Option<&'a Tree>,
+    ) -> BoxFuture<'a, ApiResult<()>> {
+        Box::pin(async move {
+            let Some(index) = self.validating.current(&write.target.cluster) else { return Ok(()) };
+            let translated = TranslationCache::default();
+            if write.target.kind.translation.is_some() {
+                // A conversion webhook is asked first, because the evaluation cannot wait.
+                let convert = || validate::convert(&index, write, object, old, &translated);
+                translated.complete(write.target.kind, convert).await?;
+            }
+            validate::run(&index, write, object, old, &translated)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,313 @@
+//! Applies MutatingAdmissionPolicies to the object of a write.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/admission/plugin/policy/mutating`,
+//! `k8s.io/apiserver/pkg/admission/plugin/policy/mutating/patch`.
+
+use super::params;
+use super::refusal;
+use super::source::{Binding, Mutation, Policy, PolicyIndex};
+use super::validate::{missing_kind, namespace};
+use crate::filters::metrics::admission::{ErrorType, PolicyCheck};
+use crate::handlers::admission::expression::{ExpressionError, Inputs};
+use crate::handlers::admission::form::{Form, UnknownFields};
+use crate::handlers::admission::json_patch;
+use crate::handlers::admission::self_repair;
+use crate::handlers::admission::variables::PolicyVariables;
+use crate::resources::catalog::TranslationCache;
+use crate::resources::status::{ApiError, ApiResult};
+use crate::state::reviewers::{Rounds, Write};
+use cel_k8s::{Struct, Value, limits};
+use kinds::tree;
+use schema::Tree;
+use schema::budget::{self, Budget, FINDINGS_MAX, GROWTH};
+use schema::fields::apply::overlay;
+use schema::go::quote;
+use serde_json::{Map, json};
+use std::time::Instant;
+
+/// A policy that runs for a write, with one object of parameters.
+struct Invocation<'a> {
+    policy: &'a Policy,
+    binding: &'a Binding,
+    form: Form<'a>,
+    params: Option<Tree>,
+}
+
+/// Why an object was not changed.
+enum MutationError {
+    /// The expression has no result. The failure policy decides what this means.
+    Expression(ExpressionError),
+    /// The result of the expression cannot be applied. The failure policy decides what this means.
+    Patch(String),
+    /// The request fails in any case.
+    Request(Box<ApiError>),
+}
+
+/// Messages with the reasons of the response.
+type Failures = Vec<(String, &'static str)>;
+
+/// Returns the object as the policies change it.
+pub(super) async fn run(
+    index: &PolicyIndex,
+    write: &Write<'_>,
+    mut object: Tree,
+    old: Option<&Tree>,
+    rounds: &mut Rounds,
+) -> ApiResult<Tree> {
+    let mut failures = Failures::new();
+    let translated = TranslationCache::default();
+    let invocations = find(index, write, &object, old, &translated, &mut failures)?;
+    let uses_namespace = invocations.iter().any(|invocation| invocation.policy.uses_namespace);
+    let namespace = if uses_namespace { namespace(write)? } else { Tree::Null };
+    for invocation in &invocations {
+        let Invocation { policy, binding, params, .. } = invocation;
+        let id = || {
+            let param = |place: &str| params.as_ref().map_or("", |params| tree::str_at(params, place));
+            format!(
+                "{}/{}/{}/{}",
+                policy.name,
+                binding.name,
+                param("metadata.namespace"),
+                param("metadata.name")
+            )
+        };
+        if !rounds.includes(id) {
+            continue;
+        }
+        let mut changed = false;
+        let conditions = || Ok(invocation.conditions_hold(write, &object, old));
+        match translated.complete(write.target.kind, conditions).await? {
+            Ok(true) => {}
+            Ok(false) => continue,
+            Err(why) => {
+                invocation.note(write, &why.to_string(), &mut failures);
+                continue;
+            }
+        }
+        for mutation in &policy.mutations {
+            let began = Instant::now();
+            let apply = || Ok(invocation.apply(mutation, write, &object, old, &namespace));
+            let outcome = translated.complete(write.target.kind, apply).await?;
+            let check = PolicyCheck { policy: &policy.name, binding: &binding.name, took: began.elapsed() };
+            let metrics = write.target.cluster.metrics;
+            match outcome {
+                Ok(new) => {
+                    metrics.mutated(&check, None);
+                    changed |= new != object;
+                    object = new;
+                }
+                Err(MutationError::Expression(why)) => {
+                    metrics.mutated(&check, Some(why.error_type()));
+                    invocation.note(write, &why.to_string(), &mut failures);
+                }
+                Err(MutationError::Patch(why)) => {
+                    metrics.mutated(&check, Some(ErrorType::Invalid));
+                    invocation.note(write, &why, &mut failures);
+                }
+                Err(MutationError::Request(error)) => return Err(*error),
+            }
+        }
+        rounds.ran(policy.is_reinvoked, id, changed);
+    }
+    if failures.is_empty() { Ok(object) } else { Err(refusal::of_mutations(write, &object, &failures)) }
+}
+
+/// Finds the policies that match a write.
+fn find<'a>(
+    index: &'a PolicyIndex,
+    write: &Write<'a>,
+    object: &Tree,
+    old: Option<&Tree>,
+    translated: &'a TranslationCache,
+    failures: &mut Failures,
+) -> ApiResult<Vec<Invocation<'a>>> {
+    let mut invocations = Vec::new();
+    for bound in index.candidates(&write.target) {
+        let policy = &*bound.policy;
+        let Some(kind) = policy.constraints.kind(write, object, old)? else { continue };
+        let form = Form::new(&write.target, kind, translated);
+        let ignores = policy.ignores_failures || self_repair::reports_state(&write.target);
+        for binding in &bound.bindings {
+            if let Some(constraints) = &binding.constraints
+                && constraints.kind(write, object, old)?.is_none()
+            {
+                continue;
+            }
+            let found = policy.param_kind.as_ref().map(|kind| {
+                let found = kind.find(write.target.cluster.catalog);
+                found.ok_or_else(|| {
+                    let why = missing_kind(kind);
+                    format!(
+                        "policy {} denied request: failed to configure policy: {why}",
+                        quote(&policy.name)
+                    )
+                })
+            });
+            let params = found.transpose().and_then(|kind| {
+                params::collect(kind, binding.params.as_ref(), &write.target).map_err(|why| {
+                    format!(
+                        "policy '{}' with binding '{}' denied request: failed to configure binding: {why}",
+                        policy.name, binding.name
+                    )
+                })
+            });
+            match params {
+                Ok(params) => invocations.extend(params.into_iter().map(|params| Invocation {
+                    policy,
+                    binding,
+                    form,
+                    params,
+                })),
+                Err(_) if ignores => {}
+                Err(why) => failures.push((why, "Forbidden")),
+            }
+        }
+    }
+    Ok(invocations)
+}
+
+impl Invocation<'_> {
+    /// Notes a failure, unless the policy ignores it.
+    fn note(&self, write: &Write<'_>, why: &str, failures: &mut Failures) {
+        let Self { policy, binding, .. } = self;
+        if !policy.ignores_failures && !self_repair::reports_state(&write.target) {
+            let text =
+                format!("policy '{}' with binding '{}' denied request: {why}", policy.name, binding.name);
+            failures.push((text, "Invalid"));
+        }
+    }
+
+    fn conditions_hold(
+        &self,
+        write: &Write<'_>,
+        object: &Tree,
+        old: Option<&Tree>,
+    ) -> Result<bool, ExpressionError> {
+        let conditions = &self.policy.conditions;
+        if conditions.is_empty() {
+            return Ok(true);
+        }
+        let inputs = Inputs::new(write, self.form, object, old);
+        let composed = PolicyVariables::new(&self.policy.variables);
+        conditions.hold(&composed.with(inputs.full(self.params.as_ref(), &Tree::Null)))
+    }
+
+    /// Returns the object after one mutation.
+    fn apply(
+        &self,
+        mutation: &Mutation,
+        write: &Write<'_>,
+        object: &Tree,
+        old: Option<&Tree>,
+        namespace: &Tree,
+    ) -> Result<Tree, MutationError> {
+        let inputs = Inputs::new(write, self.form, object, old);
+        let composed = PolicyVariables::new(&self.policy.variables);
+        let values = composed.with(inputs.full(self.params.as_ref(), namespace));
+        let mut budget = limits::REQUEST;
+        let value = mutation.expression.evaluate(&values, &mut budget);
+        let value =
+            value.map_err(|why| MutationError::Expression(why.into()))?.map_err(MutationError::Expression)?;
+        if mutation.is_json_patch {
+            let operations = operations(&value).map_err(MutationError::Patch)?;
+            let mut shown = (*inputs.object).clone();
+            match json_patch::apply(&mut shown, &operations) {
+                Ok(()) => {}
+                // A patch whose test fails is not applied.
+                Err(failure) if failure.is_test => return Ok(object.clone()),
+                Err(failure) => return Err(MutationError::Patch(format!("JSON Patch: {}", failure.text))),
+            }
+            let changed = self.form.take_back(shown, object, UnknownFields::Refused);
+            return changed.map_err(|why| MutationError::Request(ApiError::Internal(why).into()));
+        }
+        let config = configuration(&value, &inputs.object).map_err(MutationError::Patch)?;
+        let Some(schema) = self.form.schema() else {
+            let resource = &self.form.kind.resource;
+            return Err(MutationError::Request(Box::new(ApiError::Unavailable(format!(
+                "Resource kind {}, Kind={} not found. There can be a delay between when CustomResourceDefinitions are created and when they are available.",
+                self.form.kind.api_version, resource.kind
+            )))));
+        };
+        let merged = overlay(schema, &inputs.object, &config)
+            .map_err(|why| MutationError::Patch(format!("error applying patch: {why}")))?;
+        self.form.take_back(merged, object, UnknownFields::Dropped).map_err(MutationError::Patch)
+    }
+}
+
+/// The operations of a JSON patch that an expression returned.
+fn operations(value: &Value<'_>) -> Result<Tree, String> {
+    let Value::List(list) = value else {
+        return Err("type mismatch: JSONPatchType.expression should evaluate to array".to_owned());
+    };
+    let (mut operations, mut growth) = (Vec::new(), Budget::new(GROWTH));
+    for item in list.iter() {
+        let item = item.map_err(|error| error.to_string())?;
+        let Value::Struct(patch) = &item else {
+            return Err(
+                "type mismatch: JSONPatchType.expression should evaluate to array of JSONPatch".into()
+            );
+        };
+        if let Some(Value::Struct(inner)) = patch.fields.get("value") {
+            check_names(inner)?;
+        }
+        let mut operation = Map::new();
+        for (name, value) in &patch.fields {
+            let value = value.to_json_within(&mut growth).map_err(|error| {
+                format!(
+                    "JSONPath valueExpression evaluated to a type that could not marshal to JSON: {error}"
+                )
+            })?;
+            operation.insert(name.to_string(), value);
+        }
+        operations.push(Tree::Object(operation));
+    }
+    Ok(Tree::Array(operations))
+}
+
+/// The configuration that an expression returned, with the type of the object.
+fn configuration(value: &Value<'_>, object: &Tree) -> Result<Tree, String> {
+    let Value::Struct(root) = value else {
+        return Err(format!(
+            "unsupported return type from ApplyConfiguration expression: {}",
+            value.type_name()
+        ));
+    };
+    check_names(root)?;
+    let mut config = value.to_json().map_err(|error| error.to_string())?;
+    for name in ["apiVersion", "kind"] {
+        config[name] = json!(tree::str_at(object, name));
+    }
+    Ok(config)
+}
+
+/// Checks that objects have the type names of their places, such as `Object.spec`.
+fn check_names(root: &Struct<'_>) -> Result<(), String> {
+    let mut errors = Vec::new();
+    for (name, value) in &root.fields {
+        check_name(value, &format!("{}.{name}", root.name), &mut errors);
+    }
+    if errors.is_empty() { Ok(()) } else { Err(format!("type mismatch: {}", errors.join("\n"))) }
+}
+
+fn check_name(value: &Value<'_>, place: &str, errors: &mut Vec<String>) {
+    match value {
+        Value::Struct(object) => {
+            if *object.name != *place && errors.len() < FINDINGS_MAX {
+                errors.push(format!(
+                    "unexpected type name {}, expected {}, which matches field name path from root Object type",
+                    quote(&object.name),
+                    quote(place)
+                ));
+            }
+            for (name, value) in &object.fields {
+                check_name(value, &budget::path(format!("{place}.{name}")), errors);
+            }
+        }
+        Value::List(list) => list.iter().flatten().for_each(|item| check_name(&item, place, errors)),
+        // Only maps that the expression created can contain objects.
+        Value::Map(cel_k8s::Map::Shared(entries)) => {
+            entries.values().for_each(|value| check_name(value, place, errors));
+        }
+        _ => {}
+    }
+}

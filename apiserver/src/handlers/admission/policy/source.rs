@@ -1,0 +1,253 @@
+//! Policies with their bindings, compiled once after each change.
+
+use super::constraints::Constraints;
+use super::params::{ParamKind, ParamRef};
+use crate::handlers::admission::expression::{Conditions, Expression};
+use crate::handlers::admission::variables::Variable;
+use crate::handlers::admission::watched::WatchedValue;
+use crate::state::reviewers::{Cluster, WriteTarget};
+use cel_k8s::{Environment, Type};
+use kinds::tree;
+use mvcc::{Entry, Revision, View};
+use schema::Tree;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, LazyLock};
+
+/// A compiled policy. One that validates has no mutations, and one that mutates has no validations.
+pub(super) struct Policy {
+    pub(super) name: Arc<str>,
+    revision: Revision,
+    pub(super) constraints: Constraints,
+    pub(super) param_kind: Option<ParamKind>,
+    /// Whether a request is accepted if an expression fails.
+    pub(super) ignores_failures: bool,
+    pub(super) variables: Vec<Variable>,
+    pub(super) conditions: Conditions,
+    pub(super) validations: Vec<Validation>,
+    pub(super) annotations: Vec<Annotation>,
+    pub(super) mutations: Vec<Mutation>,
+    /// Whether the policy runs again if the object changes after it.
+    pub(super) is_reinvoked: bool,
+    /// Whether an expression uses `namespaceObject`.
+    pub(super) uses_namespace: bool,
+}
+
+pub(super) struct Validation {
+    pub(super) expression: Expression,
+    pub(super) message: String,
+    pub(super) message_expression: Option<Expression>,
+    pub(super) reason: String,
+}
+
+/// An audit annotation.
+pub(super) struct Annotation {
+    pub(super) key: String,
+    pub(super) value: Expression,
+}
+
+pub(super) struct Mutation {
+    pub(super) expression: Expression,
+    /// Whether the expression returns a JSON patch instead of a configuration.
+    pub(super) is_json_patch: bool,
+}
+
+/// A binding of a policy.
+pub(super) struct Binding {
+    pub(super) name: Arc<str>,
+    revision: Revision,
+    policy: String,
+    /// Absent if the binding is about everything that its policy is about.
+    pub(super) constraints: Option<Constraints>,
+    pub(super) params: Option<ParamRef>,
+    /// `Deny`, `Warn` and `Audit`.
+    pub(super) actions: Vec<String>,
+}
+
+/// A policy with at least one binding.
+pub(super) struct BoundPolicy {
+    pub(super) policy: Arc<Policy>,
+    pub(super) bindings: Vec<Arc<Binding>>,
+}
+
+/// All effective policies, ordered by name.
+#[derive(Default)]
+pub(super) struct PolicyIndex {
+    policies: Vec<BoundPolicy>,
+    /// The positions of the policies that name a resource.
+    by_resource: HashMap<String, Vec<usize>>,
+    /// The positions of the policies for all resources.
+    everywhere: Vec<usize>,
+    /// Bindings, also those without a policy, to keep them as long as they do not change.
+    bindings: Vec<Arc<Binding>>,
+}
+
+/// Provides the current [`PolicyIndex`].
+pub(super) struct PolicySource {
+    /// The plural names of policies and of bindings.
+    plurals: [&'static str; 2],
+    index: WatchedValue<PolicyIndex>,
+}
+
+impl PolicySource {
+    /// `stored_as` are the names of bindings and policies in the store.
+    pub(super) fn new(plurals: [&'static str; 2], stored_as: &'static [&'static str; 2]) -> Self {
+        Self { plurals, index: WatchedValue::new(stored_as) }
+    }
+
+    /// The policies as they are stored now; `None` if there are no bindings.
+    pub(super) fn current(&self, cluster: &Cluster<'_>) -> Option<Arc<PolicyIndex>> {
+        self.index.current(cluster, |view, known| PolicyIndex::read(self.plurals, cluster, view, known))
+    }
+}
+
+impl PolicyIndex {
+    fn read(plurals: [&str; 2], cluster: &Cluster<'_>, view: &View, known: &Self) -> Self {
+        let [policies, bindings] = plurals.map(|plural| cluster.catalog.find(super::GROUP, "v1", plural));
+        let (Some(policies), Some(kind)) = (policies, bindings) else { return Self::default() };
+        let read_binding = |entry: &Arc<Entry>| {
+            let is_same = |known: &&Arc<Binding>| {
+                known.revision == entry.revision && known.name == entry.object.key.name
+            };
+            if let Some(known) = known.bindings.iter().find(is_same) {
+                return Some(known.clone());
+            }
+            let tree = cluster.codec.tree(kind, entry, entry.revision).ok()?;
+            Some(Arc::new(Binding::read(&tree, entry)))
+        };
+        let bindings: Vec<Arc<Binding>> =
+            view.list(&kind.stored_as, None, None).filter_map(read_binding).collect();
+        let mut by_policy: BTreeMap<&str, Vec<Arc<Binding>>> = BTreeMap::new();
+        for binding in &bindings {
+            by_policy.entry(&binding.policy).or_default().push(binding.clone());
+        }
+        let read_policy = |(name, bindings): (&str, Vec<Arc<Binding>>)| {
+            let entry = view.find(&policies.stored_as, "", name)?;
+            let known = known.policies.iter().map(|bound| &bound.policy);
+            let mut known = known.filter(|known| known.revision == entry.revision && &*known.name == name);
+            let policy = match known.next() {
+                Some(known) => known.clone(),
+                None => {
+                    let tree = cluster.codec.tree(policies, entry, entry.revision).ok()?;
+                    Arc::new(Policy::read(&tree, entry))
+                }
+            };
+            Some(BoundPolicy { policy, bindings })
+        };
+        let policies: Vec<BoundPolicy> = by_policy.into_iter().filter_map(read_policy).collect();
+        Self::of(policies, bindings)
+    }
+
+    fn of(policies: Vec<BoundPolicy>, bindings: Vec<Arc<Binding>>) -> Self {
+        let mut index = Self { policies, bindings, ..Self::default() };
+        for (at, bound) in index.policies.iter().enumerate() {
+            let mut resources: Vec<&str> = bound.policy.constraints.resources().collect();
+            resources.sort_unstable();
+            resources.dedup();
+            if resources.contains(&"*") {
+                index.everywhere.push(at);
+                continue;
+            }
+            for resource in resources {
+                index.by_resource.entry(resource.to_owned()).or_default().push(at);
+            }
+        }
+        index
+    }
+
+    /// All policies.
+    #[cfg(test)]
+    pub(super) fn all(&self) -> &[BoundPolicy] {
+        &self.policies
+    }
+
+    /// The policies that may be about a resource, in the order of their names.
+    pub(super) fn candidates(&self, target: &WriteTarget<'_>) -> impl Iterator<Item = &BoundPolicy> {
+        let named = self.by_resource.get(&target.kind.resource.plural);
+        let mut places: Vec<usize> = named.into_iter().flatten().chain(&self.everywhere).copied().collect();
+        places.sort_unstable();
+        places.into_iter().map(|at| &self.policies[at])
+    }
+}
+
+impl Binding {
+    fn read(binding: &Tree, entry: &Entry) -> Self {
+        let actions = tree::strings_at(binding, "spec.validationActions").into_iter();
+        Self {
+            name: entry.object.key.name.clone(),
+            revision: entry.revision,
+            policy: tree::str_at(binding, "spec.policyName").to_owned(),
+            constraints: tree::at(binding, "spec.matchResources").map(Constraints::read),
+            params: tree::at(binding, "spec.paramRef").map(ParamRef::read),
+            actions: actions.map(str::to_owned).collect(),
+        }
+    }
+}
+
+impl Policy {
+    fn read(policy: &Tree, entry: &Entry) -> Self {
+        static PLAIN: LazyLock<Environment> = LazyLock::new(|| Environment::for_admission().composed());
+        let param_kind = tree::at(policy, "spec.paramKind").map(ParamKind::read);
+        let mut environment = PLAIN.clone();
+        if param_kind.is_some() {
+            environment = environment.with("params", Type::Dyn);
+        }
+        let variables = Variable::read_all(policy, &mut environment);
+        let messages = environment.clone().without_authorizer();
+        let validations = tree::list_at(policy, "spec.validations").iter();
+        let annotations = tree::list_at(policy, "spec.auditAnnotations").iter();
+        let annotation = |annotation: &Tree| Annotation {
+            key: tree::str_at(annotation, "key").to_owned(),
+            value: Expression::read(&environment, tree::str_at(annotation, "valueExpression")),
+        };
+        let validations: Vec<Validation> =
+            validations.map(|validation| Validation::read(validation, &environment, &messages)).collect();
+        let annotations: Vec<Annotation> = annotations.map(annotation).collect();
+        let conditions = Conditions::read(&environment, tree::list_at(policy, "spec.matchConditions"));
+        let environment = environment.with_mutations();
+        let mutations = tree::list_at(policy, "spec.mutations").iter();
+        let mutations: Vec<Mutation> =
+            mutations.map(|mutation| Mutation::read(mutation, &environment)).collect();
+        let uses = |expression: &Expression| expression.uses("namespaceObject");
+        let uses_namespace = variables.iter().any(|variable| variable.uses("namespaceObject"))
+            || validations.iter().any(|validation| {
+                uses(&validation.expression) || validation.message_expression.as_ref().is_some_and(uses)
+            })
+            || annotations.iter().any(|annotation| uses(&annotation.value))
+            || mutations.iter().any(|mutation| uses(&mutation.expression));
+        Self {
+            name: entry.object.key.name.clone(),
+            revision: entry.revision,
+            constraints: Constraints::read(tree::at(policy, "spec.matchConstraints").unwrap_or(&Tree::Null)),
+            param_kind,
+            ignores_failures: tree::str_at(policy, "spec.failurePolicy") == "Ignore",
+            variables,
+            conditions,
+            validations,
+            annotations,
+            mutations,
+            is_reinvoked: tree::str_at(policy, "spec.reinvocationPolicy") == "IfNeeded",
+            uses_namespace,
+        }
+    }
+}
+
+impl Validation {
+    fn read(validation: &Tree, environment: &Environment, messages: &Environment) -> Self {
+        let text = |name: &str| tree::str_at(validation, name);
+        let message = text("messageExpression");
+        Self {
+            expression: Expression::read(environment, text("expression")),
+            message: text("message").trim().to_owned(),
+            message_expression: (!message.is_empty()).then(|| Expression::read(messages, message)),
+            reason: text("reason").to_owned(),
+        }
+    }
+}
+
+impl Mutation {
+    fn read(mutation: &Tree, environment: &Environment) -> Self {
+        let is_json_patch = tree::str_at(mutation, "patchType") == "JSONPatch";
+        let place = if is_json_patch { "jsonPatch.expression" } else { "applyConfiguration.expression" };
+        Self { expression: Expression::read(environment, tree::str_at(mutation, place)), is_json_patch }
+    }
+}

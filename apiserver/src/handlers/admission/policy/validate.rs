@@ -1,0 +1,226 @@
+//! Applies ValidatingAdmissionPolicies to a write.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/admission/plugin/policy/validating`.
+
+use super::decision::{Decisions, Verdict, decide};
+use super::params;
+use super::refusal;
+use super::source::{Binding, BoundPolicy, Policy, PolicyIndex};
+use crate::filters::metrics::admission::PolicyCheck;
+use crate::handlers::admission::expression::Inputs;
+use crate::handlers::admission::form::Form;
+use crate::handlers::admission::self_repair;
+use crate::resources::catalog::TranslationCache;
+use crate::resources::status::{ApiError, ApiResult, GroupResource};
+use crate::state::reviewers::Write;
+use schema::Tree;
+use serde_json::json;
+use std::collections::BTreeMap;
+
+/// The audit annotation about a validation that failed.
+const FAILURE: &str = "validation.policy.admission.k8s.io/validation_failure";
+/// Longest value of an audit annotation, in bytes.
+const ANNOTATION_BYTES_MAX: usize = 10 * 1024;
+
+/// Fails if a policy refuses the write. All policies are evaluated, because each can add warnings and audit annotations.
+pub(super) fn run(
+    index: &PolicyIndex,
+    write: &Write<'_>,
+    object: &Tree,
+    old: Option<&Tree>,
+    translated: &TranslationCache,
+) -> ApiResult<()> {
+    let mut run = ValidationRun { write, object, old, translated, refusal: None, namespace: None };
+    for bound in index.candidates(&write.target) {
+        run.policy(bound)?;
+    }
+    run.refusal.map_or(Ok(()), Err)
+}
+
+/// Converts the objects to the versions in which policies see them.
+pub(super) fn convert(
+    index: &PolicyIndex,
+    write: &Write<'_>,
+    object: &Tree,
+    old: Option<&Tree>,
+    translated: &TranslationCache,
+) -> ApiResult<()> {
+    for bound in index.candidates(&write.target) {
+        if let Some(kind) = bound.policy.constraints.kind(write, object, old)? {
+            let form = Form::new(&write.target, kind, translated);
+            form.show(object);
+            if let Some(old) = old {
+                form.show(old);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The policies of one write.
+struct ValidationRun<'a> {
+    write: &'a Write<'a>,
+    object: &'a Tree,
+    old: Option<&'a Tree>,
+    translated: &'a TranslationCache,
+    /// The first refusal, which is the response.
+    refusal: Option<ApiError>,
+    /// The namespace of the object, read for the first policy that uses it.
+    namespace: Option<Tree>,
+}
+
+impl ValidationRun<'_> {
+    fn policy(&mut self, bound: &BoundPolicy) -> ApiResult<()> {
+        let Self { write, object, old, translated, .. } = *self;
+        let policy = &bound.policy;
+        let Some(kind) = policy.constraints.kind(write, object, old)? else { return Ok(()) };
+        let mut inputs = None;
+        let mut annotations: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for binding in &bound.bindings {
+            if let Some(constraints) = &binding.constraints
+                && constraints.kind(write, object, old)?.is_none()
+            {
+                continue;
+            }
+            let param_kind = match &policy.param_kind {
+                None => None,
+                Some(kind) => match kind.find(write.target.cluster.catalog) {
+                    Some(found) => Some(found),
+                    None => {
+                        self.misconfigured(policy, None, &missing_kind(kind));
+                        break;
+                    }
+                },
+            };
+            let params = match params::collect(param_kind, binding.params.as_ref(), &write.target) {
+                Ok(params) => params,
+                Err(why) => {
+                    self.misconfigured(policy, Some(binding), &why);
+                    continue;
+                }
+            };
+            if policy.uses_namespace && self.namespace.is_none() {
+                self.namespace = Some(namespace(write)?);
+            }
+            let inputs = inputs.get_or_insert_with(|| {
+                Inputs::new(write, Form::new(&write.target, kind, translated), object, old)
+            });
+            for params in &params {
+                let namespace = self.namespace.as_ref().unwrap_or(&Tree::Null);
+                let decisions = decide(policy, inputs, params.as_ref(), namespace);
+                self.apply(policy, binding, decisions, &mut annotations);
+            }
+        }
+        for (key, values) in annotations {
+            write.notes.annotate(&format!("{}/{key}", policy.name), &values.join(", "));
+        }
+        Ok(())
+    }
+
+    /// Whether a failed expression is ignored.
+    fn ignores_failures(&self, policy: &Policy) -> bool {
+        policy.ignores_failures || self_repair::reports_state(&self.write.target)
+    }
+
+    /// Refuses the write because a policy or binding cannot be used, unless the failure policy ignores this.
+    fn misconfigured(&mut self, policy: &Policy, binding: Option<&Binding>, why: &str) {
+        if !self.ignores_failures(policy) {
+            let object = if binding.is_some() { "binding" } else { "policy" };
+            self.refuse(policy, binding, &format!("failed to configure {object}: {why}"), "");
+        }
+    }
+
+    fn refuse(&mut self, policy: &Policy, binding: Option<&Binding>, why: &str, reason: &str) {
+        if self.refusal.is_some() {
+            return;
+        }
+        let name = &policy.name;
+        let binding = binding.map(|binding| format!(" with binding '{}'", binding.name)).unwrap_or_default();
+        let message = format!("ValidatingAdmissionPolicy '{name}'{binding} denied request: {why}");
+        self.refusal = Some(refusal::of_validation(self.write, self.object, &message, reason));
+    }
+
+    /// Does what the binding says about failed validations.
+    fn apply(
+        &mut self,
+        policy: &Policy,
+        binding: &Binding,
+        decisions: Decisions,
+        annotations: &mut BTreeMap<String, Vec<String>>,
+    ) {
+        for (index, decision) in decisions.validations.into_iter().enumerate() {
+            let (message, reason, error) = match decision.verdict {
+                Verdict::Accepted => continue,
+                Verdict::Refused { message, reason } => (message, reason, None),
+                Verdict::Failed(why) => (why.to_string(), String::new(), Some(why.error_type())),
+            };
+            let check = PolicyCheck { policy: &policy.name, binding: &binding.name, took: decision.took };
+            let metrics = self.write.target.cluster.metrics;
+            if error.is_some() && self.ignores_failures(policy) {
+                metrics.validated(&check, error, "allow");
+                continue;
+            }
+            for action in &binding.actions {
+                match action.as_str() {
+                    "Deny" => {
+                        self.refuse(policy, Some(binding), &message, &reason);
+                        metrics.validated(&check, error, "deny");
+                    }
+                    "Warn" => {
+                        self.write.notes.warn(&format!(
+                            "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': {message}",
+                            policy.name, binding.name
+                        ));
+                        metrics.validated(&check, error, "warn");
+                    }
+                    _ => {
+                        self.write.notes.annotate(FAILURE, &failure(policy, binding, index, &message));
+                        metrics.validated(&check, error, "audit");
+                    }
+                }
+            }
+        }
+        for (key, value) in decisions.annotations {
+            match value {
+                Ok(None) => {}
+                Ok(Some(mut value)) => {
+                    value.truncate(value.floor_char_boundary(ANNOTATION_BYTES_MAX));
+                    let values = annotations.entry(key).or_default();
+                    if !values.contains(&value) {
+                        values.push(value);
+                    }
+                }
+                Err(_) if self.ignores_failures(policy) => {}
+                Err(why) => self.refuse(policy, Some(binding), &why.to_string(), ""),
+            }
+        }
+    }
+}
+
+pub(super) fn missing_kind(kind: &params::ParamKind) -> String {
+    let (group, version) = kind.version();
+    format!("failed to find resource referenced by paramKind: '{group}/{version}, Kind={}'", kind.kind)
+}
+
+/// The namespace of the object as expressions see it; `null` for objects without one and for namespaces themselves.
+pub(super) fn namespace(write: &Write<'_>) -> ApiResult<Tree> {
+    let target = &write.target;
+    if target.namespace.is_empty() || target.is_namespace() {
+        return Ok(Tree::Null);
+    }
+    let view = target.cluster.view();
+    let namespace = target.cluster.objects(&view).core("namespaces", "", target.namespace);
+    namespace.ok_or_else(|| ApiError::not_found(&GroupResource::new("", "namespaces"), target.namespace))
+}
+
+/// The value of the audit annotation about a failed validation.
+fn failure(policy: &Policy, binding: &Binding, index: usize, message: &str) -> String {
+    json!([{
+        "message": message,
+        "policy": &*policy.name,
+        "binding": &*binding.name,
+        "expressionIndex": index,
+        "validationActions": binding.actions,
+    }])
+    .to_string()
+}

@@ -1,0 +1,108 @@
+//! Enforces the quotas of a namespace. A write that would exceed them is refused,
+//! and its usage is added to their status in the transaction of the write. Every
+//! charged quota must still be at the revision that was read, so two writers
+//! cannot use the same remainder: the second one is tried again. The quota
+//! controller subtracts released usage.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/admission/plugin/resourcequota`.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::{Operation, Review};
+use crate::resources::status::{ApiError, ApiResult};
+use crate::resources::storage::codec::Codec;
+use crate::resources::storage::managed::record_status;
+use kinds::quota::{self, Write};
+use kinds::tree;
+use mvcc::{Key, Precondition, Revision};
+use schema::Tree;
+
+const QUOTAS: &str = "resourcequotas";
+
+/// Manager recorded in the managedFields of a charged quota.
+const MANAGER: &str = "kube-apiserver";
+
+pub(super) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    let namespace = review.context.info.namespace.clone();
+    // Most namespaces have no quota, which costs one count.
+    if review.operation == Operation::Delete
+        || namespace.is_empty()
+        || !review.kind.resource.namespaced
+        || review.view.count(QUOTAS, Some(&namespace)) == 0
+    {
+        return Ok(());
+    }
+    let resource = &review.kind.resource;
+    let write = Write {
+        group: &resource.group,
+        plural: &resource.plural,
+        sub: review.sub,
+        object,
+        old: old.filter(|_| review.operation == Operation::Update),
+        now: review.context.now,
+    };
+    if !write.counts() {
+        return Ok(());
+    }
+    let quotas =
+        review.objects().core_where(QUOTAS, &namespace, |json| may_limit(json, write.group, write.plural));
+    let name = tree::str_at(object, "metadata.name");
+    let changes = quota::check(&quotas, &write)
+        .map_err(|text| ApiError::forbidden(&review.kind.group_resource, name, text))?;
+    for (index, charged) in changes {
+        charge(review, &quotas[index], charged)?;
+    }
+    Ok(())
+}
+
+/// The part of a quota that says which resources it limits.
+#[derive(Deserialize)]
+struct QuotaHead<'a> {
+    #[serde(borrow)]
+    status: Limits<'a>,
+}
+
+#[derive(Deserialize)]
+struct Limits<'a> {
+    #[serde(borrow, default)]
+    hard: BTreeMap<&'a str, IgnoredAny>,
+}
+
+/// Whether a stored quota may limit a resource. Most writes concern no quota, and this costs a fraction of decoding one.
+fn may_limit(json: &[u8], group: &str, plural: &str) -> bool {
+    let quota = serde_json::from_slice::<QuotaHead<'_>>(json).ok();
+    quota.is_none_or(|quota| quota.status.hard.keys().any(|name| quota::tracks(group, plural, name)))
+}
+
+fn charge(review: &mut Review<'_>, quota: &Tree, mut charged: Tree) -> ApiResult<()> {
+    let kind = review.context.catalog.find("", "v1", QUOTAS).ok_or(ApiError::NoSuchResource)?;
+    let key =
+        Key::new(QUOTAS, tree::str_at(quota, "metadata.namespace"), tree::str_at(quota, "metadata.name"));
+    let revision = tree::str_at(quota, "metadata.resourceVersion").parse().map(Revision);
+    let revision = revision.map_err(|_| ApiError::Internal("stored quota has no resourceVersion".into()))?;
+    record_status(kind, MANAGER, review.context.now, &mut charged, quota);
+    let codec: &Codec = &review.context.server.codec;
+    let operation = mvcc::Operation::Put(codec.object(kind, key.clone(), &charged)?);
+    review.require(Precondition::AtRevision(key, revision));
+    review.also(operation);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_is_skipped_only_if_it_certainly_limits_other_resources() {
+        let quota =
+            br#"{"spec":{"hard":{"secrets":"1"}},"status":{"hard":{"count/jobs.batch":"1","cpu":"2"}}}"#;
+        assert!(may_limit(quota, "", "pods") && may_limit(quota, "batch", "jobs"));
+        assert!(!may_limit(quota, "", "secrets") && !may_limit(br#"{"status":{}}"#, "", "pods"));
+        for unusual in [r#"{"status":{"hard":{"\u0070ods":"1"}}}"#, r#"{"status":null}"#, "{"] {
+            assert!(may_limit(unusual.as_bytes(), "", "pods"), "{unusual}");
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Users can only grant permissions that they have. The rules are in the access
+//! crate.
+//!
+//! Upstream: `pkg/registry/rbac/role/policybased`, `pkg/registry/rbac/rolebinding/policybased`,
+//! `pkg/registry/rbac/clusterrole/policybased`, `pkg/registry/rbac/clusterrolebinding/policybased`.
+
+use super::{Operation, Review};
+use crate::resources::status::{ApiError, ApiResult, GroupResource};
+use access::rbac::{self, Refusal};
+use schema::Tree;
+
+pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if review.operation == Operation::Delete || review.kind.resource.group != rbac::GROUP {
+        return Ok(());
+    }
+    let context = review.context;
+    let permissions = context.server.permissions();
+    let authorizer = permissions.authorizer();
+    let outcome = match review.kind.resource.plural.as_str() {
+        "roles" | "clusterroles" => rbac::check_role(&authorizer, &context.user, object, old),
+        _ => rbac::check_binding(&authorizer, &context.user, object),
+    };
+    outcome.map_err(|refusal| match refusal {
+        Refusal::Forbidden(forbidden) => ApiError::Denied(forbidden),
+        Refusal::RoleNotFound { resource, name } => {
+            ApiError::not_found(&GroupResource::new(rbac::GROUP, resource), &name)
+        }
+    })
+}

@@ -1,0 +1,34 @@
+//! Writes that broken webhooks and policies must not stop, because the cluster needs them to repair itself.
+
+use crate::state::reviewers::WriteTarget;
+
+/// The API group of webhook configurations, policies and bindings.
+const GROUP: &str = "admissionregistration.k8s.io";
+
+/// The namespaces of the leases with which the components of the cluster and its nodes show that they are alive.
+const LEASE_NAMESPACES: [&str; 2] = ["kube-system", "kube-node-lease"];
+
+/// Whether a write is a lease of the system, about which no webhook or policy is asked.
+pub(super) fn is_system_lease(target: &WriteTarget<'_>) -> bool {
+    let resource = &target.kind.resource;
+    resource.group == "coordination.k8s.io"
+        && resource.plural == "leases"
+        && LEASE_NAMESPACES.contains(&target.namespace)
+}
+
+/// Whether a write changes webhooks, policies or bindings.
+pub(super) fn is_configuration(target: &WriteTarget<'_>) -> bool {
+    target.kind.resource.group == GROUP
+}
+
+/// Whether a write reports the state of nodes, pods and endpoints. It is accepted even if a webhook does not answer or an
+/// expression fails, because nothing can be repaired without it.
+pub(super) fn reports_state(target: &WriteTarget<'_>) -> bool {
+    let resource = &target.kind.resource;
+    matches!(
+        (resource.group.as_str(), resource.plural.as_str(), target.sub),
+        ("", "nodes" | "endpoints", _)
+            | ("discovery.k8s.io", "endpointslices", _)
+            | ("", "pods", "status" | "binding")
+    )
+}

@@ -1,0 +1,100 @@
+//! Refuses settings of the cluster that the servers would ignore, or that would hide objects.
+
+use super::{Operation, Review};
+use crate::resources::settings::{NAME, OF_ACCESS, Settings, Tokens};
+use crate::resources::status::{ApiError, ApiResult};
+use kinds::{field, tree};
+use mvcc::Feature;
+use schema::Tree;
+
+const UNCOMMITTED: &str = "servers of the previous version would not apply this setting; first run `kontiki upgrade commit`, \
+    which keeps them out of the cluster";
+
+pub(super) fn validate(review: &Review<'_>, object: &Tree) -> ApiResult<()> {
+    if !review.is_core("configmaps")
+        || review.operation == Operation::Delete
+        || review.context.namespace() != "kube-system"
+        || tree::str_at(object, "metadata.name") != NAME
+    {
+        return Ok(());
+    }
+    let mut settings = Settings::clone(&review.context.server.settings.load());
+    (settings.gates, settings.tokens) = (kinds::Gates::default(), Tokens::default());
+    let refused = |(name, value)| {
+        let why = settings.set(name, value).err()?;
+        Some(field::invalid(&field::Path::new("data").key(name), value, why))
+    };
+    let mut errors: Vec<_> = tree::entries_at(object, "data").into_iter().filter_map(refused).collect();
+    if let Some(why) = in_use(review, settings.gates).filter(|_| errors.is_empty()) {
+        errors.push(field::forbidden(&field::Path::new("data").key("feature-gates"), why));
+    }
+    if errors.is_empty() {
+        errors = conflicts(review, object, &settings)?;
+    }
+    if errors.is_empty() { Ok(()) } else { Err(ApiError::invalid("", "ConfigMap", NAME, &errors)) }
+}
+
+/// The errors of valid settings that do not fit the cluster.
+fn conflicts(review: &Review<'_>, object: &Tree, wanted: &Settings) -> ApiResult<Vec<field::Error>> {
+    let server = &review.context.server;
+    let (present, mut errors) = (server.settings.load_full(), Vec::new());
+    let mut refuse =
+        |name: &str, why: String| errors.push(field::forbidden(&field::Path::new("data").key(name), why));
+    // A server without a host never has peers.
+    if server.config.host.is_some() && !server.store.has(Feature::AccessSettings) {
+        let given = OF_ACCESS.into_iter().filter(|name| object["data"].get(*name).is_some());
+        given.for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
+    }
+    let added = wanted.tokens.issuers.iter().filter(|issuer| !present.tokens.issuers.contains(issuer));
+    for issuer in added.filter(|issuer| server.identities.is_external(issuer)) {
+        refuse(
+            "service-account-issuer",
+            format!("{issuer} is an external issuer in --authentication-config"),
+        );
+    }
+    if wanted.node_ports != present.node_ports
+        && let Some(why) = balancer_in(review, wanted.node_ports)?
+    {
+        refuse("service-node-port-range", why);
+    }
+    let (before, after) = (&present.tokens, &wanted.tokens);
+    if !after.issuers.iter().any(|issuer| issuer == before.issuer())
+        || !after.audiences().iter().any(|audience| before.audiences().contains(audience))
+    {
+        let text = format!(
+            "the tokens of running pods become invalid; keep {} as an issuer, and an earlier audience",
+            before.issuer()
+        );
+        review.context.warnings.add(text);
+    }
+    Ok(errors)
+}
+
+/// Names a load balancer that has a port of this range on the addresses of nodes, and would lose them.
+fn balancer_in(review: &Review<'_>, (first, last): (u16, u16)) -> ApiResult<Option<String>> {
+    let Some(kind) = review.context.catalog.find("", "v1", "services") else { return Ok(None) };
+    for entry in review.view.list("services", None, None) {
+        let service = review.context.server.codec.tree(kind, entry, entry.revision)?;
+        let is_on_nodes =
+            tree::list_at(&service, "status.loadBalancer.ingress").iter().any(|one| one["ipMode"] == "Proxy");
+        let mut ports = tree::list_at(&service, "spec.ports").iter().filter_map(|port| port["port"].as_i64());
+        if is_on_nodes
+            && let Some(port) = ports.find(|port| (i64::from(first)..=i64::from(last)).contains(port))
+        {
+            let key = &entry.object.key;
+            return Ok(Some(format!(
+                "the load balancer {}/{} has port {port} of the nodes",
+                key.namespace, key.name
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// Why gates cannot be disabled: the objects behind them could no longer be read or deleted.
+fn in_use(review: &Review<'_>, gates: kinds::Gates) -> Option<String> {
+    let all = review.context.catalog.kinds().iter().filter(|kind| kind.custom.is_none());
+    let mut lost = all.filter(|kind| !gates.serves(&kind.resource.group, &kind.resource.version));
+    let kind = lost.find(|kind| review.view.list(&kind.stored_as, None, None).next().is_some())?;
+    Some(format!("delete all {} before their gate is disabled", kind.stored_as))
+}

@@ -1,0 +1,146 @@
+//! Tests of the asynchronous phases under conflicts: a reviewer is asked again only about an object that has changed.
+
+use super::Operation;
+use crate::resources::status::ApiResult;
+use crate::server::chain;
+use crate::state::State;
+use crate::state::reviewers::{Reviewer, Rounds, Write, WriteTarget};
+use crate::{ApiServer, Config};
+use access::tokens::Signer;
+use access::{UserInfo, groups};
+use axum::body::Body;
+use futures::future::BoxFuture;
+use http::Request;
+use http_body_util::BodyExt as _;
+use raft_store::{Options, Seams, Store};
+use schema::Tree;
+use serde_json::json;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use tower::ServiceExt as _;
+
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
+
+/// The user whose writes are reviewed.
+const WRITER: &str = "writer";
+
+/// Counts how often it is expected about the writer's objects. The first time it is expected to accept one, it patches the object at
+/// `disturbs` before it answers, as another client might.
+struct CountingReviewer {
+    disturbs: &'static str,
+    server: OnceLock<ApiServer>,
+    mutated: AtomicUsize,
+    validated: AtomicUsize,
+}
+
+impl Reviewer for CountingReviewer {
+    fn mutates(&self, _: &WriteTarget<'_>) -> bool {
+        true
+    }
+
+    fn validates(&self, _: &WriteTarget<'_>) -> bool {
+        true
+    }
+
+    fn mutate<'a>(
+        &'a self,
+        write: &'a Write<'a>,
+        mut object: Tree,
+        _: Option<&'a Tree>,
+        _: &'a mut Rounds,
+    ) -> BoxFuture<'a, ApiResult<Tree>> {
+        Box::pin(async move {
+            if write.user.name == WRITER {
+                self.mutated.fetch_add(1, Ordering::Relaxed);
+                object["metadata"]["labels"]["reviewed"] = json!("yes");
+            }
+            Ok(object)
+        })
+    }
+
+    fn validate<'a>(
+        &'a self,
+        write: &'a Write<'a>,
+        object: &'a Tree,
+        _: Option<&'a Tree>,
+    ) -> BoxFuture<'a, ApiResult<()>> {
+        Box::pin(async move {
+            if write.user.name != WRITER {
+                return Ok(());
+            }
+            if write.target.operation != Operation::Delete {
+                assert_eq!(object["metadata"]["labels"]["reviewed"], "yes", "it sees what was changed");
+            }
+            if self.validated.fetch_add(1, Ordering::Relaxed) == 0 {
+                let server = self.server.get().expect("set before the first write");
+                let patch = json!({"metadata": {"annotations": {"disturbed": "yes"}}});
+                assert_eq!(ask(server, "other", "PATCH", self.disturbs, patch).await.0, 200);
+            }
+            Ok(())
+        })
+    }
+}
+
+async fn ask(server: &ApiServer, user: &str, method: &str, path: &str, body: Tree) -> (u16, Tree) {
+    let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+    let request = Request::builder().method(method).uri(path).header("content-type", media);
+    let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
+    let request = request.body(body).expect("a request");
+    let client = server.local(UserInfo::authenticated(user, &[groups::MASTERS]), "test");
+    let reply = client.oneshot(request).await.expect("never fails");
+    let code = reply.status().as_u16();
+    let bytes = reply.into_body().collect().await.expect("a whole body").to_bytes();
+    (code, serde_json::from_slice(&bytes).unwrap_or_default())
+}
+
+/// A server with one reviewer, a ConfigMap `old` and a counted quota `q` for ConfigMaps.
+async fn start(disturbs: &'static str) -> (ApiServer, Arc<CountingReviewer>) {
+    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
+    let reviewer = Arc::new(CountingReviewer {
+        disturbs,
+        server: OnceLock::new(),
+        mutated: AtomicUsize::new(0),
+        validated: AtomicUsize::new(0),
+    });
+    let mut state = State::new(Config::new(Signer::generate()), store, Seams::system(), chain::boxed);
+    state.reviewers.push(reviewer.clone());
+    let server = ApiServer { inner: Arc::new(state) };
+    server.bootstrap().await;
+    assert!(reviewer.server.set(server.clone()).is_ok());
+    let old = json!({"metadata": {"name": "old"}});
+    assert_eq!(ask(&server, "other", "POST", MAPS, old).await.0, 201);
+    let hard = json!({"count/configmaps": "9"});
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
+    assert_eq!(ask(&server, "other", "POST", QUOTAS, quota).await.0, 201);
+    let status = json!({"status": {"hard": hard, "used": {"count/configmaps": "1"}}});
+    assert_eq!(ask(&server, "other", "PATCH", &format!("{QUOTAS}/q/status"), status).await.0, 200);
+    (server, reviewer)
+}
+
+async fn check(disturbs: &'static str, write: (&str, &str, Tree), code: u16, expected: (usize, usize)) {
+    let (server, reviewer) = start(disturbs).await;
+    let (method, path, body) = write;
+    let (got, answer) = ask(&server, WRITER, method, path, body).await;
+    assert_eq!(got, code, "{answer}");
+    let counts = (reviewer.mutated.load(Ordering::Relaxed), reviewer.validated.load(Ordering::Relaxed));
+    assert_eq!(counts, expected, "{method} {path} while {disturbs} changes");
+    let (_, disturbed) = ask(&server, "other", "GET", disturbs, Tree::Null).await;
+    assert!(method == "DELETE" || disturbed["metadata"]["annotations"]["disturbed"] == "yes");
+}
+
+const OLD: &str = "/api/v1/namespaces/default/configmaps/old";
+const QUOTA: &str = "/api/v1/namespaces/default/resourcequotas/q";
+
+#[tokio::test]
+async fn a_conflict_elsewhere_does_not_ask_again() {
+    let new = json!({"metadata": {"generateName": "new-"}});
+    check(QUOTA, ("POST", MAPS, new), 201, (1, 1)).await;
+}
+
+#[tokio::test]
+async fn a_changed_object_is_reviewed_again() {
+    let patch = json!({"data": {"k": "v"}});
+    check(OLD, ("PATCH", OLD, patch), 200, (2, 2)).await;
+    check(OLD, ("DELETE", OLD, Tree::Null), 200, (0, 2)).await;
+}

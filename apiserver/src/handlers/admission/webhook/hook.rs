@@ -1,0 +1,128 @@
+//! Webhooks as they are configured. A configuration is parsed once after each change, and its webhooks keep
+//! their connections until then.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/admission/configuration`.
+
+use crate::handlers::admission::expression::Conditions;
+use crate::handlers::admission::rule::{self, Rule};
+use crate::handlers::admission::selectors::Selectors;
+use crate::handlers::admission::watched::WatchedValue;
+use crate::remote::{ANSWER_BYTES_MAX, Webhook};
+use crate::resources::catalog::Kind;
+use crate::state::reviewers::{Cluster, WriteTarget};
+use cel_k8s::Environment;
+use kinds::tree;
+use mvcc::{Entry, Revision, View};
+use schema::Tree;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+/// Time limit of a call if the configuration has none.
+const DEFAULT_TIMEOUT_SECONDS: u64 = 10;
+
+/// One webhook.
+pub(super) struct Hook {
+    pub(super) configuration: String,
+    pub(super) name: String,
+    rules: Vec<Rule>,
+    /// Whether rules also match the same objects in other versions.
+    matches_equivalent: bool,
+    pub(super) selectors: Selectors,
+    /// Whether a write is accepted if the webhook does not answer.
+    pub(super) ignores_failures: bool,
+    pub(super) supports_dry_run: bool,
+    /// Whether the webhook is called again if the object changes after its call.
+    pub(super) is_reinvoked: bool,
+    pub(super) timeout: Duration,
+    /// The version of AdmissionReview that it is sent.
+    pub(super) version: &'static str,
+    pub(super) conditions: Conditions,
+    pub(super) client: Webhook,
+}
+
+impl Hook {
+    fn read(configuration: &str, hook: &Tree) -> Self {
+        static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(Environment::for_admission);
+        let text = |name: &str| tree::str_at(hook, name);
+        let versions = tree::strings_at(hook, "admissionReviewVersions");
+        let version = versions.iter().find_map(|version| match *version {
+            "v1" => Some("v1"),
+            "v1beta1" => Some("v1beta1"),
+            _ => None,
+        });
+        let seconds = tree::int_at(hook, "timeoutSeconds").and_then(|seconds| u64::try_from(seconds).ok());
+        Self {
+            configuration: configuration.to_owned(),
+            name: text("name").to_owned(),
+            rules: tree::list_at(hook, "rules").iter().map(Rule::read).collect(),
+            matches_equivalent: text("matchPolicy") != "Exact",
+            selectors: Selectors::read(hook),
+            ignores_failures: text("failurePolicy") == "Ignore",
+            supports_dry_run: matches!(text("sideEffects"), "None" | "NoneOnDryRun"),
+            is_reinvoked: text("reinvocationPolicy") == "IfNeeded",
+            timeout: Duration::from_secs(seconds.unwrap_or(DEFAULT_TIMEOUT_SECONDS)),
+            version: version.unwrap_or("v1"),
+            conditions: Conditions::read(&ENVIRONMENT, tree::list_at(hook, "matchConditions")),
+            client: Webhook::read(tree::at(hook, "clientConfig").unwrap_or(&Tree::Null), ANSWER_BYTES_MAX),
+        }
+    }
+
+    /// The kind in whose version the webhook sees the object; `None` if no rule matches.
+    pub(super) fn kind<'a>(&self, target: &WriteTarget<'a>) -> Option<&'a Kind> {
+        rule::matching_kind(self.rules.iter(), target, self.matches_equivalent)
+    }
+}
+
+/// A stored configuration.
+struct Configuration {
+    name: Arc<str>,
+    revision: Revision,
+    hooks: Vec<Arc<Hook>>,
+}
+
+/// The webhooks of all configurations of one kind, in the order in which they are called: by the name of the
+/// configuration, and then as in its list.
+#[derive(Default)]
+pub(super) struct Hooks {
+    configurations: Vec<Arc<Configuration>>,
+    pub(super) all: Vec<Arc<Hook>>,
+}
+
+/// Provides the current [`Hooks`].
+pub(super) struct HookSource {
+    plural: &'static str,
+    hooks: WatchedValue<Hooks>,
+}
+
+impl HookSource {
+    /// The webhooks of a resource, whose name in the store is `stored_as`.
+    pub(super) fn new(plural: &'static str, stored_as: &'static [&'static str; 1]) -> Self {
+        Self { plural, hooks: WatchedValue::new(stored_as) }
+    }
+
+    /// The webhooks as they are stored now; `None` if there are none.
+    pub(super) fn current(&self, cluster: &Cluster<'_>) -> Option<Arc<Hooks>> {
+        self.hooks.current(cluster, |view, known| self.read(cluster, view, known))
+    }
+
+    fn read(&self, cluster: &Cluster<'_>, view: &View, known: &Hooks) -> Hooks {
+        let Some(kind) = cluster.catalog.find(super::GROUP, "v1", self.plural) else {
+            return Hooks::default();
+        };
+        let read = |entry: &Arc<Entry>| {
+            let name = &entry.object.key.name;
+            let mut known = known.configurations.iter();
+            if let Some(known) = known.find(|known| known.revision == entry.revision && known.name == *name) {
+                return Some(known.clone());
+            }
+            let tree = cluster.codec.tree(kind, entry, entry.revision).ok()?;
+            let hooks = tree::list_at(&tree, "webhooks").iter();
+            let hooks = hooks.map(|hook| Arc::new(Hook::read(name, hook))).collect();
+            Some(Arc::new(Configuration { name: name.clone(), revision: entry.revision, hooks }))
+        };
+        let configurations: Vec<_> = view.list(&kind.stored_as, None, None).filter_map(read).collect();
+        let all =
+            configurations.iter().flat_map(|configuration| configuration.hooks.iter().cloned()).collect();
+        Hooks { configurations, all }
+    }
+}

@@ -1,0 +1,270 @@
+//! Admission webhooks: calls the servers that MutatingWebhookConfigurations and ValidatingWebhookConfigurations
+//! name. Mutating webhooks are called one after the other, validating ones at the same time.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/admission/plugin/webhook/mutating`,
+//! `k8s.io/apiserver/pkg/admission/plugin/webhook/validating`.
+
+mod fail_open;
+mod hook;
+mod review;
+
+use super::expression::{ExpressionError, Inputs, Values};
+use super::form::{self, Form};
+use super::self_repair;
+use crate::filters::metrics::admission::{WebhookCall, WebhookOutcome};
+use crate::remote::WebhookError;
+use crate::resources::catalog::TranslationCache;
+use crate::resources::clock;
+use crate::resources::status::{ApiError, ApiResult};
+use crate::state::reviewers::{Reviewer, Rounds, Write, WriteTarget};
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use hook::{Hook, HookSource};
+use review::AdmissionResponse;
+use schema::Tree;
+use schema::go::quote;
+use serde_json::json;
+use std::time::Instant;
+
+/// The API group of the configurations.
+const GROUP: &str = "admissionregistration.k8s.io";
+/// Prefix of the audit annotations about changes by mutating webhooks.
+const MUTATED: &str = "mutation.webhook.admission.k8s.io";
+/// Prefix of those about webhooks that did not answer and whose failure was ignored.
+const FAILED_OPEN: &str = "failed-open";
+
+/// The webhooks of a cluster.
+pub(crate) struct Webhooks {
+    mutating: HookSource,
+    validating: HookSource,
+}
+
+impl Default for Webhooks {
+    fn default() -> Self {
+        Self {
+            mutating: HookSource::new(
+                "mutatingwebhookconfigurations",
+                &["mutatingwebhookconfigurations.admissionregistration.k8s.io"],
+            ),
+            validating: HookSource::new(
+                "validatingwebhookconfigurations",
+                &["validatingwebhookconfigurations.admissionregistration.k8s.io"],
+            ),
+        }
+    }
+}
+
+/// What happened to the call of one webhook.
+enum CallOutcome {
+    /// The webhook is not called about this object, or its failure is ignored.
+    Skipped,
+    Answered(AdmissionResponse),
+}
+
+/// One call of a webhook.
+struct Call<'a> {
+    hook: &'a Hook,
+    /// Its place among all webhooks, for audit annotations.
+    index: usize,
+    /// 1 when the webhook is called again.
+    round: usize,
+    mutates: bool,
+}
+
+/// Whether a webhook may be called about a write.
+fn concern(source: &HookSource, target: &WriteTarget<'_>) -> bool {
+    let hooks = source.current(&target.cluster);
+    hooks.is_some_and(|hooks| {
+        !self_repair::is_configuration(target)
+            && !self_repair::is_system_lease(target)
+            && hooks.all.iter().any(|hook| hook.kind(target).is_some())
+    })
+}
+
+impl Reviewer for Webhooks {
+    fn mutates(&self, target: &WriteTarget<'_>) -> bool {
+        concern(&self.mutating, target)
+    }
+
+    fn validates(&self, target: &WriteTarget<'_>) -> bool {
+        concern(&self.validating, target)
+    }
+
+    fn mutate<'a>(
+        &'a self,
+        write: &'a Write<'a>,
+        mut object: Tree,
+        old: Option<&'a Tree>,
+        rounds: &'a mut Rounds,
+    ) -> BoxFuture<'a, ApiResult<Tree>> {
+        Box::pin(async move {
+            let hooks = self.mutating.current(&write.target.cluster);
+            for (index, hook) in hooks.iter().flat_map(|hooks| &hooks.all).enumerate() {
+                let id = || format!("{}/{}", hook.configuration, hook.name);
+                if !rounds.includes(id) {
+                    continue;
+                }
+                let call = Call { hook, index, round: rounds.number(), mutates: true };
+                let CallOutcome::Answered(answer) = call.run(write, &object, old).await? else { continue };
+                if !answer.allowed {
+                    return Err(answer.refusal(&hook.name));
+                }
+                let mut changed = false;
+                if let Some(operations) = &answer.patch {
+                    let new = call.patched(write, &object, operations).await?;
+                    changed = new != object;
+                    object = new;
+                }
+                call.note_change(write, changed);
+                rounds.ran(hook.is_reinvoked, id, changed);
+            }
+            Ok(object)
+        })
+    }
+
+    fn validate<'a>(
+        &'a self,
+        write: &'a Write<'a>,
+        object: &'a Tree,
+        old: Option<&'a Tree>,
+    ) -> BoxFuture<'a, ApiResult<()>> {
+        Box::pin(async move {
+            let Some(hooks) = self.validating.current(&write.target.cluster) else { return Ok(()) };
+            let calls = hooks.all.iter().enumerate().map(|(index, hook)| {
+                let call = Call { hook, index, round: 0, mutates: false };
+                call.check(write, object, old)
+            });
+            join_all(calls).await.into_iter().collect()
+        })
+    }
+}
+
+impl Call<'_> {
+    /// Fails if the webhook refuses the object.
+    async fn check(self, write: &Write<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+        match self.run(write, object, old).await? {
+            CallOutcome::Answered(answer) if !answer.allowed => Err(answer.refusal(&self.hook.name)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Calls the webhook if it is configured for the write.
+    async fn run(&self, write: &Write<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<CallOutcome> {
+        let Self { hook, mutates, .. } = *self;
+        let metrics = write.target.cluster.metrics;
+        let asked = WebhookCall { webhook: &hook.name, mutates, operation: write.target.operation.name() };
+        let translated = TranslationCache::default();
+        let Some(form) = self.form(write, &translated) else { return Ok(CallOutcome::Skipped) };
+        if !hook.selectors.select(write, object, old)? {
+            return Ok(CallOutcome::Skipped);
+        }
+        let held = || Ok(self.conditions_hold(write, form, object, old));
+        match translated.complete(write.target.kind, held).await? {
+            Ok(true) => {}
+            Ok(false) => {
+                metrics.excluded(&asked, false);
+                return Ok(CallOutcome::Skipped);
+            }
+            Err(_) if hook.ignores_failures || fail_open::is_accepted_without(hook, write, object, old) => {
+                metrics.excluded(&asked, true);
+                return Ok(CallOutcome::Skipped);
+            }
+            Err(why) => {
+                metrics.excluded(&asked, true);
+                let name = form::name(write, object);
+                return Err(ApiError::forbidden(&write.target.kind.group_resource, name, why.to_string()));
+            }
+        }
+        if write.dry_run && !hook.supports_dry_run {
+            let text = format!("admission webhook {} does not support dry run", quote(&hook.name));
+            return Err(ApiError::BadRequest(text));
+        }
+        let began = Instant::now();
+        let uid = clock::uid(write.target.cluster.seams);
+        let request = || Ok(review::request(write, form, &uid, object, old));
+        let request = translated.complete(write.target.kind, request).await?;
+        let why = match self.ask(write, request, &uid).await {
+            Ok(answer) => {
+                self.report(write, &answer);
+                let answered = if answer.allowed {
+                    WebhookOutcome::Allowed
+                } else {
+                    WebhookOutcome::Refused(answer.code())
+                };
+                metrics.called(&asked, answered, began.elapsed());
+                return Ok(CallOutcome::Answered(answer));
+            }
+            Err(why) => why,
+        };
+        let text = format!("failed calling webhook {}: {why}", quote(&hook.name));
+        if !hook.ignores_failures && !fail_open::is_accepted_without(hook, write, object, old) {
+            metrics.called(&asked, WebhookOutcome::FailedClosed, began.elapsed());
+            return Err(ApiError::Internal(text));
+        }
+        metrics.called(&asked, WebhookOutcome::FailedOpen, began.elapsed());
+        tracing::warn!(configuration = %hook.configuration, "accepted a write although a webhook failed: {text}");
+        let kind = if mutates { "mutation" } else { "validating" };
+        let place = format!("round_{}_index_{}", self.round, self.index);
+        write.notes.annotate(&format!("{FAILED_OPEN}.{kind}.webhook.admission.k8s.io/{place}"), &hook.name);
+        Ok(CallOutcome::Skipped)
+    }
+
+    /// How the webhook sees the objects of a write; `None` if no rule matches.
+    fn form<'a>(&self, write: &Write<'a>, translated: &'a TranslationCache) -> Option<Form<'a>> {
+        self.hook.kind(&write.target).map(|kind| Form::new(&write.target, kind, translated))
+    }
+
+    fn conditions_hold(
+        &self,
+        write: &Write<'_>,
+        form: Form<'_>,
+        object: &Tree,
+        old: Option<&Tree>,
+    ) -> Result<bool, ExpressionError> {
+        let conditions = &self.hook.conditions;
+        if conditions.is_empty() {
+            return Ok(true);
+        }
+        let inputs = Inputs::new(write, form, object, old);
+        conditions.hold(&Values { variables: inputs.full(None, &Tree::Null), variables_cost: None })
+    }
+
+    async fn ask(&self, write: &Write<'_>, request: Tree, uid: &str) -> Result<AdmissionResponse, String> {
+        let hook = self.hook;
+        let body = Bytes::from(review::review(hook.version, request).to_string());
+        let services = write.target.cluster.services();
+        let answer = hook.client.post(services, body, hook.timeout).await.map_err(|error| match error {
+            WebhookError::Configuration(_) => error.to_string(),
+            WebhookError::Call(why) => format!("failed to call webhook: {why}"),
+        })?;
+        review::read(&answer, uid, hook.version, self.mutates)
+    }
+
+    /// Passes on the warnings and audit annotations of an answer.
+    fn report(&self, write: &Write<'_>, answer: &AdmissionResponse) {
+        answer.warnings.iter().for_each(|text| write.notes.warn(text));
+        for (key, value) in &answer.annotations {
+            write.notes.annotate(&format!("{}/{key}", self.hook.name), value);
+        }
+    }
+
+    async fn patched(&self, write: &Write<'_>, object: &Tree, operations: &Tree) -> ApiResult<Tree> {
+        if object.is_null() {
+            return Err(ApiError::Internal(format!(
+                "admission webhook {} attempted to modify the object, which is not supported for this operation",
+                quote(&self.hook.name)
+            )));
+        }
+        let translated = TranslationCache::default();
+        let form = self.form(write, &translated).expect("the webhook was called");
+        let patched = || review::patched(form, object, operations).map_err(ApiError::Internal);
+        translated.complete(write.target.kind, patched).await
+    }
+
+    fn note_change(&self, write: &Write<'_>, mutated: bool) {
+        let Hook { configuration, name, .. } = self.hook;
+        let value = json!({"configuration": configuration, "webhook": name, "mutated": mutated});
+        let place = format!("round_{}_index_{}", self.round, self.index);
+        write.notes.annotate(&format!("{MUTATED}/{place}"), &value.to_string());
+    }
+}

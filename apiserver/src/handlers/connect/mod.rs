@@ -1,0 +1,87 @@
+//! Forwards streams to node agents, pods and Services: exec, attach,
+//! port-forward, logs and the proxies. Decides the destination and never reads
+//! the data.
+//!
+//! Upstream: `pkg/registry/core/pod/rest`, `k8s.io/apiserver/pkg/registry/generic/rest`.
+
+pub(crate) mod aggregated;
+mod html;
+mod links;
+mod location;
+mod log;
+mod proxy;
+mod transport;
+pub(crate) mod tunnel;
+pub(crate) mod usage;
+
+use crate::handlers::registry::route::Stream;
+use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::status::{ApiError, ApiResult};
+use crate::state::context::Context;
+use axum::body::Body;
+use http::header::{HeaderName, HeaderValue, LOCATION, PROXY_AUTHORIZATION, UPGRADE};
+use http::{HeaderMap, Method, Request};
+use links::Links;
+use location::Location;
+
+/// The header with the path that the client requested.
+const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
+
+/// Forwards a request.
+pub(crate) async fn serve(context: &Context, stream: Stream, request: Request<Body>) -> ApiResult<Reply> {
+    match stream {
+        Stream::Exec => forward(context, location::exec(context, "exec").await?, request).await,
+        Stream::Attach => forward(context, location::exec(context, "attach").await?, request).await,
+        Stream::PortForward => forward(context, location::port_forward(context).await?, request).await,
+        Stream::Log => Box::pin(log::serve(context, request)).await,
+        Stream::NodeProxy => proxied(context, proxy::node(context).await?, request).await,
+        Stream::PodProxy => proxied(context, proxy::pod_address(context).await?, request).await,
+        Stream::ServiceProxy => proxied(context, proxy::service(context).await?, request).await,
+    }
+}
+
+/// The headers of a request that another server may see: without tokens, and without the claims about a user that it might
+/// believe because they come from this server.
+pub(crate) fn without_credentials(context: &Context) -> HeaderMap {
+    let is_claim = |name: &HeaderName| {
+        ["impersonate-", "x-remote-"].iter().any(|prefix| name.as_str().starts_with(prefix))
+            || context.server.config.request_header.as_ref().is_some_and(|settings| settings.names_user(name))
+    };
+    let kept = context.headers.iter().filter(|(name, _)| *name != PROXY_AUTHORIZATION && !is_claim(name));
+    let mut headers = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+    access::authn::strip(&mut headers);
+    headers
+}
+
+/// Forwards a request through the proxy of a node, a pod or a Service, and adapts the links in the answer.
+async fn proxied(context: &Context, mut location: Location, mut request: Request<Body>) -> ApiResult<Reply> {
+    let path = links::path(context);
+    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    let upgrades = request.headers().contains_key(UPGRADE);
+    if path.is_empty() && reads && !upgrades {
+        return to_folder(&request);
+    }
+    let query = request.uri().query().map_or_else(String::new, |query| format!("?{query}"));
+    let shown = if path.is_empty() { "/" } else { &path };
+    location.target = format!("{}{query}", links::escape_path(shown));
+    let links = Links::new(context, &location, &transport::client_host(&request));
+    if let Some(uri) = links.forwarded_uri(&path) {
+        request.headers_mut().insert(FORWARDED_URI, uri);
+    }
+    let has_body = *request.method() != Method::HEAD;
+    let reply = forward(context, location, request).await?;
+    Ok(links.apply(reply, has_body).await)
+}
+
+/// Relative links of a page need a trailing slash in its URL, so `/proxy` is redirected to `/proxy/`.
+fn to_folder(request: &Request<Body>) -> ApiResult<Reply> {
+    let query = request.uri().query().map_or_else(String::new, |query| format!("?{query}"));
+    let folder = HeaderValue::try_from(format!("{}/{query}", request.uri().path()));
+    let mut reply = reply::empty(301);
+    reply.headers_mut().insert(LOCATION, folder.map_err(|error| ApiError::BadRequest(error.to_string()))?);
+    Ok(reply)
+}
+
+async fn forward(context: &Context, location: Location, request: Request<Body>) -> ApiResult<Reply> {
+    Box::pin(context.server.agents.forward(&location, request)).await
+}

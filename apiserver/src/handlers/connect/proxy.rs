@@ -1,0 +1,249 @@
+//! Finds the destination of requests through the proxies of nodes, pods and
+//! Services.
+//!
+//! Upstream: `pkg/registry/core/node`, `pkg/registry/core/pod`, `pkg/registry/core/service/storage`.
+
+use super::location::{Location, Security, agent, pod};
+use crate::handlers::registry::propose::linearizable;
+use crate::resources::status::{ApiError, ApiResult, GroupResource};
+use crate::resources::storage::objects::Objects;
+use crate::state::context::Context;
+use kinds::tree;
+use schema::Tree;
+use schema::go::quote;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// Default port without `https`.
+const HTTP_PORT: u16 = 80;
+/// Default port of `https`.
+const HTTPS_PORT: u16 = 443;
+
+/// The destination in the path of a proxy request: `[SCHEME:]NAME[:PORT]`.
+#[derive(Debug, PartialEq, Eq)]
+struct ProxyDestination<'a> {
+    scheme: &'a str,
+    name: &'a str,
+    port: &'a str,
+}
+
+impl<'a> ProxyDestination<'a> {
+    fn parse(text: &'a str) -> Option<Self> {
+        let parts: Vec<&str> = text.split(':').collect();
+        let (scheme, name, port) = match parts.as_slice() {
+            [name] => ("", *name, ""),
+            [name, port] => ("", *name, *port),
+            [scheme, name, port] => (*scheme, *name, *port),
+            _ => return None,
+        };
+        (!name.is_empty() && matches!(scheme, "" | "http" | "https")).then_some(Self { scheme, name, port })
+    }
+
+    fn of(context: &'a Context, kind: &str) -> ApiResult<Self> {
+        let text = &context.info.path_name;
+        Self::parse(text)
+            .ok_or_else(|| ApiError::BadRequest(format!("invalid {kind} request {}", quote(text))))
+    }
+
+    /// Pods have no certificate of the cluster, so theirs is not verified.
+    fn security(&self) -> Security {
+        if self.scheme == "https" { Security::Unverified } else { Security::None }
+    }
+
+    fn default_port(&self) -> u16 {
+        if self.scheme == "https" { HTTPS_PORT } else { HTTP_PORT }
+    }
+}
+
+/// An application at an address. The caller sets the path.
+fn application(host: String, port: u16, security: Security) -> Location {
+    Location { host, port, security, target: String::new(), is_application: true, tunnel: None }
+}
+
+/// The destination of a node proxy: the agent, or another port of the node.
+pub(super) async fn node(context: &Context) -> ApiResult<Location> {
+    let target = ProxyDestination::of(context, "node")?;
+    let found = agent(context, target.name, String::new())?;
+    let address = allowed(context, &found.host).await?;
+    match target.port {
+        "" => Ok(found),
+        port if port == found.port.to_string() => Ok(found),
+        port => Ok(application(address.to_string(), number(port)?, target.security())),
+    }
+}
+
+/// The address of a host, unless it is one that only this server can reach, such as that of a metadata service. The caller
+/// connects to the result, because the name may have another address by then (CVE-2020-8562). A node agent is reached by its
+/// name, which its certificate proves.
+async fn allowed(context: &Context, host: &str) -> ApiResult<IpAddr> {
+    let found = tokio::net::lookup_host((host, 0)).await;
+    let found = found.map_err(|error| ApiError::BadRequest(format!("lookup {host}: {error}")))?;
+    let addresses: Vec<IpAddr> = found.map(|address| address.ip()).collect();
+    let is_allowed = |address: &IpAddr| {
+        is_global_unicast(*address) || (address.is_loopback() && context.server.config.proxies_to_loopback)
+    };
+    let first = addresses.first().filter(|_| addresses.iter().all(is_allowed));
+    first.copied().ok_or_else(|| ApiError::BadRequest("address not allowed".into()))
+}
+
+/// The destination of a pod proxy: the address of the pod, at the requested port or its first one.
+pub(super) async fn pod_address(context: &Context) -> ApiResult<Location> {
+    let target = ProxyDestination::of(context, "pod")?;
+    let mut named = context.clone();
+    target.name.clone_into(&mut Arc::make_mut(&mut named.info).path_name);
+    let place = pod(&named).await?;
+    let host = tree::str_at(&place.pod, "status.podIP").to_owned();
+    if !host.parse::<IpAddr>().is_ok_and(is_global_unicast) {
+        return Err(ApiError::BadRequest("address not allowed".into()));
+    }
+    let port = match target.port {
+        "" => first_port(&place.pod).unwrap_or_else(|| target.default_port()),
+        port => number(port)?,
+    };
+    Ok(application(host, port, target.security()))
+}
+
+fn first_port(pod: &Tree) -> Option<u16> {
+    let mut ports = tree::list_at(pod, "spec.containers")
+        .iter()
+        .filter_map(|container| tree::list_at(container, "ports").first());
+    ports
+        .next()
+        .and_then(|port| tree::int_at(port, "containerPort"))
+        .and_then(|port| u16::try_from(port).ok())
+}
+
+fn number(port: &str) -> ApiResult<u16> {
+    port.parse().map_err(|_| super::transport::unreachable(&format!("unknown port {port}")))
+}
+
+fn is_global_unicast(ip: IpAddr) -> bool {
+    let ip = ip.to_canonical();
+    let is_link_local = match ip {
+        IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_link_local)
+}
+
+/// The destination of a Service proxy: a random ready pod of the Service.
+pub(super) async fn service(context: &Context) -> ApiResult<Location> {
+    let target = ProxyDestination::of(context, "service")?;
+    let view = linearizable(context).await?;
+    let objects = context.objects(&view);
+    let namespace = context.namespace();
+    // Upstream's errors name the resource of the request for every missing object.
+    let resource = GroupResource::new("", &*context.info.resource);
+    let read = |plural: &str| {
+        let absent = || ApiError::not_found(&resource, target.name);
+        objects.core(plural, namespace, target.name).ok_or_else(absent)
+    };
+    let mut port_name = target.port.to_owned();
+    if let Ok(number) = target.port.parse::<i64>() {
+        let service = read("services")?;
+        let port = tree::list_at(&service, "spec.ports")
+            .iter()
+            .find(|port| tree::int_at(port, "port") == Some(number));
+        let absent = || {
+            ApiError::Unavailable(format!(
+                "no service port {number} found for service {}",
+                quote(target.name)
+            ))
+        };
+        tree::str_at(port.ok_or_else(absent)?, "name").clone_into(&mut port_name);
+    }
+    let endpoints = read("endpoints")?;
+    let is_pod = |address: &Tree| is_address_of_pod(&objects, namespace, address);
+    let candidates = addresses(&endpoints, &port_name, is_pod);
+    if candidates.is_empty() {
+        let name = if tree::list_at(&endpoints, "subsets").is_empty() {
+            target.name
+        } else {
+            context.info.path_name.as_str()
+        };
+        return Err(ApiError::Unavailable(format!("no endpoints available for service {}", quote(name))));
+    }
+    let at = usize::try_from(context.server.seams.random.next() % candidates.len() as u64).unwrap_or(0);
+    let (host, port) = candidates[at].clone();
+    Ok(application(allowed(context, &host).await?.to_string(), port, target.security()))
+}
+
+/// The ready addresses with a port of this name.
+fn addresses(endpoints: &Tree, port_name: &str, is_pod: impl Fn(&Tree) -> bool) -> Vec<(String, u16)> {
+    let mut found = Vec::new();
+    for subset in tree::list_at(endpoints, "subsets") {
+        let port = tree::list_at(subset, "ports").iter().find(|port| tree::str_at(port, "name") == port_name);
+        let port = port.and_then(|port| tree::int_at(port, "port")).and_then(|port| u16::try_from(port).ok());
+        let Some(port) = port else { continue };
+        let pods = tree::list_at(subset, "addresses").iter().filter(|address| is_pod(address));
+        found.extend(pods.map(|address| (tree::str_at(address, "ip").to_owned(), port)));
+    }
+    found
+}
+
+/// Whether an address belongs to a pod of the namespace. Endpoints can be written by hand, and the proxy must not reach other
+/// addresses.
+fn is_address_of_pod(objects: &Objects<'_>, namespace: &str, address: &Tree) -> bool {
+    if tree::str_at(address, "targetRef.namespace") != namespace {
+        return false;
+    }
+    let pod = objects.core("pods", namespace, tree::str_at(address, "targetRef.name"));
+    let ip = tree::str_at(address, "ip");
+    pod.is_some_and(|pod| {
+        tree::list_at(&pod, "status.podIPs").iter().any(|own| tree::str_at(own, "ip") == ip)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn check(text: &str, expect: Option<(&str, &str, &str)>) {
+        assert_eq!(
+            ProxyDestination::parse(text),
+            expect.map(|(scheme, name, port)| ProxyDestination { scheme, name, port }),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn a_target_has_an_optional_port_and_scheme() {
+        check("a", Some(("", "a", "")));
+        check("a:web", Some(("", "a", "web")));
+        check("https:a:443", Some(("https", "a", "443")));
+        check("https:a:", Some(("https", "a", "")));
+        check("ftp:a:web", None);
+        check(":80", None);
+        check("a:b:c:d", None);
+    }
+
+    #[test]
+    fn only_ready_pods_with_the_named_port_are_used() {
+        let endpoints = json!({"subsets": [
+            {"addresses": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.9"}], "ports": [{"name": "web", "port": 8080}]},
+            {"notReadyAddresses": [{"ip": "10.0.0.2"}], "ports": [{"name": "web", "port": 8080}]},
+            {"addresses": [{"ip": "10.0.0.3"}], "ports": [{"name": "other", "port": 1}]},
+        ]});
+        let is_pod = |address: &Tree| tree::str_at(address, "ip") != "10.0.0.9";
+        assert_eq!(addresses(&endpoints, "web", is_pod), [("10.0.0.1".to_owned(), 8080)]);
+        assert!(addresses(&endpoints, "nope", is_pod).is_empty());
+    }
+
+    #[test]
+    fn only_global_unicast_addresses_are_allowed() {
+        for (ip, allowed) in [
+            ("10.0.0.1", true),
+            ("127.0.0.1", false),
+            ("169.254.169.254", false),
+            ("::1", false),
+            ("::ffff:127.0.0.1", false),
+            ("::ffff:169.254.169.254", false),
+            ("fe80::1", false),
+            ("fd00::1", true),
+            ("0.0.0.0", false),
+        ] {
+            assert_eq!(ip.parse().is_ok_and(is_global_unicast), allowed, "{ip}");
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! Forwards requests to node agents and pods over HTTP/1.1, with TLS to agents.
+//! Upgraded connections are copied as raw bytes in both directions.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/util/proxy`.
+
+use super::location::{Location, Security};
+use crate::remote::Agents;
+use crate::remote::tunnel::{Pipe, StreamError};
+use crate::resources::encoding::reply::Reply;
+use crate::resources::status::{ApiError, ApiResult};
+use crate::state::record::ConnectionRecord;
+use access::pki::connect_error;
+use axum::body::Body;
+use http::header::{AUTHORIZATION, CONNECTION, COOKIE, HOST, HeaderName, HeaderValue, LOCATION, UPGRADE};
+use http::{HeaderMap, Request, Response, StatusCode};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::SendRequest;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::ServerName;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+
+/// Time limit for connecting to a node agent or pod.
+const CONNECT_SECONDS_MAX: u64 = 10;
+/// The part of it for a direct connection to a node whose tunnel was not found.
+const AFTER_TUNNEL_MAX: Duration = Duration::from_secs(3);
+
+impl Agents {
+    /// Forwards the request and returns the answer. An accepted upgrade is tunnelled.
+    pub(super) async fn forward(&self, location: &Location, request: Request<Body>) -> ApiResult<Reply> {
+        if location.security == Security::Agent && self.verified.is_none() {
+            return Err(ApiError::Unavailable(
+                "this server has no client certificate for node agents".into(),
+            ));
+        }
+        self.exchange(location, request).await.map_err(|Unreachable(why)| {
+            if location.is_application {
+                unreachable(&why)
+            } else {
+                ApiError::Internal(format!("error dialing backend: {why}"))
+            }
+        })
+    }
+
+    async fn exchange(&self, location: &Location, mut request: Request<Body>) -> Result<Reply, Unreachable> {
+        let dialing = tokio::time::timeout(Duration::from_secs(CONNECT_SECONDS_MAX), self.dial(location));
+        let mut sender = dialing.await.map_err(|_| Unreachable("i/o timeout".into()))??;
+        let upgrades = request.headers().contains_key(UPGRADE);
+        let client = upgrades.then(|| hyper::upgrade::on(&mut request));
+        let outgoing = rewrite(request, location, upgrades)?;
+        let answer = sender.send_request(outgoing).await?;
+        // The client would repeat its exec in a pod that the node chooses, with its own credentials (CVE-2020-8559).
+        if upgrades && is_redirect(&answer) {
+            return Err(Unreachable(format!(
+                "invalid upgrade response: status code {}",
+                answer.status().as_u16()
+            )));
+        }
+        Ok(tunnelled(client, answer))
+    }
+
+    async fn dial(&self, location: &Location) -> Result<SendRequest<Body>, Unreachable> {
+        let stream = self.connect(location).await?;
+        let connector = match (location.security, &self.verified) {
+            (Security::None, _) => return handshake(stream).await,
+            (Security::Agent, Some(verified)) => verified,
+            _ => &self.unverified,
+        };
+        // Hosts behind different NAT devices can have the same address, so only the name identifies such a node.
+        let node = location.tunnel.as_ref().and_then(|tunnel| ServerName::try_from(tunnel.node.clone()).ok());
+        let name = node.map_or_else(|| ServerName::try_from(location.host.clone()), Ok)?;
+        let secured = connector.connect(name, stream).await;
+        handshake(secured.map_err(|error| Unreachable(connect_error(&error).to_string()))?).await
+    }
+
+    /// A node whose tunnel is closed may still be reached directly, for example after it went back to an earlier version.
+    async fn connect(&self, location: &Location) -> Result<Box<dyn Pipe>, Unreachable> {
+        let direct = async {
+            let stream = TcpStream::connect((location.host.as_str(), location.port)).await?;
+            let _ = stream.set_nodelay(true);
+            Ok(Box::new(stream) as Box<dyn Pipe>)
+        };
+        let Some(tunnel) = &location.tunnel else { return direct.await };
+        match tunnel.open(self).await {
+            Err(absent @ StreamError::Absent) => {
+                let connected = tokio::time::timeout(AFTER_TUNNEL_MAX, direct).await;
+                connected.ok().and_then(Result::ok).ok_or_else(|| {
+                    Unreachable(format!(
+                        "{absent}, and {} does not answer; see the log of its agent",
+                        location.authority()
+                    ))
+                })
+            }
+            opened => Ok(opened?),
+        }
+    }
+}
+
+pub(super) fn is_redirect(answer: &Response<Incoming>) -> bool {
+    answer.status().is_redirection() && answer.headers().contains_key(LOCATION)
+}
+
+/// The answer for the client. If the other server has accepted an upgrade, the connections are copied into each other.
+pub(super) fn tunnelled(client: Option<OnUpgrade>, mut answer: Response<Incoming>) -> Reply {
+    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return answer.map(Body::new);
+    }
+    let agent = hyper::upgrade::on(&mut answer);
+    let record = ConnectionRecord::default();
+    if let Some(client) = client {
+        let kept = record.clone();
+        tokio::spawn(panics::contained("request", "tunnel", async move {
+            let _kept = kept;
+            let (Ok(client), Ok(agent)) = tokio::join!(client, agent) else { return };
+            let (mut client, mut agent) = (TokioIo::new(client), TokioIo::new(agent));
+            // Either end may close at any time, which ends the stream without an error.
+            let _ = tokio::io::copy_bidirectional(&mut client, &mut agent).await;
+        }));
+    }
+    let (mut parts, _) = answer.into_parts();
+    parts.extensions.insert(record);
+    Reply::from_parts(parts, Body::empty())
+}
+
+/// Why there is no answer from a node agent or an application.
+struct Unreachable(String);
+
+impl<E: std::error::Error> From<E> for Unreachable {
+    fn from(error: E) -> Self {
+        Self(error.to_string())
+    }
+}
+
+/// The error for an application that does not answer.
+pub(super) fn unreachable(why: &str) -> ApiError {
+    ApiError::Unavailable(format!("error trying to reach service: {why}"))
+}
+
+async fn handshake<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+    stream: S,
+) -> Result<SendRequest<Body>, Unreachable> {
+    let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(connection.with_upgrades());
+    Ok(sender)
+}
+
+/// The host that the client requested; empty if it named none.
+pub(super) fn client_host(request: &Request<Body>) -> String {
+    let header = || request.headers().get(HOST).and_then(|host| host.to_str().ok());
+    let authority = request.uri().authority().map(http::uri::Authority::as_str);
+    authority.or_else(header).unwrap_or_default().to_owned()
+}
+
+/// The request for the destination: with its path, and without the credentials of the client.
+fn rewrite(
+    request: Request<Body>,
+    location: &Location,
+    upgrades: bool,
+) -> Result<Request<Body>, Unreachable> {
+    let client = client_host(&request);
+    let (mut parts, body) = request.into_parts();
+    parts.uri = location.target.parse()?;
+    parts.version = http::Version::HTTP_11;
+    parts.headers = headers(&parts.headers, location, upgrades);
+    let host = if location.is_application && !client.is_empty() { client } else { location.authority() };
+    parts.headers.insert(HOST, HeaderValue::from_str(&host)?);
+    parts.extensions = http::Extensions::new();
+    Ok(Request::from_parts(parts, body))
+}
+
+fn headers(sent: &HeaderMap, location: &Location, upgrades: bool) -> HeaderMap {
+    let is_dropped = |name: &HeaderName| {
+        let secret = name == AUTHORIZATION || name.as_str().starts_with("impersonate-");
+        secret
+            || name == HOST
+            || name == super::tunnel::RELAY
+            || (name == COOKIE && !location.is_application)
+            || (!upgrades && (name == CONNECTION || name == UPGRADE))
+    };
+    let mut headers = HeaderMap::new();
+    for (name, value) in sent.iter().filter(|(name, _)| !is_dropped(name)) {
+        headers.append(name.clone(), value.clone());
+    }
+    headers
+}

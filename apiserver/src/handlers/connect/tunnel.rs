@@ -1,0 +1,178 @@
+//! Decides who may open a [tunnel](crate::remote::tunnel), and finds that of a node at whichever server it ends.
+//!
+//! A node has one tunnel, to the server that it uses. The other servers ask that one for a stream, with their certificate for
+//! node agents. Only certificates count here: no token, no impersonation and no role opens or uses a tunnel.
+
+use crate::filters::authentication::{Caller, ConnectionInfo, Origin};
+use crate::remote::Agents;
+use crate::remote::tunnel::{PATH, PROTOCOL, Pipe, SOURCE, StreamError};
+use crate::resources::encoding::reply::{self, Reply};
+use crate::state::State;
+use access::{UserInfo, groups, users};
+use axum::body::Body;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use http::header::{CONNECTION, HOST, HeaderValue, UPGRADE};
+use http::request::Parts;
+use http::{Request, StatusCode};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::ServerName;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use tokio::net::TcpStream;
+
+/// The header in which a server names the node that it wants a stream to. The proxies to nodes never pass it on, because they
+/// show the same certificate, and a node can give the address of a server as its own.
+pub(super) const RELAY: &str = "kontiki-relay";
+/// A name in the certificate of every server, which no node gets.
+const SERVER_NAME: &str = "kubernetes.default.svc";
+/// How long a tunnel of this server may be silent before the others are asked too. The node may have left it unnoticed.
+const OWN_FIRST: Duration = Duration::from_millis(500);
+/// Time limit for a stream. It leaves half of the time for a connection to the direct attempt.
+const STREAM_MAX: Duration = Duration::from_secs(5);
+
+/// A node with a tunnel, and the servers at which it may end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct TunnelledNode {
+    pub(super) node: String,
+    pub(super) servers: Vec<SocketAddr>,
+}
+
+/// Answers a request for the path of tunnels, with its user for the audit log. `None` for other paths.
+pub(crate) fn page(
+    server: &Arc<State>,
+    parts: &Parts,
+    origin: &Origin,
+) -> Option<BoxFuture<'static, (Reply, Option<UserInfo>)>> {
+    if parts.uri.path() != PATH {
+        return None;
+    }
+    let header = |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok());
+    let answer = |reply: Reply, user: Option<UserInfo>| Some(std::future::ready((reply, user)).boxed());
+    let user = certified(&origin.caller).cloned();
+    let (Some(link), Some(upgrade), Some(PROTOCOL)) = (
+        parts.extensions.get::<ConnectionInfo>(),
+        parts.extensions.get::<OnUpgrade>().cloned(),
+        header("upgrade"),
+    ) else {
+        return answer(reply::text(400, format!("this path needs an upgrade to {PROTOCOL}")), user);
+    };
+    if let Some(node) = header(RELAY).filter(|_| link.is_server) {
+        link.connection.authenticate(users::KUBELET_CLIENT);
+        let user = UserInfo::authenticated(users::KUBELET_CLIENT, &[]);
+        return Some(
+            relay(server.clone(), node.to_owned(), upgrade).map(|reply| (reply, Some(user))).boxed(),
+        );
+    }
+    let Some(node) = user.as_ref().and_then(node_of).filter(|_| header(RELAY).is_none()) else {
+        let why = "only the certificate of a node opens a tunnel, and only servers use one";
+        return answer(reply::text(403, why), user);
+    };
+    let source = header(SOURCE).and_then(|source| source.parse::<IpAddr>().ok());
+    if source.is_some() && source == origin.peer.map(|peer| peer.to_canonical()) {
+        return answer(reply::empty(204), user);
+    }
+    let holding = hold(server.clone(), node, upgrade, link.connection.clone());
+    tokio::spawn(panics::contained("request", "tunnel", holding));
+    answer(upgraded(), user)
+}
+
+fn certified(caller: &Caller) -> Option<&UserInfo> {
+    match caller {
+        Caller::Known(user) => Some(user),
+        Caller::FrontProxy(own) => certified(own),
+        Caller::Unknown | Caller::Unreadable => None,
+    }
+}
+
+fn node_of(user: &UserInfo) -> Option<String> {
+    user.name.strip_prefix("system:node:").filter(|_| user.in_group(groups::NODES)).map(str::to_owned)
+}
+
+/// Keeps the tunnel of a node. After a change of the authorities, the node has to show its certificate again.
+async fn hold(server: Arc<State>, node: String, upgrade: OnUpgrade, connection: listener::Connection) {
+    let mut trusted = server.trusted.subscribe();
+    let Ok(tunnel) = upgrade.await else { return };
+    tracing::info!(node, "a node has opened a tunnel");
+    tokio::select! {
+        () = server.agents.tunnels.hold(&node, tunnel) => {}
+        _ = trusted.changed() => {}
+        () = server.stopping.cancelled() => {}
+    }
+    // Open streams would keep the connection, and with it the memory of a second tunnel.
+    connection.close_at(SystemTime::now());
+    tracing::info!(node, "the tunnel of a node has closed");
+}
+
+/// Gives another server a stream of a tunnel that ends here.
+async fn relay(server: Arc<State>, node: String, upgrade: OnUpgrade) -> Reply {
+    let opened = tokio::time::timeout(STREAM_MAX, server.agents.tunnels.open(&node)).await;
+    let mut stream = match opened.unwrap_or(Err(StreamError::Absent)) {
+        Ok(stream) => stream,
+        Err(StreamError::Absent) => return reply::empty(404),
+        Err(StreamError::Full) => return reply::empty(429),
+        Err(StreamError::Refused) => return reply::empty(502),
+    };
+    tokio::spawn(panics::contained("request", "tunnel", async move {
+        let Ok(other) = upgrade.await else { return };
+        // Either end may close at any time, which ends the stream without an error.
+        let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(other), &mut stream).await;
+    }));
+    upgraded()
+}
+
+fn upgraded() -> Reply {
+    let mut reply = reply::empty(101);
+    reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    reply.headers_mut().insert(UPGRADE, HeaderValue::from_static(PROTOCOL));
+    reply
+}
+
+impl TunnelledNode {
+    /// Opens a stream to the agent. The first server that knows the tunnel decides.
+    pub(super) async fn open(&self, agents: &Agents) -> Result<Box<dyn Pipe>, StreamError> {
+        let pause = if agents.tunnels.has(&self.node) { OWN_FIRST } else { Duration::ZERO };
+        let relayed = self.servers.iter().map(|server| {
+            Box::pin(async move {
+                tokio::time::sleep(pause).await;
+                self.ask(agents, *server).await.unwrap_or(Err(StreamError::Absent))
+            }) as BoxFuture<'_, _>
+        });
+        let mut attempts: FuturesUnordered<_> = relayed.collect();
+        attempts.push(agents.tunnels.open(&self.node).boxed());
+        let first = async {
+            loop {
+                match attempts.next().await {
+                    Some(Err(StreamError::Absent)) => {}
+                    found => return found,
+                }
+            }
+        };
+        tokio::time::timeout(STREAM_MAX, first).await.ok().flatten().unwrap_or(Err(StreamError::Absent))
+    }
+
+    /// Asks one server for a stream. `None` if it does not answer, has no such tunnel, or is of a version without tunnels.
+    async fn ask(&self, agents: &Agents, server: SocketAddr) -> Option<Result<Box<dyn Pipe>, StreamError>> {
+        let stream = TcpStream::connect(server).await.ok()?;
+        stream.set_nodelay(true).ok()?;
+        let name = ServerName::try_from(SERVER_NAME).expect("a valid name");
+        let stream = agents.verified.as_ref()?.connect(name, stream).await.ok()?;
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
+        tokio::spawn(connection.with_upgrades());
+        let request = Request::post(PATH).header(HOST, SERVER_NAME).header(RELAY, &self.node);
+        let request = request.header(CONNECTION, "upgrade").header(UPGRADE, PROTOCOL);
+        let answer = sender.send_request(request.body(Body::empty()).ok()?).await.ok()?;
+        match answer.status() {
+            StatusCode::SWITCHING_PROTOCOLS => {
+                Some(Ok(Box::new(TokioIo::new(hyper::upgrade::on(answer).await.ok()?))))
+            }
+            StatusCode::TOO_MANY_REQUESTS => Some(Err(StreamError::Full)),
+            StatusCode::BAD_GATEWAY => Some(Err(StreamError::Refused)),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Serves one page of metrics for each component of the process. The API server writes its own page, and the embedding
+//! program writes those of the other components. Every page also has the metrics of the component's client and of the
+//! process.
+
+use crate::filters::metrics::text::{self, Sources};
+use crate::filters::metrics::{process, store};
+use crate::resources::clock;
+use crate::state::State;
+use values::metrics::Text;
+
+/// The component whose page is served if none is named.
+const OWN: &str = "kube-apiserver";
+
+/// Returns the metrics of a component; `None` if this process does not run it.
+pub(super) fn page(server: &State, component: &str) -> Option<String> {
+    let mut out = Text::default();
+    let component = if component.is_empty() { OWN } else { component };
+    if component == OWN {
+        let sources = Sources {
+            requests: &server.metrics,
+            flow: &server.flow,
+            store: &server.store,
+            catalog: &server.catalog(),
+            audit: server.config.audit.as_ref(),
+        };
+        text::write(&sources, &mut out);
+        let now = clock::now(&server.seams);
+        store::write(&server.store, server.settings.load().memory_bytes_max, now, &mut out);
+        server.metrics.activity.write(now, &mut out);
+        server.config.host.iter().for_each(|host| host.metrics(&mut out));
+    } else {
+        let write = server.config.component_metrics.as_ref()?;
+        write(component, &mut out).then_some(())?;
+    }
+    server.metrics.clients.of(component).write(&mut out);
+    process::write(&server.config.version, &mut out);
+    Some(out.into_string())
+}

@@ -1,0 +1,88 @@
+//! Kontiki's additions to the API, below `/kontiki/v1/`. The command line and the web page read them, and
+//! docs/reference/endpoints.md describes them. Their requests pass through the whole chain, unlike those for the pages
+//! that accept the join token.
+
+mod store;
+mod unreadable;
+mod usage;
+pub(crate) mod web;
+
+use crate::handlers::{history, transaction};
+use crate::resources::encoding::negotiate::PLAIN;
+use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::status::{ApiError, ApiResult};
+use crate::state::context::Context;
+use access::rbac::Attributes;
+use axum::body::Body;
+use futures::future::BoxFuture;
+use http::request::Parts;
+use schema::Tree;
+use serde_json::json;
+
+const PREFIX: &str = "/kontiki/v1/";
+
+/// The name of the endpoint that a request is for.
+pub(crate) fn name(context: &Context) -> Option<&str> {
+    context.info.path.strip_prefix(PREFIX)
+}
+
+/// Whether every authenticated user may call the endpoint, because it checks the permissions for each object.
+pub(crate) fn checks_for_itself(context: &Context) -> bool {
+    matches!(name(context), Some("transactions" | "undelete" | "changes" | "sign-in" | "session"))
+        && !context.user.in_group(access::groups::UNAUTHENTICATED)
+}
+
+/// A page of the program around this server, for a user who has the permission for its path. Backups and restores pass by
+/// RBAC and admission, so everything but a read also needs every permission for every resource.
+pub(crate) fn operation(
+    context: &Context,
+    parts: &mut Parts,
+) -> Option<BoxFuture<'static, ApiResult<Reply>>> {
+    let pages = name(context).and(context.server.config.own_pages.as_ref())?;
+    parts.extensions.insert(crate::Authorized);
+    let page = pages(parts, context.sender.peer)?;
+    let any = || "*".to_owned();
+    let all =
+        Attributes { is_resource: true, verb: any(), group: any(), resource: any(), ..Attributes::default() };
+    let allowed = if context.method == http::Method::GET { Ok(()) } else { context.check(&all) };
+    Some(Box::pin(async move {
+        allowed?;
+        let answer = page.await;
+        Ok(reply::text(answer.status, answer.text))
+    }))
+}
+
+pub(crate) async fn serve(context: &Context, body: Body) -> ApiResult<Reply> {
+    let answer = match (context.method.as_str(), name(context).unwrap_or_default()) {
+        ("POST", "transactions") => transaction::serve(context, body).await?,
+        ("POST", "undelete") => transaction::undelete(context).await?,
+        ("GET", "changes") => history::changes(context).await?,
+        ("GET", "status") => status(context).await,
+        ("GET", "store") if context.query.flag("watch") => return Ok(store::stream(context)),
+        ("GET", "store") => store::report(&context.server),
+        ("GET", "usage") => context.scan(|context| Ok(usage::report(&context.server))).await?,
+        ("GET", "unreadable") => context.scan(|context| Ok(unreadable::report(&context.server))).await?,
+        ("GET", "clients") => context.server.metrics.activity.report(context.now),
+        ("POST", "sign-in") => web::sign_in(context).await?,
+        ("PUT" | "DELETE", "session") => web::change_session(context)?,
+        (
+            _,
+            "transactions" | "undelete" | "changes" | "status" | "store" | "unreadable" | "usage" | "clients"
+            | "sign-in" | "session",
+        ) => {
+            return Err(ApiError::MethodNotAllowed);
+        }
+        _ => return Err(ApiError::NoSuchPage),
+    };
+    Ok(reply::tree(200, PLAIN, &answer))
+}
+
+/// A server that is no member of a cluster only knows whether it works.
+async fn status(context: &Context) -> Tree {
+    let server = &context.server;
+    let Some(host) = &server.config.host else {
+        return json!({"health": if server.is_ready() { "healthy" } else { "unavailable" }, "members": [], "findings": []});
+    };
+    let own = access::UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS]);
+    host.status(server.client(own, "kontiki-status")).await
+}

@@ -1,0 +1,55 @@
+//! The report about the store of this server. Its cost grows with the number of resources, not of objects.
+
+use crate::handlers::history;
+use crate::resources::clock;
+use crate::resources::encoding::reply::{self, Reply};
+use crate::state::State;
+use crate::state::context::Context;
+use axum::body::Body;
+use schema::Tree;
+use serde_json::json;
+use std::convert::Infallible;
+use std::time::Duration;
+use values::metrics::Histogram;
+
+const EVERY: Duration = Duration::from_secs(1);
+/// Number of reports in one stream. The client then asks again, and its permission is checked again.
+const REPORTS_MAX: u32 = 60;
+
+pub(super) fn report(server: &State) -> Tree {
+    let store = &server.store;
+    let (view, progress, vitals, past) = (store.view(), store.progress(), store.vitals(), store.past());
+    let election = |election: raft_store::vitals::Election| {
+        let time = history::time(i64::try_from(election.time.as_micros()).unwrap_or_default());
+        json!({"time": time, "term": election.term, "leader": election.leader.to_string(), "cause": election.cause.as_str()})
+    };
+    let times = |times: &Histogram| json!({"count": times.count(), "p50": times.quantile(0.5), "p99": times.quantile(0.99)});
+    let lag = |(member, entries): &(u64, u64)| json!({"member": member.to_string(), "entries": entries});
+    json!({
+        "time": clock::now(&server.seams), "host": server.config.hostname, "version": server.config.version,
+        "hasQuorum": server.in_contact(), "isLeader": store.term().is_some(), "isSound": store.is_sound(),
+        "term": progress.term, "lastIndex": progress.last_index, "commitIndex": progress.commit_index,
+        "appliedIndex": progress.applied_index, "lags": progress.lags.iter().map(lag).collect::<Tree>(),
+        "elections": vitals.elections().into_iter().map(election).collect::<Tree>(),
+        "fsync": times(&vitals.fsync), "replicate": times(&vitals.replicate),
+        "revision": view.revision().0, "hash": view.hash().to_string(), "objects": view.len(), "bytes": view.bytes(),
+        "limitBytes": server.settings.load().memory_bytes_max, "logBytes": progress.log_bytes,
+        "snapshotBytes": progress.snapshot_bytes, "freeBytes": store.free_bytes(),
+        "history": {"since": history::since(past.oldest()), "bytes": past.bytes(), "limitBytes": past.retention().bytes},
+    })
+}
+
+/// The report every second, as Server-Sent Events.
+pub(super) fn stream(context: &Context) -> Reply {
+    let events = futures::stream::unfold((context.server.clone(), 0), async |(server, sent)| {
+        if sent > 0 {
+            server
+                .stopping
+                .run_until_cancelled(tokio::time::sleep(EVERY))
+                .await
+                .filter(|()| sent < REPORTS_MAX)?;
+        }
+        Some((Ok::<_, Infallible>(format!("data: {}\n\n", report(&server))), (server, sent + 1)))
+    });
+    reply::stream(200, "text/event-stream", Body::from_stream(events), false)
+}

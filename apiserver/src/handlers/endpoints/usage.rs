@@ -1,0 +1,69 @@
+//! Reports the memory of the store by resource, namespace and writer. It reads the metadata of every object.
+
+use crate::state::State;
+use mvcc::Object;
+use schema::Tree;
+use serde::Deserialize;
+use serde_json::json;
+use std::collections::HashMap;
+
+/// Number of rows of each list, the largest first.
+const ROWS_MAX: usize = 100;
+
+#[derive(Deserialize)]
+struct ObjectHead {
+    metadata: Metadata,
+}
+
+#[derive(Deserialize)]
+struct Metadata {
+    #[serde(default, rename = "managedFields")]
+    managers: Vec<Manager>,
+}
+
+#[derive(Deserialize)]
+struct Manager {
+    #[serde(default)]
+    manager: String,
+    #[serde(default)]
+    subresource: String,
+}
+
+/// The number and the size of objects by a name.
+#[derive(Default)]
+struct Totals(HashMap<String, (usize, usize)>);
+
+pub(super) fn report(server: &State) -> Tree {
+    let view = server.store.view();
+    let [mut resources, mut namespaces, mut writers] = [(); 3].map(|()| Totals::default());
+    for object in view.entries().map(|entry| &entry.object) {
+        resources.add(&object.key.resource, object);
+        namespaces.add(&object.key.namespace, object);
+        writers.add(&writer(server, object).unwrap_or_default(), object);
+    }
+    json!({
+        "revision": view.revision().0, "objects": view.len(), "bytes": view.bytes(),
+        "limitBytes": server.settings.load().memory_bytes_max,
+        "resources": resources.rows(), "namespaces": namespaces.rows(), "writers": writers.rows(),
+    })
+}
+
+/// The first manager of the object itself, which usually is its creator.
+fn writer(server: &State, object: &Object) -> Option<String> {
+    let whole: ObjectHead = serde_json::from_slice(&server.codec.plain(object).ok()?).ok()?;
+    whole.metadata.managers.into_iter().min_by_key(|one| !one.subresource.is_empty()).map(|one| one.manager)
+}
+
+impl Totals {
+    fn add(&mut self, name: &str, object: &Object) {
+        let (count, bytes) = self.0.entry(name.to_owned()).or_default();
+        (*count, *bytes) = (*count + 1, *bytes + object.cost());
+    }
+
+    fn rows(self) -> Tree {
+        let mut rows: Vec<_> = self.0.into_iter().collect();
+        rows.sort_by_key(|(_, (_, bytes))| std::cmp::Reverse(*bytes));
+        let row = |(name, (objects, bytes))| json!({"name": name, "objects": objects, "bytes": bytes});
+        rows.into_iter().take(ROWS_MAX).map(row).collect()
+    }
+}

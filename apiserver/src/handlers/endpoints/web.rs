@@ -1,0 +1,155 @@
+//! The web page at `/ui/`: its files, which are public and contain no data, and the requests that begin and change a session.
+
+use crate::filters::authentication::{Caller, Origin};
+use crate::filters::sessions::{CODE_LIFE, Session, SignInError, until};
+use crate::resources::clock;
+use crate::resources::encoding::negotiate::PLAIN;
+use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::status::{ApiError, ApiResult};
+use crate::state::State;
+use crate::state::context::Context;
+use access::rbac::Forbidden;
+use http::header::CONTENT_TYPE;
+use http::request::Parts;
+use http::{HeaderValue, Method, Request, StatusCode};
+use schema::Tree;
+use serde_json::json;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a sign-in waits until it is recorded.
+const RECORD_MAX: Duration = Duration::from_secs(3);
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+const FILES: [(&str, &str, &str); 11] = [
+    ("", "text/html; charset=utf-8", include_str!("../../../ui/index.html")),
+    ("style.css", "text/css; charset=utf-8", include_str!("../../../ui/style.css")),
+    ("main.js", SCRIPT, include_str!("../../../ui/main.js")),
+    ("api.js", SCRIPT, include_str!("../../../ui/api.js")),
+    ("dom.js", SCRIPT, include_str!("../../../ui/dom.js")),
+    ("overview.js", SCRIPT, include_str!("../../../ui/overview.js")),
+    ("workloads.js", SCRIPT, include_str!("../../../ui/workloads.js")),
+    ("store.js", SCRIPT, include_str!("../../../ui/store.js")),
+    ("clients.js", SCRIPT, include_str!("../../../ui/clients.js")),
+    ("timeline.js", SCRIPT, include_str!("../../../ui/timeline.js")),
+    ("object.js", SCRIPT, include_str!("../../../ui/object.js")),
+];
+
+/// Nothing but these files is loaded, and no text can become markup.
+const HEADERS: [(&str, &str); 4] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; \
+         form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("referrer-policy", "no-referrer"),
+    ("cache-control", "no-cache"),
+];
+
+/// Answers a request below `/ui`, which needs no credentials.
+pub(crate) async fn page(server: &Arc<State>, parts: &Parts) -> Option<Reply> {
+    let rest = parts.uri.path().strip_prefix("/ui").filter(|_| server.config.has_page)?;
+    let mut reply = match (&parts.method, rest) {
+        (&Method::GET, "") => {
+            let mut reply = reply::empty(308);
+            reply.headers_mut().insert(http::header::LOCATION, HeaderValue::from_static("/ui/"));
+            reply
+        }
+        (&Method::POST, "/session") => match Box::pin(begin_session(server, parts)).await {
+            Ok(session) => reply::tree(200, PLAIN, &session),
+            Err(error) => reply::failure(&error, ""),
+        },
+        (&Method::GET, _) => {
+            let (_, media, content) = FILES.iter().find(|(name, ..)| rest.strip_prefix('/') == Some(name))?;
+            reply::bytes(200, media, *content)
+        }
+        _ => return None,
+    };
+    for (name, value) in HEADERS {
+        reply.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    Some(reply)
+}
+
+async fn begin_session(server: &Arc<State>, parts: &Parts) -> ApiResult<Tree> {
+    let code = parts.headers.get("kontiki-code").map(HeaderValue::as_bytes).unwrap_or_default();
+    let session =
+        server.sessions.begin(code, clock::now(&server.seams)).map_err(|refusal| match refusal {
+            SignInError::Invalid => ApiError::Unauthorized,
+            SignInError::TooMany => {
+                ApiError::Unavailable("this user has signed in too often in the last hours".into())
+            }
+        })?;
+    if server.in_contact() && tokio::time::timeout(RECORD_MAX, was_used(server, &session)).await == Ok(true) {
+        return Err(ApiError::Unauthorized);
+    }
+    Ok(json!({"token": server.sessions.token(&session), "user": session.user.name}))
+}
+
+/// Records the sign-in as an Event, which outlasts the code. If it exists, another server has accepted the code. A cluster
+/// that cannot write still lets its users in, because that is when they need the page.
+async fn was_used(server: &Arc<State>, session: &Session) -> bool {
+    let event = json!({
+        "metadata": {"name": format!("sign-in.{}", session.id)}, "type": "Normal", "reason": "SignedIn",
+        "involvedObject": {"apiVersion": "v1", "kind": "Namespace", "name": "kube-system", "namespace": "kube-system"},
+        "message": format!("{} has signed in to the web page", session.user.name),
+    });
+    let request =
+        Request::post("/api/v1/namespaces/kube-system/events").header(CONTENT_TYPE, "application/json");
+    let own = access::UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS]);
+    let origin = Origin { caller: Caller::Known(Arc::new(own)), peer: None };
+    let request = request.body(event.to_string().into()).expect("a constant path and header");
+    let Ok(reply) = (server.chain)(server.clone(), origin, request).await;
+    reply.status() == StatusCode::CONFLICT
+}
+
+/// A code for the user of the request.
+pub(super) async fn sign_in(context: &Context) -> ApiResult<Tree> {
+    if !context.server.config.has_page {
+        return Err(ApiError::BadRequest("this server runs without the web page (--no-ui)".into()));
+    }
+    // A session would outlive the permission to impersonate, or could renew itself for ever.
+    if context.visit.is_some() || crate::filters::authentication::wanted(&context.headers)?.is_some() {
+        return Err(ApiError::BadRequest("sign in with a credential of your own".into()));
+    }
+    context.signing_key().await?;
+    let code =
+        context.server.sessions.code(&context.user, &context.headers, context.sender.expiry, context.now);
+    let code = code.ok_or_else(|| ApiError::Unavailable("the server is still creating its keys".into()))?;
+    let expires = until(context.now + CODE_LIFE, context.sender.expiry);
+    Ok(json!({"code": code, "user": context.user.name, "expires": expires}))
+}
+
+pub(super) fn change_session(context: &Context) -> ApiResult<Tree> {
+    let (sessions, missing) = (&context.server.sessions, "the request has no token of a session");
+    let mut session =
+        context.visit.as_deref().cloned().ok_or_else(|| ApiError::BadRequest(missing.into()))?;
+    if context.method == Method::DELETE {
+        sessions.end(&session, context.now);
+        return Ok(json!({}));
+    }
+    session.may_edit = context.query.flag("edit");
+    Ok(json!({"edit": session.may_edit, "token": sessions.token(&session)}))
+}
+
+/// Refuses everything but reads and dry runs in a session whose user has not allowed more.
+pub(crate) fn check_read_only(context: &Context) -> ApiResult<()> {
+    let is_allowed = || match super::name(context) {
+        Some("session") => true,
+        Some("undelete") => context.query.text("dryRun") == "All",
+        _ => {
+            context.method == Method::GET
+                && matches!(&*context.info.subresource, "" | "status" | "scale" | "log")
+        }
+    };
+    if context.visit.as_ref().is_none_or(|visit| visit.may_edit) || is_allowed() {
+        return Ok(());
+    }
+    let message = "this session only reads; switch on Edit in the page first".to_owned();
+    Err(ApiError::Denied(Forbidden {
+        group: String::new(),
+        resource: String::new(),
+        name: String::new(),
+        message,
+    }))
+}

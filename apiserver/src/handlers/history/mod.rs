@@ -1,0 +1,149 @@
+//! Reads the history: objects and lists with the parameter `at`, the reports about one object with `history`, and the
+//! changes of the whole cluster. These reads need the same permissions as reads of the present, and `reach` decides how
+//! far back a permission holds.
+
+mod fields;
+mod horizon;
+mod moment;
+mod object;
+pub(crate) mod reach;
+mod timeline;
+
+pub(crate) use horizon::Horizon;
+pub(crate) use moment::Moment;
+pub(crate) use object::report;
+pub(crate) use timeline::changes;
+
+use crate::resources::status::{ApiError, ApiResult};
+use crate::state::context::Context;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use mvcc::{ChangeKind, Revision, View};
+use raft_store::past::{FLEETING, Mark, Reader, Record, Scope};
+use reach::Reach;
+use schema::Tree;
+use serde_json::json;
+use std::collections::BTreeMap;
+
+/// Refuses the parameters of the history where they would be ignored: the client would take the present for the past.
+pub(crate) fn check_query(context: &Context, is_read: bool) -> ApiResult<()> {
+    let query = &context.query;
+    let Some(name) = ["at", "history"].into_iter().find(|name| query.first(name).is_some()) else {
+        return Ok(());
+    };
+    let other =
+        ["resourceVersion", "continue"].into_iter().find(|other| !matches!(query.text(other), "" | "0"));
+    let why = match other {
+        Some(other) => format!("cannot be combined with {other}"),
+        None if !is_read => "is only for a get or a list of objects".to_owned(),
+        None if query.first("history").is_some() && context.info.path_name.is_empty() => {
+            "needs the name of an object; /kontiki/v1/changes lists the changes of all".to_owned()
+        }
+        None => return Ok(()),
+    };
+    Err(ApiError::BadRequest(format!("the parameter {name} {why}")))
+}
+
+/// A view in which the selected objects are as they were at the moment in the parameter `at`.
+pub(crate) fn view<'a>(
+    context: &'a Context,
+    resource: &str,
+    namespace: Option<&str>,
+    name: Option<&str>,
+) -> BoxFuture<'a, ApiResult<View>> {
+    let (resource, namespace, name) =
+        (resource.to_owned(), namespace.map(str::to_owned), name.map(str::to_owned));
+    read(context, move |context, reader| {
+        let scope = Scope { resource: &resource, namespace: namespace.as_deref(), name: name.as_deref() };
+        let reach = Reach::of_request(context, reader)?;
+        view_at(reader, &reach, scope, Moment::of(context, "at")?.unwrap_or(Moment::Now))
+    })
+    .boxed()
+}
+
+/// Reads the history up to the present. With `resourceVersion=0`, the present is what this server has, also without a quorum.
+pub(crate) async fn read<T: Send + 'static>(
+    context: &Context,
+    work: impl FnOnce(&Context, &mut Reader) -> ApiResult<T> + Send + 'static,
+) -> ApiResult<T> {
+    let store = &context.server.store;
+    if !store.is_sound() || context.query.text("resourceVersion") != "0" {
+        store.linearizable().await.map_err(|error| ApiError::Unavailable(error.to_string()))?;
+    }
+    context.scan(move |context| work(context, &mut context.server.store.past().reader())).await
+}
+
+/// Beyond its reach, a user finds no objects, as before the first namespace of a name.
+fn view_at(reader: &mut Reader, reach: &Reach, scope: Scope<'_>, moment: Moment) -> ApiResult<View> {
+    let revision = revision_of(reader, scope.resource, moment)?;
+    let view = reader
+        .view_at(&[scope], revision)
+        .map_err(unreadable)?
+        .ok_or_else(|| too_old(reader, scope.resource))?;
+    Ok(if reach.covers(view.revision()) {
+        view
+    } else {
+        View::default().rewritten(view.revision(), &BTreeMap::new())
+    })
+}
+
+pub(crate) fn revision_of(reader: &Reader, resource: &str, moment: Moment) -> ApiResult<Revision> {
+    let current = reader.now().revision();
+    match moment {
+        Moment::Now => Ok(current),
+        Moment::Revision(revision) if revision <= current => Ok(revision),
+        Moment::Revision(revision) => Err(ApiError::BadRequest(format!(
+            "revision {revision} does not exist yet; the newest is {current}"
+        ))),
+        Moment::Time(time) => {
+            let found = reader.revision_at(resource, time.as_microsecond()).map_err(unreadable)?;
+            found.ok_or_else(|| too_old(reader, resource))
+        }
+    }
+}
+
+pub(crate) fn too_old(reader: &Reader, resource: &str) -> ApiError {
+    let Mark { revision, time_us } = reader.oldest();
+    let text = match FLEETING.contains(&resource) {
+        true => format!("the history of {resource} reaches back ten minutes at most"),
+        false => {
+            format!("the history of this server reaches back to {:.3}, revision {revision}", time(time_us))
+        }
+    };
+    ApiError::Expired { text, resume: None }
+}
+
+pub(crate) fn unreadable(error: std::io::Error) -> ApiError {
+    ApiError::Internal(format!("cannot read the history of this server: {error}"))
+}
+
+pub(crate) fn time(time_us: i64) -> Timestamp {
+    Timestamp::from_microsecond(time_us).unwrap_or_default()
+}
+
+/// The beginning of the history in a report.
+pub(crate) fn since(Mark { revision, time_us }: Mark) -> Tree {
+    json!({"revision": revision.0, "time": time(time_us)})
+}
+
+/// What every report says about a change.
+pub(crate) fn described(record: &Record) -> Tree {
+    let change = match record.kind {
+        ChangeKind::Created => "created",
+        ChangeKind::Updated => "updated",
+        ChangeKind::Deleted => "deleted",
+    };
+    let mvcc::Origin { user, client, request, .. } = record.origin.as_deref().cloned().unwrap_or_default();
+    json!({
+        "revision": record.revision.0, "time": time(record.time_us), "change": change,
+        "user": *user, "client": *client, "request": reach::shown(&request),
+    })
+}
+
+/// The parameter `limit`.
+fn limit(context: &Context, default: usize, most: usize) -> ApiResult<usize> {
+    let Some(limit) = context.query.integer("limit")? else { return Ok(default) };
+    let limit = usize::try_from(limit).ok().filter(|limit| (1..=most).contains(limit));
+    limit.ok_or_else(|| ApiError::BadRequest(format!("the parameter limit must be between 1 and {most}")))
+}

@@ -1,0 +1,138 @@
+//! Decides which part of the past a user may read.
+//!
+//! A permission for the whole cluster covers all of it. A RoleBinding covers the time in which its namespace has existed: an
+//! earlier namespace of the same name belonged to another tenant. A node reads no earlier version: its access
+//! follows from the pods that it runs at present, and its roles serve the network of the present.
+
+use super::unreadable;
+use crate::resources::status::{ApiError, ApiResult};
+use crate::state::context::Context;
+use access::GrantScope;
+use access::rbac::{self, Attributes};
+use mvcc::{ChangeKind, Key, Revision};
+use raft_store::past::{Reader, Record};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+/// The request of an undelete that continues a namespace, as the history records it. A revision of that namespace follows.
+/// Clients cannot write this record, in contrast to an annotation.
+const CONTINUES: &str = "undelete rev:";
+
+/// The revisions that a user may read.
+pub(crate) enum Reach {
+    All,
+    /// The lifetimes of a namespace, and of the earlier ones that it continues.
+    Lifetimes(Vec<RangeInclusive<Revision>>),
+}
+
+impl Reach {
+    /// The reach of the permission that the request itself needs.
+    pub(super) fn of_request(context: &Context, reader: &mut Reader) -> ApiResult<Self> {
+        Self::of(context, reader, &attributes(context))
+    }
+
+    /// Fails if the user lacks the permission, or is a node.
+    pub(crate) fn of(context: &Context, reader: &mut Reader, attributes: &Attributes) -> ApiResult<Self> {
+        match granted(context, attributes) {
+            Some(GrantScope::Cluster) => Ok(Self::All),
+            Some(GrantScope::Namespace) => Self::in_namespace(context, reader, &attributes.namespace),
+            Some(GrantScope::Node | GrantScope::Relation) | None => {
+                context.check(attributes)?;
+                Err(refusal(context, attributes, "a node cannot read earlier versions"))
+            }
+        }
+    }
+
+    /// The reach of a RoleBinding.
+    pub(crate) fn in_namespace(context: &Context, reader: &mut Reader, namespace: &str) -> ApiResult<Self> {
+        lifetimes(context, reader, namespace).map(Self::Lifetimes)
+    }
+
+    pub(crate) fn covers(&self, revision: Revision) -> bool {
+        match self {
+            Self::All => true,
+            Self::Lifetimes(lifetimes) => lifetimes.iter().any(|lifetime| lifetime.contains(&revision)),
+        }
+    }
+}
+
+pub(crate) fn refusal(context: &Context, attributes: &Attributes, reason: &str) -> ApiError {
+    ApiError::Denied(rbac::forbidden(&context.user, attributes, reason))
+}
+
+/// Why the user has a permission for the history; `None` if the user lacks it.
+pub(crate) fn granted(context: &Context, attributes: &Attributes) -> Option<GrantScope> {
+    let is_node = access::node::identity(&context.user).is_some() && !context.user.is_privileged();
+    if is_node { None } else { basis(context, attributes) }
+}
+
+/// Why the user has a permission; `None` if the user lacks it.
+pub(super) fn basis(context: &Context, attributes: &Attributes) -> Option<GrantScope> {
+    if context.user.is_privileged() {
+        return Some(GrantScope::Cluster);
+    }
+    context.server.permissions().authorizer().basis(&context.user, attributes)
+}
+
+/// The permission that a request for a resource needs.
+pub(super) fn attributes(context: &Context) -> Attributes {
+    let info = &context.info;
+    let mut attributes = Attributes::resource(&info.verb, &info.group, &info.resource)
+        .subresource(&info.subresource)
+        .in_namespace(&info.namespace)
+        .named(&info.name);
+    // A webhook gets the same question as for the request, and has often answered it already.
+    attributes.version.clone_from(&info.version);
+    if info.verb != "get" {
+        attributes.labels = rbac::parse_labels(context.query.text("labelSelector")).unwrap_or_default();
+        attributes.fields = rbac::parse_fields(context.query.text("fieldSelector")).unwrap_or_default();
+    }
+    attributes
+}
+
+/// The context for the undelete of a namespace that continues the one that existed at `revision`.
+pub(crate) fn continuing(context: &Context, revision: Revision) -> Context {
+    let mut context = context.clone();
+    // The origin of a write consists of the endpoint and the subresource.
+    Arc::make_mut(&mut context.info).subresource = format!("rev:{revision}");
+    context
+}
+
+/// A recorded request as reports show it.
+pub(super) fn shown(request: &str) -> &str {
+    if request.starts_with(CONTINUES) { "undelete" } else { request }
+}
+
+/// An earlier namespace is the same one if a restore has kept its uid, or if an undelete continues it.
+fn lifetimes(
+    context: &Context,
+    reader: &mut Reader,
+    namespace: &str,
+) -> ApiResult<Vec<RangeInclusive<Revision>>> {
+    let key = Key::new("namespaces", "", namespace);
+    // Read after the bindings, so that the namespace is never older than the binding that has allowed the request.
+    let Some(present) = context.server.store.view().get(&key) else { return Ok(Vec::new()) };
+    let mut lifetimes = Vec::from([present.created..=Revision(u64::MAX)]);
+    let (mut uids, mut continued) = (vec![present.object.uid.clone()], Vec::new());
+    let mut visit = |record: &Record| {
+        match record.kind {
+            ChangeKind::Created if lifetimes.iter().any(|own| *own.start() == record.revision) => {
+                let request =
+                    record.origin.as_ref().and_then(|origin| origin.request.strip_prefix(CONTINUES));
+                continued.extend(request.and_then(|number| number.parse().ok()).map(Revision));
+            }
+            ChangeKind::Deleted => {
+                let Some(last) = record.previous()? else { return Ok(true) };
+                let lifetime = last.created..=record.revision;
+                if uids.contains(&last.object.uid) || continued.iter().any(|at| lifetime.contains(at)) {
+                    uids.push(last.object.uid.clone());
+                    lifetimes.push(lifetime);
+                }
+            }
+            ChangeKind::Created | ChangeKind::Updated => {}
+        }
+        Ok(true)
+    };
+    reader.changes_of(&key, &mut visit).map_err(unreadable)?;
+    Ok(lifetimes)
+}

@@ -1,0 +1,91 @@
+//! The changes of all objects between two moments. A user sees those of the objects that the user may list, as far
+//! as that permission reaches.
+
+use super::reach::{Reach, granted};
+use super::{Moment, described, limit, revision_of, since, unreadable};
+use crate::resources::status::{ApiError, ApiResult};
+use crate::state::context::Context;
+use access::GrantScope;
+use access::rbac::Attributes;
+use mvcc::{Key, Revision};
+use raft_store::past::{Reader, Record};
+use schema::Tree;
+use serde_json::json;
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
+
+const CHANGES_DEFAULT: usize = 200;
+const CHANGES_MAX: usize = 5000;
+/// Number of changes that one request looks at, selected or not.
+const EXAMINED_MAX: usize = 100_000;
+
+/// The newest changes. `continue` is the parameter `to` for the older ones.
+pub(crate) async fn changes(context: &Context) -> ApiResult<Tree> {
+    super::read(context, |context, reader| page(context, reader)).await
+}
+
+fn page(context: &Context, reader: &Reader) -> ApiResult<Tree> {
+    let until = revision_of(reader, "", Moment::of(context, "to")?.unwrap_or(Moment::Now))?;
+    let after = match Moment::of(context, "from")?.map(|from| revision_of(reader, "", from)) {
+        None | Some(Err(ApiError::Expired { .. })) => Revision::ZERO,
+        Some(found) => found?,
+    };
+    let (most, namespace) = (limit(context, CHANGES_DEFAULT, CHANGES_MAX)?, context.query.text("namespace"));
+    let (mut changes, mut resume, mut examined) = (Vec::new(), None, 0);
+    let mut sight = Visibility { context, reader: None, decided: HashMap::new() };
+    let mut visit = |record: &Record| {
+        let Key { resource, namespace: own, name } = &record.key;
+        if record.revision <= after {
+            return Ok(false);
+        }
+        if changes.len() == most || examined == EXAMINED_MAX {
+            resume = Some(format!("rev:{}", record.revision));
+            return Ok(false);
+        }
+        examined += 1;
+        let place = if &**resource == "namespaces" { name } else { own };
+        if (namespace.is_empty() || **place == *namespace)
+            && sight.includes(record).map_err(std::io::Error::other)?
+        {
+            let mut change = described(record);
+            (change["resource"], change["namespace"], change["name"]) =
+                (json!(resource), json!(own), json!(name));
+            changes.push(change);
+        }
+        Ok(true)
+    };
+    reader.changes(until, &mut visit).map_err(unreadable)?;
+    Ok(json!({"since": since(reader.oldest()), "revision": until.0, "changes": changes, "continue": resume}))
+}
+
+/// The changes that the user may see.
+struct Visibility<'a> {
+    context: &'a Context,
+    /// Reads the lifetimes of namespaces while the other reader visits the changes.
+    reader: Option<Reader>,
+    /// By resource and namespace.
+    decided: HashMap<(Arc<str>, Arc<str>), Option<Reach>>,
+}
+
+impl Visibility<'_> {
+    fn includes(&mut self, record: &Record) -> ApiResult<bool> {
+        let (context, Key { resource, namespace, .. }) = (self.context, &record.key);
+        let reach = match self.decided.entry((resource.clone(), namespace.clone())) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => {
+                let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+                let list = Attributes::resource("list", group, plural).in_namespace(namespace);
+                unknown.insert(match granted(context, &list) {
+                    Some(GrantScope::Cluster) => Some(Reach::All),
+                    Some(GrantScope::Namespace) => {
+                        let reader = self.reader.get_or_insert_with(|| context.server.store.past().reader());
+                        Some(Reach::in_namespace(context, reader, namespace)?)
+                    }
+                    Some(GrantScope::Node | GrantScope::Relation) | None => None,
+                })
+            }
+        };
+        Ok(reach.as_ref().is_some_and(|reach| reach.covers(record.revision)))
+    }
+}

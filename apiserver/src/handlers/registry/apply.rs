@@ -1,0 +1,239 @@
+//! Server-side apply: PATCH with an apply configuration. Decides when an apply creates the object, and maps
+//! errors to API errors. The crate `schema` merges the fields and tracks their managers.
+
+use super::body::{ExpectedKind, json_type};
+use super::update::{self, UpdatedObject};
+use super::{WriteOutcome, create, owners};
+use crate::handlers::registry::propose::ATTEMPTS_MAX;
+use crate::resources::catalog::Kind;
+use crate::resources::clock;
+use crate::resources::request::options::{FieldValidation, WriteOptions};
+use crate::resources::status::{ApiError, ApiResult, Cause};
+use crate::resources::storage::managed::reset_fields;
+use crate::state::context::Context;
+use kinds::{Subresource, tree};
+use schema::fields::Set;
+use schema::fields::apply::{self, Applied, Apply, ApplyError};
+use schema::{Schema, Tree, decode};
+use std::sync::Arc;
+
+/// Prefix of errors about duplicate keys.
+const YAML: &str = "error converting YAML to JSON: ";
+
+/// Applies the body to the object in the request path.
+pub(super) async fn apply(
+    context: &Context,
+    kind: &Arc<Kind>,
+    sub: Subresource,
+    options: &WriteOptions,
+    bytes: &[u8],
+) -> ApiResult<WriteOutcome> {
+    let config = Config::read(bytes)?;
+    let creates = sub == Subresource::None || kind.strategy.create_on_update();
+    for _ in 0..ATTEMPTS_MAX {
+        let outcome = update::apply(context, kind, sub, options, |old| {
+            let mut tree = config.apply(context, kind, sub, options, old)?;
+            create::check_namespace(context, kind, &mut tree)?;
+            update::check_name(context, &tree)?;
+            owners::deduplicate(context, &mut tree);
+            Ok(UpdatedObject { has_managers: true, ..UpdatedObject::from_patch(tree, old) })
+        })
+        .await;
+        match outcome {
+            Err(ApiError::NotFound { name, resource })
+                if name == context.info.path_name && resource == kind.group_resource => {}
+            outcome => return outcome,
+        }
+        let tree = config.create(context, kind, sub, options)?;
+        if !creates {
+            return Err(ApiError::not_found(&kind.group_resource, &context.info.path_name));
+        }
+        update::check_may_create(context, kind, sub.as_str())?;
+        let make = super::first_then(tree, || config.create(context, kind, sub, options));
+        match create::create_with_managers(context, kind, make, options).await {
+            // Another request created the object: apply to it.
+            Err(ApiError::AlreadyExists { .. }) => {}
+            outcome => return outcome,
+        }
+    }
+    Err(ApiError::conflict(&kind.group_resource, &context.info.path_name, update::MODIFIED))
+}
+
+/// An apply configuration, parsed once and applied again if the object changes meanwhile.
+pub(super) struct Config {
+    tree: Tree,
+    /// The error about duplicate keys.
+    duplicates: Option<String>,
+}
+
+impl Config {
+    /// Parses a request body.
+    pub(super) fn read(bytes: &[u8]) -> ApiResult<Self> {
+        let bad = |why: String| ApiError::BadRequest(format!("error decoding YAML: {why}"));
+        // Most clients send JSON. Its parser is faster, and knows escapes that YAML lacks. Errors are those of YAML.
+        let json = bytes.starts_with(b"{").then(|| decode::json(bytes).ok()).flatten();
+        let read =
+            json.filter(|(_, duplicates)| duplicates.is_empty()).map_or_else(|| decode::yaml(bytes), Ok);
+        let (tree, duplicates) = read.map_err(|error| bad(format!("{YAML}{error}")))?;
+        let tree = match tree {
+            Tree::Object(_) => tree,
+            Tree::Null => Tree::Object(serde_json::Map::new()),
+            other => {
+                let have = json_type(&other);
+                return Err(bad(format!(
+                    "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {have} into Go value of type map[string]interface {{}}"
+                )));
+            }
+        };
+        Ok(Self { tree, duplicates: duplicates.into_iter().next() })
+    }
+
+    /// Applies the configuration to a stored object and sets defaults.
+    fn apply(
+        &self,
+        context: &Context,
+        kind: &Kind,
+        sub: Subresource,
+        options: &WriteOptions,
+        old: &Tree,
+    ) -> ApiResult<Tree> {
+        let target = ApplyType {
+            expected: ExpectedKind::of(kind),
+            sub,
+            reset: reset_fields(kind, sub),
+            convert: &|object, from, to| in_version(context, kind, object, from, to),
+        };
+        let result = self.run(context, &target, options, old)?;
+        let mut tree = result.object;
+        if result.changed {
+            schema::default::apply(&kind.schema, &mut tree)?;
+            context.empties.note_labels(&tree);
+            kind.strategy.default(&mut tree);
+        }
+        Ok(tree)
+    }
+
+    /// Applies the configuration to an empty object, to create it.
+    fn create(
+        &self,
+        context: &Context,
+        kind: &Kind,
+        sub: Subresource,
+        options: &WriteOptions,
+    ) -> ApiResult<Tree> {
+        let mut tree = self.apply(context, kind, sub, options, &decode::zero(&kind.schema))?;
+        let uid = tree::str_at(&tree, "metadata.uid");
+        if !uid.is_empty() {
+            let text = format!(
+                "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
+            );
+            return Err(ApiError::conflict(&kind.group_resource, &context.info.path_name, text));
+        }
+        create::check_namespace(context, kind, &mut tree)?;
+        update::check_name(context, &tree)?;
+        tree::remove(&mut tree, "metadata.resourceVersion");
+        owners::deduplicate(context, &mut tree);
+        Ok(tree)
+    }
+
+    /// Applies the configuration to a scale.
+    pub(super) fn on_scale(
+        &self,
+        context: &Context,
+        expected: ExpectedKind<'_>,
+        options: &WriteOptions,
+        old: &Tree,
+    ) -> ApiResult<Tree> {
+        let (sub, reset) = (Subresource::Scale, Set::default());
+        let target = ApplyType { expected, sub, reset, convert: &|_, _, _| None };
+        let applied = self.run(context, &target, options, old)?;
+        Ok(applied.object)
+    }
+
+    fn run(
+        &self,
+        context: &Context,
+        target: &ApplyType<'_>,
+        options: &WriteOptions,
+        old: &Tree,
+    ) -> ApiResult<Applied> {
+        let ApplyType { expected, sub, reset, convert } = target;
+        let request = Apply {
+            manager: &options.field_manager,
+            force: context.query.flag("force"),
+            group: expected.group,
+            version: expected.version,
+            kind: expected.kind,
+            subresource: sub.as_str(),
+            time: &clock::seconds(context.now),
+            reset,
+            convert,
+        };
+        let applied = apply::apply(expected.schema, old, &self.tree, &request).map_err(refused)?;
+        self.report(context, options.validation)?;
+        Ok(applied)
+    }
+
+    /// Reports duplicate keys as the field validation level demands.
+    fn report(&self, context: &Context, validation: FieldValidation) -> ApiResult<()> {
+        let Some(text) = &self.duplicates else { return Ok(()) };
+        match validation {
+            FieldValidation::Ignore => {}
+            FieldValidation::Warn => {
+                let lines = text.strip_prefix("yaml: unmarshal errors:\n").unwrap_or(text).lines();
+                lines.for_each(|line| context.warnings.add(line.trim()));
+            }
+            FieldValidation::Strict => {
+                return Err(ApiError::BadRequest(format!("error strict decoding YAML: {YAML}{text}")));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The object type that a configuration is applied to.
+struct ApplyType<'a> {
+    expected: ExpectedKind<'a>,
+    sub: Subresource,
+    reset: Set,
+    convert: apply::Convert<'a, 'a>,
+}
+
+/// Converts an object to another version of the same stored kind.
+fn in_version<'a>(
+    context: &'a Context,
+    kind: &'a Kind,
+    object: &Tree,
+    from: &str,
+    to: &str,
+) -> Option<(&'a Schema, Tree)> {
+    let find = |version: &str| {
+        let mut others = context.catalog.other_versions(kind);
+        if version == kind.api_version {
+            Some(kind)
+        } else {
+            others.find(|other| other.api_version == version)
+        }
+    };
+    let (from, to) = (find(from)?, find(to)?);
+    Some((&to.schema, context.translated.in_version(from, to, object)?))
+}
+
+fn refused(error: ApplyError) -> ApiError {
+    match error {
+        ApplyError::Unfit(text) => ApiError::BadRequest(text),
+        ApplyError::Malformed(text) => ApiError::Plain(text),
+        ApplyError::Conflicts(conflicts) => ApiError::ApplyConflict {
+            text: conflicts.to_string(),
+            causes: conflicts
+                .listed()
+                .into_iter()
+                .map(|conflict| Cause {
+                    reason: "FieldManagerConflict".into(),
+                    message: conflict.message(),
+                    field: conflict.field,
+                })
+                .collect(),
+        },
+    }
+}

@@ -1,0 +1,249 @@
+//! POST of a new object: generates names, sets UID and creation time, and checks that the object does not
+//! exist. The strategy of the kind decides which objects are valid.
+
+use super::propose::{ProposalOutcome, RETRIES_MAX, linearizable, propose};
+use super::{WriteOutcome, body, managed, owners};
+use crate::handlers::admission::{self, Effects, Operation, Review, WriteAttributes};
+use crate::handlers::custom::conversion;
+use crate::resources::catalog::Kind;
+use crate::resources::clock;
+use crate::resources::encoding::reply::Reply;
+use crate::resources::request::options::{WriteOptions, WriteVerb};
+use crate::resources::status::{ApiError, ApiResult};
+use crate::resources::storage::empties;
+use crate::state::context::Context;
+use crate::state::reviewers::Attempts;
+use bytes::Bytes;
+use kinds::{Subresource, field, tree, write};
+use mvcc::{Key, Precondition};
+use schema::Tree;
+use schema::budget::OBJECT;
+use serde_json::json;
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// Number of names tried for one `generateName`.
+const NAMES_MAX: usize = 8;
+/// Length of the generated suffix.
+const SUFFIX: usize = 5;
+/// Length at which the prefix of a generated name is cut off.
+const PREFIX_MAX: usize = 58;
+/// Some kinds allow any length of names. With three bytes for each, a name still fits into a request head of HTTP/2, so that
+/// the object can be read and deleted.
+const NAME_BYTES_MAX: usize = 4096;
+
+/// Creates the object in the request body.
+pub(super) async fn create(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+    let accepted = context.accept_object()?;
+    crate::resources::encoding::negotiate::body_format(context.content_type())?;
+    let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
+    let read = || -> ApiResult<Tree> {
+        let mut tree = body::decode(context, kind, &bytes, options.validation)?;
+        remove_system_fields(&mut tree);
+        check_namespace(context, kind, &mut tree)?;
+        context.was_sent(&tree);
+        owners::deduplicate(context, &mut tree);
+        managed::on_create(context, kind, &options, &mut tree);
+        Ok(tree)
+    };
+    let written = create_with_managers(context, kind, read, &options).await?;
+    context.show_written(kind, accepted, &written)
+}
+
+/// Removes fields that only the server sets, so that they get no field manager.
+fn remove_system_fields(tree: &mut Tree) {
+    for name in ["creationTimestamp", "uid", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
+        tree::remove(tree, &format!("metadata.{name}"));
+    }
+}
+
+/// Checks that the namespace in the body is that of the path, or sets it.
+pub(crate) fn check_namespace(context: &Context, kind: &Kind, tree: &mut Tree) -> ApiResult<()> {
+    let requested = if kind.resource.namespaced { context.namespace() } else { "" };
+    write::match_namespace(tree, requested).map_err(ApiError::BadRequest)
+}
+
+/// Creates a decoded object with defaults.
+pub(crate) async fn create_tree(
+    context: &Context,
+    kind: &Arc<Kind>,
+    mut tree: Tree,
+    options: &WriteOptions,
+) -> ApiResult<WriteOutcome> {
+    managed::on_create(context, kind, options, &mut tree);
+    create_with_managers(context, kind, || Ok(tree.clone()), options).await
+}
+
+/// Creates an object whose managedFields are complete. `make` returns a new copy of the object for each
+/// attempt; most creations need only one.
+pub(super) async fn create_with_managers(
+    context: &Context,
+    kind: &Arc<Kind>,
+    mut make: impl FnMut() -> ApiResult<Tree>,
+    options: &WriteOptions,
+) -> ApiResult<WriteOutcome> {
+    let mut name_tries = 0;
+    let mut attempts = 0;
+    let mut tries = Attempts::default();
+    let mut identity = Identity::new(context);
+    loop {
+        let tree = make()?;
+        check_definition_is_active(kind, &tree)?;
+        if !matches!(tree::str_at(&tree, "metadata.resourceVersion"), "" | "0") {
+            return Err(ApiError::Plain("resourceVersion should not be set on objects to be created".into()));
+        }
+        let generates = tree::str_at(&tree, "metadata.name").is_empty()
+            && !tree::str_at(&tree, "metadata.generateName").is_empty();
+        let outcome = attempt(context, kind, tree, options, &mut identity, &mut tries).await?;
+        match outcome {
+            Attempt::Done(written) => return Ok(written),
+            Attempt::Taken(name) => {
+                name_tries += 1;
+                identity.suffix = None;
+                if !generates {
+                    return Err(ApiError::AlreadyExists { resource: kind.group_resource.clone(), name });
+                }
+                if name_tries == NAMES_MAX {
+                    return Err(ApiError::NoFreeName { resource: kind.group_resource.clone(), name });
+                }
+            }
+            Attempt::Stale => {
+                attempts += 1;
+                if tries.turn.is_none() {
+                    tries.turn = Some(context.server.turns.take(&context.info.namespace).await);
+                }
+                if attempts == RETRIES_MAX {
+                    return Err(ApiError::Timeout(
+                        "request did not complete within the allotted timeout".into(),
+                    ));
+                }
+            }
+        }
+    }
+}
+
+enum Attempt {
+    Done(WriteOutcome),
+    /// The name is in use.
+    Taken(String),
+    /// Another object that the attempt depends on has changed.
+    Stale,
+}
+
+async fn attempt(
+    context: &Context,
+    kind: &Arc<Kind>,
+    tree: Tree,
+    options: &WriteOptions,
+    identity: &mut Identity,
+    tries: &mut Attempts,
+) -> ApiResult<Attempt> {
+    let (sub, operation, dry_run) = (Subresource::None, Operation::Create, options.dry_run);
+    let subject = WriteAttributes { context, kind, sub: sub.as_str(), operation, dry_run, delete: None };
+    let mut tree = admission::ask_to_mutate(subject, tree, None, tries).await?;
+    let view = linearizable(context).await?;
+    let mut effects = Effects::requiring(Precondition::Absent(placeholder(kind)));
+    let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+    admission::mutate(&mut review, &mut tree, None)?;
+    identity.give(context, &mut tree);
+    write::prepare_create(&*kind.strategy, context.catalog.gates, &mut tree);
+    if !context.empties.had_labels() {
+        kind.strategy.inherit_labels(&mut tree);
+    }
+    kind.strategy.stamp(Subresource::None, &mut tree, None, &clock::seconds(context.now));
+    admission::allocate(&mut review, &mut tree, None)?;
+    let mut errors = write::validate_create(&*kind.strategy, &context.empties.get().put_back(&tree));
+    if errors.is_empty() && tree::str_at(&tree, "metadata.name").len() > NAME_BYTES_MAX {
+        errors.push(field::too_long(&field::Path::new("metadata.name"), NAME_BYTES_MAX));
+    }
+    if !errors.is_empty() {
+        let (word, group) = kind.strategy.error_kind();
+        return Err(ApiError::invalid(group, word, tree::str_at(&tree, "metadata.name"), &errors));
+    }
+    kind.strategy.warnings(&tree, None).into_iter().for_each(|text| context.warnings.add(text));
+    admission::validate(&mut review, &tree, None)?;
+    kind.strategy.settle(&mut tree);
+    let name = tree::str_at(&tree, "metadata.name");
+    let key = Key::new(kind.stored_as.clone(), tree::str_at(&tree, "metadata.namespace"), name);
+    if let Some(entry) = view.entry(&key) {
+        return existing(context, kind, entry);
+    }
+    drop(view);
+    admission::ask_to_validate(subject, &tree, None, tries).await?;
+    store(context, kind, key, tree, effects, options).await
+}
+
+/// A precondition with this key is replaced once the name of the object is known.
+fn placeholder(kind: &Kind) -> Key {
+    Key::new(kind.stored_as.clone(), "", "")
+}
+
+async fn store(
+    context: &Context,
+    kind: &Kind,
+    key: Key,
+    tree: Tree,
+    mut effects: Effects,
+    options: &WriteOptions,
+) -> ApiResult<Attempt> {
+    OBJECT.check(&tree).map_err(ApiError::too_large)?;
+    if options.dry_run {
+        let settled = empties::settled(&kind.schema, Cow::Owned(tree)).into_owned();
+        return Ok(Attempt::Done(WriteOutcome::Only(settled, true)));
+    }
+    effects.preconditions[0] = Precondition::Absent(key.clone());
+    let name = key.name.to_string();
+    let object = conversion::object(&context.server, kind, key, &tree).await?;
+    let (preconditions, operations) = effects.with(mvcc::Operation::Put(object));
+    match propose(context, preconditions, operations).await? {
+        ProposalOutcome::Applied(entries, _) => {
+            let entry = entries.into_iter().last().expect("one operation, one entry");
+            let entry = conversion::entry(&context.server, kind, &entry).await?;
+            Ok(Attempt::Done(WriteOutcome::Created(entry)))
+        }
+        ProposalOutcome::Refused(0) => Ok(Attempt::Taken(name)),
+        ProposalOutcome::Refused(_) => Ok(Attempt::Stale),
+    }
+}
+
+fn existing(context: &Context, kind: &Kind, entry: &mvcc::Entry) -> ApiResult<Attempt> {
+    let name = entry.object.key.name.to_string();
+    if context.server.codec.deleted(&entry.object)?.is_some() {
+        return Err(ApiError::BeingDeleted { resource: kind.group_resource.clone(), name });
+    }
+    Ok(Attempt::Taken(name))
+}
+
+/// Sets the name, UID and creation time of a new object.
+struct Identity {
+    uid: String,
+    /// End of a generated name; another one when the name is in use.
+    suffix: Option<String>,
+}
+
+impl Identity {
+    fn new(context: &Context) -> Self {
+        Self { uid: clock::uid(&context.server.seams), suffix: None }
+    }
+
+    /// Sets the object's name, uid and time.
+    fn give(&mut self, context: &Context, tree: &mut Tree) {
+        let prefix = tree::str_at(tree, "metadata.generateName");
+        if tree::str_at(tree, "metadata.name").is_empty() && !prefix.is_empty() {
+            let short: String = prefix.chars().take(PREFIX_MAX).collect();
+            let suffix = self.suffix.get_or_insert_with(|| clock::suffix(&context.server.seams, SUFFIX));
+            tree::set(tree, "metadata.name", format!("{short}{suffix}"));
+        }
+        tree::set(tree, "metadata.uid", self.uid.as_str());
+        tree::set(tree, "metadata.creationTimestamp", json!(clock::seconds(context.now)));
+    }
+}
+
+/// Refuses new objects while the definition of their resource is being deleted.
+fn check_definition_is_active(kind: &Kind, tree: &Tree) -> ApiResult<()> {
+    if !kind.custom.as_ref().is_some_and(|custom| custom.definition.terminating) {
+        return Ok(());
+    }
+    let text = "create not allowed while custom resource definition is terminating";
+    Err(ApiError::forbidden(&kind.group_resource, tree::str_at(tree, "metadata.name"), text))
+}

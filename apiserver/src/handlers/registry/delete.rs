@@ -1,0 +1,258 @@
+//! DELETE of one object: preconditions, grace period, finalizers and the response.
+
+use super::propose::{ProposalOutcome, RETRIES_MAX, propose};
+use super::update::{MODIFIED, namespace_is_finished, stored};
+use crate::handlers::admission::{self, Effects, Operation, Review, WriteAttributes};
+use crate::handlers::custom::conversion;
+use crate::resources::catalog::{DEFINITIONS, Kind};
+use crate::resources::clock;
+use crate::resources::encoding::negotiate;
+use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::request::options::DeleteOptions;
+use crate::resources::status::{self, ApiError, ApiResult, Details, GroupResource};
+use crate::resources::storage::codec::Content;
+use crate::state::context::Context;
+use crate::state::reviewers::Attempts;
+use bytes::Bytes;
+use kinds::deletion::{self, Deletion};
+use kinds::{Subresource, tree};
+use mvcc::{Entry, Key, Precondition, View};
+use schema::Tree;
+use std::sync::Arc;
+
+/// The result of a deletion.
+pub(super) enum DeleteOutcome {
+    /// The object is deleted. Contains its last content.
+    Gone(Arc<Entry>, Tree),
+    /// The object is marked for deletion and waits for its grace period or finalizers.
+    Waiting(Arc<Entry>),
+    /// Result of a dry run: the content, and whether the object would be deleted at once.
+    Dry(Tree, bool),
+}
+
+/// Deletes the object in the request path.
+pub(super) async fn delete(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+    let accepted = context.accept_object()?;
+    let options =
+        DeleteOptions::parse(&context.query, &bytes, || negotiate::body_format(context.content_type()))?;
+    warn_of_orphans(context, kind, &options);
+    let deleted = delete_key(context, kind, &context.key(kind), &options, Admission::Needed).await?;
+    let (content, gone) = match &deleted {
+        DeleteOutcome::Gone(_, tree) => (Content::Tree(tree), true),
+        DeleteOutcome::Waiting(entry) => (Content::Entry(entry, entry.revision), false),
+        DeleteOutcome::Dry(tree, gone) => (Content::Tree(tree), *gone),
+    };
+    if gone && !kind.strategy.returns_deleted_object() {
+        let uid = match &deleted {
+            DeleteOutcome::Gone(entry, _) | DeleteOutcome::Waiting(entry) => entry.object.uid.to_string(),
+            DeleteOutcome::Dry(tree, _) => tree::str_at(tree, "metadata.uid").to_owned(),
+        };
+        let details = Details {
+            name: context.info.path_name.clone(),
+            group: kind.resource.group.clone(),
+            kind: kind.resource.plural.clone(),
+            uid,
+            ..Details::default()
+        };
+        return Ok(reply::tree(
+            200,
+            negotiate::Accepted { shape: negotiate::Shape::Full, ..accepted },
+            &status::success(&details),
+        ));
+    }
+    let code = if !gone && options.orphan_dependents == Some(false) { 202 } else { 200 };
+    context.show(kind, accepted, code, content)
+}
+
+/// Warns a client that set no propagation policy if dependents of the kind are orphaned by default.
+pub(super) fn warn_of_orphans(context: &Context, kind: &Kind, options: &DeleteOptions) {
+    if options.propagation.is_none()
+        && options.orphan_dependents.is_none()
+        && let Some(warning) = kind.strategy.orphaning_warning()
+    {
+        context.warnings.add(warning.to_owned());
+    }
+}
+
+/// Whether admission checks a deletion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    /// The client requested this deletion.
+    Needed,
+    /// The deletion follows from another request that passed admission.
+    Passed,
+}
+
+/// Deletes one object, and tries again if the object changes meanwhile. With a resourceVersion as
+/// precondition, the first change ends the deletion with a conflict.
+pub(super) async fn delete_key(
+    context: &Context,
+    kind: &Arc<Kind>,
+    key: &Key,
+    options: &DeleteOptions,
+    admission: Admission,
+) -> ApiResult<DeleteOutcome> {
+    let mut tries = Attempts::default();
+    for _ in 0..RETRIES_MAX {
+        let (view, entry) = stored(context, kind, key).await?;
+        let attempt = Attempt { context, kind, entry: &entry, options, admission };
+        if let Some(deleted) = attempt.run(view, &mut tries).await? {
+            return Ok(deleted);
+        }
+    }
+    Err(ApiError::conflict(&kind.group_resource, &key.name, MODIFIED))
+}
+
+/// One try of a deletion.
+struct Attempt<'a> {
+    context: &'a Context,
+    kind: &'a Arc<Kind>,
+    entry: &'a Arc<Entry>,
+    options: &'a DeleteOptions,
+    admission: Admission,
+}
+
+impl Attempt<'_> {
+    /// Deletes or marks the object, or returns `None` if it has changed.
+    async fn run(&self, view: View, tries: &mut Attempts) -> ApiResult<Option<DeleteOutcome>> {
+        let Self { context, kind, entry, options, admission } = *self;
+        let key = &entry.object.key;
+        check_preconditions(kind, entry, options)?;
+        if context.server.codec.is_lost(&entry.object) {
+            return self.remove_lost().await;
+        }
+        let old = match context.server.codec.tree(kind, entry, entry.revision) {
+            Err(_) if context.server.codec.is_malformed(&entry.object) => return self.remove_lost().await,
+            old => old?,
+        };
+        let mut effects = Effects::requiring(Precondition::AtRevision(key.clone(), entry.revision));
+        let (sub, operation, dry_run) = (Subresource::None, Operation::Delete, options.dry_run);
+        let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+        if admission == Admission::Needed {
+            admission::validate(&mut review, &Tree::Null, Some(&old))?;
+        }
+        let planned = plan(kind, &old, options, context.now);
+        if matches!(planned, Deletion::Remove(_)) {
+            admission::release(&mut review, &old);
+        }
+        drop(view);
+        if admission == Admission::Needed {
+            let sub = sub.as_str();
+            let subject = WriteAttributes { context, kind, sub, operation, dry_run, delete: Some(options) };
+            admission::ask_to_validate(subject, &Tree::Null, Some(&old), tries).await?;
+        }
+        let (tree, gone) = match planned {
+            Deletion::Pending if dry_run => return Ok(Some(DeleteOutcome::Dry(old, false))),
+            Deletion::Pending => return Ok(Some(DeleteOutcome::Waiting(entry.clone()))),
+            Deletion::Mark(tree) => (tree, false),
+            Deletion::Remove(tree) => (tree, true),
+        };
+        if dry_run {
+            return Ok(Some(DeleteOutcome::Dry(tree, gone)));
+        }
+        if !gone && tree == old {
+            return Ok(Some(DeleteOutcome::Waiting(entry.clone())));
+        }
+        self.store(tree, gone, effects).await
+    }
+
+    /// Deletes an object that cannot be decrypted or parsed. As in upstream, its finalizers and admission are skipped, because
+    /// both need its content.
+    async fn remove_lost(&self) -> ApiResult<Option<DeleteOutcome>> {
+        let key = self.entry.object.key.clone();
+        let metadata = serde_json::json!({"name": *key.name, "namespace": *key.namespace, "uid": *self.entry.object.uid});
+        let tree = serde_json::json!({"metadata": metadata});
+        if self.options.dry_run {
+            return Ok(Some(DeleteOutcome::Dry(tree, true)));
+        }
+        tracing::warn!(%key, "deleting an object that cannot be read");
+        let effects = Effects::requiring(Precondition::AtRevision(key, self.entry.revision));
+        self.store(tree, true, effects).await
+    }
+
+    async fn store(&self, tree: Tree, gone: bool, effects: Effects) -> ApiResult<Option<DeleteOutcome>> {
+        let key = self.entry.object.key.clone();
+        let operation = if gone {
+            mvcc::Operation::Delete(key)
+        } else {
+            mvcc::Operation::Put(conversion::object(&self.context.server, self.kind, key, &tree).await?)
+        };
+        let (preconditions, operations) = effects.with(operation);
+        match propose(self.context, preconditions, operations).await? {
+            ProposalOutcome::Applied(entries, last) => {
+                let stored = entries.into_iter().last().expect("one operation, one entry");
+                if gone {
+                    let mut tree = tree;
+                    crate::resources::storage::codec::set_revision(&mut tree, last);
+                    return Ok(Some(DeleteOutcome::Gone(stored, tree)));
+                }
+                let stored = conversion::entry(&self.context.server, self.kind, &stored).await?;
+                Ok(Some(DeleteOutcome::Waiting(stored)))
+            }
+            ProposalOutcome::Refused(_) => Ok(None),
+        }
+    }
+}
+
+/// Plans the deletion of any object. A namespace is marked and gets the phase Terminating; it is deleted when
+/// the finalizers in its spec are removed, too.
+fn plan(kind: &Kind, old: &Tree, options: &DeleteOptions, now: jiff::Timestamp) -> Deletion {
+    if &*kind.stored_as == DEFINITIONS && tree::at(old, "metadata.deletionTimestamp").is_none() {
+        return Deletion::Mark(kinds::apiextensions::mark(old, &clock::seconds(now)));
+    }
+    if &*kind.stored_as != "namespaces"
+        || (tree::at(old, "metadata.deletionTimestamp").is_some() && namespace_is_finished(kind, old))
+    {
+        return deletion::plan(&*kind.strategy, old, options.deletion(), now);
+    }
+    let mut tree = old.clone();
+    if tree::at(&tree, "metadata.deletionTimestamp").is_none() {
+        tree::set(&mut tree, "metadata.deletionTimestamp", clock::seconds(now));
+    }
+    tree::set(&mut tree, "status.phase", "Terminating");
+    collect_finalizers(&mut tree, options);
+    Deletion::Mark(tree)
+}
+
+/// Adds the garbage collector's finalizer to a namespace if the delete options demand it.
+fn collect_finalizers(tree: &mut Tree, options: &DeleteOptions) {
+    let word = match (options.orphan_dependents, options.propagation) {
+        (Some(true), _) | (_, Some(deletion::Propagation::Orphan)) => "orphan",
+        (_, Some(deletion::Propagation::Foreground)) => "foregroundDeletion",
+        _ => return,
+    };
+    let mut finalizers: Vec<String> =
+        tree::strings_at(tree, "metadata.finalizers").into_iter().map(str::to_owned).collect();
+    if !finalizers.iter().any(|have| have == word) {
+        finalizers.push(word.to_owned());
+        tree::set(tree, "metadata.finalizers", serde_json::json!(finalizers));
+    }
+}
+
+fn check_preconditions(kind: &Kind, entry: &Entry, options: &DeleteOptions) -> ApiResult<()> {
+    let name = &entry.object.key.name;
+    let have = &entry.object.uid;
+    if let Some(uid) = options.uid.as_deref().filter(|uid| *uid != &**have) {
+        if &*kind.stored_as == "namespaces" {
+            let text = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {have}");
+            return Err(ApiError::conflict(&kind.group_resource, name, text));
+        }
+        let text = format!(
+            "the UID in the precondition ({uid}) does not match the UID in record ({have}). The object might have been deleted and then recreated"
+        );
+        return Err(ApiError::conflict(&kind_as_resource(kind), name, text));
+    }
+    let have = entry.revision.to_string();
+    if let Some(revision) = options.revision.as_deref().filter(|revision| **revision != have) {
+        let text = format!(
+            "the ResourceVersion in the precondition ({revision}) does not match the ResourceVersion in record ({have}). The object might have been modified"
+        );
+        return Err(ApiError::conflict(&kind_as_resource(kind), name, text));
+    }
+    Ok(())
+}
+
+/// Errors about failed preconditions of a deletion name the kind where other errors name the resource.
+fn kind_as_resource(kind: &Kind) -> GroupResource {
+    GroupResource::new(kind.resource.group.clone(), kind.resource.kind.clone())
+}

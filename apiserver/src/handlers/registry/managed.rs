@@ -1,0 +1,168 @@
+//! Updates managedFields for create and update requests. Decides which fields a request cannot own; the crate
+//! `schema` calculates the ownership.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/util/managedfields`.
+
+use super::body::ExpectedKind;
+use crate::resources::catalog::Kind;
+use crate::resources::clock;
+use crate::resources::request::options::WriteOptions;
+use crate::resources::storage::managed::reset_fields;
+use crate::state::context::Context;
+use kinds::{Subresource, tree};
+use schema::Tree;
+use schema::fields::{self, Set, Version, Write};
+use std::collections::BTreeMap;
+
+/// Records the field manager that creates an object. An undeleted object keeps those that it had.
+pub(crate) fn on_create(context: &Context, kind: &Kind, options: &WriteOptions, wanted: &mut Tree) {
+    if !context.staging.as_ref().is_some_and(|staging| staging.keeps_managers) {
+        record(context, kind, Subresource::None, options, wanted, None);
+    }
+}
+
+/// Records the field manager that updates an object.
+pub(super) fn on_update(
+    context: &Context,
+    kind: &Kind,
+    sub: Subresource,
+    options: &WriteOptions,
+    wanted: &mut Tree,
+    old: &Tree,
+) {
+    record(context, kind, sub, options, wanted, Some(old));
+}
+
+/// Records the field manager that updates a scale, in the managedFields of the scale.
+pub(super) fn on_scale(
+    context: &Context,
+    expected: ExpectedKind<'_>,
+    options: &WriteOptions,
+    wanted: &mut Tree,
+    old: &Tree,
+) {
+    let write = Write {
+        manager: &manager(context, options),
+        api_version: &expected.api_version(),
+        subresource: Subresource::Scale.as_str(),
+        time: &clock::seconds(context.now),
+        reset: &Set::default(),
+        others: &[],
+    };
+    fields::update_managers(expected.schema, Some(old), wanted, &write);
+}
+
+/// Records the field manager of an object that a subresource returns and does not store.
+pub(super) fn on_request(
+    context: &Context,
+    expected: ExpectedKind<'_>,
+    sub: Subresource,
+    options: &WriteOptions,
+    wanted: &mut Tree,
+) {
+    let write = Write {
+        manager: &manager(context, options),
+        api_version: &expected.api_version(),
+        subresource: sub.as_str(),
+        time: &clock::seconds(context.now),
+        reset: &Set::default(),
+        others: &[],
+    };
+    fields::update_managers(expected.schema, None, wanted, &write);
+}
+
+fn manager(context: &Context, options: &WriteOptions) -> String {
+    if options.field_manager.is_empty() {
+        context.user_agent_manager()
+    } else {
+        options.field_manager.clone()
+    }
+}
+
+fn record(
+    context: &Context,
+    kind: &Kind,
+    sub: Subresource,
+    options: &WriteOptions,
+    wanted: &mut Tree,
+    old: Option<&Tree>,
+) {
+    let others: Vec<(&Kind, Tree, Tree)> = old.map_or_else(Vec::new, |old| {
+        context
+            .catalog
+            .other_versions(kind)
+            .filter(|other| kind.translation.is_none() || has_managers_of(other, old))
+            .filter_map(|other| {
+                let in_version = |tree| context.translated.in_version(kind, other, tree);
+                let (old, wanted) = (in_version(old), in_version(wanted));
+                Some((other, old?, wanted?))
+            })
+            .collect()
+    });
+    let others: Vec<Version<'_>> = others
+        .iter()
+        .map(|(other, old, new)| Version { api_version: &other.api_version, schema: &other.schema, old, new })
+        .collect();
+    let write = Write {
+        manager: &manager(context, options),
+        api_version: &kind.api_version,
+        subresource: sub.as_str(),
+        time: &clock::seconds(context.now),
+        reset: &reset_fields(kind, sub),
+        others: &others,
+    };
+    fields::update_managers(&kind.schema, old, wanted, &write);
+}
+
+/// Whether an object has field managers of a version.
+fn has_managers_of(kind: &Kind, object: &Tree) -> bool {
+    let mut managers = tree::list_at(object, "metadata.managedFields").iter();
+    managers.any(|manager| tree::str_at(manager, "apiVersion") == kind.api_version)
+}
+
+/// Keeps the old managedFields if the update changes only timestamps in them, so that nothing is written.
+pub(super) fn keep_times(wanted: &mut Tree, old: &Tree) {
+    let same = |key: &str| key == "metadata" || wanted.get(key) == old.get(key);
+    let keys = wanted.as_object().into_iter().chain(old.as_object()).flat_map(|map| map.keys());
+    if !keys.into_iter().all(|key| same(key)) || !same_metadata(&wanted["metadata"], &old["metadata"]) {
+        return;
+    }
+    tree::carry_over(wanted, old, "metadata.managedFields");
+}
+
+fn same_metadata(wanted: &Tree, old: &Tree) -> bool {
+    let keys = wanted.as_object().into_iter().chain(old.as_object()).flat_map(|map| map.keys());
+    keys.into_iter().all(|key| match key.as_str() {
+        "managedFields" => same_managers(&wanted[key], &old[key]),
+        _ => wanted.get(key) == old.get(key),
+    })
+}
+
+fn same_managers(wanted: &Tree, old: &Tree) -> bool {
+    let same = |a: &Tree, b: &Tree| {
+        let keys = a.as_object().into_iter().chain(b.as_object()).flat_map(|map| map.keys());
+        keys.into_iter().all(|key| key == "time" || a.get(key) == b.get(key))
+    };
+    let (mut wanted, old) = (items(wanted), items(old));
+    // Only the order by time can differ, so an entry is compared with those of its manager.
+    let mut before: BTreeMap<_, Vec<&Tree>> = BTreeMap::new();
+    let is_as_long = wanted.len() == old.len();
+    old.for_each(|entry| before.entry(identity(entry)).or_default().push(entry));
+    is_as_long
+        && wanted.all(|entry| {
+            before.get(&identity(entry)).is_some_and(|all| all.iter().any(|other| same(entry, other)))
+        })
+}
+
+fn identity(entry: &Tree) -> [&str; 4] {
+    ["manager", "operation", "apiVersion", "subresource"].map(|name| tree::str_at(entry, name))
+}
+
+fn items(tree: &Tree) -> std::slice::Iter<'_, Tree> {
+    tree.as_array().map_or(&[][..], Vec::as_slice).iter()
+}
+
+/// Removes the resourceVersion of the stored object, so that the one from the request applies.
+pub(super) fn without_revision(tree: &mut Tree) {
+    tree::remove(tree, "metadata.resourceVersion");
+}

@@ -1,0 +1,10 @@
+//! Removes duplicate owner references and warns about them. The rules are in [`kinds::meta`].
+
+use crate::state::context::Context;
+use kinds::meta;
+use schema::Tree;
+
+/// Removes duplicate owner references.
+pub(super) fn deduplicate(context: &Context, object: &mut Tree) {
+    meta::dedup_owners(object).into_iter().for_each(|text| context.warnings.add(text));
+}

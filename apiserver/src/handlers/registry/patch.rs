@@ -1,0 +1,171 @@
+//! JSON patch, merge patch and strategic merge patch. The patched object is then stored like the body of a
+//! PUT. Server-side apply is in the module `apply`.
+
+use super::body::{ExpectedKind, custom, json_type};
+use super::update::{self, UpdatedObject};
+use super::{apply, create};
+use crate::resources::catalog::Kind;
+use crate::resources::encoding::negotiate::{self, PatchType};
+use crate::resources::encoding::reply::Reply;
+use crate::resources::request::options::{FieldValidation, WriteOptions, WriteVerb};
+use crate::resources::status::{ApiError, ApiResult, Cause};
+use crate::state::context::Context;
+use bytes::Bytes;
+use kinds::Subresource;
+use schema::patch::{self, PatchError};
+use schema::{Tree, decode};
+use std::sync::Arc;
+
+/// Patches the object in the request path.
+pub(super) async fn patch(
+    context: &Context,
+    kind: &Arc<Kind>,
+    sub: Subresource,
+    bytes: Bytes,
+) -> ApiResult<Reply> {
+    let accepted = context.accept_object()?;
+    let patch_type = negotiate::patch_type(context.content_type())?;
+    let options = WriteOptions::parse(&context.query, WriteVerb::Patch(patch_type))?;
+    if patch_type == PatchType::Apply {
+        let written = apply::apply(context, kind, sub, &options, &bytes).await?;
+        return context.show_written(kind, accepted, &written);
+    }
+    let patch = Patch::read(patch_type, &bytes)?;
+    let written = update::apply(context, kind, sub, &options, |old| {
+        let mut wanted = patch.apply(context, ExpectedKind::of(kind), old, options.validation)?;
+        kind.strategy.default(&mut wanted);
+        update::check_name(context, &wanted)?;
+        create::check_namespace(context, kind, &mut wanted)?;
+        Ok(UpdatedObject::from_patch(wanted, old))
+    })
+    .await?;
+    context.show_written(kind, accepted, &written)
+}
+
+/// A patch body, parsed once and applied again if the object changes meanwhile.
+pub(super) struct Patch {
+    patch_type: PatchType,
+    tree: Tree,
+    strict: Vec<String>,
+}
+
+impl Patch {
+    /// Parses a patch body.
+    pub(super) fn read(patch_type: PatchType, bytes: &[u8]) -> ApiResult<Self> {
+        let prefix = if patch_type == PatchType::Strategic { "" } else { "error decoding patch: " };
+        let bad = |why: &dyn std::fmt::Display| ApiError::BadRequest(format!("{prefix}{why}"));
+        let (tree, duplicates) = decode::json(bytes).map_err(|error| bad(&error))?;
+        let strict = match (&tree, patch_type) {
+            (Tree::Array(operations), PatchType::Json) => {
+                if operations.len() > patch::OPERATIONS_MAX {
+                    let text = format!(
+                        "The allowed maximum operations in a JSON patch is {}, got {}",
+                        patch::OPERATIONS_MAX,
+                        operations.len()
+                    );
+                    return Err(ApiError::TooLarge(format!("Request entity too large: {text}")));
+                }
+                let read = decode::typed(patch::operations_schema(), decode::Syntax::Json, bytes)
+                    .map_err(|error| bad(&error))?;
+                read.strict.into_iter().map(|text| format!("json patch {text}")).collect()
+            }
+            (Tree::Null, PatchType::Json | PatchType::Strategic) => Vec::new(),
+            (Tree::Null, PatchType::Merge) => return Err(ApiError::BadRequest("Invalid JSON Patch".into())),
+            (Tree::Object(_), PatchType::Merge | PatchType::Strategic) => {
+                duplicates.iter().map(|path| decode::duplicate_field(path)).collect()
+            }
+            (other, _) => return Err(bad(&mismatch(other, patch_type))),
+        };
+        let tree = match (tree, patch_type) {
+            (Tree::Null, PatchType::Json) => Tree::Array(Vec::new()),
+            (Tree::Null, _) => Tree::Object(serde_json::Map::new()),
+            (tree, _) => tree,
+        };
+        Ok(Self { patch_type, tree, strict })
+    }
+
+    /// Applies the patch, then decodes the result like a request body and sets defaults.
+    pub(super) fn apply(
+        &self,
+        context: &Context,
+        expected: ExpectedKind<'_>,
+        old: &Tree,
+        validation: FieldValidation,
+    ) -> ApiResult<Tree> {
+        let patched = || match self.patch_type {
+            PatchType::Json => patch::json(old, &self.tree),
+            PatchType::Merge => patch::merge(old, &self.tree),
+            _ => patch::strategic(expected.schema, old, &self.tree),
+        };
+        let mut wanted = patched().map_err(patch_error)?;
+        // Errors show the patched object as it was before conversion to the schema; for a strategic merge
+        // patch they show the patch.
+        let shown = || match self.patch_type {
+            PatchType::Strategic => patch::go_text(&self.tree),
+            _ => patched().unwrap_or_default().to_string(),
+        };
+        if expected.schema.custom.is_some() {
+            custom::check_identity(expected, &wanted)?;
+        }
+        context.empties.note(expected.schema, &wanted);
+        let unknown = self.conform(expected, &mut wanted).map_err(|why| invalid(&shown(), &why))?;
+        schema::default::apply(expected.schema, &mut wanted)?;
+        let complaints: Vec<String> = self
+            .strict
+            .iter()
+            .cloned()
+            .chain(unknown.iter().map(|path| decode::unknown_field(path)))
+            .collect();
+        match validation {
+            FieldValidation::Strict if !complaints.is_empty() => {
+                return Err(invalid(&shown(), &format!("strict decoding error: {}", complaints.join(", "))));
+            }
+            FieldValidation::Warn => complaints.into_iter().for_each(|text| context.warnings.add(text)),
+            _ => {}
+        }
+        Ok(wanted)
+    }
+
+    fn conform(&self, expected: ExpectedKind<'_>, wanted: &mut Tree) -> Result<Vec<String>, String> {
+        if self.patch_type == PatchType::Strategic {
+            return patch::restore(expected.schema, wanted);
+        }
+        let (version, kind) = decode::type_meta(wanted).map_err(|error| error.to_string())?;
+        if expected.schema.custom.is_none()
+            && !kind.is_empty()
+            && (kind != expected.kind || version != expected.api_version())
+        {
+            let (_, short) = version.split_once('/').unwrap_or(("", version));
+            return Err(format!("unable to decode {short}, Kind={kind} into {}", expected.kind));
+        }
+        decode::conform(expected.schema, wanted).map_err(|error| error.to_string())
+    }
+}
+
+fn mismatch(tree: &Tree, patch_type: PatchType) -> String {
+    let have = json_type(tree);
+    let wanted =
+        if patch_type == PatchType::Json { "[]handlers.jsonPatchOp" } else { "map[string]interface {}" };
+    format!("json: cannot unmarshal {have} into Go value of type {wanted}")
+}
+
+/// The error for a patch whose result is not a valid object: status 422 about the field `patch`.
+fn invalid(shown: &str, why: &str) -> ApiError {
+    let message = format!("Invalid value: {}: {why}", kinds::field::quote(shown));
+    let cause = Cause { reason: "FieldValueInvalid".into(), message, field: "patch".into() };
+    ApiError::Invalid {
+        group: String::new(),
+        kind: String::new(),
+        name: String::new(),
+        causes: vec![cause],
+        joined: None,
+    }
+}
+
+fn patch_error(error: PatchError) -> ApiError {
+    match error {
+        PatchError::Malformed(text) => ApiError::BadRequest(text),
+        PatchError::Broken(text) => ApiError::Plain(text),
+        refused => ApiError::Unprocessable(refused.to_string()),
+    }
+}

@@ -1,0 +1,287 @@
+//! The subresources `binding` and `eviction` of pods.
+//!
+//! Upstream: `pkg/registry/core/pod/storage`.
+
+use super::body::{self, ExpectedKind};
+use super::delete::{Admission, DeleteOutcome, delete_key};
+use super::propose::{ATTEMPTS_MAX, ProposalOutcome, linearizable, propose};
+use crate::handlers::admission::{Effects, Operation, Review, WriteAttributes, ask_about};
+use crate::resources::catalog::Kind;
+use crate::resources::encoding::negotiate;
+use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::request::options::{DeleteOptions, WriteOptions, WriteVerb};
+use crate::resources::status::{ApiError, ApiResult, Cause, GroupResource};
+use crate::state::context::Context;
+use bytes::Bytes;
+use kinds::core::binding as rules;
+use kinds::core::pod::eviction::{self, Verdict};
+use kinds::core::pod::{admission, binding};
+use kinds::{Subresource, field, policy, tree};
+use mvcc::{Entry, Key, Precondition, Revision, View};
+use schema::Tree;
+use serde_json::json;
+use std::sync::Arc;
+
+fn pods(context: &Context) -> ApiResult<&Arc<Kind>> {
+    context.catalog.find("", "v1", "pods").ok_or(ApiError::NoSuchResource)
+}
+
+/// Binds a pod to a node: `pods/NAME/binding`, or `bindings` with the name in the body.
+pub(super) async fn bind(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+    let accepted = context.accept_object()?;
+    let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
+    let schema = schema::kind("", "v1", "Binding").ok_or(ApiError::NoSuchResource)?;
+    let expected = ExpectedKind { schema, group: "", version: "v1", kind: "Binding" };
+    let mut wanted = body::decode_as(context, expected, &bytes, options.validation)?.tree;
+    super::create::check_namespace(context, pods(context)?, &mut wanted)?;
+    let name = match context.info.path_name.as_str() {
+        "" => tree::str_at(&wanted, "metadata.name").to_owned(),
+        name => {
+            if let Some(text) = rules::bad_request(&wanted, name) {
+                return Err(ApiError::BadRequest(text));
+            }
+            name.to_owned()
+        }
+    };
+    let errors = rules::validate(&wanted);
+    if !errors.is_empty() {
+        return Err(ApiError::Plain(field::summary(&errors)));
+    }
+    let sub = context.info.subresource.as_str();
+    let (operation, dry_run) = (Operation::Create, options.dry_run);
+    let wanted =
+        ask_about(WriteAttributes { context, kind, sub, operation, dry_run, delete: None }, wanted).await?;
+    let key = Key::new("pods", context.namespace(), name.as_str());
+    for _ in 0..ATTEMPTS_MAX {
+        if bind_once(context, &key, &wanted, &options).await? {
+            let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
+            return Ok(reply::tree(
+                201,
+                negotiate::Accepted { shape: negotiate::Shape::Full, ..accepted },
+                &status,
+            ));
+        }
+    }
+    Err(ApiError::conflict(&GroupResource::new("", "pods/binding"), &name, super::update::MODIFIED))
+}
+
+async fn bind_once(context: &Context, key: &Key, wanted: &Tree, options: &WriteOptions) -> ApiResult<bool> {
+    let kind = pods(context)?;
+    let view = linearizable(context).await?;
+    let entry = view.get(key).ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
+    let mut pod = context.server.codec.tree(kind, &entry, entry.revision)?;
+    binding::bind(&mut pod, wanted, context.now)
+        .map_err(|text| ApiError::conflict(&GroupResource::new("", "pods/binding"), &key.name, text))?;
+    copy_topology(context, &view, &mut pod);
+    if options.dry_run {
+        return Ok(true);
+    }
+    let object = context.server.codec.object(kind, key.clone(), &pod)?;
+    let preconditions = vec![Precondition::AtRevision(key.clone(), entry.revision)];
+    Ok(matches!(
+        propose(context, preconditions, vec![mvcc::Operation::Put(object)]).await?,
+        ProposalOutcome::Applied(..)
+    ))
+}
+
+/// Copies the zone and region labels of the node to the bound pod.
+fn copy_topology(context: &Context, view: &View, pod: &mut Tree) {
+    let objects = context.objects(view);
+    let Some(node) = objects.core("nodes", "", tree::str_at(pod, "spec.nodeName")) else { return };
+    for (name, value) in admission::topology_labels(&node) {
+        if pod["metadata"]["labels"].get(name).is_none() {
+            pod["metadata"]["labels"][name] = json!(value);
+        }
+    }
+}
+
+/// Evicts a pod if its disruption budget permits it.
+pub(super) async fn evict(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+    let accepted = context.accept_object()?;
+    let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
+    let schema = schema::kind("policy", "v1", "Eviction").ok_or(ApiError::NoSuchResource)?;
+    let expected = ExpectedKind {
+        schema,
+        group: "policy",
+        version: eviction_version(context, &bytes),
+        kind: "Eviction",
+    };
+    let mut wanted = body::decode_as(context, expected, &bytes, options.validation)?.tree;
+    super::create::check_namespace(context, kind, &mut wanted)?;
+    if let Some(text) = policy::eviction::bad_request(&wanted, &context.info.path_name) {
+        return Err(ApiError::BadRequest(text));
+    }
+    let errors = policy::eviction::validate(&wanted);
+    if !errors.is_empty() {
+        let (word, group) = policy::eviction::ERROR_KIND;
+        return Err(ApiError::invalid(group, word, &context.info.path_name, &errors));
+    }
+    review_eviction(context, kind, &mut wanted, &options).await?;
+    let requested: Vec<&str> = context.query.all("dryRun").collect();
+    let dry_run = policy::eviction::dry_run(&wanted, &requested).map_err(ApiError::Plain)?;
+    let mut delete = delete_options(&wanted)?;
+    delete.dry_run = dry_run;
+    evict_key(context, kind, &delete).await?;
+    let status =
+        json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
+    Ok(reply::tree(201, negotiate::Accepted { shape: negotiate::Shape::Full, ..accepted }, &status))
+}
+
+/// The version of the Eviction in the body. The older version v1beta1 is still accepted.
+fn eviction_version(context: &Context, bytes: &[u8]) -> &'static str {
+    let version = match negotiate::body_format(context.content_type()) {
+        Ok(negotiate::Format::Protobuf) => {
+            schema::protobuf::unwrap(bytes).map(|envelope| envelope.api_version).unwrap_or_default()
+        }
+        Ok(negotiate::Format::Yaml) => api_version(schema::decode::yaml(bytes).ok().map(|(tree, _)| tree)),
+        _ => api_version(schema::decode::json(bytes).ok().map(|(tree, _)| tree)),
+    };
+    if version == "policy/v1beta1" { "v1beta1" } else { "v1" }
+}
+
+fn api_version(body: Option<Tree>) -> String {
+    body.map(|tree| tree::str_at(&tree, "apiVersion").to_owned()).unwrap_or_default()
+}
+
+/// Runs admission for the eviction. The deletion that follows is not checked again.
+async fn review_eviction(
+    context: &Context,
+    kind: &Arc<Kind>,
+    wanted: &mut Tree,
+    options: &WriteOptions,
+) -> ApiResult<()> {
+    let (sub, operation, dry_run) = (Subresource::Eviction, Operation::Create, options.dry_run);
+    let subject = WriteAttributes { context, kind, sub: sub.as_str(), operation, dry_run, delete: None };
+    *wanted = ask_about(subject, std::mem::take(wanted)).await?;
+    let view = linearizable(context).await?;
+    // Nothing is written with these preconditions: the eviction reads the pod again.
+    let mut effects = Effects::default();
+    let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+    crate::handlers::admission::mutate(&mut review, wanted, None)?;
+    crate::handlers::admission::validate(&mut review, wanted, None)
+}
+
+fn delete_options(wanted: &Tree) -> ApiResult<DeleteOptions> {
+    let mut inside = tree::at(wanted, "deleteOptions").cloned().unwrap_or_else(|| json!({}));
+    // The version of options inside another object is not checked.
+    tree::remove(&mut inside, "apiVersion");
+    tree::remove(&mut inside, "kind");
+    let bytes = serde_json::to_vec(&inside).map_err(|error| ApiError::Internal(error.to_string()))?;
+    DeleteOptions::parse(&crate::resources::request::query::Query::default(), &bytes, || {
+        Ok(negotiate::Format::Json)
+    })
+}
+
+/// Evicts the pod, and tries again if the pod or its budget changes meanwhile.
+async fn evict_key(context: &Context, kind: &Arc<Kind>, delete: &DeleteOptions) -> ApiResult<()> {
+    let key = context.key(kind);
+    for _ in 0..ATTEMPTS_MAX {
+        let view = linearizable(context).await?;
+        let entry = view.get(&key).ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
+        let pod = context.server.codec.tree(kind, &entry, entry.revision)?;
+        let grant = grant(context, &view, &pod)?;
+        let mut delete = delete.clone();
+        let ties_revision = grant.at_this_revision && delete.revision.is_none();
+        if ties_revision {
+            delete.revision = Some(entry.revision.to_string());
+        }
+        if !delete.dry_run && wanted_is(&entry, &delete) {
+            let Some(marked) = mark(context, kind, &entry, pod, grant.budget).await? else { continue };
+            delete.revision = delete.revision.map(|_| marked.to_string());
+        }
+        let is_another = delete.uid.as_deref().is_some_and(|uid| uid != &*entry.object.uid);
+        match delete_key(context, kind, &key, &delete, Admission::Passed).await {
+            // The pod changed after the budgets were checked: check them again.
+            Err(ApiError::Conflict { .. }) if ties_revision && !is_another => {}
+            deleted => {
+                let (DeleteOutcome::Gone(..) | DeleteOutcome::Waiting(_) | DeleteOutcome::Dry(..)) = deleted?;
+                return Ok(());
+            }
+        }
+    }
+    Err(ApiError::conflict(&kind.group_resource, &key.name, super::update::MODIFIED))
+}
+
+/// The permission to evict a pod.
+struct Grant {
+    /// It applies only to the current revision of the pod.
+    at_this_revision: bool,
+    /// The disruption budget to update, if any.
+    budget: Option<ChargedBudget>,
+}
+
+/// A disruption budget with one disruption less, and the stored object that it replaces.
+struct ChargedBudget {
+    kind: Arc<Kind>,
+    entry: Arc<Entry>,
+    tree: Tree,
+}
+
+/// Checks the disruption budgets in the namespace of the pod. Returns an error if they forbid the eviction.
+fn grant(context: &Context, view: &View, pod: &Tree) -> ApiResult<Grant> {
+    let budgets =
+        context.catalog.find("policy", "v1", "poddisruptionbudgets").ok_or(ApiError::NoSuchResource)?;
+    let namespace = tree::str_at(pod, "metadata.namespace");
+    let codec = &context.server.codec;
+    let mut selecting: Vec<(Arc<Entry>, Tree)> = Vec::new();
+    for entry in view.list(&budgets.stored_as, Some(namespace), None) {
+        let budget = codec.tree(budgets, entry, entry.revision)?;
+        if eviction::selects(&budget, pod) {
+            selecting.push((entry.clone(), budget));
+        }
+    }
+    let trees: Vec<Tree> = selecting.iter().map(|(_, budget)| budget.clone()).collect();
+    match eviction::decide(pod, &trees, context.now) {
+        Verdict::Delete { at_this_revision } => Ok(Grant { at_this_revision, budget: None }),
+        Verdict::Charge(tree) => {
+            let charged = selecting.into_iter().next().map(|(entry, _)| ChargedBudget { kind: budgets.clone(), entry, tree: *tree });
+            Ok(Grant { at_this_revision: false, budget: charged })
+        }
+        Verdict::TooManyRequests { cause, retry_after_seconds } => Err(ApiError::TooManyRequests {
+            text: "Cannot evict pod as it would violate the pod's disruption budget.".to_owned(),
+            causes: vec![Cause { reason: "DisruptionBudget".to_owned(), message: cause, field: String::new() }],
+            retry_after: retry_after_seconds.unwrap_or(0),
+        }),
+        Verdict::Forbidden { budget, text } => {
+            Err(ApiError::forbidden(&GroupResource::new("policy", "poddisruptionbudget"), &budget, text))
+        }
+        Verdict::SeveralBudgets => Err(ApiError::Plain(
+            "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support."
+                .to_owned(),
+        )),
+    }
+}
+
+/// Whether the preconditions of the deletion match the pod. If not, the deletion itself returns the error.
+fn wanted_is(entry: &Entry, delete: &DeleteOptions) -> bool {
+    let revision = entry.revision.to_string();
+    delete.uid.as_deref().is_none_or(|uid| uid == &*entry.object.uid)
+        && delete.revision.as_deref().is_none_or(|wanted| wanted == revision)
+}
+
+/// Adds the condition for the eviction to the status of the pod and updates its budget, before the pod is
+/// deleted. Returns the new revision. Both are written in one transaction, so that a disruption is not
+/// counted twice.
+async fn mark(
+    context: &Context,
+    kind: &Kind,
+    entry: &Arc<Entry>,
+    mut pod: Tree,
+    charged: Option<ChargedBudget>,
+) -> ApiResult<Option<Revision>> {
+    let codec = &context.server.codec;
+    eviction::mark(&mut pod, context.now);
+    let key = entry.object.key.clone();
+    let mut preconditions = vec![Precondition::AtRevision(key.clone(), entry.revision)];
+    let mut operations = Vec::new();
+    if let Some(ChargedBudget { kind, entry, tree }) = charged {
+        let key = entry.object.key.clone();
+        operations.push(mvcc::Operation::Put(codec.object(&kind, key.clone(), &tree)?));
+        preconditions.push(Precondition::AtRevision(key, entry.revision));
+    }
+    operations.push(mvcc::Operation::Put(codec.object(kind, key, &pod)?));
+    match propose(context, preconditions, operations).await? {
+        ProposalOutcome::Applied(_, revision) => Ok(Some(revision)),
+        ProposalOutcome::Refused(_) => Ok(None),
+    }
+}

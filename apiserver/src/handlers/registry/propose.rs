@@ -1,0 +1,94 @@
+//! Reads with consistency guarantees and writes with preconditions, with store errors mapped to API errors.
+
+use super::capacity;
+use crate::resources::status::{ApiError, ApiResult};
+use crate::state::context::Context;
+use mvcc::{Entry, Operation, Outcome, Precondition, Revision, Transaction, View};
+use raft_store::{ProposeError, ReadError};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Number of attempts for a write without a resourceVersion.
+pub(crate) const ATTEMPTS_MAX: usize = 5;
+
+/// Number of attempts for an update without a resourceVersion; each attempt starts from what another writer
+/// has just stored. Upstream retries until the request times out. One writer succeeds in each round, so this
+/// is also the number of concurrent writers to an object that can succeed.
+pub(super) const RETRIES_MAX: usize = 1000;
+
+/// How long a read waits for a revision that this server does not have yet.
+const WAIT_SECONDS_MAX: u64 = 3;
+
+/// Returns a view that contains all acknowledged writes.
+pub(crate) async fn linearizable(context: &Context) -> ApiResult<View> {
+    if let Some(staging) = &context.staging {
+        return Ok(staging.view());
+    }
+    let _span = context.span("confirm the read");
+    context.server.store.linearizable().await.map_err(|error| read_error(&error))
+}
+
+/// Returns a view that contains at least `revision`, waiting up to [`WAIT_SECONDS_MAX`] seconds for it.
+pub(crate) async fn view_at_least(context: &Context, revision: u64) -> ApiResult<View> {
+    let view = context.server.store.view();
+    if view.revision().0 >= revision {
+        return Ok(view);
+    }
+    let waiting = context.server.store.at_least(Revision(revision));
+    match tokio::time::timeout(Duration::from_secs(WAIT_SECONDS_MAX), waiting).await {
+        Ok(view) => view.map_err(|error| read_error(&error)),
+        Err(_) => Err(ApiError::RevisionTooLarge {
+            requested: revision,
+            current: context.server.store.view().revision().0,
+        }),
+    }
+}
+
+fn read_error(error: &ReadError) -> ApiError {
+    ApiError::Unavailable(error.to_string())
+}
+
+/// The result of a transaction.
+pub(crate) enum ProposalOutcome {
+    /// The transaction was applied. Contains the entries of its operations and the last revision.
+    Applied(Vec<Arc<Entry>>, Revision),
+    /// The precondition with this index failed.
+    Refused(usize),
+}
+
+/// Proposes a transaction with the fence of the request.
+pub(crate) async fn propose(
+    context: &Context,
+    preconditions: Vec<Precondition>,
+    operations: Vec<Operation>,
+) -> ApiResult<ProposalOutcome> {
+    let outcome = match &context.staging {
+        Some(staging) => {
+            Ok(staging.stage(Transaction { preconditions, operations, ..Transaction::default() }))
+        }
+        None => {
+            capacity::check(context, &operations)?;
+            let origin = Arc::new(context.origin());
+            if let Some(main) = operations.last() {
+                context.server.metrics.activity.written(&main.key().resource, &origin.client);
+            }
+            let _span = context.span("replicate");
+            let (fence, origin) = (context.fence, Some(origin));
+            context.server.store.propose(Transaction { preconditions, operations, fence, origin }).await
+        }
+    };
+    match outcome {
+        Ok(Outcome::Applied { entries, last, .. }) => Ok(ProposalOutcome::Applied(entries, last)),
+        Ok(Outcome::Refused { precondition: mvcc::REFUSED_BY_FENCE, .. }) => {
+            Err(ApiError::Unavailable("the client is no longer the leader in its term".into()))
+        }
+        Ok(Outcome::Refused { precondition, .. }) => Ok(ProposalOutcome::Refused(precondition)),
+        Err(error @ ProposeError::TooLarge { .. }) => {
+            Err(ApiError::TooLarge(format!("Request entity too large: {error}")))
+        }
+        Err(ProposeError::Unknown) => {
+            Err(ApiError::Timeout("request did not complete within the allotted timeout".into()))
+        }
+        Err(error) => Err(ApiError::Unavailable(error.to_string())),
+    }
+}

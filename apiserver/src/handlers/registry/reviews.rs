@@ -1,0 +1,97 @@
+//! Reviews of tokens and permissions: they are validated and answered, but not stored.
+//!
+//! Upstream: `pkg/registry/authentication`, `pkg/registry/authorization`.
+
+use crate::handlers::admission::{Operation, WriteAttributes, ask_about};
+use crate::handlers::registry;
+use crate::resources::catalog::Kind;
+use crate::resources::clock;
+use crate::resources::encoding::negotiate::Offer;
+use crate::resources::encoding::reply::Reply;
+use crate::resources::request::options::{WriteOptions, WriteVerb};
+use crate::resources::status::{ApiError, ApiResult};
+use crate::resources::storage::codec::Content;
+use crate::state::context::Context;
+use crate::state::record::token_use;
+use access::rbac;
+use bytes::Bytes;
+use kinds::{tree, write};
+use schema::Tree;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// Responds to a review.
+pub(crate) async fn serve(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+    let accepted =
+        context.negotiate(Offer { table: false, partial: false, partial_list: false, watch: false })?;
+    let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
+    let mut review = registry::decode_body(context, kind, &bytes, options.validation)?;
+    if kind.resource.namespaced {
+        registry::check_namespace(context, kind, &mut review)?;
+    }
+    if let Some(text) = kind.strategy.bad_request(&review) {
+        return Err(ApiError::BadRequest(text));
+    }
+    // The response to these two is a new object without the metadata of the request.
+    let is_new_object =
+        matches!(kind.resource.plural.as_str(), "selfsubjectreviews" | "selfsubjectrulesreviews");
+    if !is_new_object {
+        registry::record_creator(context, kind, &options, &mut review);
+    }
+    write::prepare_create(&*kind.strategy, context.catalog.gates, &mut review);
+    let errors = kind.strategy.validate(&review);
+    if !errors.is_empty() {
+        let (word, group) = kind.strategy.error_kind();
+        return Err(ApiError::invalid(group, word, "", &errors));
+    }
+    let (operation, dry_run) = (Operation::Create, options.dry_run);
+    let mut review =
+        ask_about(WriteAttributes { context, kind, sub: "", operation, dry_run, delete: None }, review)
+            .await?;
+    answer(context, kind, &mut review).await;
+    context.show(kind, accepted, 201, Content::Tree(&review))
+}
+
+async fn answer(context: &Context, kind: &Kind, review: &mut Tree) {
+    let server = &context.server;
+    let permissions = server.permissions();
+    let status = match kind.resource.plural.as_str() {
+        "tokenreviews" => {
+            let view = server.store.view();
+            let objects = context.objects(&view);
+            let audiences: Vec<String> =
+                tree::strings_at(review, "spec.audiences").into_iter().map(str::to_owned).collect();
+            let token = tree::str_at(review, "spec.token");
+            let identified = server.identities.identify(token, &audiences, context.now, &objects).await;
+            if let Some(used) = identified.as_ref().ok().and_then(|identified| identified.kept.as_ref()) {
+                token_use::note(server, used, &context.warnings).await;
+            }
+            access::authn::review_status(identified)
+        }
+        "selfsubjectreviews" => {
+            review["metadata"] = json!({"creationTimestamp": clock::seconds(context.now)});
+            json!({"userInfo": context.user.to_tree()})
+        }
+        "selfsubjectrulesreviews" => {
+            let namespace = tree::str_at(review, "spec.namespace").to_owned();
+            review["spec"] = json!({});
+            let mut status = rbac::rules_review_status(permissions.roles(), &context.user, &namespace);
+            if !server.config.authorization_webhooks.is_empty() {
+                let others = status["evaluationError"].as_str().map(str::to_owned);
+                let own = "webhook authorizer does not support user rule resolution".to_owned();
+                status["evaluationError"] =
+                    values::go::aggregate(&Vec::from_iter(others.into_iter().chain([own]))).into();
+                status["incomplete"] = true.into();
+            }
+            status
+        }
+        plural => {
+            let requester = (plural == "selfsubjectaccessreviews").then_some(&*context.user);
+            let specification = rbac::specification(review.get("spec").unwrap_or(&Value::Null), requester);
+            let (user, attributes) = (&specification.user, &specification.attributes);
+            let decision = permissions.decide(|authorizer| authorizer.authorize(user, attributes)).await;
+            rbac::status(&specification, &decision)
+        }
+    };
+    review["status"] = status;
+}

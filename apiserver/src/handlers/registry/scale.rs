@@ -1,0 +1,197 @@
+//! The `scale` subresource: the replicas and the selector of an object.
+//!
+//! Upstream: `pkg/registry/apps/deployment/storage`, `k8s.io/apiextensions-apiserver/pkg/registry/customresource`.
+
+use super::apply::Config;
+use super::body::{self, ExpectedKind};
+use super::update::{self, UpdatedObject};
+use super::{WriteOutcome, get, managed, patch};
+use crate::handlers::custom::conversion;
+use crate::resources::catalog::Kind;
+use crate::resources::encoding::negotiate::{self, Accepted, PatchType, Shape};
+use crate::resources::encoding::render::{self, Include};
+use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::request::options::{WriteOptions, WriteVerb};
+use crate::resources::status::{ApiError, ApiResult};
+use crate::resources::storage::codec::Content;
+use crate::state::context::Context;
+use bytes::Bytes;
+use kinds::autoscaling::scale;
+use kinds::{Subresource, tree};
+use schema::Tree;
+use schema::fields::apply::scale as managers_of;
+use std::sync::Arc;
+
+fn expected() -> ExpectedKind<'static> {
+    let schema = schema::kind("autoscaling", "v1", "Scale").expect("the schema contains Scale");
+    ExpectedKind { schema, group: "autoscaling", version: "v1", kind: "Scale" }
+}
+
+/// The scale of a stored object, with its field managers, as the base of an update.
+fn of(kind: &Kind, parent: &Tree) -> ApiResult<Tree> {
+    let mut current = kind.scale_of(parent);
+    let managers = tree::at(parent, "metadata.managedFields");
+    let field = split(kind.replicas_path());
+    let managers = managers_of::of_parent(managers, &kind.api_version, &field).map_err(ApiError::Plain)?;
+    if !managers.is_null() {
+        tree::set(&mut current, "metadata.managedFields", managers);
+    }
+    Ok(current)
+}
+
+fn split(path: &str) -> Vec<&str> {
+    path.split('.').collect()
+}
+
+fn show(context: &Context, kind: &Kind, accepted: Accepted, code: u16, parent: &Tree) -> ApiResult<Reply> {
+    let scale = kind.scale_of(parent);
+    match accepted.shape {
+        Shape::Table(beta) => {
+            let include = Include::parse(context.query.text("includeObject"))?;
+            let cells = scale::row(&scale, context.now);
+            let table = render::table_of_one(scale::COLUMNS, cells, &scale, include, beta);
+            Ok(context.reply(code, accepted, render::encode(&table, accepted)))
+        }
+        Shape::Partial(beta) => {
+            let body = render::encode(&render::partial(&scale, beta), accepted);
+            Ok(context.reply(code, accepted, body))
+        }
+        _ => Ok(reply::bytes(code, accepted.format.media_type(), render::encode(&scale, accepted))),
+    }
+}
+
+/// Responds with the scale.
+pub(super) async fn get(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply> {
+    let accepted = context.accept_object()?;
+    let view = get::view(context).await?;
+    let entry = view
+        .get(&context.key(kind))
+        .ok_or_else(|| ApiError::not_found(&kind.group_resource, &context.info.path_name))?;
+    drop(view);
+    let entry = conversion::entry(&context.server, kind, &entry).await?;
+    let parent = context.server.codec.tree(kind, &entry, entry.revision)?;
+    if kind.scale().is_some() && tree::at(&parent, kind.replicas_path()).is_none() {
+        let text = format!("the spec replicas field \".{}\" does not exist", kind.replicas_path());
+        return Err(ApiError::Internal(text));
+    }
+    show(context, kind, accepted, 200, &parent)
+}
+
+/// Sets the number of replicas to that in the request body.
+pub(super) async fn update(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+    let accepted = context.accept_object()?;
+    negotiate::body_format(context.content_type())?;
+    let options = WriteOptions::parse(&context.query, WriteVerb::Update)?;
+    let mut wanted = body::decode_as(context, expected(), &bytes, options.validation)?.tree;
+    super::create::check_namespace(context, kind, &mut wanted)?;
+    update::check_name(context, &wanted)?;
+    let written = update::apply(context, kind, Subresource::Scale, &options, |old| {
+        let current = of(kind, old)?;
+        let mut wanted = wanted.clone();
+        managed::on_scale(context, expected(), &options, &mut wanted, &current);
+        if kind.scale().is_some() {
+            // As upstream, this needs no resourceVersion, although other updates of a custom resource do.
+            let tree = into_parent(context, kind, &wanted, old, |_| ())?;
+            return Ok(UpdatedObject { has_managers: true, ..UpdatedObject::from_patch(tree, old) });
+        }
+        let tree = into_parent(context, kind, &wanted, old, managed::without_revision)?;
+        Ok(UpdatedObject { has_managers: true, ..UpdatedObject::from(tree) })
+    })
+    .await?;
+    answer(context, kind, accepted, &written)
+}
+
+/// Patches the scale.
+pub(super) async fn patch(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+    let accepted = context.accept_object()?;
+    let patch_type = negotiate::patch_type(context.content_type())?;
+    let options = WriteOptions::parse(&context.query, WriteVerb::Patch(patch_type))?;
+    let change = Change::read(patch_type, &bytes)?;
+    let written = update::apply(context, kind, Subresource::Scale, &options, |old| {
+        let current = of(kind, old)?;
+        let wanted = change.apply(context, &options, &current)?;
+        let tree = into_parent(context, kind, &wanted, old, |_| ())?;
+        Ok(UpdatedObject { has_managers: true, ..UpdatedObject::from_patch(tree, old) })
+    })
+    .await?;
+    answer(context, kind, accepted, &written)
+}
+
+/// A parsed patch or apply configuration for a scale.
+enum Change {
+    Patch(patch::Patch),
+    Apply(Config),
+}
+
+impl Change {
+    fn read(patch_type: PatchType, bytes: &[u8]) -> ApiResult<Self> {
+        match patch_type {
+            PatchType::Apply => Config::read(bytes).map(Self::Apply),
+            other => patch::Patch::read(other, bytes).map(Self::Patch),
+        }
+    }
+
+    fn apply(&self, context: &Context, options: &WriteOptions, current: &Tree) -> ApiResult<Tree> {
+        match self {
+            Self::Apply(config) => config.on_scale(context, expected(), options, current),
+            Self::Patch(patch) => {
+                let mut wanted = patch.apply(context, expected(), current, options.validation)?;
+                managed::on_scale(context, expected(), options, &mut wanted, current);
+                Ok(wanted)
+            }
+        }
+    }
+}
+
+/// Returns the object with the replicas of the scale, and with the field managers of the scale mapped to the
+/// object's fields.
+fn into_parent(
+    context: &Context,
+    kind: &Kind,
+    wanted: &Tree,
+    old: &Tree,
+    prepare: impl FnOnce(&mut Tree),
+) -> ApiResult<Tree> {
+    // The kind itself checks the replicas of a custom resource.
+    if kind.scale().is_none() {
+        check(context, wanted)?;
+    }
+    let mut parent = old.clone();
+    prepare(&mut parent);
+    let field = kind.replicas_path();
+    scale::apply(wanted, &mut parent, field);
+    let managers = |tree: &Tree| tree::at(tree, "metadata.managedFields").cloned();
+    let managers = managers_of::to_parent(
+        managers(old).as_ref(),
+        managers(wanted).as_ref(),
+        &kind.api_version,
+        &split(field),
+    )
+    .map_err(ApiError::Plain)?;
+    tree::remove(&mut parent, "metadata.managedFields");
+    if !managers.is_null() {
+        tree::set(&mut parent, "metadata.managedFields", managers);
+    }
+    Ok(parent)
+}
+
+fn check(context: &Context, wanted: &Tree) -> ApiResult<()> {
+    let mut named = wanted.clone();
+    if tree::str_at(&named, "metadata.namespace").is_empty() {
+        tree::set(&mut named, "metadata.namespace", context.namespace());
+    }
+    let errors = scale::validate(&named);
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::invalid("autoscaling", "Scale", &context.info.path_name, &errors))
+    }
+}
+
+fn answer(context: &Context, kind: &Kind, accepted: Accepted, written: &WriteOutcome) -> ApiResult<Reply> {
+    let content = match written {
+        WriteOutcome::Created(entry) | WriteOutcome::Updated(entry) => Content::Entry(entry, entry.revision),
+        WriteOutcome::Only(tree, _) => Content::Tree(tree),
+    };
+    show(context, kind, accepted, 200, &*context.server.codec.content_tree(kind, content)?)
+}

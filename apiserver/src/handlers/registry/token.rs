@@ -1,0 +1,109 @@
+//! `serviceaccounts/NAME/token`: issues tokens for service accounts. The crate `access` contains the rules;
+//! nothing is stored.
+//!
+//! Upstream: `pkg/registry/core/serviceaccount/storage`.
+
+use super::body::{self, ExpectedKind};
+use super::managed;
+use super::propose::linearizable;
+use crate::handlers::admission::{self, Effects, Operation, Review, WriteAttributes};
+use crate::resources::catalog::Kind;
+use crate::resources::clock;
+use crate::resources::encoding::render;
+use crate::resources::encoding::reply::Reply;
+use crate::resources::request::options::{WriteOptions, WriteVerb};
+use crate::resources::status::{ApiError, ApiResult, Cause, GroupResource};
+use crate::state::context::Context;
+use access::tokens::request::{self, IssueOptions, RequestError};
+use bytes::Bytes;
+use kinds::{Subresource, tree};
+use schema::Tree;
+use serde_json::json;
+use std::sync::Arc;
+
+/// Issues a token.
+pub(super) async fn create(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+    let accepted = context.accept_object()?;
+    let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
+    let schema =
+        schema::kind("authentication.k8s.io", "v1", "TokenRequest").ok_or(ApiError::NoSuchResource)?;
+    let expected =
+        ExpectedKind { schema, group: "authentication.k8s.io", version: "v1", kind: "TokenRequest" };
+    let mut wanted = body::decode_as(context, expected, &bytes, options.validation)?.tree;
+    super::create::check_namespace(context, kind, &mut wanted)?;
+    request::default(&mut wanted);
+    managed::on_request(context, expected, Subresource::Token, &options, &mut wanted);
+    let (namespace, name) = (context.namespace(), context.info.path_name.as_str());
+    request::check_names(&wanted, namespace, name).map_err(refused)?;
+
+    let (sub, operation, dry_run) = (Subresource::Token, Operation::Create, options.dry_run);
+    let subject = WriteAttributes { context, kind, sub: sub.as_str(), operation, dry_run, delete: None };
+    tree::set(&mut wanted, "metadata.name", name);
+    let mut wanted = admission::ask_about(subject, wanted).await?;
+
+    // Get the key before reading the state, as this can take a moment.
+    let key = context.signing_key().await?;
+    let view = linearizable(context).await?;
+    let objects = context.objects(&view);
+    let account = objects
+        .core("serviceaccounts", namespace, name)
+        .ok_or_else(|| ApiError::not_found(&kind.group_resource, name))?;
+    let mut effects = Effects::default();
+    let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+    admission::mutate(&mut review, &mut wanted, None)?;
+    let (id, settings) = (clock::uid(&context.server.seams), context.server.settings.load_full());
+    let (tokens, extends) = (&settings.tokens, settings.extends_tokens);
+    let terms = IssueOptions {
+        issuer: tokens.issuer(),
+        audiences: tokens.audiences(),
+        now: context.now,
+        id: &id,
+        extends,
+    };
+    request::prepare(&mut wanted, &account, &terms).map_err(refused)?;
+    let grant = request::grant(&wanted, &account, &objects, &terms).map_err(refused)?;
+    let token = if options.dry_run { String::new() } else { key.sign(&grant.claims) };
+    wanted["status"] = json!({"token": token, "expirationTimestamp": grant.expiration.to_string()});
+    let body = render_answer(&wanted, accepted)?;
+    Ok(context.reply(201, accepted, body))
+}
+
+fn render_answer(
+    answer: &Tree,
+    accepted: crate::resources::encoding::negotiate::Accepted,
+) -> ApiResult<bytes::Bytes> {
+    if accepted.format == crate::resources::encoding::negotiate::Format::Protobuf {
+        return crate::resources::encoding::protobuf::enveloped(
+            "io.k8s.api.authentication.v1.TokenRequest",
+            "authentication.k8s.io/v1",
+            "TokenRequest",
+            answer,
+        );
+    }
+    Ok(render::encode(answer, accepted))
+}
+
+fn refused(error: RequestError) -> ApiError {
+    match error {
+        RequestError::Invalid { name, field, value, detail } => {
+            let shown = kinds::field::go_json(&value);
+            let message = format!("Invalid value: {shown}: {detail}");
+            let cause = Cause { reason: "FieldValueInvalid".into(), message, field: field.into() };
+            ApiError::Invalid {
+                group: "authentication.k8s.io".into(),
+                kind: "TokenRequest".into(),
+                name,
+                causes: vec![cause],
+                joined: None,
+            }
+        }
+        RequestError::Conflict { resource, group, kind, name, detail } => {
+            let _ = resource;
+            ApiError::conflict(&GroupResource::new(group, kind), &name, detail)
+        }
+        RequestError::NotFound { resource, name } => {
+            ApiError::not_found(&GroupResource::new("", resource), &name)
+        }
+        RequestError::BadRequest(text) => ApiError::BadRequest(text),
+    }
+}

@@ -1,0 +1,397 @@
+//! PUT, and the part of PATCH after the patch is applied: compares the wanted object with the stored one,
+//! then writes it, does nothing or completes a deletion.
+
+use super::propose::{ProposalOutcome, RETRIES_MAX, linearizable, propose};
+use super::{WriteOutcome, body, create, first_then, managed, owners};
+use crate::handlers::admission::{self, Effects, Operation, Review, WriteAttributes};
+use crate::handlers::custom::conversion;
+use crate::resources::catalog::Kind;
+use crate::resources::clock;
+use crate::resources::encoding::reply::Reply;
+use crate::resources::request::options::{WriteOptions, WriteVerb};
+use crate::resources::request::query::parse_uint;
+use crate::resources::status::{ApiError, ApiResult};
+use crate::resources::storage::depth::TRUNCATED;
+use crate::resources::storage::empties;
+use crate::state::context::Context;
+use crate::state::reviewers::Attempts;
+use bytes::Bytes;
+use kinds::{Subresource, deletion, meta, tree, write};
+use mvcc::{Entry, Key, Precondition, View};
+use schema::Tree;
+use schema::budget::{Excess, OBJECT, Size};
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// Upstream's message for an update of an object that was changed meanwhile.
+pub(super) const MODIFIED: &str =
+    "the object has been modified; please apply your changes to the latest version and try again";
+
+/// Replaces the object in the request path by the request body.
+pub(super) async fn update(
+    context: &Context,
+    kind: &Arc<Kind>,
+    sub: Subresource,
+    bytes: Bytes,
+) -> ApiResult<Reply> {
+    let accepted = context.accept_object()?;
+    crate::resources::encoding::negotiate::body_format(context.content_type())?;
+    let options = WriteOptions::parse(&context.query, WriteVerb::Update)?;
+    let read = || -> ApiResult<Tree> {
+        let mut wanted = body::decode(context, kind, &bytes, options.validation)?;
+        create::check_namespace(context, kind, &mut wanted)?;
+        context.was_sent(&wanted);
+        check_name(context, &wanted)?;
+        owners::deduplicate(context, &mut wanted);
+        Ok(wanted)
+    };
+    // An invalid body is reported even if the object does not exist.
+    let mut wanted = first_then(read()?, read);
+    let creates = sub == Subresource::None && kind.strategy.create_on_update();
+    let written = match apply(context, kind, sub, &options, |_| wanted()).await {
+        Err(ApiError::NotFound { name, .. }) if creates && name == context.info.path_name => {
+            create_on_update(context, kind, wanted()?, &options).await?
+        }
+        outcome => outcome?,
+    };
+    context.show_written(kind, accepted, &written)
+}
+
+/// Creates the object of a PUT if it does not exist and the kind permits that. The user also needs the
+/// permission to create it.
+async fn create_on_update(
+    context: &Context,
+    kind: &Arc<Kind>,
+    mut wanted: Tree,
+    options: &WriteOptions,
+) -> ApiResult<WriteOutcome> {
+    let uid = tree::str_at(&wanted, "metadata.uid").to_owned();
+    if !uid.is_empty() {
+        return Err(other_uid(context, kind, &uid, ""));
+    }
+    tree::remove(&mut wanted, "metadata.resourceVersion");
+    check_may_create(context, kind, "")?;
+    create::create_tree(context, kind, wanted, options).await
+}
+
+/// Checks that the user may create the object, for updates and patches that create it. `sub` is the
+/// subresource of the request.
+pub(super) fn check_may_create(context: &Context, kind: &Kind, sub: &str) -> ApiResult<()> {
+    let attributes =
+        access::rbac::Attributes::resource("create", &kind.resource.group, &kind.resource.plural)
+            .in_namespace(&context.info.namespace)
+            .named(&context.info.path_name)
+            .subresource(sub);
+    context.check(&attributes)
+}
+
+/// Checks that the name in the body is that in the path.
+pub(super) fn check_name(context: &Context, wanted: &Tree) -> ApiResult<()> {
+    let (have, path) = (tree::str_at(wanted, "metadata.name"), &context.info.path_name);
+    match have {
+        "" => Err(ApiError::BadRequest(format!(
+            "the name of the object ({path} based on URL) was undeterminable: name must be provided"
+        ))),
+        have if have != path => Err(ApiError::BadRequest(format!(
+            "the name of the object ({have}) does not match the name on the URL ({path})"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The object that an update should store.
+pub(super) struct UpdatedObject {
+    pub(super) tree: Tree,
+    /// The resourceVersion comes from the stored object and not from the client, so the update can be
+    /// repeated after a conflict.
+    pub(super) patched: bool,
+    /// The managedFields are complete.
+    pub(super) has_managers: bool,
+}
+
+impl UpdatedObject {
+    /// The result of a patch. Its resourceVersion comes from the stored object unless the patch sets another one.
+    pub(super) fn from_patch(tree: Tree, old: &Tree) -> Self {
+        let patched = tree::str_at(&tree, "metadata.resourceVersion").is_empty()
+            || tree::same_at(&tree, old, "metadata.resourceVersion");
+        Self { patched, ..Self::from(tree) }
+    }
+}
+
+impl From<Tree> for UpdatedObject {
+    /// An object from a request body.
+    fn from(tree: Tree) -> Self {
+        Self { tree, patched: false, has_managers: false }
+    }
+}
+
+/// Updates the object in the request path. `want` returns the wanted object for the stored one; it is called
+/// again if the stored object changes meanwhile.
+pub(super) async fn apply<F, W>(
+    context: &Context,
+    kind: &Arc<Kind>,
+    sub: Subresource,
+    options: &WriteOptions,
+    mut want: F,
+) -> ApiResult<WriteOutcome>
+where
+    F: FnMut(&Tree) -> ApiResult<W>,
+    W: Into<UpdatedObject>,
+{
+    let key = context.key(kind);
+    let mut attempts = 0;
+    let mut tries = Attempts::default();
+    loop {
+        let (view, entry) = stored(context, kind, &key).await?;
+        let old = context.server.codec.tree(kind, &entry, entry.revision)?;
+        let wanted: UpdatedObject = context.translated.complete(kind, || want(&old)).await?.into();
+        let unconditional =
+            wanted.patched || matches!(tree::str_at(&wanted.tree, "metadata.resourceVersion"), "" | "0");
+        let update = Update { context, kind, sub, options, entry: &entry, old };
+        let changed = match update.run(&key, wanted, view, &mut tries).await? {
+            Outcome::Written(written) => return Ok(written),
+            Outcome::Changed => true,
+            Outcome::OtherChanged => false,
+        };
+        attempts += 1;
+        if changed && unconditional {
+            // The next attempt starts from the new object.
+        } else if changed {
+            return Err(ApiError::conflict(&kind.group_resource, &context.info.path_name, MODIFIED));
+        } else if tries.turn.is_none() {
+            tries.turn = Some(context.server.turns.take(&context.info.namespace).await);
+        }
+        if attempts == RETRIES_MAX {
+            return Err(ApiError::conflict(&kind.group_resource, &context.info.path_name, MODIFIED));
+        }
+    }
+}
+
+/// A stored object in the version of the request, and a view that contains it. No view is held while a conversion webhook is
+/// asked.
+pub(super) async fn stored(context: &Context, kind: &Kind, key: &Key) -> ApiResult<(View, Arc<Entry>)> {
+    let view = linearizable(context).await?;
+    let entry = view.get(key).ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
+    if !kind.is_foreign(&entry.object) {
+        return Ok((view, entry));
+    }
+    drop(view);
+    let entry = conversion::entry(&context.server, kind, &entry).await?;
+    Ok((linearizable(context).await?, entry))
+}
+
+struct Update<'a> {
+    context: &'a Context,
+    kind: &'a Arc<Kind>,
+    sub: Subresource,
+    options: &'a WriteOptions,
+    entry: &'a Arc<Entry>,
+    old: Tree,
+}
+
+/// The result of one attempt.
+enum Outcome {
+    Written(WriteOutcome),
+    /// The object was changed meanwhile.
+    Changed,
+    /// Another object that the update depends on was changed meanwhile.
+    OtherChanged,
+}
+
+impl From<usize> for Outcome {
+    /// The first precondition is that for the object itself.
+    fn from(refused: usize) -> Self {
+        if refused == 0 { Outcome::Changed } else { Outcome::OtherChanged }
+    }
+}
+
+impl Update<'_> {
+    /// One attempt.
+    async fn run(
+        &self,
+        key: &Key,
+        wanted: UpdatedObject,
+        view: View,
+        tries: &mut Attempts,
+    ) -> ApiResult<Outcome> {
+        let UpdatedObject { tree: mut wanted, patched, has_managers } = wanted;
+        let context = self.context;
+        self.check_preconditions(&mut wanted, patched)?;
+        if !has_managers {
+            wanted = self.managed(wanted).await?;
+        }
+        let (operation, dry_run) = (Operation::Update, self.options.dry_run);
+        let sub = self.sub.as_str();
+        let subject = WriteAttributes { context, kind: self.kind, sub, operation, dry_run, delete: None };
+        let view = if !subject.is_mutated() {
+            view
+        } else {
+            drop(view);
+            wanted = admission::ask_to_mutate(subject, wanted, Some(&self.old), tries).await?;
+            linearizable(context).await?
+        };
+        let mut effects = Effects::requiring(Precondition::AtRevision(key.clone(), self.entry.revision));
+        let wanted = self.admitted(wanted, &view, &mut effects)?;
+        drop(view);
+        admission::ask_to_validate(subject, &wanted, Some(&self.old), tries).await?;
+        self.store(key, wanted, effects).await
+    }
+
+    /// The object with the field managers that the update leaves.
+    async fn managed(&self, mut wanted: Tree) -> ApiResult<Tree> {
+        let record = |wanted: &mut Tree| {
+            managed::on_update(self.context, self.kind, self.sub, self.options, wanted, &self.old);
+        };
+        if self.kind.translation.is_none() {
+            record(&mut wanted);
+            return Ok(wanted);
+        }
+        let recorded = || {
+            let mut wanted = wanted.clone();
+            record(&mut wanted);
+            Ok(wanted)
+        };
+        self.context.translated.complete(self.kind, recorded).await
+    }
+
+    /// The object as it will be stored, after the pinned phase of admission.
+    fn admitted(&self, mut wanted: Tree, view: &View, effects: &mut Effects) -> ApiResult<Tree> {
+        let (context, kind) = (self.context, self.kind);
+        let (operation, dry_run) = (Operation::Update, self.options.dry_run);
+        let mut review = Review::new(context, kind, self.sub, operation, view, dry_run, effects);
+        admission::mutate(&mut review, &mut wanted, Some(&self.old))?;
+        write::prepare_update(&*kind.strategy, context.catalog.gates, self.sub, &mut wanted, &self.old);
+        let now = clock::seconds(context.now);
+        kind.strategy.stamp(self.sub, &mut wanted, Some(&self.old), &now);
+        admission::allocate(&mut review, &mut wanted, Some(&self.old))?;
+        let (errors, warnings) = {
+            let empties = context.empties.get().lists();
+            write::review_update(&*kind.strategy, self.sub, &empties.put_back(&wanted), &self.old)
+        };
+        warnings.into_iter().for_each(|text| context.warnings.add(text));
+        if !errors.is_empty() {
+            let (word, group) = kind.strategy.error_kind();
+            return Err(ApiError::invalid(group, word, &context.info.path_name, &errors));
+        }
+        if self.sub != Subresource::Status || kind.strategy.status_warns() {
+            let warnings = kind.strategy.warnings(&wanted, Some(&self.old)).into_iter();
+            warnings.for_each(|text| context.warnings.add(text));
+        }
+        admission::validate(&mut review, &wanted, Some(&self.old))?;
+        wanted = empties::settled(&kind.schema, Cow::Owned(wanted)).into_owned();
+        managed::keep_times(&mut wanted, &self.old);
+        if self.finishes(&wanted) {
+            admission::release(&mut review, &self.old);
+        }
+        Ok(wanted)
+    }
+
+    fn check_preconditions(&self, wanted: &mut Tree, patched: bool) -> ApiResult<()> {
+        let revision = tree::str_at(wanted, "metadata.resourceVersion").to_owned();
+        let (resource, name) = (&self.kind.group_resource, &self.context.info.path_name);
+        if !revision.is_empty() {
+            let number = parse_uint(&revision).map_err(ApiError::Plain)?;
+            if number != 0 && number != self.entry.revision.0 {
+                return Err(ApiError::conflict(resource, name, MODIFIED));
+            }
+        }
+        if matches!(revision.as_str(), "" | "0") {
+            if !self.kind.strategy.allow_unconditional_update() {
+                return Err(ApiError::invalid(
+                    &resource.group,
+                    &resource.resource,
+                    name,
+                    &[meta::missing_resource_version()],
+                ));
+            }
+            crate::resources::storage::codec::set_revision(wanted, self.entry.revision);
+        }
+        let uid = tree::str_at(wanted, "metadata.uid");
+        // A patch changes the stored object, so it can also contain another UID, which validation then
+        // refuses.
+        if !patched && !uid.is_empty() && uid != &*self.entry.object.uid {
+            return Err(other_uid(self.context, self.kind, uid, &self.entry.object.uid));
+        }
+        Ok(())
+    }
+
+    /// Whether the update removes the last finalizer of an object that is marked for deletion.
+    fn finishes(&self, wanted: &Tree) -> bool {
+        deletion::finished_by_update(wanted, &self.old) && namespace_is_finished(self.kind, wanted)
+    }
+
+    /// Refuses a result that exceeds the limits, or that lacks a part of the stored object without the writer's knowledge.
+    fn check_size(&self, wanted: &Tree) -> ApiResult<()> {
+        if wanted["metadata"]["annotations"].get(TRUNCATED).is_some()
+            && self.context.server.codec.is_too_deep(self.entry)
+        {
+            return Err(ApiError::Unprocessable(format!(
+                "the stored object has {}, and this update would drop the deeper ones: delete the object, or remove the \
+                 annotation {TRUNCATED} to accept that",
+                Excess::Depth(OBJECT.depth)
+            )));
+        }
+        // An object that is larger since an earlier release can be changed as long as it does not grow.
+        OBJECT
+            .check(wanted)
+            .or_else(|_| OBJECT.max(Size::of(&self.old)).check(wanted))
+            .map_err(ApiError::too_large)
+    }
+
+    async fn store(&self, key: &Key, wanted: Tree, effects: Effects) -> ApiResult<Outcome> {
+        self.check_size(&wanted)?;
+        if self.options.dry_run {
+            return Ok(Outcome::Written(WriteOutcome::Only(wanted, false)));
+        }
+        if self.finishes(&wanted) {
+            return self.finish(key, wanted, effects).await;
+        }
+        // Clients migrate objects to a new storage version with updates that change nothing.
+        let is_outdated =
+            self.kind.custom.is_some() && self.entry.object.version != self.kind.stored.api_version;
+        if wanted == self.old && !is_outdated {
+            return Ok(Outcome::Written(WriteOutcome::Updated(self.entry.clone())));
+        }
+        let object = conversion::object(&self.context.server, self.kind, key.clone(), &wanted).await?;
+        let (preconditions, operations) = effects.with(mvcc::Operation::Put(object));
+        match propose(self.context, preconditions, operations).await? {
+            ProposalOutcome::Applied(entries, _) => {
+                let entry = entries.into_iter().last().expect("one entry for each operation");
+                let entry = conversion::entry(&self.context.server, self.kind, &entry).await?;
+                Ok(Outcome::Written(WriteOutcome::Updated(entry)))
+            }
+            ProposalOutcome::Refused(refused) => Ok(refused.into()),
+        }
+    }
+
+    /// Deletes an object whose last finalizer the update removed.
+    async fn finish(&self, key: &Key, wanted: Tree, effects: Effects) -> ApiResult<Outcome> {
+        let (preconditions, operations) = effects.with(mvcc::Operation::Delete(key.clone()));
+        match propose(self.context, preconditions, operations).await? {
+            ProposalOutcome::Applied(..) => Ok(Outcome::Written(WriteOutcome::Only(wanted, false))),
+            ProposalOutcome::Refused(refused) => Ok(refused.into()),
+        }
+    }
+}
+
+/// Whether no finalizers are left in the spec of a namespace. Always true for other kinds.
+pub(super) fn namespace_is_finished(kind: &Kind, tree: &Tree) -> bool {
+    &*kind.stored_as != "namespaces" || tree::list_at(tree, "spec.finalizers").is_empty()
+}
+
+/// The error for a body with the UID of another object; the message is that of upstream's storage.
+fn other_uid(context: &Context, kind: &Kind, wanted: &str, have: &str) -> ApiError {
+    let text = format!(
+        "StorageError: invalid object, Code: 4, Key: {}, ResourceVersion: 0, AdditionalErrorMsg: Precondition failed: UID in precondition: {wanted}, UID in object meta: {have}",
+        storage_path(kind, context)
+    );
+    ApiError::conflict(&kind.group_resource, &context.info.path_name, text)
+}
+
+/// The path of the object in upstream's storage, for its error messages.
+fn storage_path(kind: &Kind, context: &Context) -> String {
+    let namespace = context.namespace();
+    let middle = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
+    let group = if kind.custom.is_some() { format!("{}/", kind.resource.group) } else { String::new() };
+    format!("/registry/{group}{}/{middle}{}", kind.resource.plural, context.info.path_name)
+}

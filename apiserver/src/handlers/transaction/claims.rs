@@ -1,0 +1,255 @@
+//! Gives an undeleted claim its volume back, if the data still exists and still belongs to that claim.
+//!
+//! The volume is written with the identity of the volume controller, so a tenant needs no permission for volumes. It names
+//! the uid of the new claim from the start: a reservation by name alone would hold for the next tenant of the namespace too.
+
+use super::item::{GeneratedItem, Item, Link};
+use crate::handlers::history::unreadable;
+use crate::resources::status::ApiResult;
+use crate::state::context::Context;
+use api_objects::directories::{self, Data, HOSTNAME, RECLAIMING, USED};
+use kinds::tree::{self, str_at};
+use mvcc::{Key, Revision, View};
+use raft_store::past::{Reader, Scope};
+use schema::Tree;
+
+const VOLUMES: &str = "persistentvolumes";
+const POLICY: &str = "spec.persistentVolumeReclaimPolicy";
+const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
+/// A deleted claim.
+pub(super) struct Claim<'a> {
+    pub(super) key: &'a Key,
+    pub(super) uid: &'a str,
+    /// The revision that it comes from.
+    pub(super) revision: Revision,
+    /// Whether it comes back into the namespace that it had, and not into a later one of that name.
+    pub(super) is_at_home: bool,
+}
+
+/// The volume that is restored with a claim, and the warning for the user.
+#[derive(Default)]
+pub(super) struct RestoredClaim {
+    pub(super) volume: Option<GeneratedItem>,
+    /// The volume with the revision that the decision relies on; none if it does not exist.
+    pub(super) read: Option<(Key, Option<Revision>)>,
+    pub(super) warning: Option<String>,
+}
+
+/// What becomes of a claim, with the rest of a sentence about it.
+enum Outcome {
+    Bound(Tree, Option<String>),
+    /// It asks for its volume as any new claim can.
+    Waits(Option<String>),
+    Empty(String),
+}
+
+impl Claim<'_> {
+    /// Changes the binding of the claim's object to what is possible now.
+    pub(super) fn renew(
+        &self,
+        context: &Context,
+        reader: &mut Reader,
+        object: &mut Tree,
+    ) -> ApiResult<RestoredClaim> {
+        let key = Key::new(VOLUMES, "", str_at(object, "spec.volumeName"));
+        if key.name.is_empty() {
+            forget(object, "/metadata/annotations", &|name| name == SELECTED_NODE);
+            return Ok(RestoredClaim::default());
+        }
+        let present = reader.now().entry(&key).map(|entry| entry.revision);
+        let outcome = self.outcome(context, reader, &key)?;
+        if !matches!(outcome, Outcome::Bound(..)) {
+            let is_of_binding = |name: &str| name.starts_with("pv.kubernetes.io/") || name == SELECTED_NODE;
+            forget(object, "/metadata/annotations", &is_of_binding);
+        }
+        let (volume, warning) = match outcome {
+            Outcome::Bound(volume, warning) => (Some(self.write(volume, present)), warning),
+            Outcome::Waits(warning) => (None, warning),
+            Outcome::Empty(why) => {
+                tree::remove(object, "spec.volumeName");
+                (None, Some(format!("gets a new, empty volume, because {VOLUMES}/{} {why}", key.name)))
+            }
+        };
+        Ok(RestoredClaim { volume, read: Some((key, present)), warning })
+    }
+
+    fn outcome(&self, context: &Context, reader: &mut Reader, key: &Key) -> ApiResult<Outcome> {
+        let (name, exists) = (&*key.name, reader.now().entry(key).is_some());
+        let view = reader.view_at(&[Scope::of(key)], self.revision).map_err(unreadable)?;
+        let then = view.map(|view| tree_of(context, &view, key)).transpose()?.flatten();
+        let then = then.filter(|volume| directories::claim_uid(volume) == self.uid);
+        let Some((then, mut last)) = then.zip(last_version(context, reader, key)?) else {
+            return Ok(match exists {
+                true => Outcome::Waits(Some(format!("asks for {VOLUMES}/{name}, which it did not have"))),
+                false => Outcome::Empty("was deleted".to_owned()),
+            });
+        };
+        if exists && tree::at(&last, "spec.claimRef").is_none() {
+            return Ok(Outcome::Waits(None));
+        }
+        let reserved = ["namespace", "name"].map(|part| str_at(&last["spec"]["claimRef"], part));
+        if exists
+            && directories::claim_uid(&last).is_empty()
+            && reserved == [&*self.key.namespace, &*self.key.name]
+        {
+            return Ok(Outcome::Waits(None));
+        }
+        if !self.is_at_home {
+            let step = if exists { "stays as it is".to_owned() } else { revival(name) };
+            return Ok(Outcome::Empty(format!("belongs to an earlier namespace of this name, and {step}")));
+        }
+        if directories::owner(&last) != directories::owner(&then) {
+            return Ok(Outcome::Empty("was given to another claim".to_owned()));
+        }
+        if directories::directory(&last).is_none() {
+            return Ok(self.of_driver(last, exists));
+        }
+        if exists {
+            return Ok(Outcome::Bound(last, None));
+        }
+        tree::carry_over(&mut last, &then, "metadata.finalizers");
+        Ok(match missing_data(context, reader.now(), &last)? {
+            Some(Absence::Gone(why)) => Outcome::Empty(format!(
+                "was deleted, and {why}; fill the new one from your own copy of the files"
+            )),
+            Some(Absence::Perhaps(text)) => Outcome::Bound(last, Some(text)),
+            None => Outcome::Bound(last, None),
+        })
+    }
+
+    /// The outcome for a volume that the built-in provisioner has not created.
+    fn of_driver(&self, volume: Tree, exists: bool) -> Outcome {
+        let name = str_at(&volume, "metadata.name");
+        let is_deleted = str_at(&volume, POLICY) == "Delete"
+            && directories::annotation(&volume, directories::PROVISIONED_BY).is_some();
+        let Key { namespace, name: claim, .. } = self.key;
+        let again = format!("kontiki undelete -n {namespace} pvc/{claim}");
+        match (exists, is_deleted) {
+            (true, false) if tree::at(&volume, "metadata.deletionTimestamp").is_none() => {
+                Outcome::Bound(volume, None)
+            }
+            (true, _) => Outcome::Waits(Some(format!(
+                "waits for {VOLUMES}/{name}, which is being deleted. If its driver has not begun, save it: kubectl patch pv {name} -p '{{\"spec\": {{\"persistentVolumeReclaimPolicy\": \"Retain\", \"claimRef\": {{\"uid\": null}}}}}}'. Once it is gone, delete the claim, and get an empty one: {again}"
+            ))),
+            (false, true) => Outcome::Empty(
+                "was deleted by its driver; fill the new one from a snapshot or your own copy of the files"
+                    .to_owned(),
+            ),
+            (false, false) => Outcome::Empty(format!(
+                "was deleted. If its storage still exists, delete the new claim, and run: kontiki undelete pv/{name} && {again} --at rev:{}",
+                self.revision
+            )),
+        }
+    }
+
+    /// A present volume keeps its marks, which make the controller take back what it has told the node.
+    fn write(&self, mut volume: Tree, present: Option<Revision>) -> GeneratedItem {
+        let item = match present {
+            Some(revision) => {
+                tree::set(&mut volume, "metadata.resourceVersion", revision.to_string());
+                Item::Update(volume)
+            }
+            None => {
+                directories::unmark(&mut volume);
+                super::item::begin_life(&mut volume);
+                Item::Create(volume)
+            }
+        };
+        GeneratedItem { item, links: vec![Link::Claim(self.key.clone())] }
+    }
+}
+
+fn revival(name: &str) -> String {
+    format!("comes back alone with: kontiki undelete pv/{name}")
+}
+
+/// Prepares a volume that comes back without its claim, and returns what its user must know.
+pub(super) fn renew_volume(context: &Context, now: &View, volume: &mut Tree) -> ApiResult<Vec<String>> {
+    let mut warnings = Vec::new();
+    let [namespace, name, uid] =
+        ["namespace", "name", "uid"].map(|part| str_at(&volume["spec"]["claimRef"], part).to_owned());
+    let has_claim =
+        now.find("persistentvolumeclaims", &namespace, &name).is_some_and(|claim| *claim.object.uid == *uid);
+    if directories::directory(volume).is_some() {
+        warnings.extend(missing_data(context, now, volume)?.map(|missing| match missing {
+            Absence::Gone(why) => format!("has no data, because {why}; {}", start_empty(volume)),
+            Absence::Perhaps(text) => text,
+        }));
+        directories::unmark(volume);
+        if !uid.is_empty() {
+            directories::record_owner(volume, &uid);
+        }
+    }
+    if !uid.is_empty() && !has_claim {
+        tree::set(volume, POLICY, "Retain");
+        warnings.push(format!(
+            "comes back with the policy Retain, because its claim is gone; run kontiki undelete -n {namespace} pvc/{name}, or remove spec.claimRef to bind another claim"
+        ));
+    }
+    Ok(warnings)
+}
+
+enum Absence {
+    Gone(String),
+    Perhaps(String),
+}
+
+/// Why a deleted volume of the built-in provisioner has no data or may have none.
+fn missing_data(context: &Context, now: &View, volume: &Tree) -> ApiResult<Option<Absence>> {
+    let host = directories::hostname(volume);
+    let Some(node) = now
+        .list("nodes", None, None)
+        .find(|node| node.object.label(HOSTNAME).is_some_and(|label| **label == *host))
+    else {
+        return Ok(Some(Absence::Perhaps(format!(
+            "has its data on the node {host}, which is not in the cluster; let that node join, or delete the claim and create a new one"
+        ))));
+    };
+    // A node that was never told has the directory in its place.
+    if directories::annotation(volume, RECLAIMING).is_none() {
+        return Ok(None);
+    }
+    Ok(match directories::data(&context.server.codec.stored_tree(&node.object)?, volume) {
+        Data::Kept => None,
+        Data::Gone | Data::OfAnother => {
+            Some(Absence::Gone(format!("the node {host} does not have its data")))
+        }
+        Data::Unknown => Some(Absence::Perhaps(format!(
+            "may have no data on the node {host}; if its pods do not start, {}",
+            start_empty(volume)
+        ))),
+    })
+}
+
+fn start_empty(volume: &Tree) -> String {
+    format!(
+        "continue with an empty directory: kubectl annotate pv {} {USED}-",
+        str_at(volume, "metadata.name")
+    )
+}
+
+fn tree_of(context: &Context, view: &View, key: &Key) -> ApiResult<Option<Tree>> {
+    view.entry(key).map(|entry| context.server.codec.stored_tree(&entry.object)).transpose()
+}
+
+/// The present object, or the one that was deleted last.
+fn last_version(context: &Context, reader: &mut Reader, key: &Key) -> ApiResult<Option<Tree>> {
+    if let Some(present) = tree_of(context, reader.now(), key)? {
+        return Ok(Some(present));
+    }
+    let mut last = None;
+    let read = reader.changes_of(key, &mut |record| {
+        last = record.previous()?;
+        Ok(false)
+    });
+    read.map_err(unreadable)?;
+    last.map(|entry| context.server.codec.stored_tree(&entry.object)).transpose()
+}
+
+/// Removes entries of a map.
+pub(super) fn forget(object: &mut Tree, pointer: &str, is_outdated: &dyn Fn(&str) -> bool) {
+    if let Some(map) = object.pointer_mut(pointer).and_then(Tree::as_object_mut) {
+        map.retain(|name, _| !is_outdated(name));
+    }
+}

@@ -1,0 +1,498 @@
+//! All served resources and subresources, with their strategies, schemas and storage formats.
+//!
+//! A [`Catalog`] is a value that never changes. The server replaces it as a
+//! whole when a kind is added or removed, and each request uses the one that
+//! was current when it came.
+
+mod scale;
+mod subresources;
+mod translation;
+
+use crate::resources::status::GroupResource;
+use bytes::Bytes;
+use kinds::apiextensions::{CustomStrategy, Scale};
+use kinds::resource::version_rank;
+use kinds::{Gates, Resource, Strategy};
+use schema::{Schema, Tree};
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+use std::ops::Deref;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+use subresources::{READ_WRITE, SUBRESOURCES};
+pub use translation::{Translation, TranslationCache, Translator};
+
+/// Resources that are served in several groups or versions, with the version in which they are stored.
+const SHARED: &[(&str, &str)] =
+    &[("events", "v1"), ("horizontalpodautoscalers.autoscaling", "autoscaling/v2")];
+
+/// Name of CustomResourceDefinitions in the store.
+pub const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
+
+/// The storage format of a kind.
+pub struct StorageFormat {
+    pub api_version: Arc<str>,
+    /// The start of the stored JSON, up to the metadata object.
+    pub prefix: String,
+}
+
+/// Data of a kind. It is static for built-in kinds, and reference-counted for kinds that are defined at run
+/// time. Reading it costs one comparison.
+pub enum MaybeStatic<T: ?Sized + 'static> {
+    /// Part of a built-in kind.
+    Static(&'static T),
+    /// Part of a kind that was defined at run time.
+    Shared(Arc<T>),
+    /// Part of a kind that was defined at run time, which is made when it is first used.
+    Deferred(Arc<dyn Deref<Target = T> + Send + Sync>),
+}
+
+impl<T: ?Sized> Deref for MaybeStatic<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        match self {
+            Self::Static(part) => part,
+            Self::Shared(part) => part,
+            Self::Deferred(part) => part,
+        }
+    }
+}
+
+/// A served resource.
+pub struct Kind {
+    /// Unique among all kinds that this process has served.
+    pub id: u32,
+    pub strategy: MaybeStatic<dyn Strategy>,
+    /// Names, scope and verbs.
+    pub resource: MaybeStatic<Resource>,
+    pub schema: MaybeStatic<Schema>,
+    /// The resource as errors name it.
+    pub group_resource: GroupResource,
+    /// Name of the resource in the store.
+    pub stored_as: Arc<str>,
+    pub api_version: String,
+    pub stored: StorageFormat,
+    /// Whether objects are stored in another version.
+    pub converts: bool,
+    /// Subresources, sorted by name.
+    pub subresources: Vec<SubresourceInfo>,
+    /// The strategy again, if this is a custom resource.
+    pub custom: Option<Arc<CustomStrategy>>,
+    /// The webhook that converts its objects, if it has one.
+    pub translation: Option<Translation>,
+}
+
+/// The schema of a version of a custom resource.
+struct CustomSchema(Arc<CustomStrategy>);
+
+impl Deref for CustomSchema {
+    type Target = Schema;
+
+    fn deref(&self) -> &Schema {
+        self.0.version().schema()
+    }
+}
+
+/// A subresource.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SubresourceInfo {
+    pub name: &'static str,
+    /// Group of the kind below, if it differs from the parent's.
+    pub kind_group: &'static str,
+    /// Version of the kind below, if it differs from the parent's.
+    pub kind_version: &'static str,
+    /// Kind of the objects that it takes and returns.
+    pub kind: Cow<'static, str>,
+    /// The verbs, sorted.
+    pub verbs: &'static [&'static str],
+}
+
+impl Kind {
+    /// A built-in kind; `None` if the tables have no schema for it.
+    fn built_in(strategy: &'static dyn Strategy) -> Option<Self> {
+        let resource = strategy.resource();
+        let schema = schema::kind(&resource.group, &resource.version, &resource.kind)?;
+        let subresources = SUBRESOURCES
+            .iter()
+            .filter(|row| row.group == resource.group && row.plural == resource.plural)
+            .map(|row| row.sub.clone())
+            .collect();
+        Some(Self::new(
+            MaybeStatic::Static(strategy),
+            MaybeStatic::Static(resource),
+            MaybeStatic::Static(schema),
+            subresources,
+        ))
+    }
+
+    /// A version of a custom resource.
+    pub fn custom(objects: Arc<CustomStrategy>) -> Self {
+        let (definition, version) = (&objects.definition, objects.version());
+        let (group, storage) = (&definition.group, &definition.versions[definition.storage]);
+        let stored_version = format!("{group}/{}", storage.name);
+        let mut subresources = Vec::new();
+        if version.scale.is_some() {
+            let (kind_group, kind_version, kind) = ("autoscaling", "v1", Cow::Borrowed("Scale"));
+            subresources.push(SubresourceInfo {
+                name: "scale",
+                kind_group,
+                kind_version,
+                kind,
+                verbs: READ_WRITE,
+            });
+        }
+        if version.status {
+            let kind = Cow::Owned(definition.kind.clone());
+            subresources.push(SubresourceInfo {
+                name: "status",
+                kind_group: "",
+                kind_version: "",
+                kind,
+                verbs: READ_WRITE,
+            });
+        }
+        let resource = Arc::new(objects.resource().clone());
+        Self {
+            id: next_id(),
+            group_resource: GroupResource::new(group.clone(), definition.plural.clone()),
+            stored_as: resource.stored_as.as_str().into(),
+            // Objects can be stored in another version, or under an older schema.
+            converts: !definition.is_original,
+            stored: StorageFormat {
+                prefix: prefix(&definition.kind, &stored_version),
+                api_version: stored_version.into(),
+            },
+            api_version: resource.api_version(),
+            subresources,
+            strategy: MaybeStatic::Shared(objects.clone()),
+            resource: MaybeStatic::Shared(resource),
+            schema: MaybeStatic::Deferred(Arc::new(CustomSchema(objects.clone()))),
+            custom: Some(objects),
+            translation: None,
+        }
+    }
+
+    /// A built-in kind of these parts.
+    fn new(
+        strategy: MaybeStatic<dyn Strategy>,
+        resource: MaybeStatic<Resource>,
+        schema: MaybeStatic<Schema>,
+        subresources: Vec<SubresourceInfo>,
+    ) -> Self {
+        let api_version = resource.api_version();
+        let stored_version =
+            shared_version(&resource.stored_as).map_or_else(|| api_version.clone(), str::to_owned);
+        Self {
+            id: next_id(),
+            group_resource: GroupResource::new(resource.group.clone(), resource.plural.clone()),
+            stored_as: resource.stored_as.as_str().into(),
+            converts: stored_version != api_version,
+            stored: StorageFormat {
+                prefix: prefix(&resource.kind, &stored_version),
+                api_version: stored_version.into(),
+            },
+            api_version,
+            subresources,
+            strategy,
+            resource,
+            schema,
+            custom: None,
+            translation: None,
+        }
+    }
+
+    /// The kind of lists.
+    pub fn list_kind(&self) -> Cow<'_, str> {
+        match &self.custom {
+            Some(custom) => Cow::Borrowed(&custom.definition.list_kind),
+            None => Cow::Owned(format!("{}List", self.resource.kind)),
+        }
+    }
+
+    /// The fields behind the subresource `scale` of a custom resource.
+    pub fn scale(&self) -> Option<&Scale> {
+        self.custom.as_ref().and_then(|custom| custom.version().scale.as_ref())
+    }
+
+    /// Whether this is the version in which objects are stored.
+    pub fn is_storage_version(&self) -> bool {
+        *self.stored.api_version == *self.api_version
+    }
+
+    /// Converts an object to another version of the same stored kind.
+    pub fn in_version(&self, other: &Kind, tree: &Tree) -> Tree {
+        let mut tree = other.strategy.from_stored(self.strategy.to_stored(tree.clone()));
+        tree["apiVersion"] = Tree::String(other.api_version.clone());
+        tree["kind"] = Tree::String(other.resource.kind.clone());
+        tree
+    }
+
+    /// Whether the resource supports a verb.
+    pub fn has_verb(&self, verb: &str) -> bool {
+        self.resource.verbs.iter().any(|known| known == verb)
+    }
+
+    pub fn subresource(&self, name: &str) -> Option<&SubresourceInfo> {
+        self.subresources.iter().find(|sub| sub.name == name)
+    }
+
+    /// Whether objects of this kind are stored. Reviews and bindings are not.
+    pub fn is_stored(&self) -> bool {
+        self.has_verb("get")
+    }
+}
+
+/// A new ID of a kind.
+fn next_id() -> u32 {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+/// The version in which a shared resource is stored.
+fn shared_version(stored_as: &str) -> Option<&'static str> {
+    SHARED.iter().find(|(name, _)| *name == stored_as).map(|(_, version)| *version)
+}
+
+/// The start of the JSON of an object, up to the metadata object.
+pub fn prefix(kind: &str, api_version: &str) -> String {
+    format!("{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\",\"metadata\":")
+}
+
+/// `bindings`: posted like a resource, but a binding becomes part of its pod and is not stored.
+struct Bindings;
+
+impl Strategy for Bindings {
+    fn resource(&self) -> &'static Resource {
+        Resource::known("", "v1", "bindings")
+    }
+
+    fn validate(&self, binding: &schema::Tree) -> kinds::field::Errors {
+        kinds::core::binding::validate(binding)
+    }
+
+    fn validate_update(
+        &self,
+        _: kinds::Subresource,
+        _: &schema::Tree,
+        _: &schema::Tree,
+    ) -> kinds::field::Errors {
+        kinds::field::Errors::new()
+    }
+}
+
+/// Everything that is served.
+pub struct Catalog {
+    /// The feature gates, which decide about some kinds and fields.
+    pub gates: Gates,
+    kinds: Vec<Arc<Kind>>,
+    /// Indexes of kinds, sorted by [`path`].
+    index: Vec<usize>,
+    groups: Vec<(String, String)>,
+    /// Documents that describe this catalog, by name, made when they are first asked for.
+    documents: Mutex<HashMap<String, Bytes>>,
+}
+
+impl Catalog {
+    /// The built-in kinds that need no feature gate.
+    pub fn built_in() -> Self {
+        Self::new(Vec::new(), Gates::default()).with_gates(Gates::default())
+    }
+
+    /// The same catalog with the built-in kinds of these gates.
+    pub fn with_gates(&self, gates: Gates) -> Self {
+        let strategies = kinds::all().iter().copied().chain([&Bindings as &dyn Strategy]);
+        let served = |strategy: &'static dyn Strategy| {
+            let Resource { group, version, plural, .. } = strategy.resource();
+            let known = self.find(group, version, plural).filter(|known| known.custom.is_none()).cloned();
+            gates.serves(group, version).then(|| known.or_else(|| Kind::built_in(strategy).map(Arc::new)))?
+        };
+        let mut kinds: Vec<Arc<Kind>> = strategies.filter_map(served).collect();
+        let built_in = kinds.len();
+        for kind in self.kinds.iter().filter(|kind| kind.custom.is_some()) {
+            if kinds[..built_in].iter().all(|other| path(&other.resource) != path(&kind.resource)) {
+                kinds.push(kind.clone());
+            }
+        }
+        Self::new(kinds, gates)
+    }
+
+    fn new(kinds: Vec<Arc<Kind>>, gates: Gates) -> Self {
+        let mut index: Vec<usize> = (0..kinds.len()).collect();
+        index.sort_by_key(|&at| path(&kinds[at].resource));
+        let groups: HashSet<(&str, &str)> =
+            kinds.iter().map(|kind| (kind.resource.group.as_str(), kind.resource.version.as_str())).collect();
+        let mut groups: Vec<(String, String)> =
+            groups.into_iter().map(|(group, version)| (group.to_owned(), version.to_owned())).collect();
+        groups.sort_by_key(|(group, version)| {
+            (
+                Reverse(priorities(group, version).unwrap_or(CUSTOM).0),
+                group.clone(),
+                Reverse(version_rank(version)),
+                version.clone(),
+            )
+        });
+        Self { gates, kinds, index, groups, documents: Mutex::default() }
+    }
+
+    /// The same catalog with other custom resources. `changes` contains the new versions of each changed resource by its
+    /// name in the store; there are none if it is no longer served. Documents about other groups are kept.
+    pub fn with_custom(&self, changes: HashMap<Arc<str>, Vec<Arc<Kind>>>) -> Self {
+        let is_changed = |kind: &&Arc<Kind>| kind.custom.is_some() && changes.contains_key(&kind.stored_as);
+        let groups: HashSet<String> = self
+            .kinds
+            .iter()
+            .filter(is_changed)
+            .chain(changes.values().flatten())
+            .map(|kind| format!("apis/{}", kind.resource.group))
+            .collect();
+        let is_kept = |name: &str| {
+            let path = name.split(' ').nth(2);
+            path.is_some_and(|path| !groups.iter().any(|group| path.starts_with(group.as_str())))
+        };
+        let documents = self.documents.lock().expect("no panic while the lock is held");
+        let documents = documents.iter().filter(|(name, _)| is_kept(name));
+        let documents = documents.map(|(name, document)| (name.clone(), document.clone())).collect();
+        let mut kinds: Vec<Arc<Kind>> = self.kinds.iter().filter(|kind| !is_changed(kind)).cloned().collect();
+        // A definition cannot replace a built-in resource.
+        let is_free = |kind: &Arc<Kind>| {
+            let Resource { group, version, plural, .. } = &*kind.resource;
+            self.find(group, version, plural).is_none_or(|known| known.custom.is_some())
+        };
+        kinds.extend(changes.into_values().flatten().filter(is_free));
+        Self { documents: Mutex::new(documents), ..Self::new(kinds, self.gates) }
+    }
+
+    /// The served resource at a path.
+    pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Kind>> {
+        let found =
+            self.index.binary_search_by(|&at| path(&self.kinds[at].resource).cmp(&(plural, group, version)));
+        found.ok().map(|place| &self.kinds[self.index[place]])
+    }
+
+    /// The kind of an object, given its `apiVersion` and `kind`.
+    pub fn of_object(&self, api_version: &str, kind: &str) -> Option<&Arc<Kind>> {
+        self.kinds.iter().find(|known| known.resource.kind == kind && known.api_version == api_version)
+    }
+
+    /// The kind for a name in the store, in the stored version if that is served.
+    pub fn stored_as(&self, resource: &str) -> Option<&Arc<Kind>> {
+        self.kinds
+            .iter()
+            .filter(|kind| *kind.stored_as == *resource)
+            .max_by_key(|kind| kind.is_storage_version())
+    }
+
+    /// Every served resource.
+    pub fn kinds(&self) -> &[Arc<Kind>] {
+        &self.kinds
+    }
+
+    /// The same objects as other groups and versions serve them.
+    pub fn other_versions<'a>(&'a self, kind: &'a Kind) -> impl Iterator<Item = &'a Kind> {
+        let kinds: Vec<&Kind> = match &kind.custom {
+            Some(custom) => {
+                let versions = custom.definition.versions.iter().filter(|version| version.served);
+                let (group, plural) = (&kind.resource.group, &kind.resource.plural);
+                versions
+                    .filter_map(|version| self.find(group, &version.name, plural))
+                    .map(|kind| &**kind)
+                    .collect()
+            }
+            None if shared_version(&kind.stored_as).is_some() => {
+                self.kinds().iter().map(|other| &**other).collect()
+            }
+            None => Vec::new(),
+        };
+        kinds
+            .into_iter()
+            .filter(|other| other.stored_as == kind.stored_as && other.api_version != kind.api_version)
+    }
+
+    /// Served groups with each of their versions, in discovery order; core is `("", "v1")`. The first version of a group is
+    /// the preferred one.
+    pub fn groups(&self) -> &[(String, String)] {
+        &self.groups
+    }
+
+    /// Whether anything of a group is served.
+    pub fn has_group(&self, group: &str) -> bool {
+        self.groups.iter().any(|(known, _)| known == group)
+    }
+
+    /// Whether a group has built-in kinds.
+    pub fn has_built_in_group(&self, group: &str) -> bool {
+        self.kinds.iter().any(|kind| kind.custom.is_none() && kind.resource.group == group)
+    }
+
+    /// A document about this catalog, which is kept as long as the catalog.
+    pub fn document(&self, name: &str, make: impl FnOnce() -> Bytes) -> Bytes {
+        let documents = || self.documents.lock().expect("no panic while the lock is held");
+        if let Some(document) = documents().get(name) {
+            return document.clone();
+        }
+        // Made without the lock: two requests at the same time both make it, and one result is kept.
+        let document = make();
+        documents().insert(name.to_owned(), document.clone());
+        document
+    }
+}
+
+/// The key of a resource; the part that differs most comes first.
+fn path(resource: &Resource) -> (&str, &str, &str) {
+    (&resource.plural, &resource.group, &resource.version)
+}
+
+/// The priorities of the group versions of definitions, as APIServices have them.
+pub const CUSTOM: (i64, i64) = (1000, 100);
+
+/// The group whose resources say which server answers for a group version. It has no APIService itself.
+pub const REGISTRATION: &str = "apiregistration.k8s.io";
+
+/// The priority of a built-in group among all groups, and that of a version in its group.
+pub fn priorities(group: &str, version: &str) -> Option<(i64, i64)> {
+    let of_group = match group {
+        REGISTRATION => 20000,
+        "" => 18000,
+        "apps" => 17800,
+        "events.k8s.io" => 17750,
+        "authentication.k8s.io" => 17700,
+        "authorization.k8s.io" => 17600,
+        "autoscaling" => 17500,
+        "batch" => 17400,
+        "certificates.k8s.io" => 17300,
+        "networking.k8s.io" => 17200,
+        "policy" => 17100,
+        "rbac.authorization.k8s.io" => 17000,
+        "storage.k8s.io" => 16800,
+        "admissionregistration.k8s.io" | "apiextensions.k8s.io" => 16700,
+        "scheduling.k8s.io" => 16600,
+        "coordination.k8s.io" => 16500,
+        "node.k8s.io" => 16300,
+        "discovery.k8s.io" | "resource.k8s.io" => 16200,
+        "flowcontrol.apiserver.k8s.io" => 16100,
+        "storagemigration.k8s.io" if version == "v1beta1" => 15800,
+        _ => return None,
+    };
+    let of_version = match (group, version) {
+        ("", _) => 1,
+        ("autoscaling", "v2") => 30,
+        ("scheduling.k8s.io", "v1alpha2") => 2,
+        ("storagemigration.k8s.io", _) => 9,
+        ("resource.k8s.io" | "flowcontrol.apiserver.k8s.io", _) => 21,
+        _ => 15,
+    };
+    Some((of_group, of_version))
+}
+
+/// The Go package of a group's internal types, as some errors name it.
+pub fn go_package(group: &str) -> &str {
+    match group {
+        "" | "events.k8s.io" => "core",
+        group => group.split('.').next().unwrap_or(group),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,239 @@
+//! The settings of a cluster that can change while it runs. They are the data of one ConfigMap, which every server follows.
+
+mod pod_security;
+mod tokens;
+
+pub(crate) use pod_security::PodSecurity;
+pub(crate) use tokens::Tokens;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use api_objects::directories;
+use jiff::{Span, SpanRelativeTo};
+use mvcc::{Key, View};
+use raft_store::past::Retention;
+use schema::Tree;
+
+/// The name of the ConfigMap in kube-system.
+pub const NAME: &str = "kontiki-settings";
+
+/// Each setting with its default.
+pub const DEFAULTS: [(&str, &str); 14] = [
+    ("api-audiences", ""),
+    ("bind-node-names", "false"),
+    directories::SETTING,
+    ("encrypt-resources", ""),
+    ("extend-token-expiration", "true"),
+    ("feature-gates", ""),
+    ("history-age", "7d"),
+    ("history-size", "1Gi"),
+    ("ingress-shared-hosts", "warn"),
+    ("memory-limit", "8Gi"),
+    ("pod-security", ""),
+    ("service-account-issuer", ""),
+    ("service-account-jwks-uri", ""),
+    ("service-node-port-range", "30000-32767"),
+];
+
+/// The settings that need [`mvcc::Feature::AccessSettings`].
+pub(crate) const OF_ACCESS: [&str; 5] = [
+    "api-audiences",
+    "pod-security",
+    "service-account-issuer",
+    "service-account-jwks-uri",
+    "service-node-port-range",
+];
+
+/// With less, the history could not be divided into generations.
+const HISTORY_BYTES_MIN: u64 = 64 << 20;
+/// A new cluster has half of this.
+const MEMORY_BYTES_MIN: u64 = 1 << 20;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Settings {
+    /// Whether the name of a node that is not Ready stays reserved for its host.
+    pub(crate) binds_node_names: bool,
+    /// The resources that are encrypted besides Secrets, by their names in the store.
+    pub(crate) encrypted: BTreeSet<String>,
+    /// Whether the tokens of pods are valid for a year, for clients that never read them again.
+    pub(crate) extends_tokens: bool,
+    pub(crate) gates: kinds::Gates,
+    pub(crate) history: Retention,
+    /// The size of all objects from which growth is refused.
+    pub(crate) memory_bytes_max: usize,
+    /// The first and the last port that Services get.
+    pub(crate) node_ports: (u16, u16),
+    pub(crate) pod_security: PodSecurity,
+    pub(crate) tokens: Tokens,
+}
+
+/// Checks the value of a setting.
+///
+/// # Errors
+/// The text says what is expected.
+pub fn check_setting(name: &str, value: &str) -> Result<(), String> {
+    Settings::of(&View::default()).set(name, value)
+}
+
+pub(crate) fn key() -> Key {
+    Key::new("configmaps", "kube-system", NAME)
+}
+
+/// Whether an object is one of the ConfigMaps that the servers read before they have any key or setting.
+pub(crate) fn is_own(key: &Key) -> bool {
+    &*key.resource == "configmaps" && &*key.namespace == "kube-system" && key.name.starts_with("kontiki-")
+}
+
+impl Settings {
+    /// The settings in a view. A value that another version has stored and this one does not understand has no effect.
+    pub(crate) fn of(view: &View) -> Self {
+        let stored = view.entry(&key()).and_then(|entry| serde_json::from_slice(&entry.object.bytes).ok());
+        let stored: Tree = stored.unwrap_or_default();
+        let mut settings = Self {
+            binds_node_names: false,
+            encrypted: BTreeSet::new(),
+            extends_tokens: false,
+            gates: kinds::Gates::default(),
+            history: Retention { age: Duration::ZERO, bytes: 0 },
+            memory_bytes_max: 0,
+            node_ports: (0, 0),
+            pod_security: PodSecurity::default(),
+            tokens: Tokens::default(),
+        };
+        for (name, value) in DEFAULTS.into_iter().chain(kinds::tree::entries_at(&stored, "data")) {
+            if let Err(reason) = settings.set(name, value) {
+                tracing::warn!(setting = name, reason, "ignoring a setting of the cluster");
+            }
+        }
+        settings
+    }
+
+    /// Changes a setting, or says what is expected.
+    pub(crate) fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+        let value = value.trim();
+        let bytes = || values::quantity::whole(value).and_then(|bytes| u64::try_from(bytes).ok());
+        match name {
+            "api-audiences" => self.tokens.set_audiences(value)?,
+            "bind-node-names" => {
+                self.binds_node_names = value.parse().map_err(|_| "must be true or false")?
+            }
+            // The node agents read it.
+            "deleted-volumes-age" => {
+                directories::age(value).ok_or("must be 0, or a time such as 12h or 7d")?;
+            }
+            "encrypt-resources" => self.encrypted = resources(value)?,
+            "extend-token-expiration" => {
+                self.extends_tokens = value.parse().map_err(|_| "must be true or false")?
+            }
+            "feature-gates" => self.gates = kinds::Gates::parse(value)?,
+            "history-age" => {
+                let age = value
+                    .parse::<Span>()
+                    .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+                let age = age.ok().and_then(|age| Duration::try_from(age).ok());
+                self.history.age = age.ok_or("must be a time such as 12h or 7d")?;
+            }
+            "history-size" => {
+                let bytes = bytes().filter(|bytes| *bytes == 0 || *bytes >= HISTORY_BYTES_MIN);
+                self.history.bytes = bytes.ok_or("must be 0, or a size of at least 64Mi")?;
+            }
+            // The ingress controller reads it.
+            "ingress-shared-hosts" if matches!(value, "warn" | "refuse") => {}
+            "ingress-shared-hosts" => return Err("must be warn or refuse".to_owned()),
+            "memory-limit" => {
+                let bytes = bytes()
+                    .filter(|bytes| *bytes >= MEMORY_BYTES_MIN)
+                    .ok_or("must be a size of at least 1Mi")?;
+                self.memory_bytes_max = usize::try_from(bytes).unwrap_or(usize::MAX);
+            }
+            "pod-security" => self.pod_security = PodSecurity::parse(value)?,
+            "service-account-issuer" => self.tokens.set_issuers(value)?,
+            "service-account-jwks-uri" => self.tokens.set_jwks_uri(value)?,
+            "service-node-port-range" => self.node_ports = port_range(value)?,
+            _ => {
+                let names = DEFAULTS.map(|(name, _)| name);
+                let nearest = values::keys::nearest(name, names).unwrap_or_default();
+                return Err(format!(
+                    "is not a setting; there are {}; the nearest is {nearest}",
+                    names.join(", ")
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn port_range(value: &str) -> Result<(u16, u16), &'static str> {
+    let ports = value.split_once('-').and_then(|(first, last)| first.parse().ok().zip(last.parse().ok()));
+    ports
+        .filter(|(first, last)| 0 < *first && first <= last)
+        .ok_or("must be a range of ports such as 30000-32767")
+}
+
+/// Built-in resources must exist. Custom ones may be defined later.
+fn resources(value: &str) -> Result<BTreeSet<String>, String> {
+    let check = |name: &str| {
+        let (known, group) =
+            (kinds::resource::catalogue(), name.split_once('.').map_or("", |(_, group)| group));
+        let is_custom = group.contains('.') && known.iter().all(|resource| resource.group != group);
+        match is_custom || known.iter().any(|resource| resource.stored_as == name) {
+            true => Ok(name.to_owned()),
+            false => Err(format!(
+                "{name} is not a resource; use plurals with their group: configmaps,deployments.apps"
+            )),
+        }
+    };
+    value.split(',').map(str::trim).filter(|name| !name.is_empty()).map(check).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_checked() {
+        let mut settings = Settings::of(&View::default());
+        assert_eq!(settings.history, Retention { age: Duration::from_secs(7 * 86_400), bytes: 1 << 30 });
+        for (name, value, is_valid) in [
+            ("deleted-volumes-age", "0", true),
+            ("deleted-volumes-age", "3d", true),
+            ("deleted-volumes-age", "3", false),
+            ("deleted-volumes-age", "-1h", false),
+            ("history-age", "36h", true),
+            ("history-age", "0s", true),
+            ("history-age", "-1h", false),
+            ("history-age", "7", false),
+            ("history-size", "0", true),
+            ("history-size", "1Mi", false),
+            ("memory-limit", " 2Gi\n", true),
+            ("memory-limit", "2GB", false),
+            ("memory-limit", "512m", false),
+            ("encrypt-resources", "configmaps, widgets.example.com,", true),
+            ("encrypt-resources", "deployments", false),
+            ("encrypt-resources", "role.rbac.authorization.k8s.io", false),
+            ("ingress-shared-hosts", "refuse", true),
+            ("ingress-shared-hosts", "deny", false),
+            ("history", "1h", false),
+            ("service-node-port-range", "80-65535", true),
+            ("service-node-port-range", "0-100", false),
+            ("service-node-port-range", "200-100", false),
+            ("service-node-port-range", "1-65536", false),
+            ("service-account-issuer", "https://a.example, b", true),
+            ("service-account-issuer", "a,a", false),
+            ("service-account-issuer", "kubernetes/serviceaccount", false),
+            ("service-account-jwks-uri", "http://a.example", false),
+            ("pod-security", "defaults: {enforce: baseline, warn-version: v1.30}", true),
+            ("pod-security", "defaults: {enforce: strict}", false),
+            ("pod-security", "defaults: {enforce: true}", false),
+            ("pod-security", "defaults: baseline", false),
+            ("pod-security", "baseline", false),
+            ("pod-security", "default: {enforce: baseline}", false),
+            ("pod-security", "exemptions: {namespaces: [a, a]}", false),
+            ("pod-security", "exemptions: {namespaces: [A]}", false),
+            ("pod-security", "kind: Pod", false),
+        ] {
+            assert_eq!(settings.set(name, value).is_ok(), is_valid, "{name}={value}");
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! The managedFields of objects that the server updates in addition to the requested object, and the fields
+//! that an update through a subresource cannot own.
+
+use crate::resources::catalog::Kind;
+use crate::resources::clock;
+use jiff::Timestamp;
+use kinds::Subresource;
+use schema::Tree;
+use schema::fields::{self, Set, Write};
+
+/// Records a status update of such an object.
+pub(crate) fn record_status(kind: &Kind, manager: &str, now: Timestamp, wanted: &mut Tree, old: &Tree) {
+    let write = Write {
+        manager,
+        api_version: &kind.api_version,
+        subresource: Subresource::Status.as_str(),
+        time: &clock::seconds(now),
+        reset: &reset_fields(kind, Subresource::Status),
+        others: &[],
+    };
+    fields::update_managers(&kind.schema, Some(old), wanted, &write);
+}
+
+/// The fields that a write through this part of an object resets, so that its manager does not own them.
+pub(crate) fn reset_fields(kind: &Kind, sub: Subresource) -> Set {
+    if kind.custom.is_some() && sub == Subresource::Status {
+        return Set::of_fields(&[&["metadata"], &["spec"]]);
+    }
+    let plural = kind.resource.plural.as_str();
+    let reset: &[&[&str]] = match (sub, plural) {
+        (Subresource::EphemeralContainers | Subresource::Resize, _) => &[],
+        (Subresource::Status, "pods") => {
+            &[&["spec"], &["metadata", "deletionTimestamp"], &["metadata", "ownerReferences"]]
+        }
+        (Subresource::Status, "deployments") => &[&["spec"], &["metadata", "labels"]],
+        (Subresource::Status, "certificatesigningrequests") => &[&["spec"], &["status", "conditions"]],
+        (Subresource::Status, plural) if resets_metadata(plural) => &[&["spec"], &["metadata"]],
+        (Subresource::Status, _) => &[&["spec"]],
+        (_, "certificatesigningrequests") if sub == Subresource::None => &[&["spec"], &["status"]],
+        (_, "certificatesigningrequests") => &[&["spec"], &["status", "certificate"]],
+        _ if kind.subresource("status").is_some() => &[&["status"]],
+        _ => &[],
+    };
+    Set::of_fields(reset)
+}
+
+/// Resources whose metadata a status update cannot change at all.
+fn resets_metadata(plural: &str) -> bool {
+    matches!(
+        plural,
+        "devicetaintrules"
+            | "flowschemas"
+            | "prioritylevelconfigurations"
+            | "resourceclaims"
+            | "servicecidrs"
+            | "storageversionmigrations"
+            | "storageversions"
+            | "validatingadmissionpolicies"
+            | "volumeattachments"
+    )
+}

@@ -1,0 +1,21 @@
+//! Records the newest revision regularly, so that [`Ages`] knows the age of lists.
+//!
+//! [`Ages`]: crate::resources::storage::ages::Ages
+
+use crate::state::State;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval between two marks.
+const MARK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Records marks until the server stops.
+pub(crate) async fn run(server: Arc<State>) {
+    let mut ticks = tokio::time::interval(MARK_INTERVAL);
+    loop {
+        tokio::select! {
+            () = server.stopping.cancelled() => return,
+            _ = ticks.tick() => server.ages.mark(server.seams.clock.now(), server.store.view().revision().0),
+        }
+    }
+}

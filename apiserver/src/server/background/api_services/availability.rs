@@ -1,0 +1,143 @@
+//! Finds out whether the server behind an APIService answers, and writes that to its status.
+//!
+//! Upstream: `k8s.io/kube-aggregator/pkg/controllers/status/remote`.
+
+use super::{RESOURCE, describe};
+use crate::handlers::connect::aggregated;
+use crate::handlers::custom::write_status;
+use crate::remote::{AggregatedServer, ApiService, Services};
+use crate::resources::clock;
+use crate::resources::storage::objects::Objects;
+use crate::state::State;
+use kinds::apiregistration::{Condition, with_condition};
+use kinds::tree;
+use mvcc::Revision;
+use schema::Tree;
+use schema::go::quote;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Time limit of a check.
+const CHECK_MAX: Duration = Duration::from_secs(5);
+/// Pause between two checks of a server that answers.
+const INTERVAL: Duration = Duration::from_secs(30);
+/// Pause between two checks of one that does not.
+const INTERVAL_FAILED: Duration = Duration::from_secs(2);
+
+/// The last check of a server.
+#[derive(Default)]
+pub(super) struct LastCheck {
+    last: Option<(CheckInputs, Instant, bool)>,
+}
+
+/// What a check depends on.
+#[derive(PartialEq)]
+struct CheckInputs {
+    spec: Tree,
+    service: Option<Revision>,
+    endpoints: Option<Revision>,
+}
+
+impl LastCheck {
+    /// Checks the server if something has changed, or if the last check was long ago.
+    pub(super) async fn refresh(&mut self, server: &Arc<State>, service: &ApiService) {
+        let Some(remote) = &service.remote else { return };
+        let view = server.store.view();
+        let revision = |resource: &str| {
+            view.find(resource, &remote.namespace, &remote.service).map(|entry| entry.revision)
+        };
+        let seen = CheckInputs {
+            spec: remote.spec.clone(),
+            service: revision("services"),
+            endpoints: revision("endpoints"),
+        };
+        drop(view);
+        if let Some((last, at, passed)) = &self.last
+            && *last == seen
+            && at.elapsed() < if *passed { INTERVAL } else { INTERVAL_FAILED }
+        {
+            return;
+        }
+        let condition = condition(server, service, remote).await;
+        if condition.status == "True" && !remote.is_available {
+            describe::introduce(server, service, remote).await;
+        }
+        if note(server, service, &condition).await {
+            self.last = Some((seen, Instant::now(), condition.status == "True"));
+        }
+    }
+}
+
+/// Writes the condition unless it is the same. Returns whether it is stored.
+async fn note(server: &State, service: &ApiService, condition: &Condition) -> bool {
+    let catalog = server.catalog();
+    let kind = catalog.find("apiregistration.k8s.io", "v1", "apiservices");
+    let entry = server.store.view().find(RESOURCE, "", &service.name).cloned();
+    let (Some(kind), Some(entry)) = (kind, entry) else { return true };
+    let Ok(old) = server.codec.tree(kind, &entry, entry.revision) else { return true };
+    let new = with_condition(&old, condition, &clock::seconds(clock::now(&server.seams)));
+    new == old || write_status(server, kind, &entry, &old, new).await
+}
+
+async fn condition(server: &Arc<State>, service: &ApiService, remote: &AggregatedServer) -> Condition {
+    if let Some(problem) = unreachable(server, remote) {
+        return problem;
+    }
+    let path = format!("/apis/{}/{}", service.group, service.version);
+    let catalog = server.catalog();
+    let services =
+        Services { store: &server.store, codec: &server.codec, catalog: &catalog, seams: &server.seams };
+    let failed = |why: String| Condition::new("False", "FailedDiscoveryCheck", why);
+    let address = match services.address(&remote.namespace, &remote.service, remote.port) {
+        Ok(address) => address,
+        Err(why) => return failed(why),
+    };
+    let backend = match &remote.backend {
+        Ok(backend) => backend,
+        Err(why) => return failed(why.clone()),
+    };
+    let url = format!("https://{}:{}{path}", address.0, address.1);
+    let asked = tokio::time::timeout(CHECK_MAX, aggregated::ask(backend, &address, &path, "*/*")).await;
+    let why = match asked {
+        Ok(Ok(response)) if response.status().is_success() => {
+            return Condition::new("True", "Passed", "all checks passed");
+        }
+        Ok(Ok(response)) => format!("bad status from {url}: {}", response.status().as_u16()),
+        Ok(Err(why)) => format!("Get {}: {why}", quote(&url)),
+        Err(_) => format!("Get {}: context deadline exceeded", quote(&url)),
+    };
+    failed(format!("failing or missing response from {url}: {why}"))
+}
+
+/// Why no server can be reached through the Service.
+fn unreachable(server: &State, remote: &AggregatedServer) -> Option<Condition> {
+    let AggregatedServer { namespace, service: name, port, .. } = remote;
+    let (catalog, view) = (server.catalog(), server.store.view());
+    let objects = Objects { codec: &server.codec, catalog: &catalog, view: &view };
+    let place = format!("service/{name} in {}", quote(namespace));
+    let Some(service) = objects.core("services", namespace, name) else {
+        return Some(Condition::new("False", "ServiceNotFound", format!("{place} is not present")));
+    };
+    if !matches!(tree::str_at(&service, "spec.type"), "" | "ClusterIP") {
+        return None;
+    }
+    let mut ports = tree::list_at(&service, "spec.ports").iter();
+    let found = ports.find(|own| tree::int_at(own, "port") == Some(*port));
+    let Some(found) = found else {
+        let text = format!("{place} is not listening on port {port}");
+        return Some(Condition::new("False", "ServicePortError", text));
+    };
+    let port_name = tree::str_at(found, "name");
+    let Some(endpoints) = objects.core("endpoints", namespace, name) else {
+        let text = format!("cannot find endpointslices for {place}");
+        return Some(Condition::new("False", "EndpointsNotFound", text));
+    };
+    let has_address = tree::list_at(&endpoints, "subsets").iter().any(|subset| {
+        let mut ports = tree::list_at(subset, "ports").iter();
+        ports.any(|port| tree::str_at(port, "name") == port_name)
+            && !tree::list_at(subset, "addresses").is_empty()
+    });
+    let text = format!("endpointslices for {place} have no addresses with port name {}", quote(port_name));
+    (!has_address).then(|| Condition::new("False", "MissingEndpoints", text))
+}

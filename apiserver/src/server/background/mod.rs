@@ -1,0 +1,51 @@
+//! Background tasks of the API server: bootstrap objects, expiry of events, Leases and repairs. Where
+//! possible, they send requests like a client.
+
+mod ages;
+mod api_services;
+pub(crate) mod bootstrap;
+mod expiry;
+mod flow_objects;
+mod flow_table;
+mod identity_lease;
+mod objects;
+mod repair;
+pub(crate) mod reseal;
+mod settings;
+
+use crate::handlers::admission;
+use crate::handlers::custom;
+use crate::state::State;
+use std::sync::Arc;
+
+/// Starts all tasks that run until the server stops. The bootstrap objects exist at this point.
+pub(crate) fn start(server: &Arc<State>) {
+    custom::start(server);
+    admission::follow_types(server);
+    api_services::start(server);
+    spawn(server, "event-expiry", expiry::run);
+    spawn(server, "settings", settings::run);
+    spawn(server, "revision-ages", ages::run);
+    server.identities.start(&server.stopping);
+    spawn(server, "flow-control", flow_table::run);
+    spawn(server, "server-lease", identity_lease::run);
+    spawn(server, "flow-objects", flow_objects::run);
+    spawn(server, "address-repair", repair::run);
+    spawn(server, "audit-webhook", send_audit);
+}
+
+async fn send_audit(server: Arc<State>) {
+    if let Some(webhook) = server.config.audit.as_ref().and_then(|audit| audit.webhook.as_ref()) {
+        server.stopping.run_until_cancelled(webhook.run()).await;
+    }
+}
+
+/// Starts a task, and starts it again after each panic.
+fn spawn<F: Future<Output = ()> + Send + 'static>(
+    server: &Arc<State>,
+    name: &'static str,
+    run: fn(Arc<State>) -> F,
+) {
+    let server = server.clone();
+    tokio::spawn(panics::retrying(name, move || run(server.clone())));
+}

@@ -1,0 +1,42 @@
+//! Follows the settings of the cluster.
+
+use crate::resources::settings;
+use crate::server::background::objects::ensure;
+use crate::state::State;
+use kinds::Gates;
+use mvcc::Interest;
+use raft_store::WatchEnd;
+use std::sync::Arc;
+
+/// Runs until the server stops.
+pub(crate) async fn run(server: Arc<State>) {
+    let mut prepared = Gates::default();
+    loop {
+        let view = server.store.view();
+        server.apply_settings(&view);
+        let watcher = server.store.watch(Interest::Object(settings::key()), view.revision());
+        drop(view);
+        let gates = server.catalog().gates;
+        if std::mem::replace(&mut prepared, gates) != gates {
+            let server = server.clone();
+            tokio::spawn(panics::retrying("settings", move || prepare(server.clone(), gates)));
+        }
+        let Ok(mut watcher) = watcher else { continue };
+        if matches!(
+            server.stopping.run_until_cancelled(watcher.next()).await,
+            None | Some(Err(WatchEnd::Stopped))
+        ) {
+            return;
+        }
+    }
+}
+
+/// Creates the roles of the enabled gates, and has the APIServices follow the catalog. Controllers wait for the latter.
+async fn prepare(server: Arc<State>, gates: Gates) {
+    let groups = gates.pod_groups.then(access::bootstrap::pod_group_objects);
+    let migrations = gates.migrations.then(access::bootstrap::migration_objects);
+    for object in groups.into_iter().chain(migrations).flatten() {
+        ensure(&server, object).await;
+    }
+    server.defined.send_modify(|_| {});
+}

@@ -1,0 +1,93 @@
+//! Lists every kind through the request chain, to show that a stored state can be served. It writes nothing, and calls neither
+//! a webhook nor an aggregated server.
+
+use crate::resources::catalog::Kind;
+use crate::server::ApiServer;
+use access::{UserInfo, groups, users};
+use axum::body::Body;
+use futures::future::BoxFuture;
+use schema::Tree;
+use std::collections::BTreeSet;
+use tower::Service as _;
+
+/// The number of objects in one response.
+const PAGE: usize = 500;
+/// The only form in which a server without the keys lists encrypted objects.
+const METADATA_ONLY: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+
+/// The result of [`ApiServer::census`].
+#[derive(Debug, Default)]
+pub struct Census {
+    /// The number of kinds. Each version counts.
+    pub kinds: usize,
+    /// The number of objects.
+    pub objects: usize,
+    /// The stored resources that were not listed: they need a conversion webhook, or none of their versions is served.
+    pub skipped: Vec<String>,
+}
+
+impl ApiServer {
+    /// Lists every kind, and compares the lists with the store. It is called instead of [`ApiServer::bootstrap`], on a store
+    /// without other writers.
+    ///
+    /// # Errors
+    /// A list fails, or lacks objects.
+    pub fn census(&self) -> BoxFuture<'_, Result<Census, String>> {
+        Box::pin(async move {
+            let view = self.inner.store.view();
+            self.inner.apply_settings(&view);
+            crate::handlers::custom::load_once(&self.inner);
+            let (catalog, mut census, mut listed) =
+                (self.inner.catalog(), Census::default(), BTreeSet::new());
+            for kind in catalog.kinds().iter().filter(|kind| kind.is_stored() && kind.has_verb("list")) {
+                if view.list(&kind.stored_as, None, None).any(|entry| kind.is_foreign(&entry.object)) {
+                    continue;
+                }
+                let is_lost = view
+                    .list(&kind.stored_as, None, None)
+                    .any(|entry| self.inner.codec.is_lost(&entry.object));
+                let accept = if is_lost { METADATA_ONLY } else { "application/json" };
+                let (found, stored) = (self.count(kind, accept).await?, view.count(&kind.stored_as, None));
+                if found < stored {
+                    return Err(format!("{} lists {found} of {stored} objects", path(kind)));
+                }
+                census.kinds += 1;
+                census.objects += if listed.insert(kind.stored_as.clone()) { stored } else { 0 };
+            }
+            census.skipped =
+                view.resources().filter(|name| !listed.contains(*name)).map(ToString::to_string).collect();
+            Ok(census)
+        })
+    }
+
+    async fn count(&self, kind: &Kind, accept: &str) -> Result<usize, String> {
+        let mut client = self.local(UserInfo::authenticated(users::ADMIN, &[groups::MASTERS]), "kontiki");
+        let (path, mut token, mut count) = (path(kind), String::new(), 0);
+        let failed = |error: &dyn std::fmt::Display| format!("cannot list {path}: {error}");
+        loop {
+            let request = http::Request::get(format!("{path}?limit={PAGE}&continue={token}"))
+                .header(http::header::ACCEPT, accept)
+                .body(Body::empty());
+            let request = request.map_err(|error| failed(&error))?;
+            let Ok(response) = client.call(request).await;
+            let status = response.status();
+            let bytes = axum::body::to_bytes(response.into_body(), usize::MAX)
+                .await
+                .map_err(|error| failed(&error))?;
+            let page: Tree = serde_json::from_slice(&bytes).map_err(|error| failed(&error))?;
+            if !status.is_success() {
+                return Err(failed(&page["message"].as_str().unwrap_or(status.as_str())));
+            }
+            count += page["items"].as_array().map_or(0, Vec::len);
+            match page["metadata"]["continue"].as_str().filter(|next| !next.is_empty()) {
+                Some(next) => token = next.bytes().map(|byte| format!("%{byte:02X}")).collect(),
+                None => return Ok(count),
+            }
+        }
+    }
+}
+
+fn path(kind: &Kind) -> String {
+    let root = if kind.resource.group.is_empty() { "api" } else { "apis" };
+    format!("/{root}/{}/{}", kind.api_version, kind.resource.plural)
+}

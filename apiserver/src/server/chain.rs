@@ -1,0 +1,554 @@
+//! The steps of every request, in order: request info, authentication,
+//! impersonation, seats of a priority level, authorization, dispatch. Every
+//! failure becomes a Status, and a panic becomes one with code 500.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/server`, `k8s.io/apiserver/pkg/server/filters`,
+//! `k8s.io/apiserver/pkg/endpoints/filters`.
+
+use crate::filters::authentication::{self, Authenticated, Caller, ConnectionInfo, Origin};
+use crate::filters::bodies::{self, weight};
+use crate::filters::flow_control::{self, InitialSeats, RejectedRequest};
+use crate::filters::traces::Trace;
+use crate::handlers::admission;
+use crate::handlers::connect;
+use crate::handlers::discovery;
+use crate::handlers::endpoints;
+use crate::handlers::registry;
+use crate::handlers::registry::route::Route;
+use crate::handlers::transaction::InTransaction;
+use crate::remote::ApiService;
+use crate::resources::catalog::{Catalog, Kind, TranslationCache};
+use crate::resources::clock;
+use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::request::info::{self, RequestInfo};
+use crate::resources::request::query::{self, Query};
+use crate::resources::status::{ApiError, ApiResult};
+use crate::resources::storage::empties::SentEmpty;
+use crate::state::State;
+use crate::state::config::{OWN_PAGES, OwnPageResponse};
+use crate::state::context::{self, Annotations, Context, Fence, Sender, Warnings};
+use crate::state::record::{Record, token_use};
+use access::UserInfo;
+use access::authn::Credentials;
+use access::rbac::{self, Attributes, Decision};
+use axum::body::Body;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http::header::{CACHE_CONTROL, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{HeaderMap, Method, Request};
+use hyper::upgrade::OnUpgrade;
+use raft_store::Term;
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
+use tracing::Instrument as _;
+use uuid::Uuid;
+
+/// Time limit of a request that is neither a watch nor a stream.
+const SECONDS_MAX: u64 = 60;
+
+/// Longest time that a watch waits for its seats: a quarter of the time limit of other requests.
+const WATCH_WAIT_MAX: Duration = Duration::from_secs(SECONDS_MAX / 4);
+/// Longest time that any request waits for its seats.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// A user needs the permission `post` for this path to ask for traces.
+const TRACES: &str = "/kontiki/v1/traces";
+/// Marks the audit events of the parts of a transaction. Their writes count only if that of the transaction has succeeded.
+const STAGED: &str = "kontiki.local/staged";
+
+static AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
+/// Length limit of audit IDs from clients.
+const AUDIT_ID_MAX: usize = 64;
+
+/// The request chain as a function pointer for the shared state. The future is boxed, as it is moved several
+/// times.
+pub(crate) fn boxed(
+    server: Arc<State>,
+    origin: Origin,
+    request: Request<Body>,
+) -> BoxFuture<'static, Result<Reply, Infallible>> {
+    Box::pin(async move { Ok(answer(server, origin, request).await) })
+}
+
+/// Answers one request. Never fails: every failure is an answer.
+pub(crate) async fn answer(server: Arc<State>, origin: Origin, request: Request<Body>) -> Reply {
+    let mut audit_id = audit_id(&server, request.headers());
+    let accept = context::accept(request.headers());
+    let warnings = Warnings::default();
+    let (parts, body) = request.into_parts();
+    let mut record = Record::new(server.clone(), audit_id.clone());
+    let (uri, mut body) = (parts.uri.clone(), Some(body));
+    if let Some(page) = own_page(&server, &parts, &origin) {
+        return Box::pin(answer_own(page, parts, origin, record)).await;
+    }
+    match panics::contained("request", uri.path(), endpoints::web::page(&server, &parts)).await {
+        Some(None) => {}
+        page => return page.flatten().unwrap_or_else(|| reply::failure(&context::panicked(), "")),
+    }
+    // Log lines written while the request is answered name it, without the query, in which a client may have put a token. The
+    // span costs nothing unless debug logs are enabled.
+    let span =
+        tracing::debug_span!("request", method = %parts.method, path = uri.path(), audit_id = ?audit_id);
+    let checked =
+        checked(server, origin, parts, &mut body, &mut record, warnings.clone()).instrument(span.clone());
+    let inside = panics::contained("request", uri.path(), checked).await;
+    bodies::drain(body.unwrap_or_default()).await;
+    let panicked = inside.is_none();
+    let inside = inside.unwrap_or_else(|| Err(context::panicked()));
+    let (mut reply, failure) = match inside {
+        Ok(reply) => (reply, None),
+        Err(error) => (reply::failure(&error, accept.to_str().unwrap_or_default()), Some(error.status())),
+    };
+    let headers = reply.headers_mut();
+    headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
+    // Different in every answer, so HTTP/2 must not keep it in the table that compresses repeated headers.
+    audit_id.set_sensitive(true);
+    headers.insert(AUDIT_ID.clone(), audit_id);
+    for warning in warnings.headers() {
+        if let Ok(value) = HeaderValue::from_bytes(warning.as_bytes()) {
+            headers.append(http::header::WARNING, value);
+        }
+    }
+    span.in_scope(|| tracing::debug!(code = reply.status().as_u16(), "answered"));
+    let finished = panics::contained("request", uri.path(), record.finish(reply, failure, panicked)).await;
+    finished.unwrap_or_else(|| reply::failure(&context::panicked(), ""))
+}
+
+/// A page of the program around this server, or the path of tunnels, with the user that it has found. It is looked for before
+/// the axum router of the other pages, because no step of the chain applies to it; the comparison of the prefix is all that
+/// it costs other requests.
+fn own_page(server: &Arc<State>, parts: &Parts, origin: &Origin) -> Option<OwnPage> {
+    parts.uri.path().strip_prefix(OWN_PAGES)?;
+    connect::tunnel::page(server, parts, origin).or_else(|| {
+        let page = server.config.own_pages.as_ref()?(parts, origin.peer)?;
+        Some(page.map(|OwnPageResponse { status, text, user }| (reply::text(status, text), user)).boxed())
+    })
+}
+
+type OwnPage = BoxFuture<'static, (Reply, Option<UserInfo>)>;
+
+/// Answers with such a page, and records the request in the audit log.
+async fn answer_own(page: OwnPage, parts: Parts, origin: Origin, mut record: Record) -> Reply {
+    let answer = panics::contained("request", parts.uri.path(), page).await;
+    let panicked = answer.is_none();
+    let (reply, user) = answer.unwrap_or_else(|| (reply::failure(&context::panicked(), ""), None));
+    let info = Arc::new(info::parse(parts.method.as_str(), parts.uri.path(), &Query::default()));
+    record.set_user(&Arc::new(user.unwrap_or_default()), &info, &parts.uri, &parts.headers, origin.peer);
+    record.finish(reply, None, panicked).await
+}
+
+fn audit_id(server: &State, headers: &HeaderMap) -> HeaderValue {
+    let generated = || {
+        let mut text = Uuid::encode_buffer();
+        HeaderValue::from_str(clock::uuid(&server.seams).hyphenated().encode_lower(&mut text))
+            .expect("uids are ASCII")
+    };
+    headers
+        .get(&AUDIT_ID)
+        .filter(|value| !value.is_empty() && value.len() <= AUDIT_ID_MAX)
+        .cloned()
+        .unwrap_or_else(generated)
+}
+
+async fn checked(
+    server: Arc<State>,
+    mut origin: Origin,
+    mut parts: Parts,
+    body: &mut Option<Body>,
+    record: &mut Record,
+    warnings: Warnings,
+) -> ApiResult<Reply> {
+    let Some(path) = query::decode(parts.uri.path(), false) else {
+        return Ok(reply::text(400, "400 Bad Request"));
+    };
+    let trace = server.config.collector.as_ref().and_then(|_| Trace::of(&parts.headers, &server.seams));
+    let query = Query::parse(parts.uri.query().unwrap_or_default());
+    let info = Arc::new(info::parse(parts.method.as_str(), &path, &query));
+    let catalog = crate::handlers::custom::current(&server, &info).await;
+    let kind = catalog.find(&info.group, &info.version, &info.resource).cloned();
+    record.is_about(&info, kind.as_ref(), &query);
+    let limit = deadline(&query, info.is_long_running())?;
+
+    warn_of_spaces(&parts.headers, &warnings);
+    let (span, now) = (trace.as_ref().map(|trace| trace.span("authenticate")), clock::now(&server.seams));
+    // The token of a session that has ended stays in the request, and no authenticator accepts it.
+    let visit = server.sessions.resume(&mut origin.caller, &mut parts.headers, now);
+    let user = authenticate(&server, &catalog, &origin.caller, &parts.headers, &path, &warnings).await;
+    drop(span);
+    let claimed = user.as_ref().map_or_else(|_| Arc::default(), Arc::clone);
+    record.set_user(&claimed, &info, &parts.uri, &parts.headers, origin.peer);
+    let (user, link) = (user?, parts.extensions.remove::<ConnectionInfo>());
+    link.iter().for_each(|link| bind(link, &user, visit.as_deref(), now));
+    record.connection = link.as_ref().map(|link| link.connection.clone());
+    may_answer(&server, &info, &query)?;
+    let headers = std::mem::take(&mut parts.headers);
+    let upgrade = registry::socket::is_asked(&headers).then(|| parts.extensions.get::<OnUpgrade>().cloned());
+    let context = Context {
+        server,
+        catalog,
+        method: parts.method.clone(),
+        info,
+        query,
+        accept: context::accept(&headers),
+        headers,
+        sender: Sender {
+            user: Some(user.clone()),
+            peer: origin.peer,
+            expiry: link.and_then(|link| link.expiry),
+        },
+        user,
+        fence: parts.extensions.get::<Fence>().map(|fence| Term(fence.0)),
+        upgrade: upgrade.flatten(),
+        initial_seats: None,
+        warnings,
+        annotations: Annotations::default(),
+        translated: TranslationCache::default(),
+        empties: SentEmpty::default(),
+        sent: OnceLock::new(),
+        audit_id: record.audit_id().clone(),
+        visit,
+        staging: parts.extensions.get::<InTransaction>().map(|part| part.0.clone()),
+        trace,
+        now,
+    };
+    admitted(context, kind.as_ref(), limit, parts, body, record).await
+}
+
+/// Counts a connection against its user, and ends it with the session, which also ends the streams of the session.
+fn bind(
+    link: &ConnectionInfo,
+    user: &UserInfo,
+    visit: Option<&crate::filters::sessions::Session>,
+    now: jiff::Timestamp,
+) {
+    if !user.in_group(access::groups::UNAUTHENTICATED) {
+        link.connection.authenticate(bodies::party(user));
+    }
+    if let Some(visit) = visit {
+        let left = Duration::try_from(visit.ends.duration_since(now)).unwrap_or_default();
+        link.connection.close_at(SystemTime::now() + left);
+    }
+}
+
+/// The steps after authentication.
+async fn admitted(
+    mut context: Context,
+    kind: Option<&Arc<Kind>>,
+    limit: Option<Duration>,
+    mut parts: Parts,
+    body: &mut Option<Body>,
+    record: &mut Record,
+) -> ApiResult<Reply> {
+    if context.trace.is_some() && context.check(&Attributes::path("post", TRACES)).is_err() {
+        context.trace = None;
+    }
+    context.trace.iter().for_each(|trace| record.set_trace(trace, &context.info, &context.user));
+    if let Some(wanted) = authentication::wanted(&context.headers)? {
+        Box::pin(impersonate(&mut context, &wanted)).await?;
+        record.set_impersonated(&context.user);
+    }
+    record.share = context.share();
+    if takes_seats(&context)
+        && let Err(RejectedRequest { flows, retry_after }) =
+            take_seats(&mut context, kind, limit, record).await
+    {
+        record.set_flows(flows);
+        record.set_refused();
+        return Ok(reply::too_many(retry_after));
+    }
+    authorize(&context, record).await?;
+    // A backup or a restore has no time limit.
+    if let Some(operation) = endpoints::operation(&context, &mut parts) {
+        return operation.await;
+    }
+    if context.staging.is_some() {
+        context.annotations.add(vec![(STAGED.to_owned(), "true".to_owned())]);
+    }
+    let outcome = in_time(limit, dispatch(&context, kind, parts, body, record)).await;
+    record.set_annotations(context.annotations.take());
+    record.set_sent_object(context.sent.into_inner());
+    if let (Ok(reply), &Method::GET, Some(_)) = (&outcome, &context.method, limit) {
+        context.server.bodies.check_response(&record.share, reply.body())?;
+    }
+    outcome
+}
+
+/// Ends a request that exceeds its time limit. The future is boxed, so that handlers for rare requests do not enlarge the
+/// future of every request.
+async fn in_time(
+    limit: Option<Duration>,
+    served: impl Future<Output = ApiResult<Reply>> + Send,
+) -> ApiResult<Reply> {
+    let served = served.boxed();
+    match limit {
+        None => served.await,
+        Some(limit) => tokio::time::timeout(limit, served).await.unwrap_or_else(|_| {
+            Err(ApiError::Timeout("request did not complete within the allotted timeout".into()))
+        }),
+    }
+}
+
+/// Returns the user before impersonation. Records the use of a token that is stored in a Secret.
+async fn authenticate(
+    server: &Arc<State>,
+    catalog: &Catalog,
+    caller: &Caller,
+    headers: &HeaderMap,
+    path: &str,
+    warnings: &Warnings,
+) -> ApiResult<Arc<UserInfo>> {
+    let credentials = Credentials { certificate: None, headers, path };
+    let stored = authentication::TokenObjects { store: &server.store, codec: &server.codec, catalog };
+    let now = clock::now(&server.seams);
+    let Authenticated { user, kept } = server.identities.authenticate(caller, credentials, now, stored).await;
+    // Boxed, so that this rare case does not enlarge the future of every request.
+    match &kept {
+        Some(used) if user.is_ok() => Box::pin(token_use::note(server, used, warnings)).await,
+        Some(used) => Box::pin(token_use::note_day(server, used)).await,
+        None => {}
+    }
+    user
+}
+
+/// Fails unless the state of this server is correct and new enough for the request.
+fn may_answer(server: &State, info: &RequestInfo, query: &Query) -> ApiResult<()> {
+    // A state that has diverged is wrong and not merely old, so it answers no reads at all.
+    if info.is_resource && !server.store.is_sound() {
+        return Err(ApiError::Unavailable(
+            "the state of this server has diverged and is being replaced".into(),
+        ));
+    }
+    // A sign-in to the web page changes nothing, and the page is needed most during an outage.
+    let is_sign_in = || matches!(&*info.path, "/kontiki/v1/sign-in" | "/kontiki/v1/session");
+    if !may_be_old(info, query) && !server.in_contact() && !is_sign_in() {
+        return Err(ApiError::Unavailable("no contact with the cluster leader".into()));
+    }
+    Ok(())
+}
+
+/// Whether the request waits for seats. Streams to nodes take none, because they last as long as their user works; a watch
+/// holds them only until its first state is sent. The parts of a transaction use its seat.
+fn takes_seats(Context { info, staging, .. }: &Context) -> bool {
+    staging.is_none() && (!info.is_long_running() || (info.verb == "watch" && info.subresource.is_empty()))
+}
+
+/// Waits for the seats of a request. The task that sends the first state of a watch releases the seats of the watch; the
+/// seats of all other requests are released with their record.
+async fn take_seats(
+    context: &mut Context,
+    kind: Option<&Arc<Kind>>,
+    limit: Option<Duration>,
+    record: &mut Record,
+) -> Result<(), RejectedRequest> {
+    let server = context.server.clone();
+    let _span = context.span("wait for a seat");
+    let wait_max = limit.map_or(WATCH_WAIT_MAX, |limit| (limit / 4).min(WAIT_MAX));
+    let stored = || kind.map(|kind| flow_control::stored(&server.store.view(), kind));
+    let asked = server.flow.admit(&context.user, &context.info, &context.query, wait_max, stored);
+    let mut granted = asked.await?;
+    record.set_flows(Some(granted.flows().clone()));
+    record.set_watched(granted.take_watched());
+    if context.info.verb == "watch" {
+        context.initial_seats = Some(InitialSeats::new(granted));
+    } else {
+        record.hold_seats(granted);
+    }
+    Ok(())
+}
+
+/// Replaces the user by the one that it asks to impersonate, if it has the permission.
+async fn impersonate(context: &mut Context, wanted: &UserInfo) -> ApiResult<()> {
+    let server = context.server.clone();
+    let snapshot = server.permissions();
+    let user = server.identities.impersonate(&context.user, wanted, &snapshot, &attributes(context)).await?;
+    context.user = Arc::new(user);
+    Ok(())
+}
+
+/// Fails unless the user has the permission. The decision is recorded with its reason.
+async fn authorize(context: &Context, record: &mut Record) -> ApiResult<()> {
+    let _span = context.span("authorize");
+    endpoints::web::check_read_only(context)?;
+    let is_open = endpoints::checks_for_itself(context);
+    // A privileged user has every permission, so no role is read.
+    if context.user.is_privileged() || (is_open && context.server.config.authorization_webhooks.is_empty()) {
+        record.set_authorization(Decision::Allow(None));
+        return Ok(());
+    }
+    let server = &context.server;
+    let snapshot = server.permissions();
+    let attributes = attributes(context);
+    let decision = snapshot.decide(|authorizer| authorizer.authorize(&context.user, &attributes)).await;
+    // A webhook can also close an endpoint that needs no permission.
+    let decision = if is_open && !decision.is_denied() { Decision::Allow(None) } else { decision };
+    let refusal = match decision.error() {
+        Some(error) => Err(ApiError::Internal(error.to_owned())),
+        None => decision.demand(&context.user, &attributes).map_err(escaped),
+    };
+    record.set_authorization(decision);
+    refusal
+}
+
+/// Escapes HTML characters in the error message, as in upstream, because browsers may show it.
+fn escaped(mut refusal: rbac::Forbidden) -> ApiError {
+    refusal.message = refusal.message.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    ApiError::Denied(refusal)
+}
+
+/// Warns about a token after two blanks, which is ignored.
+fn warn_of_spaces(headers: &HeaderMap, warnings: &Warnings) {
+    let value =
+        headers.get(http::header::AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    if value.trim_start().get(..8).is_some_and(|start| start.eq_ignore_ascii_case("bearer  ")) {
+        warnings.add(
+            "the provided Authorization header contains extra space before the bearer token, and is ignored",
+        );
+    }
+}
+
+/// Whether a server without contact to the leader may answer: pages about the server itself, and reads that accept old data.
+fn may_be_old(info: &RequestInfo, query: &Query) -> bool {
+    !info.is_resource || (matches!(&*info.verb, "get" | "list") && query.text("resourceVersion") == "0")
+}
+
+/// Time limit of this request; `None` for streams.
+fn deadline(query: &Query, long_running: bool) -> ApiResult<Option<Duration>> {
+    let most = Duration::from_secs(SECONDS_MAX);
+    if long_running {
+        return Ok(None);
+    }
+    let text = query.text("timeout");
+    if text.is_empty() {
+        return Ok(Some(most));
+    }
+    let asked = values::duration::parse(text).map_err(|error| {
+        ApiError::BadRequest(format!("invalid timeout specified in the request URL - {error}"))
+    })?;
+    // Like upstream, zero and negative durations set no limit of their own.
+    let asked = Duration::try_from(asked).ok().filter(|asked| !asked.is_zero());
+    Ok(Some(asked.map_or(most, |asked| asked.min(most))))
+}
+
+/// The attributes of a request for authorization.
+fn attributes(context: &Context) -> Attributes {
+    let info = &context.info;
+    if !info.is_resource {
+        return Attributes::path(&info.verb, &info.path);
+    }
+    let selectors = matches!(info.verb.as_str(), "list" | "watch" | "deletecollection");
+    let read = |key: &str, parse: fn(&str) -> Option<Vec<rbac::Requirement>>| {
+        if selectors { parse(context.query.text(key)).unwrap_or_default() } else { Vec::new() }
+    };
+    Attributes {
+        verb: info.verb.clone(),
+        is_resource: true,
+        namespace: info.namespace.clone(),
+        group: info.group.clone(),
+        version: info.version.clone(),
+        resource: info.resource.clone(),
+        subresource: info.subresource.clone(),
+        name: info.name.clone(),
+        path: info.path.clone(),
+        fields: read("fieldSelector", rbac::parse_fields),
+        labels: read("labelSelector", rbac::parse_labels),
+    }
+}
+
+/// The server that answers for the group version in the path, or for its OpenAPI document, if it is another one.
+fn other_server(context: &Context) -> Option<Arc<ApiService>> {
+    let registered = context.server.registered.load();
+    let path = context.info.path.as_str();
+    registered.remote(path.strip_prefix("/openapi/v3").unwrap_or(path)).cloned()
+}
+
+/// Passes the request to the handler of its path.
+async fn dispatch(
+    context: &Context,
+    kind: Option<&Arc<Kind>>,
+    mut parts: Parts,
+    body: &mut Option<Body>,
+    record: &mut Record,
+) -> ApiResult<Reply> {
+    let (info, _span) = (&context.info, context.span("answer"));
+    if let Some(service) = other_server(context) {
+        parts.headers = connect::without_credentials(context);
+        let request = Request::from_parts(parts, body.take().unwrap_or_default());
+        return Ok(connect::aggregated::serve(context, &service, request).boxed().await);
+    }
+    if endpoints::name(context).is_some() {
+        return endpoints::serve(context, body.take().unwrap_or_default()).boxed().await;
+    }
+    // Only pages that are no resource go through an axum router. The request info already says which resource a path names;
+    // a router would match the path again and box two more futures for every request.
+    if !info.is_resource {
+        return discovery::serve(context).await;
+    }
+    let Some(kind) = kind else {
+        if info.group == connect::usage::GROUP && connect::usage::is_served(context) {
+            return connect::usage::serve(context).boxed().await;
+        }
+        return Err(if context.catalog.has_built_in_group(&info.group) {
+            ApiError::NoSuchResource
+        } else {
+            ApiError::NoSuchPage
+        });
+    };
+    let route = registry::route::find(kind, context)?;
+    if let Route::Connect(stream) = route {
+        admission::ask_to_connect(context, kind).boxed().await?;
+        parts.headers = connect::without_credentials(context);
+        return connect::serve(context, stream, Request::from_parts(parts, body.take().unwrap_or_default()))
+            .boxed()
+            .await;
+    }
+    let bodies = &context.server.bodies;
+    let bytes = bodies.receive(&mut record.share, body.get_or_insert_default(), bodies::BYTES_MAX).await?;
+    bodies.admit(&mut record.share, weigh(context, kind, &bytes)).await?;
+    if is_converted(context, kind) {
+        record.share.set_heavy();
+    }
+    record.sends(kind, context.content_type(), &bytes);
+    let serving = async {
+        match route {
+            Route::Resource(target) => registry::serve(context, kind, target, bytes).await,
+            _ => registry::reviews::serve(context, kind, bytes).boxed().await,
+        }
+    };
+    bodies.run(&record.share, serving).await
+}
+
+/// Whether a read may decode much: a large object or a list, in a format that is neither stored nor cached.
+fn is_converted(context: &Context, kind: &Kind) -> bool {
+    let is_large = || {
+        let view = context.server.store.view();
+        let stored = view.find(&kind.stored_as, context.namespace(), &context.info.path_name);
+        stored.is_some_and(|entry| entry.object.bytes.len() > bodies::PASS_BYTES_MAX)
+    };
+    matches!(&*context.info.verb, "get" | "list")
+        && (context.accept().contains("yaml")
+            || context.accept().contains("as=Table")
+            || context.wants_pretty())
+        && (context.info.verb == "list" || is_large())
+}
+
+/// The weight of the body and of the stored object that a write decodes. A collection is deleted one object at a time.
+fn weigh(context: &Context, kind: &Kind, body: &[u8]) -> usize {
+    if context.method == Method::GET && body.is_empty() {
+        return 0;
+    }
+    let view = context.server.store.view();
+    let stored = match &*context.info.verb {
+        "deletecollection" => {
+            let all =
+                view.list(&kind.stored_as, Some(context.namespace()).filter(|name| !name.is_empty()), None);
+            all.max_by_key(|entry| entry.object.bytes.len())
+        }
+        _ => view.find(&kind.stored_as, context.namespace(), &context.info.path_name),
+    };
+    let stored = stored.map_or(&[][..], |entry| &entry.object.bytes);
+    bodies::pass(body.len() + stored.len(), || {
+        weight::of_body(context.content_type(), body) + weight::of_json(stored)
+    })
+}

@@ -1,0 +1,289 @@
+//! The API server as a library, and the entry of every request.
+//!
+//! This module starts and stops the server, accepts TLS connections and reads client certificates. It passes each
+//! request to [`chain`], which calls the filters in their order and then a handler. [`background`] contains the tasks
+//! that run without a request. The other modules are operations for the program that embeds the server.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/server`.
+
+mod background;
+mod census;
+pub(crate) mod chain;
+pub mod proxy;
+#[cfg(test)]
+mod read_costs;
+mod settings;
+mod trust;
+
+pub use background::bootstrap::Endpoints;
+pub use census::Census;
+
+use crate::filters::authentication::{Caller, ConnectionInfo, FrontProxies, Origin};
+use crate::handlers::admission::{Policies, Webhooks};
+use crate::resources::clock;
+use crate::state::config::{Config, Tls};
+use crate::state::local::Local;
+use crate::state::{ClientAuthorities, State};
+use access::UserInfo;
+use access::pki::{Lineage, certificates};
+use access::sightings::Sightings;
+use axum::body::Body;
+use background::bootstrap;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use listener::{Connection, Connections, Limits, Socket, share_of_files};
+use raft_store::{Seams, Store};
+use rustls::pki_types::CertificateDer;
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::task::TaskTracker;
+
+/// Time limit of a TLS handshake.
+const HANDSHAKE_SECONDS_MAX: u64 = 10;
+/// Time that requests in flight get when the server stops.
+const DRAIN_SECONDS_MAX: u64 = 10;
+/// The times are those of upstream. The command of an exec is in the request line, which can have 64 KiB.
+const LIMITS: Limits = Limits {
+    first_head: Duration::from_secs(32),
+    idle: Duration::from_secs(90),
+    head_bytes: 128 << 10,
+    http2_head_bytes: 16 << 10,
+    streams: 250,
+};
+/// Number of connections that have shown no credential yet, and of the others.
+const ANONYMOUS_MAX: usize = 2048;
+const AUTHENTICATED_MAX: usize = 32_768;
+
+/// Why the server cannot accept connections.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    /// The configuration has no certificate.
+    #[error("no serving certificate is configured")]
+    NoCertificate,
+    /// Certificate and key are invalid or do not match.
+    #[error("cannot use the serving certificate")]
+    Tls(#[from] rustls::Error),
+    /// No client certificate could be verified.
+    #[error("cannot use the authorities for client certificates")]
+    ClientRoots(#[from] rustls::server::VerifierBuilderError),
+}
+
+/// An API server. Clones share its state.
+#[derive(Clone)]
+pub struct ApiServer {
+    pub(crate) inner: Arc<State>,
+}
+
+impl ApiServer {
+    /// Creates a server with the system's clock and random generator.
+    pub fn new(config: Config, store: Store) -> Self {
+        Self::with_seams(config, store, Seams::system())
+    }
+
+    /// A server with an injected clock and randomness.
+    pub fn with_seams(config: Config, store: Store, seams: Seams) -> Self {
+        let mut state = State::new(config, store, seams, chain::boxed);
+        state.reviewers.push(Arc::new(Policies::default()));
+        state.reviewers.push(Arc::new(Webhooks::default()));
+        Self { inner: Arc::new(state) }
+    }
+
+    /// Creates the objects of every cluster (system namespaces, bootstrap roles, the `kubernetes` Service) and starts the
+    /// background tasks; afterwards the server is ready. Safe to call again, and on several servers at once.
+    pub fn bootstrap(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            bootstrap::run(&self.inner).await;
+            if !self.inner.set_bootstrapped() {
+                background::start(&self.inner);
+            }
+        })
+    }
+
+    /// Updates the endpoints of the `kubernetes` Service to the addresses of the servers, if the addresses or the objects
+    /// differ from those in `seen`, which the last call set.
+    pub async fn advertise(&self, seen: &mut Option<Endpoints>) {
+        bootstrap::advertise(&self.inner, seen).await;
+    }
+
+    /// Writes all objects again that are not encrypted as new ones would be. Returns their number.
+    ///
+    /// # Errors
+    /// The store does not accept the writes, or an object cannot be decrypted.
+    pub fn reseal(&self) -> BoxFuture<'_, Result<usize, String>> {
+        Box::pin(async move { background::reseal::all(&self.inner).await.map_err(|error| error.to_string()) })
+    }
+
+    /// Trusts the authorities of `cluster` for clients and node agents, in place of those of the configuration, and shows
+    /// aggregated API servers a certificate of `front_proxy`. Connections with a certificate of another authority end.
+    pub fn trust(&self, cluster: &Lineage, front_proxy: &Lineage) {
+        trust::replace(&self.inner, cluster, front_proxy);
+    }
+
+    /// The client certificates that users have shown.
+    pub fn sightings(&self) -> &Sightings {
+        &self.inner.sightings
+    }
+
+    /// Whether `/readyz` reports that the server is ready.
+    pub fn ready(&self) -> bool {
+        self.inner.is_ready()
+    }
+
+    /// An in-memory client of this server that acts as `identity`.
+    pub fn local(&self, identity: UserInfo, user_agent: &str) -> Local {
+        self.inner.client(identity, user_agent)
+    }
+
+    /// Ends watches. [`ApiServer::serve`] returns when the requests in progress are answered.
+    pub fn stop(&self) {
+        self.inner.stopping.cancel();
+    }
+
+    /// Waits until all audit events recorded so far are written.
+    pub async fn flush_audit(&self) {
+        let inner = self.inner.clone();
+        let flushing = tokio::task::spawn_blocking(move || inner.flush_audit());
+        // A panic in the task has been logged by the panic hook.
+        let _ = flushing.await;
+        if let Some(webhook) = self.inner.config.audit.as_ref().and_then(|audit| audit.webhook.as_ref()) {
+            webhook.flush().await;
+        }
+    }
+
+    /// Accepts connections until [`ApiServer::stop`].
+    pub fn serve(&self, listener: TcpListener) -> BoxFuture<'_, Result<(), ServeError>> {
+        Box::pin(async move {
+            let mut handshakes = Handshakes::new(&self.inner)?;
+            let (anonymous, authenticated) =
+                (share_of_files(ANONYMOUS_MAX, 4), share_of_files(AUTHENTICATED_MAX, 2));
+            let (connections, tasks) =
+                (Connections::authenticating("API", anonymous, authenticated), TaskTracker::new());
+            loop {
+                let accepted = tokio::select! {
+                    () = self.inner.stopping.cancelled() => break,
+                    accepted = listener.accept() => accepted,
+                };
+                match accepted {
+                    Ok((stream, from)) => {
+                        let Some(connection) = connections.admit(from.ip()) else { continue };
+                        if handshakes.trusted.has_changed().unwrap_or(false) {
+                            handshakes = Handshakes::new(&self.inner)?;
+                        }
+                        let (socket, tls) = (Socket::new(stream, &connection), handshakes.clone());
+                        tasks.spawn(converse(self.inner.clone(), socket, (connection, from.ip()), tls));
+                    }
+                    // Most likely out of file descriptors: wait for connections to end.
+                    Err(error) => {
+                        tracing::warn!(%error, "failed to accept a connection");
+                        tokio::time::sleep(Duration::from_millis(50)).await;
+                    }
+                }
+            }
+            // New clients get a refused connection at once and can try another server.
+            drop(listener);
+            tasks.close();
+            let _ = tokio::time::timeout(Duration::from_secs(DRAIN_SECONDS_MAX), tasks.wait()).await;
+            Ok(())
+        })
+    }
+}
+
+/// The TLS settings and the authorities that verify new connections.
+#[derive(Clone)]
+struct Handshakes {
+    acceptor: TlsAcceptor,
+    front_proxies: Option<Arc<FrontProxies>>,
+    /// It has seen the authorities that the other fields use.
+    trusted: watch::Receiver<Option<Arc<ClientAuthorities>>>,
+}
+
+impl Handshakes {
+    fn new(server: &State) -> Result<Self, ServeError> {
+        let tls = server.config.tls.as_ref().ok_or(ServeError::NoCertificate)?;
+        let mut trusted = server.trusted.subscribe();
+        let rotated = trusted.borrow_and_update().as_ref().map(|trusted| certificates(&trusted.pem));
+        let users = rotated.as_ref().unwrap_or(&tls.client_roots);
+        let request_header = server.config.request_header.clone();
+        let proxies = request_header.as_ref().map_or(&[][..], |settings| &settings.authorities);
+        let acceptor = TlsAcceptor::from(Arc::new(tls_config(tls, users.iter().chain(proxies))?));
+        let front_proxies = request_header.map(|settings| FrontProxies::new(users, settings)).transpose()?;
+        Ok(Self { acceptor, front_proxies: front_proxies.map(Arc::new), trusted })
+    }
+}
+
+/// Answers the requests of one connection.
+async fn converse(
+    server: Arc<State>,
+    socket: Socket,
+    (connection, peer): (Connection, IpAddr),
+    Handshakes { acceptor, front_proxies, trusted }: Handshakes,
+) {
+    let handshake = tokio::time::timeout(Duration::from_secs(HANDSHAKE_SECONDS_MAX), acceptor.accept(socket));
+    let Ok(Ok(stream)) = handshake.await else { return };
+    // Read once for each connection: all its requests come from the same certificate.
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let caller = match &front_proxies {
+        Some(front_proxies) => front_proxies.caller(chain),
+        None => Caller::of_certificate(chain.first().map(AsRef::as_ref)),
+    };
+    if let Caller::Known(user) = &caller {
+        connection.authenticate(crate::filters::bodies::party(user));
+    }
+    let following = trust::follow(&server, (&caller, peer), chain, &connection, trusted);
+    let expiry = listener::expiry(chain).inspect(|expiry| connection.close_at(*expiry));
+    let link = ConnectionInfo {
+        connection: connection.clone(),
+        expiry: expiry.and_then(|expiry| expiry.try_into().ok()),
+        is_server: !matches!(caller, Caller::Known(_)) && is_of_server(&server, chain),
+    };
+    let stopping = server.stopping.clone();
+    let answer = move |mut request: http::Request<hyper::body::Incoming>| {
+        following.iter().for_each(|following| following.request(request.uri().path()));
+        let mut origin = Origin { caller: caller.clone(), peer: Some(peer) };
+        if let Some(expiry) = link.expiry {
+            let left = expiry.duration_since(clock::now(&server.seams));
+            server.metrics.certificate(Duration::try_from(left).unwrap_or_default());
+            // The connection closes a little later if the date has jumped.
+            if !left.is_positive() {
+                origin.caller = Caller::Unreadable;
+            }
+        }
+        request.extensions_mut().insert(link.clone());
+        chain::boxed(server.clone(), origin, request.map(Body::new))
+            .map(|Ok(reply)| values::http_date::dated(reply, Timestamp::now()))
+    };
+    listener::serve(stream, &connection, LIMITS, &stopping, answer).await;
+}
+
+/// Whether a chain is the one for node agents. The handshake alone also accepts the authorities of front proxies.
+fn is_of_server(server: &State, chain: &[CertificateDer<'_>]) -> bool {
+    let user = chain.first().and_then(|leaf| access::authn::user_of_certificate(leaf));
+    user.is_some_and(|user| user.name == access::users::KUBELET_CLIENT)
+        && server.agents.roots.accepts_client(chain)
+}
+
+fn tls_config<'a>(
+    tls: &Tls,
+    clients: impl Iterator<Item = &'a CertificateDer<'static>>,
+) -> Result<ServerConfig, ServeError> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(clients.cloned());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
+        .allow_unauthenticated()
+        .build()?;
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(Arc::new(tls.certificate.clone()));
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    listener::forbid_resumption(&mut config);
+    Ok(config)
+}

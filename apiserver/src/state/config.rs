@@ -1,0 +1,166 @@
+//! The configuration of an API server, and the callbacks of the program that embeds it.
+
+use crate::filters::audit::Audit;
+use crate::filters::authentication::{Remotes, RequestHeader};
+use crate::filters::authorization::AuthorizationWebhooks;
+use crate::remote::Kubelet;
+use access::Tree;
+use access::authn::Anonymous;
+use access::pki::RenewableCertificate;
+use access::seal::Keyring;
+use access::tokens::Signer;
+use futures::future::BoxFuture;
+use rustls::pki_types::CertificateDer;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+/// Certificates of the HTTPS listener.
+#[derive(Debug)]
+pub struct Tls {
+    /// The serving certificate. The owner of the configuration renews it.
+    pub certificate: RenewableCertificate,
+    /// Authorities that client certificates are accepted from.
+    pub client_roots: Vec<CertificateDer<'static>>,
+}
+
+/// Everything that a server needs besides its store.
+pub struct Config {
+    /// Certificates for HTTPS; `None` serves in memory only.
+    pub tls: Option<Tls>,
+    /// How node agents are reached; `None` answers exec, logs and the like with 503.
+    pub kubelet: Option<Kubelet>,
+    /// Whether the proxies of nodes and Services connect to loopback addresses, which is only for tests.
+    pub proxies_to_loopback: bool,
+    /// Encrypts Secrets. Without it, they are stored in plain text, which is only for tests.
+    pub keyring: Option<Arc<Keyring>>,
+    /// Whether objects that cannot be decrypted are listed by their metadata and can be deleted. Otherwise every read of
+    /// them fails.
+    pub accepts_lost: bool,
+    /// Signs service account tokens.
+    pub signer: Signer,
+    /// The ranges of cluster IPs as address and prefix length. The first one determines the default IP
+    /// family.
+    pub service_cidrs: Vec<(IpAddr, u8)>,
+    /// Returns the current addresses under which clients in the cluster reach the servers.
+    pub advertised: Advertised,
+    /// The port of the API at the advertised addresses.
+    pub port: u16,
+    /// Identifies this server in its cluster, also after a restart.
+    pub identity: String,
+    /// Name of the host that the server runs on.
+    pub hostname: String,
+    /// `gitVersion` in the response to `/version`.
+    pub version: String,
+    /// The cluster's CA certificate (PEM), for the ConfigMap
+    /// `kube-system/extension-apiserver-authentication`.
+    pub authority_pem: String,
+    /// The audit log; `None` records nothing.
+    pub audit: Option<Audit>,
+    /// What requests without credentials may do.
+    pub anonymous: Anonymous,
+    /// Authenticators for tokens that this cluster did not issue.
+    pub remotes: Remotes,
+    /// The proxies in front of this server that name the user of a request.
+    pub request_header: Option<Arc<RequestHeader>>,
+    /// Whether the server names users to aggregated API servers. The key for that is not derived from the seams, so a
+    /// simulation has none.
+    pub is_front_proxy: bool,
+    /// Authorizers in the order in which they are asked. Members of `system:masters` have every permission without them.
+    pub authorizers: Vec<access::Mode>,
+    /// The webhooks among the authorizers.
+    pub authorization_webhooks: Arc<AuthorizationWebhooks>,
+    /// Whether a pod is refused if its service account does not exist.
+    pub pods_need_accounts: bool,
+    /// Objects that are created at the first start besides those of every cluster.
+    pub bootstrap_objects: Vec<Tree>,
+    /// Whether the server answers for metrics.k8s.io with what its node agents measure.
+    pub resource_metrics: bool,
+    /// Writes the metrics of the other components in this process.
+    pub component_metrics: Option<ComponentMetrics>,
+    /// Serves the pages under [`OWN_PAGES`].
+    pub own_pages: Option<OwnPages>,
+    /// Reports about the cluster that this server is a member of.
+    pub host: Option<Arc<dyn Host>>,
+    /// Whether the web page is served.
+    pub has_page: bool,
+    /// The receiver of the traces that clients ask for.
+    pub collector: Option<crate::filters::traces::Collector>,
+}
+
+/// The program that embeds the API server. It reports about its peers, backups and certificates.
+pub trait Host: Send + Sync {
+    /// The health of the cluster, as `kontiki status -o json` prints it. The client has all permissions.
+    fn status(&self, client: crate::state::local::Local) -> BoxFuture<'_, Tree>;
+
+    /// Adds metrics to the page of the API server.
+    fn metrics(&self, out: &mut values::metrics::Text);
+}
+
+/// Writes the metrics of a component, given by upstream's name such as `kube-scheduler`. Returns `false` if this process does
+/// not run it.
+pub type ComponentMetrics = Arc<dyn Fn(&str, &mut values::metrics::Text) -> bool + Send + Sync>;
+
+/// Returns the addresses of all servers.
+pub type Advertised = Arc<dyn Fn() -> Vec<IpAddr> + Send + Sync>;
+
+/// Prefix of the pages of the program that embeds this server. They are no part of the Kubernetes API, and check
+/// credentials and permissions themselves. The audit log records their requests without bodies.
+pub const OWN_PAGES: &str = "/kontiki/";
+
+/// Handles a request for a page under [`OWN_PAGES`], given the address of the client. Returns `None` if there is no such page.
+pub type OwnPages = Arc<
+    dyn Fn(&http::request::Parts, Option<IpAddr>) -> Option<BoxFuture<'static, OwnPageResponse>>
+        + Send
+        + Sync,
+>;
+
+/// Marks a request whose user the server has authenticated and authorized. If [`OwnPages`] returns `None`, the server checks
+/// the user and calls it again with this extension.
+#[derive(Clone, Copy)]
+pub struct Authorized;
+
+/// The response of a page under [`OWN_PAGES`].
+pub struct OwnPageResponse {
+    /// The HTTP status code.
+    pub status: u16,
+    /// The body.
+    pub text: String,
+    /// The holder of the credential, for the audit log; `None` if it was refused.
+    pub user: Option<access::UserInfo>,
+}
+
+impl Config {
+    /// The default configuration: cluster IPs 10.96.0.0/16, port 6443.
+    pub fn new(signer: Signer) -> Self {
+        Self {
+            tls: None,
+            kubelet: None,
+            proxies_to_loopback: false,
+            keyring: None,
+            accepts_lost: false,
+            signer,
+            service_cidrs: vec![(IpAddr::V4(Ipv4Addr::new(10, 96, 0, 0)), 16)],
+            advertised: Arc::new(Vec::new),
+            audit: None,
+            anonymous: Anonymous::default(),
+            remotes: Remotes::default(),
+            request_header: None,
+            is_front_proxy: true,
+            authorizers: access::Mode::DEFAULT.to_vec(),
+            authorization_webhooks: Arc::default(),
+            pods_need_accounts: true,
+            bootstrap_objects: Vec::new(),
+            resource_metrics: false,
+            component_metrics: None,
+            own_pages: None,
+            host: None,
+            has_page: true,
+            collector: None,
+            port: 6443,
+            identity: "localhost".to_owned(),
+            hostname: "localhost".to_owned(),
+            version: k8s::version::GIT_VERSION.to_owned(),
+            authority_pem: String::new(),
+        }
+    }
+}

@@ -1,0 +1,350 @@
+//! The context of one request, which all handlers share: its user, resource, options and headers.
+
+use crate::filters::audit::ObjectIdentity;
+use crate::filters::bodies::MemoryShare;
+use crate::filters::flow_control::InitialSeats;
+use crate::filters::traces::{Span, Trace};
+use crate::resources::catalog::{Catalog, TranslationCache};
+use crate::resources::clock;
+use crate::resources::encoding::negotiate::{self, Accepted, Offer};
+use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::request::info::RequestInfo;
+use crate::resources::request::query::Query;
+use crate::resources::status::{ApiError, ApiResult};
+use crate::resources::storage::empties::SentEmpty;
+use crate::resources::storage::objects::Objects;
+use crate::resources::storage::staging::Staging;
+use crate::state::State;
+use access::UserInfo;
+use access::rbac::Attributes;
+use access::tokens::Key;
+use bytes::Bytes;
+use flate2::Compression;
+use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, USER_AGENT};
+use http::{HeaderMap, HeaderValue};
+use hyper::upgrade::OnUpgrade;
+use jiff::Timestamp;
+use mvcc::View;
+use raft_store::Term;
+use schema::Tree;
+use std::collections::HashSet;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, OnceLock};
+
+/// The term in which an in-process writer leads. In the extensions of a request
+/// it makes the store refuse the write in any other term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fence(pub u64);
+
+/// The sender of a request, as its connection and its credential identify it.
+#[derive(Clone, Default)]
+pub(crate) struct Sender {
+    /// The user before impersonation; `None` if there is no request.
+    pub(crate) user: Option<Arc<UserInfo>>,
+    /// Address of the client; `None` for requests of this process.
+    pub(crate) peer: Option<IpAddr>,
+    /// When its client certificate expires.
+    pub(crate) expiry: Option<Timestamp>,
+}
+
+/// The warnings for a response.
+#[derive(Clone, Default)]
+pub(crate) struct Warnings(Arc<Mutex<Vec<String>>>);
+
+/// Characters of all warnings above which each is cut short, because clients limit the size of headers. Once the short ones
+/// reach it as well, further ones are dropped, as in upstream.
+const WARNING_CHARS_MAX: usize = 4096;
+/// Characters of the name of a user or a client that the log keeps with each write.
+const ORIGIN_CHARS_MAX: usize = 256;
+/// Characters of a warning that is cut short.
+const WARNING_SHORT: usize = 256;
+
+impl Warnings {
+    /// Adds a warning, unless the same text was added before or there are too many.
+    pub(crate) fn add(&self, text: impl Into<String>) {
+        let text: String = text.into().chars().take(WARNING_CHARS_MAX + 1).collect();
+        let mut list = self.0.lock().expect("no panic while the lock is held");
+        let short = || list.iter().map(|text| text.chars().take(WARNING_SHORT).count()).sum::<usize>();
+        if !text.is_empty() && !list.contains(&text) && short() < WARNING_CHARS_MAX {
+            list.push(text);
+        }
+    }
+
+    /// Removes all warnings and returns them as header values.
+    pub(crate) fn headers(&self) -> Vec<String> {
+        let list = std::mem::take(&mut *self.0.lock().expect("no panic while the lock is held"));
+        let long = list.iter().map(|text| text.chars().count()).sum::<usize>() > WARNING_CHARS_MAX;
+        list.iter()
+            .map(|text| if long { text.chars().take(WARNING_SHORT).collect() } else { text.clone() })
+            .map(|text| format!("299 - \"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")))
+            .collect()
+    }
+}
+
+/// The annotations of admission for the audit log.
+#[derive(Clone, Default)]
+pub(crate) struct Annotations(Arc<Mutex<Vec<(String, String)>>>);
+
+impl Annotations {
+    /// Adds annotations. As in upstream, the first value of a key stays.
+    pub(crate) fn add(&self, more: Vec<(String, String)>) {
+        if more.is_empty() {
+            return;
+        }
+        let mut list = self.0.lock().expect("no panic while the lock is held");
+        let mut keys: HashSet<String> = list.iter().map(|(key, _)| key.clone()).collect();
+        list.extend(more.into_iter().filter(|(key, _)| keys.insert(key.clone())));
+    }
+
+    /// Removes all annotations and returns them.
+    pub(crate) fn take(&self) -> Vec<(String, String)> {
+        std::mem::take(&mut *self.0.lock().expect("no panic while the lock is held"))
+    }
+}
+
+/// The state of a request.
+#[derive(Clone)]
+pub(crate) struct Context {
+    pub(crate) server: Arc<State>,
+    /// What is served, as it was when the request came.
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) method: http::Method,
+    /// The target of the request.
+    pub(crate) info: Arc<RequestInfo>,
+    pub(crate) query: Query,
+    pub(crate) headers: HeaderMap,
+    /// The values of all `Accept` headers.
+    pub(crate) accept: HeaderValue,
+    /// The sender, or the user that it impersonates.
+    pub(crate) user: Arc<UserInfo>,
+    pub(crate) sender: Sender,
+    /// The term of a component in this process that is the leader.
+    pub(crate) fence: Option<Term>,
+    /// The connection of the request, if it asks for a WebSocket.
+    pub(crate) upgrade: Option<OnUpgrade>,
+    /// The seats of a watch, released when its first state is sent.
+    pub(crate) initial_seats: Option<InitialSeats>,
+    pub(crate) warnings: Warnings,
+    pub(crate) annotations: Annotations,
+    /// What a conversion webhook has answered.
+    pub(crate) translated: TranslationCache,
+    /// Empty lists and maps of the body.
+    pub(crate) empties: SentEmpty,
+    /// Identity of the object in the body, once the body is read.
+    pub(crate) sent: OnceLock<ObjectIdentity>,
+    pub(crate) audit_id: HeaderValue,
+    /// The session of the web page that has sent the request.
+    pub(crate) visit: Option<Arc<crate::filters::sessions::Session>>,
+    /// The transaction that collects the writes of this request.
+    pub(crate) staging: Option<Arc<Staging>>,
+    /// The trace that the client has asked for.
+    pub(crate) trace: Option<Arc<Trace>>,
+    /// When the request came.
+    pub(crate) now: Timestamp,
+}
+
+/// The error of a request whose handler has panicked.
+pub(crate) fn panicked() -> ApiError {
+    ApiError::Internal("the request handler panicked; see the log of the API server".into())
+}
+
+/// Joins the values of all `Accept` headers. A single value is not copied.
+pub(crate) fn accept(headers: &HeaderMap) -> HeaderValue {
+    let mut values = headers.get_all(ACCEPT).iter().filter(|value| value.to_str().is_ok());
+    let (Some(first), others) = (values.next(), values) else { return HeaderValue::from_static("") };
+    let mut others = others.peekable();
+    if others.peek().is_none() {
+        return first.clone();
+    }
+    let mut joined = first.as_bytes().to_vec();
+    for other in others {
+        joined.push(b',');
+        joined.extend_from_slice(other.as_bytes());
+    }
+    HeaderValue::from_maybe_shared(joined).expect("header values joined by commas are valid")
+}
+
+impl Context {
+    /// The context of a create request of the API server itself.
+    pub(crate) fn of_server(server: &Arc<State>, info: RequestInfo) -> Self {
+        let headers = HeaderMap::from_iter([(USER_AGENT, HeaderValue::from_static("kube-apiserver"))]);
+        Self {
+            server: server.clone(),
+            catalog: server.catalog(),
+            method: http::Method::POST,
+            info: Arc::new(info),
+            query: Query::default(),
+            accept: accept(&headers),
+            headers,
+            user: Arc::new(UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS])),
+            sender: Sender::default(),
+            fence: None,
+            upgrade: None,
+            initial_seats: None,
+            warnings: Warnings::default(),
+            annotations: Annotations::default(),
+            translated: TranslationCache::default(),
+            empties: SentEmpty::default(),
+            sent: OnceLock::new(),
+            audit_id: HeaderValue::from_static(""),
+            visit: None,
+            staging: None,
+            trace: None,
+            now: clock::now(&server.seams),
+        }
+    }
+
+    pub(crate) fn header(&self, name: http::HeaderName) -> &str {
+        self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+    }
+
+    /// The values of all `Accept` headers.
+    pub(crate) fn accept(&self) -> &str {
+        self.accept.to_str().unwrap_or_default()
+    }
+
+    /// The signing key of service account tokens. It is generated while the server starts; a request waits for it.
+    pub(crate) async fn signing_key(&self) -> ApiResult<Arc<Key>> {
+        self.server.config.signer.wait().await.map_err(|error| ApiError::Unavailable(error.to_string()))
+    }
+
+    /// Notes the identity of the object in the body for the audit log.
+    pub(crate) fn was_sent(&self, object: &Tree) {
+        if self.server.config.audit.is_some() {
+            self.sent.get_or_init(|| ObjectIdentity::read(object));
+        }
+    }
+
+    /// An empty share of the memory for bodies.
+    pub(crate) fn share(&self) -> MemoryShare {
+        MemoryShare::of(self.sender.peer.map(|_| self.user.clone()))
+    }
+
+    /// Adds a step to the trace, which lasts until the result is dropped.
+    pub(crate) fn span(&self, name: &'static str) -> Option<Span> {
+        self.trace.as_ref().map(|trace| trace.span(name))
+    }
+
+    /// Fails unless the user has a permission.
+    pub(crate) fn check(&self, attributes: &Attributes) -> ApiResult<()> {
+        if !self.user.is_privileged() {
+            self.server.permissions().authorizer().check(&self.user, attributes)?;
+        }
+        Ok(())
+    }
+
+    /// The origin of a write of this request, for the history.
+    pub(crate) fn origin(&self) -> mvcc::Origin {
+        let (info, manager) = (&self.info, self.query.text("fieldManager"));
+        let is_apply = info.verb == "patch" && self.content_type().starts_with("application/apply-patch");
+        let verb = match info.is_resource {
+            true if is_apply => "apply",
+            true => &info.verb,
+            false => info.path.rsplit('/').next().unwrap_or_default(),
+        };
+        let clipped = |text: &str| {
+            let end = text.char_indices().nth(ORIGIN_CHARS_MAX).map_or(text.len(), |(end, _)| end);
+            Arc::from(&text[..end])
+        };
+        mvcc::Origin {
+            time_us: clock::now(&self.server.seams).as_microsecond(),
+            user: clipped(&self.user.name),
+            client: if manager.is_empty() { self.user_agent_manager().into() } else { clipped(manager) },
+            request: if info.subresource.is_empty() {
+                verb.into()
+            } else {
+                format!("{verb} {}", info.subresource).into()
+            },
+        }
+    }
+
+    /// Runs work that reads the disk or many objects on a thread of its own.
+    pub(crate) async fn scan<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Context) -> ApiResult<T> + Send + 'static,
+    ) -> ApiResult<T> {
+        let (permit, context) = (self.server.scans.clone().acquire_owned().await, self.clone());
+        let scanning = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            panics::contain("request", &context.info.path, || work(&context))
+        });
+        scanning.await.ok().flatten().unwrap_or_else(|| Err(panicked()))
+    }
+
+    /// Objects of a view.
+    pub(crate) fn objects<'a>(&'a self, view: &'a View) -> Objects<'a> {
+        Objects { codec: &self.server.codec, catalog: &self.catalog, view }
+    }
+
+    /// The media type of the request body.
+    pub(crate) fn content_type(&self) -> &str {
+        self.header(CONTENT_TYPE)
+    }
+
+    /// The manager that is recorded in managedFields if the client names none.
+    pub(crate) fn user_agent_manager(&self) -> String {
+        let raw = self
+            .headers
+            .get(USER_AGENT)
+            .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+            .unwrap_or_default();
+        let name: String =
+            raw.split('/').next().unwrap_or_default().chars().filter(|c| !c.is_control()).take(128).collect();
+        if name.is_empty() { "unknown".to_owned() } else { name }
+    }
+
+    /// Whether the client accepts gzip.
+    pub(crate) fn accepts_gzip(&self) -> bool {
+        self.header(ACCEPT_ENCODING)
+            .split(',')
+            .any(|coding| coding.split(';').next().unwrap_or_default().trim() == "gzip")
+    }
+
+    /// Creates a response in an accepted format. Large bodies are compressed if the client accepts that.
+    pub(crate) fn reply(&self, code: u16, accepted: Accepted, body: Bytes) -> Reply {
+        if body.len() < reply::GZIP_FROM || !self.accepts_gzip() {
+            return reply::bytes(code, accepted.format.media_type(), body);
+        }
+        let packed = reply::packed(&body, Compression::new(1));
+        reply::bytes_packed(code, accepted.format.media_type(), packed)
+    }
+
+    /// Negotiates the format of the response.
+    pub(crate) fn negotiate(&self, offer: Offer) -> ApiResult<Accepted> {
+        let mut accepted = if self.accept().contains("protobuf") && self.is_about_custom() {
+            negotiate::negotiate_custom(self.accept(), offer)?
+        } else {
+            negotiate::negotiate(self.accept(), offer)?
+        };
+        accepted.pretty |= self.wants_pretty();
+        Ok(accepted)
+    }
+
+    /// Whether the target is a custom resource.
+    fn is_about_custom(&self) -> bool {
+        let found = self.catalog.find(&self.info.group, &self.info.version, &self.info.resource);
+        found.is_some_and(|kind| kind.custom.is_some()) && self.info.subresource != "scale"
+    }
+
+    /// Whether the JSON is indented: on request, or for user agents of people.
+    pub(crate) fn wants_pretty(&self) -> bool {
+        if self.query.first("pretty").is_some() {
+            return self.query.flag("pretty");
+        }
+        let agent = self.header(USER_AGENT);
+        ["curl", "Wget", "Mozilla/5.0"].iter().any(|prefix| agent.starts_with(prefix))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_warnings_are_cut_short_and_then_dropped() {
+        let warnings = Warnings::default();
+        (0..1000).for_each(|number| warnings.add(format!("{number} {}", "x".repeat(1000))));
+        let lengths: Vec<usize> = warnings.headers().iter().map(String::len).collect();
+        assert_eq!(lengths, [WARNING_SHORT + "299 - \"\"".len(); 16]);
+    }
+}

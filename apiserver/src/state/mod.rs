@@ -1,0 +1,252 @@
+//! The state that filters, handlers and background tasks share.
+//!
+//! - [`State`] belongs to one server. It is built from a [`Config`], and holds the store, the catalog and the filters.
+//! - [`context`] belongs to one request, and is the argument of every handler.
+//! - [`record`] collects the facts about one request for the audit log and the metrics.
+//! - [`reviewers`] defines the admission plugins that wait for a response, which the state holds.
+//! - [`local`] is a client that sends requests to the server in memory.
+//!
+//! Modules whose types are part of [`State`] do not import it. They get the values that they need as arguments.
+
+pub(crate) mod config;
+pub(crate) mod context;
+pub(crate) mod local;
+pub(crate) mod record;
+pub(crate) mod reviewers;
+
+use crate::filters::audit::Audit;
+use crate::filters::authentication::{Identities, Origin};
+use crate::filters::authorization::{Permissions, Snapshot};
+use crate::filters::bodies::Bodies;
+use crate::filters::flow_control::FlowControl;
+use crate::filters::metrics::Metrics;
+use crate::filters::sessions::Sessions;
+use crate::remote::{Agents, ApiServices, FrontProxy};
+use crate::resources::catalog::Catalog;
+use crate::resources::clock;
+use crate::resources::encoding::forms::{self, Forms};
+use crate::resources::encoding::frames::{self, Frames};
+use crate::resources::encoding::reply::Reply;
+use crate::resources::encoding::versions::{self, Versions};
+use crate::resources::settings::Settings;
+use crate::resources::storage::ages::Ages;
+use crate::resources::storage::codec::Codec;
+use crate::resources::storage::turns::Turns;
+use crate::state::config::Config;
+use crate::state::local::Local;
+use crate::state::reviewers::Reviewer;
+use access::UserInfo;
+use access::pki::Roots;
+use access::sightings::Sightings;
+use arc_swap::{ArcSwap, ArcSwapOption};
+use axum::body::Body;
+use futures::future::BoxFuture;
+use http::Request;
+use mvcc::{Revision, View};
+use raft_store::{Seams, Store};
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio_util::sync::CancellationToken;
+
+/// After this time without contact to the leader, the state of this server, in particular the permissions, is
+/// considered outdated.
+const CONTACT_SECONDS_MAX: u64 = 5;
+
+/// From this percentage of the memory limit on, Events make room.
+const CROWDED_PERCENT: usize = 90;
+
+/// Number of reads of the history and scans of the store that run at the same time.
+const SCANS_MAX: usize = 2;
+
+/// Handles a request with the whole chain.
+pub(crate) type RequestChain =
+    fn(Arc<State>, Origin, Request<Body>) -> BoxFuture<'static, Result<Reply, Infallible>>;
+
+/// The authorities of client certificates.
+pub(crate) struct ClientAuthorities {
+    /// Their certificates.
+    pub(crate) pem: String,
+    pub(crate) roots: Roots,
+    /// Whether one of them is about to be retired.
+    pub(crate) is_rotating: bool,
+}
+
+/// The shared state of a server.
+pub(crate) struct State {
+    pub(crate) config: Config,
+    pub(crate) store: Store,
+    /// What is served now. A request takes one snapshot with [`State::catalog`] and uses it to its end.
+    pub(crate) catalog: ArcSwap<Catalog>,
+    /// Held while the catalog is replaced.
+    changing_catalog: Mutex<()>,
+    /// The revision up to which the catalog contains the CustomResourceDefinitions.
+    pub(crate) defined: watch::Sender<Revision>,
+    pub(crate) seams: Seams,
+    pub(crate) codec: Codec,
+    pub(crate) forms: Forms,
+    pub(crate) frames: Frames,
+    /// Custom resources in other versions than the stored one.
+    pub(crate) versions: Versions,
+    pub(crate) permissions: Permissions,
+    pub(crate) identities: Identities,
+    pub(crate) agents: Agents,
+    /// The group versions that APIServices register.
+    pub(crate) registered: ArcSwap<ApiServices>,
+    /// Whether this server has registered the built-in group versions.
+    pub(crate) has_registered: AtomicBool,
+    /// Identifies this server to aggregated API servers; set before the server is ready.
+    pub(crate) front_proxy: ArcSwapOption<FrontProxy>,
+    /// Replaces the authorities of the configuration from the first rotation on.
+    pub(crate) trusted: watch::Sender<Option<Arc<ClientAuthorities>>>,
+    /// The client certificates of users.
+    pub(crate) sightings: Sightings,
+    pub(crate) metrics: Metrics,
+    pub(crate) turns: Turns,
+    pub(crate) ages: Ages,
+    pub(crate) flow: FlowControl,
+    pub(crate) bodies: Bodies,
+    pub(crate) settings: ArcSwap<Settings>,
+    /// Wakes the expiry of Events when the objects come close to the memory limit.
+    pub(crate) crowded: Notify,
+    /// The users of the web page.
+    pub(crate) sessions: Sessions,
+    pub(crate) scans: Arc<Semaphore>,
+    pub(crate) stopping: CancellationToken,
+    /// Admission plugins that wait for an answer, in the order in which they are asked.
+    pub(crate) reviewers: Vec<Arc<dyn Reviewer>>,
+    /// The request chain. A function pointer, because steps of the chain send requests themselves, for
+    /// example to record the use of a token in its Secret, and would otherwise import the module that calls
+    /// them.
+    pub(crate) chain: RequestChain,
+    bootstrapped: AtomicBool,
+}
+
+impl State {
+    pub(crate) fn new(mut config: Config, store: Store, seams: Seams, chain: RequestChain) -> Self {
+        let remotes = std::mem::take(&mut config.remotes);
+        let catalog = Catalog::built_in();
+        let state = Self {
+            settings: ArcSwap::from_pointee(Settings::of(&View::default())),
+            crowded: Notify::new(),
+            sessions: Sessions::new(config.signer.clone()),
+            scans: Arc::new(Semaphore::new(SCANS_MAX)),
+            codec: Codec::new(config.keyring.clone(), config.accepts_lost),
+            forms: forms::none_yet(),
+            frames: frames::none_yet(),
+            versions: versions::none_yet(),
+            permissions: Permissions::new(
+                &catalog,
+                config.authorizers.clone(),
+                config.authorization_webhooks.clone(),
+            ),
+            identities: Identities::new(
+                config.signer.clone(),
+                config.anonymous.clone(),
+                remotes,
+                config.request_header.clone(),
+            ),
+            agents: Agents::new(config.kubelet.as_ref()),
+            registered: ArcSwap::from_pointee(ApiServices::default()),
+            has_registered: AtomicBool::new(false),
+            front_proxy: ArcSwapOption::empty(),
+            trusted: watch::Sender::new(None),
+            sightings: Sightings::default(),
+            metrics: Metrics::default(),
+            turns: Turns::default(),
+            ages: Ages::default(),
+            flow: FlowControl::new(seams.clock.clone()),
+            bodies: Bodies::default(),
+            reviewers: Vec::new(),
+            stopping: CancellationToken::new(),
+            bootstrapped: AtomicBool::new(false),
+            catalog: ArcSwap::from_pointee(catalog),
+            changing_catalog: Mutex::default(),
+            defined: watch::Sender::new(Revision::ZERO),
+            chain,
+            config,
+            store,
+            seams,
+        };
+        state.apply_settings(&state.store.view());
+        state
+    }
+
+    /// An in-memory client of this server that acts as `identity`.
+    pub(crate) fn client(self: &Arc<Self>, identity: UserInfo, user_agent: &str) -> Local {
+        let server = self.clone();
+        let handler = move |origin, request| (server.chain)(server.clone(), origin, request);
+        Local::new(Arc::new(handler), self.metrics.clients.of(user_agent), identity, user_agent)
+    }
+
+    /// Uses the settings in a view from now on.
+    pub(crate) fn apply_settings(&self, view: &View) {
+        let settings = Settings::of(view);
+        self.codec.encrypt(settings.encrypted.clone());
+        self.store.past().retain(settings.history);
+        if settings.gates != self.catalog().gates {
+            self.change_catalog(|catalog| catalog.with_gates(settings.gates));
+        }
+        self.identities.accept(&settings.tokens);
+        self.settings.store(Arc::new(settings));
+    }
+
+    /// Replaces the catalog by one that is derived from it.
+    pub(crate) fn change_catalog(&self, change: impl FnOnce(&Catalog) -> Catalog) {
+        let _one = self.changing_catalog.lock().expect("no panic while the lock is held");
+        self.catalog.store(Arc::new(change(&self.catalog())));
+    }
+
+    /// Whether objects of this size are close to the memory limit.
+    pub(crate) fn is_crowded(&self, bytes: usize) -> bool {
+        bytes > self.settings.load().memory_bytes_max / 100 * CROWDED_PERCENT
+    }
+
+    /// The origin of a write that this server makes without a request.
+    pub(crate) fn origin(&self, request: &str) -> Option<Arc<mvcc::Origin>> {
+        Some(Arc::new(mvcc::Origin {
+            time_us: clock::now(&self.seams).as_microsecond(),
+            user: access::users::APISERVER.into(),
+            client: "kube-apiserver".into(),
+            request: request.into(),
+        }))
+    }
+
+    /// What is served now.
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+        self.catalog.load_full()
+    }
+
+    /// Records that the bootstrap objects exist. Returns whether they did before.
+    pub(crate) fn set_bootstrapped(&self) -> bool {
+        self.bootstrapped.swap(true, Ordering::AcqRel)
+    }
+
+    /// Whether the bootstrap objects exist.
+    pub(crate) fn is_bootstrapped(&self) -> bool {
+        self.bootstrapped.load(Ordering::Acquire)
+    }
+
+    /// Whether the server can handle requests: the bootstrap objects exist, it has contact with the leader
+    /// and is not stopping.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.is_bootstrapped() && self.in_contact() && !self.stopping.is_cancelled()
+    }
+
+    /// Whether the state of this server is at most a few seconds behind that of the cluster.
+    pub(crate) fn in_contact(&self) -> bool {
+        self.store.in_contact(Duration::from_secs(CONTACT_SECONDS_MAX))
+    }
+
+    /// The permissions after all writes applied so far.
+    pub(crate) fn permissions(&self) -> Arc<Snapshot> {
+        self.permissions.snapshot(&self.store, &self.codec)
+    }
+
+    /// Waits until all audit events recorded so far are written. Blocks the thread.
+    pub(crate) fn flush_audit(&self) {
+        self.config.audit.iter().for_each(Audit::flush);
+    }
+}

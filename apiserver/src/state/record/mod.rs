@@ -1,0 +1,445 @@
+//! Collects the facts about a request for the audit log and the metrics. Every response passes through
+//! [`Record::finish`] last, and the record has no influence on its content.
+
+pub(crate) mod token_use;
+
+use crate::filters::audit::{
+    self, EventDraft, Level, RequestFacts, ResponseFacts, SourceAddresses, Stage, redact,
+};
+use crate::filters::bodies::{self, MemoryShare};
+use crate::filters::flow_control::{ActiveSchema, SeatGuard, WatchGuard};
+use crate::filters::metrics::activity::Client;
+use crate::filters::metrics::{Labels, Latency};
+use crate::filters::traces::Trace;
+use crate::resources::catalog::Kind;
+use crate::resources::clock;
+use crate::resources::encoding::negotiate;
+use crate::resources::encoding::negotiate::Format;
+use crate::resources::encoding::reply::Reply;
+use crate::resources::request::info::RequestInfo;
+use crate::resources::request::query::Query;
+use crate::state::State;
+use access::{UserInfo, rbac};
+use axum::body::Body;
+use bytes::Bytes;
+use flate2::read::GzDecoder;
+use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderValue, USER_AGENT};
+use http::{HeaderMap, Uri};
+use http_body::{Body as _, Frame, SizeHint};
+use http_body_util::BodyExt as _;
+use mvcc::Key;
+use schema::Tree;
+use std::io::Read as _;
+use std::net::{IpAddr, Ipv6Addr};
+use std::pin::Pin;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Longest time that a response keeps its seats while it is sent, so that clients that do not read cannot hold all of them.
+const SENDING_SEATS_MAX: Duration = Duration::from_secs(10);
+
+/// The key of a created object, in the extensions of the response: the request path does not contain its
+/// name.
+#[derive(Clone)]
+pub(crate) struct CreatedKey(pub(crate) Key);
+
+/// Keeps a request recorded as running while its upgraded connection is open. The task that serves the
+/// connection holds one clone, another is in the extensions of the response.
+#[derive(Clone, Default)]
+pub(crate) struct ConnectionRecord(Arc<Mutex<Option<StreamRecord>>>);
+
+/// A request body, for the audit log.
+struct RequestBody {
+    bytes: Bytes,
+    format: Option<Format>,
+    kind: Arc<Kind>,
+}
+
+/// The facts about one request that the audit log and the metrics report.
+pub(crate) struct Record {
+    server: Arc<State>,
+    audit_id: HeaderValue,
+    began: Duration,
+    labels: Option<Labels>,
+    /// `Some(mutating)` while the request counts as in flight.
+    in_flight: Option<bool>,
+    is_stream: bool,
+    /// How long the request waited for its seats.
+    waited: Duration,
+    is_answered: bool,
+    draft: Option<EventDraft>,
+    sent: Option<RequestBody>,
+    /// The kind of the response, if the audit log may record it. Other pages have sign-in codes, tokens and keys.
+    shown: Option<Arc<Kind>>,
+    granted: Option<SeatGuard>,
+    /// The memory for the body, which the audit log parses again.
+    pub(crate) share: MemoryShare,
+    /// `None` for a request of this process and for an item of a transaction.
+    pub(crate) connection: Option<listener::Connection>,
+    /// The flow schema and priority level that admitted or rejected the request.
+    flows: Option<Arc<ActiveSchema>>,
+    /// Counts the request as a watch until it ends.
+    watched: Option<WatchGuard>,
+    /// The sender, and whether it asks for a list.
+    client: Option<(Arc<Client>, bool)>,
+    traced: Option<(Arc<Trace>, Arc<RequestInfo>, Arc<UserInfo>)>,
+}
+
+impl Record {
+    pub(crate) fn new(server: Arc<State>, audit_id: HeaderValue) -> Self {
+        let began = server.seams.clock.now();
+        Self {
+            server,
+            audit_id,
+            began,
+            labels: None,
+            in_flight: None,
+            is_stream: false,
+            waited: Duration::ZERO,
+            is_answered: false,
+            draft: None,
+            sent: None,
+            shown: None,
+            granted: None,
+            share: MemoryShare::default(),
+            connection: None,
+            flows: None,
+            watched: None,
+            client: None,
+            traced: None,
+        }
+    }
+
+    /// Records what the request asks for, and counts it as in flight.
+    pub(crate) fn is_about(&mut self, info: &RequestInfo, kind: Option<&Arc<Kind>>, query: &Query) {
+        self.is_stream = info.is_long_running();
+        // A report about the history is no object, and shows values in other places.
+        self.shown =
+            kind.filter(|_| self.server.config.audit.is_some() && query.first("history").is_none()).cloned();
+        self.labels = Some(Labels::of(info, kind, query.first("dryRun").is_some()));
+        if !self.is_stream {
+            let mutating = matches!(
+                &*info.verb,
+                "create" | "update" | "patch" | "delete" | "deletecollection" | "post" | "put"
+            );
+            self.server.metrics.in_flight(mutating, 1);
+            self.in_flight = Some(mutating);
+        }
+    }
+
+    /// Records the user, or an anonymous one if authentication failed, and starts the audit record.
+    pub(crate) fn set_user(
+        &mut self,
+        user: &Arc<UserInfo>,
+        info: &Arc<RequestInfo>,
+        uri: &Uri,
+        headers: &HeaderMap,
+        peer: Option<IpAddr>,
+    ) {
+        let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+        self.client = Some((self.server.metrics.activity.client(&user.name, agent), info.verb == "list"));
+        let Some(audit) = &self.server.config.audit else { return };
+        self.draft = audit.begin(RequestFacts {
+            audit_id: self.audit_id.clone(),
+            uri: uri.clone(),
+            info: info.clone(),
+            user: user.clone(),
+            sources: sources(headers, peer),
+            user_agent: headers.get(USER_AGENT).cloned(),
+            at: clock::now(&self.server.seams),
+        });
+    }
+
+    pub(crate) fn audit_id(&self) -> &HeaderValue {
+        &self.audit_id
+    }
+
+    /// Sends a trace with the response.
+    pub(crate) fn set_trace(&mut self, trace: &Arc<Trace>, info: &Arc<RequestInfo>, user: &Arc<UserInfo>) {
+        self.traced = Some((trace.clone(), info.clone(), user.clone()));
+    }
+
+    /// Records that the request is made in the name of `user`.
+    pub(crate) fn set_impersonated(&mut self, user: &Arc<UserInfo>) {
+        if let Some(draft) = &mut self.draft {
+            draft.set_impersonated(user.clone());
+        }
+    }
+
+    /// Records the result of authorization.
+    pub(crate) fn set_authorization(&mut self, decision: rbac::Decision) {
+        if let Some(draft) = &mut self.draft {
+            draft.set_authorization(decision);
+        }
+    }
+
+    /// Records the flow schema and priority level, if the request has them.
+    pub(crate) fn set_flows(&mut self, flows: Option<Arc<ActiveSchema>>) {
+        self.flows = flows;
+    }
+
+    /// Counts the request as a watch: each write costs time for the watches that it is sent to.
+    pub(crate) fn set_watched(&mut self, watched: Option<WatchGuard>) {
+        self.watched = watched;
+    }
+
+    /// Keeps the seats until the response is sent.
+    pub(crate) fn hold_seats(&mut self, granted: SeatGuard) {
+        self.waited = granted.waited();
+        self.granted = Some(granted);
+    }
+
+    /// Keeps the request body if the audit policy records it.
+    pub(crate) fn sends(&mut self, kind: &Arc<Kind>, content_type: &str, bytes: &Bytes) {
+        let wanted = self.draft.as_ref().is_some_and(|draft| draft.decision.level >= Level::Request);
+        if wanted && !self.is_stream && !bytes.is_empty() {
+            let is_apply = content_type.starts_with("application/apply-patch+yaml");
+            let format =
+                if is_apply { Some(Format::Yaml) } else { negotiate::body_format(content_type).ok() };
+            self.sent = Some(RequestBody { bytes: bytes.clone(), format, kind: kind.clone() });
+        }
+    }
+
+    /// Records the annotations that admission has added.
+    pub(crate) fn set_annotations(&mut self, annotations: Vec<(String, String)>) {
+        if let Some(draft) = &mut self.draft {
+            draft.set_annotations(annotations);
+        }
+    }
+
+    /// Records which object the request body has, if any.
+    pub(crate) fn set_sent_object(&mut self, object: Option<audit::ObjectIdentity>) {
+        if let (Some(draft), Some(object)) = (&mut self.draft, object) {
+            draft.set_sent(object);
+        }
+    }
+
+    /// Records that the request got no seats.
+    pub(crate) fn set_refused(&self) {
+        if let Some(labels) = &self.labels {
+            self.server.metrics.refused(labels);
+        }
+    }
+
+    /// Records the response in metrics and audit log, and returns it.
+    pub(crate) async fn finish(mut self, mut reply: Reply, failure: Option<Tree>, panicked: bool) -> Reply {
+        let code = reply.status().as_u16();
+        let (granted, share) = (self.granted.take(), std::mem::take(&mut self.share));
+        self.is_answered = true;
+        if let Some(flows) = &self.flows {
+            flows.add_headers(reply.headers_mut());
+        }
+        if let Some(labels) = &self.labels {
+            let whole = self.server.seams.clock.now().saturating_sub(self.began);
+            let took = Latency { whole, waited: self.waited };
+            self.server.metrics.answered(labels, code, (!self.is_stream).then_some(took));
+            reply = self.charge(reply, whole);
+        }
+        self.send_trace(code);
+        if let (Some(draft), Some(CreatedKey(key))) = (&mut self.draft, reply.extensions().get()) {
+            draft.set_name(key);
+        }
+        let streams = self.is_stream && failure.is_none();
+        if streams {
+            self.write_event(Stage::ResponseStarted, code, None, None);
+            if let Some(labels) = &self.labels {
+                self.server.metrics.streams(labels, 1);
+            }
+            let streaming = StreamRecord { record: self, code };
+            if let Some(ConnectionRecord(kept)) = reply.extensions_mut().remove() {
+                *kept.lock().expect("no panic while the lock is held") = Some(streaming);
+                return reply;
+            }
+            return reply.map(|body| Body::new(GuardedBody { body, _kept: streaming }));
+        }
+        let stage = if panicked { Stage::Panic } else { Stage::ResponseComplete };
+        if self.draft.as_ref().is_some_and(|draft| draft.decision.level >= Level::Request) {
+            let writing = self.write_with_bodies(stage, reply, failure.as_ref());
+            reply = Box::pin(self.server.bodies.run(&share, writing)).await;
+        } else {
+            self.write_event(stage, code, failure.as_ref(), None);
+        }
+        let reply = reply.map(|body| self.server.bodies.send(&share, self.connection.take(), body));
+        // A response of unknown length holds its seats while it is sent.
+        match granted.filter(|_| reply.body().size_hint().exact().is_none()) {
+            Some(granted) => reply.map(|body| Body::new(GuardedBody { body, _kept: for_a_time(granted) })),
+            None => reply,
+        }
+    }
+
+    async fn write_with_bodies(&self, stage: Stage, reply: Reply, failure: Option<&Tree>) -> Reply {
+        let has_response =
+            self.draft.as_ref().is_some_and(|draft| draft.decision.level == Level::RequestResponse);
+        let (reply, response) = match &self.shown {
+            Some(kind) if has_response => read_back(reply, kind).await,
+            _ => (reply, None),
+        };
+        self.write_event(stage, reply.status().as_u16(), failure, response.as_ref());
+        reply
+    }
+
+    /// Counts the request for its client. A list of unknown length is counted while it is sent.
+    fn charge(&mut self, reply: Reply, took: Duration) -> Reply {
+        let Some((client, is_list)) = self.client.take() else { return reply };
+        client.answered(reply.status().as_u16(), took, is_list);
+        if !is_list {
+            return reply;
+        }
+        let count = move |bytes| client.list_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if let Some(bytes) = reply.body().size_hint().exact() {
+            count(bytes);
+            return reply;
+        }
+        let counted = move |frame: Frame<Bytes>| {
+            count(frame.data_ref().map_or(0, |data| data.len() as u64));
+            frame
+        };
+        reply.map(|body| Body::new(body.map_frame(counted)))
+    }
+
+    fn send_trace(&self, code: u16) {
+        let config = &self.server.config;
+        if let (Some((trace, info, user)), Some(collector)) = (&self.traced, &config.collector) {
+            let id = self.audit_id.to_str().unwrap_or_default();
+            let attributes = [("url.path", &*info.path), ("user.name", &user.name), ("audit-id", id)];
+            collector.send(
+                trace,
+                format!("{} {}", info.verb, info.resource).trim_end(),
+                code,
+                &attributes,
+                &config.hostname,
+            );
+        }
+    }
+
+    fn write_event(&self, stage: Stage, code: u16, status: Option<&Tree>, response: Option<&Tree>) {
+        let (Some(audit), Some(draft)) = (&self.server.config.audit, &self.draft) else { return };
+        let request = self.sent.as_ref().and_then(RequestBody::tree);
+        let outcome = ResponseFacts { code, status, request: request.as_ref(), response };
+        audit.record(draft, stage, Some(&outcome), clock::now(&self.server.seams));
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        if let Some(mutating) = self.in_flight {
+            self.server.metrics.in_flight(mutating, -1);
+        }
+        if let Some(labels) = self.labels.as_ref().filter(|_| !self.is_answered) {
+            self.server.metrics.aborted(labels);
+        }
+    }
+}
+
+impl RequestBody {
+    fn tree(&self) -> Option<Tree> {
+        let tree = match self.format {
+            Some(Format::Protobuf) => {
+                crate::resources::encoding::protobuf::decode(&self.kind.schema, &self.bytes).ok()
+            }
+            Some(Format::Yaml) => schema::decode::yaml(&self.bytes).ok().map(|(tree, _)| tree),
+            // Only what was weighed as YAML is read as YAML.
+            _ => schema::decode::json(&self.bytes).ok().map(|(tree, _)| tree),
+        };
+        tree.map(|tree| redact::body(&self.kind.resource.plural, tree))
+    }
+}
+
+/// A long-running request whose response has started. When it is dropped, the request has ended.
+struct StreamRecord {
+    record: Record,
+    code: u16,
+}
+
+impl Drop for StreamRecord {
+    fn drop(&mut self) {
+        self.record.write_event(Stage::ResponseComplete, self.code, None, None);
+        if let Some(labels) = &self.record.labels {
+            self.record.server.metrics.streams(labels, -1);
+        }
+    }
+}
+
+/// A body together with a value that is dropped with it.
+struct GuardedBody<T> {
+    body: Body,
+    _kept: T,
+}
+
+impl<T: Unpin> http_body::Body for GuardedBody<T> {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        // A list is encoded while it is sent.
+        let polled = panics::contain("request", "response", || Pin::new(&mut self.body).poll_frame(context));
+        polled.unwrap_or_else(|| {
+            Poll::Ready(Some(Err(axum::Error::new(crate::state::context::panicked().to_string()))))
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// Keeps seats until the result is dropped or [`SENDING_SEATS_MAX`] has passed.
+fn for_a_time(granted: SeatGuard) -> impl Unpin + Send {
+    let kept = Arc::new(Mutex::new(Some(granted)));
+    let seats = Arc::downgrade(&kept);
+    let releasing = tokio::spawn(async move {
+        tokio::time::sleep(SENDING_SEATS_MAX).await;
+        drop(seats.upgrade().and_then(|seats| seats.lock().ok()?.take()));
+    });
+    (kept, AbortOnDropHandle::new(releasing))
+}
+
+/// The client addresses from the proxy headers, and the peer of the connection.
+fn sources(headers: &HeaderMap, peer: Option<IpAddr>) -> SourceAddresses {
+    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let forwarded = header("x-forwarded-for").split(',').filter_map(|part| part.trim().parse().ok());
+    // Requests of components in this process have no connection; upstream's components use the loopback
+    // address.
+    let peer = peer.unwrap_or(IpAddr::V6(Ipv6Addr::LOCALHOST));
+    SourceAddresses { forwarded: forwarded.chain(header("x-real-ip").parse().ok()).collect(), peer }
+}
+
+/// Reads the whole response body for the audit log, and returns the response with it.
+async fn read_back(reply: Reply, kind: &Kind) -> (Reply, Option<Tree>) {
+    let (parts, body) = reply.into_parts();
+    let Ok(collected) = body.collect().await else {
+        return (Reply::from_parts(parts, Body::empty()), None);
+    };
+    let bytes = collected.to_bytes();
+    let tree = bodies::pass(bytes.len(), || response_tree(&parts.headers, &bytes));
+    let tree = tree.map(|tree| redact::body(&kind.resource.plural, tree));
+    (Reply::from_parts(parts, Body::from(bytes)), tree)
+}
+
+fn response_tree(headers: &HeaderMap, bytes: &Bytes) -> Option<Tree> {
+    let mut plain = Vec::new();
+    let bytes: &[u8] = if headers.contains_key(CONTENT_ENCODING) {
+        GzDecoder::new(&**bytes).read_to_end(&mut plain).ok()?;
+        &plain
+    } else {
+        bytes
+    };
+    let media = headers.get(CONTENT_TYPE)?.to_str().ok()?;
+    if media.starts_with("application/vnd.kubernetes.protobuf") {
+        return crate::resources::encoding::protobuf::decode_any(bytes);
+    }
+    if media.starts_with("application/yaml") {
+        return schema::decode::yaml(bytes).ok().map(|(tree, _)| tree);
+    }
+    serde_json::from_slice(bytes).ok()
+}
