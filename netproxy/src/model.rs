@@ -153,6 +153,8 @@ pub struct Frontend {
     pub hosted: Option<IpAddr>,
     /// The addresses among `external` that are from `externalIPs`. Each may belong to this host or to another one.
     pub external_ips: Vec<IpAddr>,
+    /// The addresses among `external` that are from the pool of the built-in load balancer. One node holds each of them.
+    pub announced: Vec<IpAddr>,
     /// The source restriction of the load balancer's IPs.
     pub guard: Option<Guard>,
     /// How long connections of one client go to the same backend; `None` disables affinity.

@@ -354,6 +354,7 @@ fn dns_frontends(options: &Options) -> Vec<Frontend> {
         external: Vec::new(),
         hosted: None,
         external_ips: Vec::new(),
+        announced: Vec::new(),
         guard: None,
         affinity: None,
         internal: backends.clone(),

@@ -13,6 +13,8 @@
 //! endpoint/…         ip saddr 10.244.0.5 jump mark-for-masquerade
 //!                    meta l4proto tcp dnat to 10.244.0.5:8080
 //! ```
+//!
+//! Upstream: `pkg/proxy/nftables`.
 
 mod base;
 mod element;
@@ -20,7 +22,7 @@ mod objects;
 mod slots;
 mod transaction;
 
-pub use base::{MASQUERADE_MARK, Networks, POD_SET, Syntax, TABLE, base, loopback_guard, syntax};
+pub use base::{ANNOUNCED, MASQUERADE_MARK, Networks, POD_SET, Syntax, TABLE, base, loopback_guard, syntax};
 pub use element::{Element, Field, bytes};
 pub use objects::{LOOPS, ipvs_exceptions, table_objects};
 pub use transaction::{ElementChange, TableObjects, Transaction};

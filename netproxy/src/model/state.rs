@@ -101,10 +101,7 @@ impl State {
             pods.into_iter().for_each(|(node, _)| *nodes.entry(node.clone()).or_default() += 1);
             nodes
         });
-        let announced = if service.is_announced { service.balancer.as_slice() } else { &[] };
-        let announced =
-            announced.iter().copied().filter(|address| !service.hosted.contains(address)).collect();
-        Exposure { announced, nodes, health_port: service.health_port }
+        Exposure { announced: announced(service), nodes, health_port: service.health_port }
     }
 
     /// Adds or replaces an EndpointSlice.
@@ -189,6 +186,7 @@ impl State {
             external: owned(&service.external, &[Claim::Balancer, Claim::External]),
             hosted: owned(&service.hosted, &[Claim::Balancer]).pop(),
             external_ips: owned(&service.external, &[Claim::External]),
+            announced: owned(&announced(service), &[Claim::Balancer]),
             guard: guard(service, owned(&service.balancer, &[Claim::Balancer]), family),
             affinity: service.affinity,
             internal: chosen(service.internal_local),
@@ -220,6 +218,12 @@ impl State {
         };
         (limited(near.as_deref().unwrap_or(endpoints)), limited(&local))
     }
+}
+
+/// The addresses of a Service that are from the pool of the built-in load balancer.
+fn announced(service: &Service) -> Vec<IpAddr> {
+    let addresses = if service.is_announced { service.balancer.as_slice() } else { &[] };
+    addresses.iter().copied().filter(|address| !service.hosted.contains(address)).collect()
 }
 
 fn claims(service: &Service) -> Vec<(Socket, Claim)> {

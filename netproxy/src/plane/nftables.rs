@@ -5,7 +5,7 @@ use std::io;
 
 use super::{InSync, Plane};
 use crate::compile::nftables::{
-    Element, Field, LOOPS, Networks, TABLE, TableObjects, Transaction, base, table_objects,
+    ANNOUNCED, Element, Field, LOOPS, Networks, TABLE, TableObjects, Transaction, base, table_objects,
 };
 use crate::diff::{Change, stale_flows};
 use crate::kernel::{Nft, Tables, delete_flows};
@@ -16,28 +16,27 @@ use crate::model::Frontend;
 pub struct NftablesPlane {
     tables: Tables,
     networks: Vec<Networks>,
-    loops: Loops,
+    shared: SharedElements,
     in_sync: InSync,
 }
 
-/// For each address in the set [`LOOPS`], the number of Services that need it.
+/// For each address in the sets [`LOOPS`] and [`ANNOUNCED`], the number of Services that need it.
 #[derive(Debug, Default)]
-struct Loops(BTreeMap<Field, usize>);
+struct SharedElements([BTreeMap<Field, usize>; 2]);
 
-impl Loops {
+impl SharedElements {
     /// Counts the objects of one Service, and returns them without those that another Service needs too.
     fn count(&mut self, mut objects: TableObjects, is_added: bool) -> TableObjects {
         objects.elements.retain(|Element { set, key, .. }| {
-            if set != LOOPS {
-                return true;
-            }
-            let users = self.0.entry(key[0]).or_default();
+            let Some(index) = [LOOPS, ANNOUNCED].iter().position(|shared| set == shared) else { return true };
+            let counts = &mut self.0[index];
+            let users = counts.entry(key[0]).or_default();
             if is_added {
                 *users += 1;
                 return *users == 1;
             }
             *users = users.checked_sub(1).expect("an element is counted while a Service needs it");
-            *users == 0 && self.0.remove(&key[0]).is_some()
+            *users == 0 && counts.remove(&key[0]).is_some()
         });
         objects
     }
@@ -49,7 +48,12 @@ impl NftablesPlane {
     /// # Errors
     /// The kernel does not support netfilter.
     pub fn open(networks: Vec<Networks>) -> io::Result<Self> {
-        Ok(Self { tables: Tables::open()?, networks, loops: Loops::default(), in_sync: InSync::default() })
+        Ok(Self {
+            tables: Tables::open()?,
+            networks,
+            shared: SharedElements::default(),
+            in_sync: InSync::default(),
+        })
     }
 
     /// Sends `changes` in one transaction. With `fixed` frontends, the table is replaced.
@@ -59,13 +63,13 @@ impl NftablesPlane {
             // All Services are compared at once, because an address or a port can pass from one to another.
             let [mut old, mut new]: [TableObjects; 2] = Default::default();
             for change in changes {
-                old.merge(self.loops.count(table_objects(&change.old, networks), false));
+                old.merge(self.shared.count(table_objects(&change.old, networks), false));
             }
             for change in changes {
-                new.merge(self.loops.count(table_objects(&change.new, networks), true));
+                new.merge(self.shared.count(table_objects(&change.new, networks), true));
             }
             if let Some(fixed) = fixed {
-                new.merge(self.loops.count(table_objects(fixed, networks), true));
+                new.merge(self.shared.count(table_objects(fixed, networks), true));
                 transaction.before.push_str(&base(networks));
                 transaction.after.push_str(&Nft.affinities(networks.family, &new).await?);
             }
@@ -81,7 +85,7 @@ impl NftablesPlane {
 impl Plane for NftablesPlane {
     async fn reset(&mut self, fixed: &[Frontend], changes: &[Change]) -> io::Result<()> {
         self.in_sync.begin_reset();
-        self.loops = Loops::default();
+        self.shared = SharedElements::default();
         self.send(Some(fixed), changes).await
     }
 
@@ -92,5 +96,77 @@ impl Plane for NftablesPlane {
 
     fn sent_bytes(&self) -> u64 {
         self.tables.sent_bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use super::*;
+    use crate::model::{Family, OpenRanges, Port, Protocol, Service, State};
+
+    const NODE: [u8; 4] = [192, 0, 2, 1];
+    const POOL: [u8; 4] = [192, 0, 2, 240];
+
+    fn networks() -> Networks {
+        Networks {
+            family: Family::V4,
+            pods: "10.244.0.0/16".to_owned(),
+            has_slots: true,
+            node_ports: OpenRanges::default(),
+            has_foreign_pods: false,
+        }
+    }
+
+    /// Compiles a Service with a load balancer at `POOL` and at the node's address. `is_announced` says whether that is the
+    /// built-in one.
+    fn objects(is_announced: bool) -> TableObjects {
+        let service = Service {
+            cluster: vec![[10, 96, 0, 7].into()],
+            external: vec![POOL.into()],
+            balancer: vec![POOL.into()],
+            hosted: vec![NODE.into()],
+            ports: vec![Port {
+                name: String::new(),
+                protocol: Protocol::Tcp,
+                port: 80,
+                node_port: Some(30_080),
+            }],
+            is_announced,
+            ..Service::default()
+        };
+        let (mut state, id) = (State::default(), service.id.clone());
+        state.addresses = vec![NODE.into()];
+        state.set_service(id.clone(), Some(service));
+        table_objects(&state.frontends(&id, "here"), &networks())
+    }
+
+    fn announced(objects: &TableObjects) -> Vec<Field> {
+        objects
+            .elements
+            .iter()
+            .filter(|element| element.set == ANNOUNCED)
+            .map(|element| element.key[0])
+            .collect()
+    }
+
+    /// The address is local on the node that holds it. Node ports there would bypass the source ranges of the load balancer.
+    #[test]
+    fn an_address_from_the_pool_has_no_node_ports() {
+        assert_eq!(announced(&objects(true)), [Field::Address(IpAddr::from(POOL))]);
+        assert_eq!(announced(&objects(false)), [], "another load balancer may have the address of a node");
+        let script = base(&networks());
+        let rules: Vec<&str> = script.lines().filter(|rule| rule.contains("fib daddr type local")).collect();
+        assert_eq!(rules.len(), 4);
+        assert!(rules.iter().all(|rule| rule.contains("ip daddr != @announced-ips")), "{rules:?}");
+    }
+
+    #[test]
+    fn a_shared_address_is_added_for_the_first_service_and_removed_with_the_last() {
+        let mut shared = SharedElements::default();
+        let sent = [true, true, false, false]
+            .map(|is_added| announced(&shared.count(objects(true), is_added)).len());
+        assert_eq!(sent, [1, 0, 0, 1]);
     }
 }

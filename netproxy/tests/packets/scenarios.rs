@@ -47,6 +47,11 @@ pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<Strin
             .err()
             .map(|why| format!("affinity outlasts a restart: {why}")),
     );
+    wrong.extend(
+        a_held_address_has_no_node_ports(net, proxied)
+            .err()
+            .map(|why| format!("a held address has no node ports: {why}")),
+    );
     wrong.extend(loopback_is_private(net).err());
     wrong.extend(packets_for_the_node_have_no_mark(net).err());
     proxied.set("");
@@ -249,6 +254,22 @@ fn node_ports_use_new_addresses<P: TestedPlane>(
     }
     let to = (std::net::Ipv4Addr::new(192, 0, 2, 77), NODE_PORT).into();
     expect(&request(net, Flow::Tcp, "client", to, "ab node"), "ab node")
+}
+
+/// The node that announces an address from the pool has it on its network card, like its own addresses.
+fn a_held_address_has_no_node_ports<P: TestedPlane>(
+    net: &Net,
+    proxied: &mut Proxied<'_, P>,
+) -> Result<(), String> {
+    proxied.set("ab announced");
+    let (held, own) = (net.destination("balancer", Family::V4), net.destination("nodeport", Family::V4));
+    net.add_node_address(&format!("{}/32", held.ip()));
+    let cases = [(held, "ab node"), (own, "ab node"), ((held.ip(), NODE_PORT).into(), "refused")];
+    let result = cases
+        .into_iter()
+        .try_for_each(|(to, answer)| expect(&request(net, Flow::Tcp, "client", to, answer), answer));
+    net.on_node("ip", &format!("addr del {}/32 dev to-client", held.ip()));
+    result
 }
 
 /// The first of two Services with the same external address gets it, and the other one gets it back.

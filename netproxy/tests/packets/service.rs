@@ -58,7 +58,7 @@ pub fn objects(net: &Net, words: &str) -> (Service, Slice) {
         } else {
             Vec::new()
         },
-        is_announced: false,
+        is_announced: has("announced"),
         is_ingress: has("ingress"),
         health_port: None,
         affinity: has("affinity").then_some(AFFINITY).or(has("long-affinity").then_some(AFFINITY * 3600)),

@@ -26,6 +26,10 @@ pub struct Networks {
 /// The set with the range of pods, to which the proxy adds the addresses of the node's other pods.
 pub const POD_SET: &str = "pods";
 
+/// The set of addresses from the pool of load balancers. They are local on the node that holds them, but have no node ports.
+/// Services share its elements.
+pub const ANNOUNCED: &str = "announced-ips";
+
 impl Networks {
     /// The condition that the destination of a packet is an address with node ports.
     pub fn has_node_ports(&self) -> String {
@@ -117,7 +121,8 @@ pub fn base(networks: &Networks) -> String {
     let mut script = format!("add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n");
     script.push_str(&networks.pod_definitions());
     let (to, port) = (format!("{ip} daddr . meta l4proto . th dport"), "meta l4proto . th dport");
-    let (pods, local) = (networks.pod_match(), networks.has_node_ports());
+    let pods = networks.pod_match();
+    let local = format!("{} {ip} daddr != @{ANNOUNCED}", networks.has_node_ports());
     let shared = shared(networks, &to, port);
     let _ = write!(
         script,
@@ -128,6 +133,7 @@ pub fn base(networks: &Networks) -> String {
 {shared}  set loops {{ type {address} . {address}; }}
   map guarded-ips {{ type {address} . inet_proto . inet_service : verdict; }}
   set cluster-ips {{ type {address}; }}
+  set {ANNOUNCED} {{ type {address}; }}
   chain mark-for-masquerade {{ meta mark set meta mark or {MASQUERADE_MARK}; }}
   chain drop-chain {{ drop; }}
   chain services {{

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::base::{Networks, syntax};
+use super::base::{ANNOUNCED, Networks, syntax};
 use super::element::{Element, Field};
 use super::slots::{self, SLOTS_MAX};
 use super::transaction::TableObjects;
@@ -55,6 +55,9 @@ impl Compiler<'_> {
     fn compile(&mut self) {
         for address in &self.frontend.cluster {
             self.objects.elements.insert(Element::of("cluster-ips", &[Field::Address(*address)]));
+        }
+        for address in &self.frontend.announced {
+            self.objects.elements.insert(Element::of(ANNOUNCED, &[Field::Address(*address)]));
         }
         self.inside();
         self.outside();

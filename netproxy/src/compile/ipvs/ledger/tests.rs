@@ -32,6 +32,7 @@ fn frontends(text: &str) -> Vec<Frontend> {
         external: flags.contains(&"x").then(|| address("203.0.113.9")).into_iter().collect(),
         hosted: None,
         external_ips: Vec::new(),
+        announced: Vec::new(),
         guard: None,
         affinity: flags.contains(&"s").then_some(Duration::from_secs(60)),
         internal: to.clone(),
