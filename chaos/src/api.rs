@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::bugs::Bug;
 use crate::translate;
-use crate::words::{Action, Answer, Place, Scope, Seen, Version, Write};
+use crate::types::{Action, CallError, ObjectKey, Response, Scope, Version, WatchEvent, Write};
 
 /// A running store. Clones share its state.
 #[derive(Debug, Clone)]
@@ -51,19 +51,22 @@ impl Api {
     }
 
     /// Makes a member a voter.
-    pub async fn admit(&self, member: u64, address: String) -> &'static str {
+    pub async fn admit(&self, member: u64, address: String) -> Result<(), &'static str> {
         self.changed(self.store.admit(MemberId(member), address)).await
     }
 
-    pub async fn remove(&self, member: u64) -> &'static str {
+    pub async fn remove(&self, member: u64) -> Result<(), &'static str> {
         self.changed(self.store.remove(MemberId(member))).await
     }
 
-    /// The result of a change of the members, as a text that is the same for the same seed.
-    async fn changed(&self, change: impl Future<Output = Result<(), MembershipError>>) -> &'static str {
-        match self.power.run_until_cancelled(change).await {
+    /// The result of a change of the members. The text of an error is only for the trace, and is the same for the same seed.
+    async fn changed(
+        &self,
+        change: impl Future<Output = Result<(), MembershipError>>,
+    ) -> Result<(), &'static str> {
+        Err(match self.power.run_until_cancelled(change).await {
             None => "power",
-            Some(Ok(())) => "done",
+            Some(Ok(())) => return Ok(()),
             Some(Err(MembershipError::NotLeader { .. })) => "not the leader",
             Some(Err(MembershipError::Behind { .. })) => "behind",
             Some(Err(MembershipError::Taken { .. })) => "taken",
@@ -71,7 +74,7 @@ impl Api {
             Some(Err(MembershipError::Unsafe { .. })) => "unsafe",
             Some(Err(MembershipError::Refused { .. })) => "refused",
             Some(Err(MembershipError::Unknown { .. })) => "unknown",
-        }
+        })
     }
 
     /// Transfers leadership to another member.
@@ -94,69 +97,69 @@ impl Api {
     }
 
     /// Makes a call, which ends with an answer, at the deadline, or when the power is cut.
-    pub async fn call(&self, call: u32, action: &Action, deadline: Duration) -> Answer {
+    pub async fn call(&self, call: u32, action: &Action, deadline: Duration) -> Response {
         let unanswered = |why| match action {
-            Action::Write(_) => Answer::Unknown,
-            _ => Answer::Failed(why),
+            Action::Write(_) => Response::Unknown,
+            _ => Response::Failed(why),
         };
         let answer = tokio::select! {
             biased;
-            () = self.power.cancelled() => unanswered("power"),
+            () = self.power.cancelled() => unanswered(CallError::PowerLost),
             answer = tokio::time::timeout(deadline, self.answer(call, action)) => {
-                answer.unwrap_or_else(|_| unanswered("deadline"))
+                answer.unwrap_or_else(|_| unanswered(CallError::Deadline))
             }
         };
         match (answer, action, self.bug) {
-            (Answer::Unknown, _, Some(Bug::UnknownDenied)) => Answer::NotAppended("stopped"),
-            (Answer::Unknown, Action::Write(write), Some(Bug::UnknownRepeated)) => {
+            (Response::Unknown, _, Some(Bug::UnknownDenied)) => Response::NotAppended("stopped"),
+            (Response::Unknown, Action::Write(write), Some(Bug::UnknownRepeated)) => {
                 self.repeat(translate::transaction(call, write));
-                Answer::Unknown
+                Response::Unknown
             }
             (answer, ..) => answer,
         }
     }
 
-    async fn answer(&self, call: u32, action: &Action) -> Answer {
+    async fn answer(&self, call: u32, action: &Action) -> Response {
         match action {
             Action::Write(write) => self.write(call, write).await,
-            Action::Read(place) => match self.newest().await {
-                Ok(view) => found(&view, place),
-                Err(why) => Answer::Failed(why),
+            Action::Read(key) => match self.newest().await {
+                Ok(view) => found(&view, key),
+                Err(why) => Response::Failed(why),
             },
             Action::List(resource) => match self.newest().await {
                 Ok(view) => self.halved(listed(&view, resource)),
-                Err(why) => Answer::Failed(why),
+                Err(why) => Response::Failed(why),
             },
             Action::ListAt(resource, at) => self.list_at(resource, Revision(*at)).await,
             Action::Compact(at) => match self.store.compact(Revision(*at)).await {
-                Ok(()) => Answer::Done,
-                Err(_) => Answer::Failed("compaction"),
+                Ok(()) => Response::Done,
+                Err(_) => Response::Failed(CallError::Compaction),
             },
             Action::Snapshot => match self.store.snapshot().await {
-                Ok(()) => Answer::Done,
-                Err(_) => Answer::Failed("snapshot"),
+                Ok(()) => Response::Done,
+                Err(_) => Response::Failed(CallError::Snapshot),
             },
         }
     }
 
     /// Lists the objects at a revision that some member has reported, so this member will reach it.
-    async fn list_at(&self, resource: &str, at: Revision) -> Answer {
+    async fn list_at(&self, resource: &str, at: Revision) -> Response {
         if self.store.at_least(at).await.is_err() {
-            return Answer::Failed("stopped");
+            return Response::Failed(CallError::Stopped);
         }
         match self.store.view_at(at) {
             Ok(view) => self.halved(listed(&view, resource)),
-            Err(Compacted { oldest }) => Answer::Compacted { oldest: oldest.0 },
+            Err(Compacted { oldest }) => Response::Compacted { oldest: oldest.0 },
         }
     }
 
-    async fn write(&self, call: u32, write: &Write) -> Answer {
+    async fn write(&self, call: u32, write: &Write) -> Response {
         let mut transaction = translate::transaction(call, write);
         match self.bug {
             Some(Bug::GuardsIgnored) => transaction.preconditions.clear(),
             Some(Bug::FenceIgnored) => transaction.fence = None,
             Some(Bug::RefusesWrongly) if call.is_multiple_of(50) && !write.guards.is_empty() => {
-                return Answer::Refused { guard: 0 };
+                return Response::Refused { guard: 0 };
             }
             _ => {}
         }
@@ -168,13 +171,13 @@ impl Api {
                 let mut versions: Vec<Version> =
                     entries.iter().map(|entry| translate::version(entry)).collect();
                 versions.iter_mut().for_each(|version| version.revision -= lag);
-                Answer::Applied { first: first.0 - lag, last: last.0 - lag, versions }
+                Response::Applied { first: first.0 - lag, last: last.0 - lag, versions }
             }
-            Ok(Outcome::Refused { precondition, .. }) => Answer::Refused { guard: precondition },
-            Err(ProposeError::Unknown) => Answer::Unknown,
-            Err(ProposeError::NotLeader { .. }) => Answer::NotAppended("not the leader"),
-            Err(ProposeError::TooLarge { .. }) => Answer::NotAppended("too large"),
-            Err(ProposeError::Stopped) => Answer::NotAppended("stopped"),
+            Ok(Outcome::Refused { precondition, .. }) => Response::Refused { guard: precondition },
+            Err(ProposeError::Unknown) => Response::Unknown,
+            Err(ProposeError::NotLeader { .. }) => Response::NotAppended("not the leader"),
+            Err(ProposeError::TooLarge { .. }) => Response::NotAppended("too large"),
+            Err(ProposeError::Stopped) => Response::NotAppended("stopped"),
         }
     }
 
@@ -192,17 +195,17 @@ impl Api {
         tokio::spawn(self.power.clone().run_until_cancelled_owned(again));
     }
 
-    async fn newest(&self) -> Result<View, &'static str> {
+    async fn newest(&self) -> Result<View, CallError> {
         if self.bug == Some(Bug::ReadsNeedDisk) && self.store.term().is_none() {
-            return Err("the disk has failed");
+            return Err(CallError::DiskFailed);
         }
         if self.bug == Some(Bug::FollowerReadsStale) && self.store.term().is_none() {
             return Ok(self.store.view());
         }
         let view = self.store.linearizable().await.map_err(|error| match error {
-            ReadError::NoLeader => "no leader",
-            ReadError::Wrong => "wrong",
-            ReadError::Stopped => "stopped",
+            ReadError::NoLeader => CallError::NoLeader,
+            ReadError::Wrong => CallError::WrongState,
+            ReadError::Stopped => CallError::Stopped,
         })?;
         if self.bug == Some(Bug::ReadsStale) {
             let before = Revision(view.revision().0.saturating_sub(1));
@@ -212,19 +215,19 @@ impl Api {
     }
 
     /// Removes the last step of a transaction from a list that shows it.
-    fn halved(&self, answer: Answer) -> Answer {
+    fn halved(&self, answer: Response) -> Response {
         match answer {
-            Answer::Listed { at, mut items } if self.bug == Some(Bug::ListsHalf) => {
-                let step = |items: &[(Place, Version)], revision| {
+            Response::Listed { at, mut items } if self.bug == Some(Bug::ListsHalf) => {
+                let step = |items: &[(ObjectKey, Version)], revision| {
                     items.iter().position(|(_, version)| version.revision == revision)
                 };
                 let (last, before) = (step(&items, at), step(&items, at.saturating_sub(1)));
                 match (last, before) {
                     (Some(last), Some(before)) if items[last].1.id.call == items[before].1.id.call => {
                         items.remove(last);
-                        Answer::Listed { at: at - 1, items }
+                        Response::Listed { at: at - 1, items }
                     }
-                    _ => Answer::Listed { at, items },
+                    _ => Response::Listed { at, items },
                 }
             }
             other => other,
@@ -258,7 +261,7 @@ pub struct Watch {
 
 impl Watch {
     /// Waits for the next changes. Fails with the reason why the watch has ended. Cancelling loses no changes.
-    pub async fn next(&mut self) -> Result<Vec<Seen>, &'static str> {
+    pub async fn next(&mut self) -> Result<Vec<WatchEvent>, &'static str> {
         let delivered = tokio::select! {
             biased;
             () = self.power.cancelled() => return Err("power"),
@@ -269,7 +272,8 @@ impl Watch {
             WatchEnd::Gone { .. } => "gone",
             WatchEnd::Stopped => "stopped",
         })?;
-        let mut changes: Vec<Seen> = changes.iter().map(|change| translate::seen(change)).collect();
+        let mut changes: Vec<WatchEvent> =
+            changes.iter().map(|change| translate::watch_event(change)).collect();
         if std::mem::take(&mut self.skips) {
             changes.remove(0);
         }
@@ -285,13 +289,14 @@ impl Watch {
     }
 }
 
-fn found(view: &View, place: &Place) -> Answer {
-    let entry: Option<Arc<_>> = view.get(&translate::store_key(place));
-    Answer::Found { at: view.revision().0, version: entry.as_deref().map(translate::version) }
+fn found(view: &View, key: &ObjectKey) -> Response {
+    let entry: Option<Arc<_>> = view.get(&translate::store_key(key));
+    Response::Found { at: view.revision().0, version: entry.as_deref().map(translate::version) }
 }
 
-fn listed(view: &View, resource: &str) -> Answer {
+fn listed(view: &View, resource: &str) -> Response {
     let items = view.list(resource, None, None);
-    let items = items.map(|entry| (translate::place(&entry.object.key), translate::version(entry))).collect();
-    Answer::Listed { at: view.revision().0, items }
+    let items =
+        items.map(|entry| (translate::object_key(&entry.object.key), translate::version(entry))).collect();
+    Response::Listed { at: view.revision().0, items }
 }

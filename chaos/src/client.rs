@@ -1,6 +1,5 @@
 //! A client: makes calls with pauses, remembers the answers, and sometimes gives up early.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -13,8 +12,8 @@ use crate::cluster::Cluster;
 use crate::plan::Plan;
 use crate::seed::Stream;
 use crate::trace::{Event, Recorder};
-use crate::words::{Action, Answer, Place, Version, Write};
-use crate::workload;
+use crate::types::{Action, Response};
+use crate::workload::{self, Knowledge};
 
 /// The usual time that a client waits for an answer.
 const DEADLINE: Duration = Duration::from_secs(8);
@@ -25,7 +24,7 @@ const CALM_WRITES: u32 = 3;
 /// Number of attempts for such a write before it counts as unanswered.
 const CALM_TRIES_MAX: u32 = 8;
 
-/// What the clients and watchers of a run share.
+/// The state that the clients and watchers of a run share.
 #[derive(Debug, Clone)]
 pub struct World {
     pub cluster: Cluster,
@@ -38,15 +37,6 @@ pub struct World {
     pub calls: Arc<AtomicU32>,
     /// Numbers watches.
     pub watches: Arc<AtomicU32>,
-}
-
-/// What a client knows. It may be outdated.
-#[derive(Debug, Default)]
-pub struct Knowledge {
-    /// Objects it has read or written.
-    pub versions: BTreeMap<Place, Version>,
-    /// The newest revision that an answer contained.
-    pub newest: u64,
 }
 
 #[derive(Debug)]
@@ -95,7 +85,7 @@ impl Client {
             let call = self.world.next_call();
             let write = workload::plain_write(&mut self.draw, call);
             let answer = self.call(call, &Action::Write(write), DEADLINE).await;
-            if matches!(answer, Answer::Applied { .. }) {
+            if matches!(answer, Response::Applied { .. }) {
                 return;
             }
             self.move_on(&answer);
@@ -106,14 +96,14 @@ impl Client {
     }
 
     /// Calls the store of its computer, or the next one that runs, and remembers the answer.
-    pub async fn call(&mut self, call: u32, action: &Action, deadline: Duration) -> Answer {
+    pub async fn call(&mut self, call: u32, action: &Action, deadline: Duration) -> Response {
         let (at, api) = self.world.cluster.api(self.at).await;
         self.at = at;
         self.call_on(&api, call, action, deadline).await
     }
 
     /// Calls the given store, which runs on the computer that the client is at.
-    pub async fn call_on(&mut self, api: &Api, call: u32, action: &Action, deadline: Duration) -> Answer {
+    pub async fn call_on(&mut self, api: &Api, call: u32, action: &Action, deadline: Duration) -> Response {
         let recorder = &self.world.recorder;
         let (client, computer) = (self.number, self.at);
         recorder.record(Event::Called { call, client, computer, action: action.clone() });
@@ -129,8 +119,8 @@ impl Client {
     }
 
     /// Often moves to another computer after a bad answer, and sometimes without a reason.
-    fn move_on(&mut self, answer: &Answer) {
-        let bad = matches!(answer, Answer::Unknown | Answer::NotAppended(_) | Answer::Failed(_));
+    fn move_on(&mut self, answer: &Response) {
+        let bad = matches!(answer, Response::Unknown | Response::NotAppended(_) | Response::Failed(_));
         if self.draw.percent(if bad { 70 } else { 5 }) {
             self.at = self.world.any_computer(&mut self.draw);
         }
@@ -155,37 +145,5 @@ impl World {
 
     pub fn next_watch(&self) -> u32 {
         self.watches.fetch_add(1, Ordering::Relaxed)
-    }
-}
-
-impl Knowledge {
-    fn learn(&mut self, action: &Action, answer: &Answer) {
-        match (action, answer) {
-            (Action::Write(write), Answer::Applied { last, versions, .. }) => {
-                self.newest = self.newest.max(*last);
-                self.learn_write(write, versions);
-            }
-            (Action::Read(place), Answer::Found { at, version }) => {
-                self.newest = self.newest.max(*at);
-                match version {
-                    Some(version) => self.versions.insert(*place, *version),
-                    None => self.versions.remove(place),
-                };
-            }
-            (Action::List(_), Answer::Listed { at, items }) => {
-                self.newest = self.newest.max(*at);
-                self.versions.extend(items.iter().copied());
-            }
-            _ => {}
-        }
-    }
-
-    fn learn_write(&mut self, write: &Write, versions: &[Version]) {
-        for (step, version) in write.steps.iter().zip(versions) {
-            match step {
-                crate::words::Step::Put(place, _) => self.versions.insert(*place, *version),
-                crate::words::Step::Delete(place) => self.versions.remove(place),
-            };
-        }
     }
 }

@@ -11,7 +11,7 @@ use crate::api::Api;
 use crate::bugs::Bug;
 use crate::computer::{self, Computer};
 use crate::network::Network;
-use crate::plan::{Plan, Target};
+use crate::plan::{FaultTarget, Plan};
 use crate::seed::Stream;
 use crate::tally::{MEMBERS, TIMES};
 use crate::trace::{Event, Recorder};
@@ -32,12 +32,12 @@ pub struct Cluster {
     network: Network,
     recorder: Recorder,
     seed: Stream,
-    wanted: Arc<Mutex<Wanted>>,
+    wanted: Arc<Mutex<DesiredMembers>>,
 }
 
 /// The wanted members of the cluster.
 #[derive(Debug)]
-struct Wanted {
+struct DesiredMembers {
     /// The computer of each member, by member.
     members: BTreeMap<u64, usize>,
     /// The number of the next new member.
@@ -54,7 +54,7 @@ impl Cluster {
         let computers: Arc<Vec<Computer>> = Arc::new(computers.collect());
         let members = computers.iter().map(|computer| (computer.member(), computer.number())).collect();
         let next = plan.members as u64 + 1;
-        let wanted = Arc::new(Mutex::new(Wanted { members, next, is_removed_first: false }));
+        let wanted = Arc::new(Mutex::new(DesiredMembers { members, next, is_removed_first: false }));
         Self { computers, network, recorder: recorder.clone(), seed: seed.clone(), wanted }
     }
 
@@ -77,11 +77,13 @@ impl Cluster {
     }
 
     /// The computers that a fault affects.
-    pub fn targets(&self, of: Target) -> Vec<&Computer> {
+    pub fn targets(&self, of: FaultTarget) -> Vec<&Computer> {
         match of {
-            Target::One(number) => self.computers.get(number).into_iter().collect(),
-            Target::Leader => self.leader().map(|(number, _)| &self.computers[number]).into_iter().collect(),
-            Target::All => self.computers.iter().collect(),
+            FaultTarget::One(number) => self.computers.get(number).into_iter().collect(),
+            FaultTarget::Leader => {
+                self.leader().map(|(number, _)| &self.computers[number]).into_iter().collect()
+            }
+            FaultTarget::All => self.computers.iter().collect(),
         }
     }
 
@@ -126,7 +128,7 @@ impl Cluster {
         wanted.members.remove(&old);
         wanted.members.insert(member, number);
         self.computers[number].replace(member);
-        self.recorder.record(Event::Wanted { members: wanted.members.keys().copied().collect() });
+        self.recorder.record(Event::DesiredMembers { members: wanted.members.keys().copied().collect() });
         true
     }
 
@@ -154,7 +156,7 @@ impl Cluster {
             Some(number) => wanted.members.insert(member, number),
             None => wanted.members.remove(&member),
         };
-        self.recorder.record(Event::Wanted { members: wanted.members.keys().copied().collect() });
+        self.recorder.record(Event::DesiredMembers { members: wanted.members.keys().copied().collect() });
     }
 
     /// Whether the cluster can bear the loss of a disk: its members are the wanted ones, and no log contains an
@@ -193,17 +195,18 @@ impl Cluster {
                 Change::Remove(member) => api.remove(member).await,
             };
             let what = match (change, answer) {
-                (Change::Admit(_), "done") => "admitted",
-                (Change::Remove(_), "done") => "removed",
-                (Change::Admit(_), _) => "not admitted",
-                (Change::Remove(_), _) => "not removed",
+                (Change::Admit(_), Ok(())) => "admitted",
+                (Change::Remove(_), Ok(())) => "removed",
+                (Change::Admit(_), Err(_)) => "not admitted",
+                (Change::Remove(_), Err(_)) => "not removed",
             };
             self.recorder.count(MEMBERS, what, TIMES);
+            let answer = answer.err().unwrap_or("done");
             self.recorder.record(Event::Operator(format!("{change:?}: {answer}")));
         }
     }
 
-    fn wanted(&self) -> MutexGuard<'_, Wanted> {
+    fn wanted(&self) -> MutexGuard<'_, DesiredMembers> {
         self.wanted.lock().expect("no panic while the lock is held")
     }
 }
@@ -215,7 +218,7 @@ enum Change {
     Remove(u64),
 }
 
-impl Wanted {
+impl DesiredMembers {
     fn next_change(&self, members: &[MemberInfo]) -> Option<Change> {
         let is_voter = |id| members.iter().any(|member| member.id == MemberId(id) && member.is_voter);
         let missing = self.members.keys().copied().find(|id| !is_voter(*id)).map(Change::Admit);

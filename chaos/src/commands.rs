@@ -24,7 +24,7 @@ pub enum Command {
     Replay {
         plan: PathBuf,
         #[command(flatten)]
-        place: Place,
+        folders: Folders,
     },
     /// Removes faults and workloads from the plan.json of a failing run as long as the same promise breaks.
     Shrink {
@@ -33,7 +33,7 @@ pub enum Command {
         #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
         tries: u8,
         #[command(flatten)]
-        place: Place,
+        folders: Folders,
     },
     /// Runs the whole control plane with injected faults in virtual time, once for each seed.
     Plane {
@@ -71,11 +71,11 @@ pub struct Run {
     #[arg(long, value_enum)]
     bug: Option<Bug>,
     #[command(flatten)]
-    place: Place,
+    folders: Folders,
 }
 
 #[derive(Debug, Args)]
-pub struct Place {
+pub struct Folders {
     /// The folder for the report, the history, the plan and the logs.
     #[arg(long, default_value = "target/chaos")]
     out: PathBuf,
@@ -95,9 +95,9 @@ impl Command {
     /// Returns whether all promises held. A plan that was shrunk counts as a success.
     pub fn run(self) -> Result<bool> {
         match self {
-            Self::Run(run) => run.place.play(&run.plan()?),
-            Self::Replay { plan, place } => place.play(&read(&plan)?),
-            Self::Shrink { plan, tries, place } => place.shrink(read(&plan)?, tries).map(|()| true),
+            Self::Run(run) => run.folders.play(&run.plan()?),
+            Self::Replay { plan, folders } => folders.play(&read(&plan)?),
+            Self::Shrink { plan, tries, folders } => folders.shrink(read(&plan)?, tries).map(|()| true),
             Self::Plane { seeds, bug } => {
                 let needs_hosts = bug.is_some_and(|bug| bug.breaks().0.needs_hosts());
                 ensure!(!needs_hosts, "this bug needs a real cluster: pass it to chaos run calm");
@@ -135,7 +135,7 @@ fn read(plan: &Path) -> Result<Plan> {
     serde_json::from_str(&text).with_context(|| format!("{} is not the plan.json of a run", plan.display()))
 }
 
-impl Place {
+impl Folders {
     fn play(&self, plan: &Plan) -> Result<bool> {
         println!("seed {}", plan.seed);
         let run = suite::run::run(plan, self.upstream.as_deref(), &self.out);

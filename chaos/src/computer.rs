@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raft_store::peers::{Begin, Peering};
 use raft_store::{
-    Clock, HashSeed, Medium, MemberId, OpenError, Options, Random, Seams, SnapshotShelf, Store, Term,
+    Clock, HashSeed, Medium, MemberId, MemorySnapshot, OpenError, Options, Random, Seams, Store, Term,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -22,6 +22,7 @@ use crate::network::{CLUSTER, Network};
 use crate::plan::Plan;
 use crate::seed::Stream;
 use crate::trace::{Event, Recorder};
+use crate::types::BootError;
 
 /// Pause between two attempts to open a store.
 const BOOT_PAUSE: Duration = Duration::from_secs(2);
@@ -38,25 +39,25 @@ pub struct Computer {
     seed: Stream,
     bug: Option<Bug>,
     network: Network,
-    parts: Arc<Mutex<Parts>>,
+    setup: Arc<Mutex<MemberSetup>>,
     clock: Arc<VirtualClock>,
     running: Arc<watch::Sender<Option<Api>>>,
     restart: Arc<Notify>,
 }
 
-/// The parts that are replaced together with a member.
+/// The identity and the storage of a member. They are replaced together.
 #[derive(Debug, Clone)]
-struct Parts {
+struct MemberSetup {
     member: u64,
     begin: Begin,
     disk: Disk,
-    shelf: SnapshotShelf,
+    snapshot: MemorySnapshot,
 }
 
-impl Parts {
+impl MemberSetup {
     fn new(member: u64, begin: Begin, plan: &Plan, recorder: &Recorder, bug: Option<Bug>) -> Self {
         let disk = Disk::new(Duration::from_millis(plan.disk_ms), recorder, bug);
-        Self { member, begin, disk, shelf: SnapshotShelf::default() }
+        Self { member, begin, disk, snapshot: MemorySnapshot::default() }
     }
 }
 
@@ -76,7 +77,7 @@ impl Computer {
         bug: Option<Bug>,
     ) -> Self {
         let begin = if number == 0 { Begin::Found } else { Begin::Join };
-        let parts = Arc::new(Mutex::new(Parts::new(number as u64 + 1, begin, &plan, &recorder, bug)));
+        let setup = Arc::new(Mutex::new(MemberSetup::new(number as u64 + 1, begin, &plan, &recorder, bug)));
         let clock = Arc::new(VirtualClock { began: Instant::now(), ahead_ms: AtomicI64::new(0) });
         Self {
             number,
@@ -85,7 +86,7 @@ impl Computer {
             seed: seed.named("computer", number as u64),
             bug,
             network: network.clone(),
-            parts,
+            setup,
             clock,
             running: Arc::new(watch::Sender::new(None)),
             restart: Arc::default(),
@@ -97,11 +98,11 @@ impl Computer {
     }
 
     pub fn disk(&self) -> Disk {
-        self.parts().disk.clone()
+        self.setup().disk.clone()
     }
 
     pub fn member(&self) -> u64 {
-        self.parts().member
+        self.setup().member
     }
 
     /// Sets the clock forward or back.
@@ -120,8 +121,8 @@ impl Computer {
 
     /// Removes the member and its disk permanently. A new member without data starts in its place.
     pub fn replace(&self, member: u64) {
-        let parts = Parts::new(member, Begin::Join, &self.plan, &self.recorder, self.bug);
-        let old = std::mem::replace(&mut *self.parts(), parts);
+        let setup = MemberSetup::new(member, Begin::Join, &self.plan, &self.recorder, self.bug);
+        let old = std::mem::replace(&mut *self.setup(), setup);
         self.network.leave(old.member);
         self.running.send_replace(None);
         old.disk.cut(0);
@@ -148,18 +149,18 @@ impl Computer {
     pub async fn run(self) {
         let mut draw = self.seed.named("downtime", 0);
         for start in 0.. {
-            let parts = self.parts().clone();
-            let power = parts.disk.power_on();
+            let setup = self.setup().clone();
+            let power = setup.disk.power_on();
             let opened = tokio::select! {
                 biased;
                 () = power.cancelled() => None,
-                opened = self.open(start, &parts, &power) => Some(opened),
+                opened = self.open(start, &setup, &power) => Some(opened),
             };
             match opened {
                 None => self.record(Event::PowerLost { computer: self.number }),
-                Some(Ok(store)) => self.serve(start, &parts, store, power).await,
+                Some(Ok(store)) => self.serve(start, &setup, store, power).await,
                 Some(Err(error)) => {
-                    let why = reason(&error).into();
+                    let why = reason(&error);
                     self.record(Event::BootFailed { computer: self.number, why });
                     tokio::time::sleep(BOOT_PAUSE).await;
                 }
@@ -168,23 +169,28 @@ impl Computer {
         }
     }
 
-    async fn open(&self, start: u64, parts: &Parts, power: &CancellationToken) -> Result<Store, OpenError> {
+    async fn open(
+        &self,
+        start: u64,
+        setup: &MemberSetup,
+        power: &CancellationToken,
+    ) -> Result<Store, OpenError> {
         let seams = self.seams("seams", start);
         let peering = (self.plan.members > 1).then(|| Peering {
             cluster: CLUSTER.into(),
-            address: address(parts.member).into(),
+            address: address(setup.member).into(),
             transport: Arc::new(self.network.port(self.number, power.clone())),
-            begin: parts.begin,
+            begin: setup.begin,
         });
-        let member = MemberId(parts.member);
+        let member = MemberId(setup.member);
         let options = Options { data_dir: None, member, peering, limits: self.plan.limits };
-        let (disk, shelf, power) = (parts.disk.clone(), parts.shelf.clone(), power.clone());
-        Store::open_on(move || Ok(Medium::new(disk.open(&power)?, &shelf)), options, seams).await
+        let (disk, snapshot, power) = (setup.disk.clone(), setup.snapshot.clone(), power.clone());
+        Store::open_on(move || Ok(Medium::new(disk.open(&power)?, &snapshot)), options, seams).await
     }
 
     /// Serves until the power is cut or a restart is requested.
-    async fn serve(&self, start: u64, parts: &Parts, store: Store, power: CancellationToken) {
-        let (computer, member) = (self.number, parts.member);
+    async fn serve(&self, start: u64, setup: &MemberSetup, store: Store, power: CancellationToken) {
+        let (computer, member) = (self.number, setup.member);
         self.record(Event::Booted { computer, member, revision: store.view().revision().0 });
         let mut leadership = store.leadership();
         self.record_term(*leadership.borrow_and_update());
@@ -231,8 +237,8 @@ impl Computer {
         self.recorder.record(event);
     }
 
-    fn parts(&self) -> MutexGuard<'_, Parts> {
-        self.parts.lock().expect("no panic while the lock is held")
+    fn setup(&self) -> MutexGuard<'_, MemberSetup> {
+        self.setup.lock().expect("no panic while the lock is held")
     }
 
     /// The clock of this computer, and random numbers for one start of one program.
@@ -245,11 +251,11 @@ impl Computer {
 }
 
 /// A text that is the same for the same seed.
-fn reason(error: &OpenError) -> &'static str {
+fn reason(error: &OpenError) -> BootError {
     match error {
-        OpenError::Medium(_) => "medium",
-        OpenError::Damaged { .. } => "damaged",
-        OpenError::Replication { .. } => "replication",
+        OpenError::Medium(_) => BootError::Medium,
+        OpenError::Damaged { .. } => BootError::Damaged,
+        OpenError::Replication { .. } => BootError::Replication,
     }
 }
 

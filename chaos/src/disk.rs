@@ -17,13 +17,13 @@ use crate::trace::Recorder;
 #[derive(Debug, Clone)]
 pub struct Disk {
     faulty: FaultyDisk,
-    knobs: Arc<Mutex<Knobs>>,
+    settings: Arc<Mutex<DiskSettings>>,
     recorder: Recorder,
     bug: Option<Bug>,
 }
 
 #[derive(Debug)]
-struct Knobs {
+struct DiskSettings {
     /// Cancelled when the power is cut.
     power: CancellationToken,
     pause: Duration,
@@ -37,21 +37,21 @@ impl Disk {
     pub fn new(pause: Duration, recorder: &Recorder, bug: Option<Bug>) -> Self {
         let power = CancellationToken::new();
         power.cancel();
-        let knobs = Knobs { power, pause, cut_in_commit: None, failed_once: false };
-        let knobs = Arc::new(Mutex::new(knobs));
-        Self { faulty: FaultyDisk::default(), knobs, recorder: recorder.clone(), bug }
+        let settings = DiskSettings { power, pause, cut_in_commit: None, failed_once: false };
+        let settings = Arc::new(Mutex::new(settings));
+        Self { faulty: FaultyDisk::default(), settings, recorder: recorder.clone(), bug }
     }
 
     /// Switches the power on. The token is cancelled when the power is cut.
     pub fn power_on(&self) -> CancellationToken {
         let power = CancellationToken::new();
-        self.knobs().power = power.clone();
+        self.settings().power = power.clone();
         power
     }
 
     /// Cuts the power. Returns false if it was already off.
     pub fn cut(&self, torn: usize) -> bool {
-        let power = self.knobs().power.clone();
+        let power = self.settings().power.clone();
         let was_on = !power.is_cancelled();
         if was_on {
             self.faulty.tear(torn);
@@ -62,7 +62,7 @@ impl Disk {
 
     /// Cuts the power in the middle of the next commit.
     pub fn cut_in_commit(&self, torn: usize) {
-        self.knobs().cut_in_commit = Some(torn);
+        self.settings().cut_in_commit = Some(torn);
     }
 
     /// Fills the disk.
@@ -82,13 +82,13 @@ impl Disk {
 
     /// Sets how long a commit takes.
     pub fn set_pause(&self, pause: Duration) {
-        self.knobs().pause = pause;
+        self.settings().pause = pause;
     }
 
     /// Removes all faults that have not taken effect yet.
     pub fn heal(&self, pause: Duration) {
         self.free();
-        self.knobs().cut_in_commit = None;
+        self.settings().cut_in_commit = None;
         self.set_pause(pause);
     }
 
@@ -97,7 +97,7 @@ impl Disk {
         if power.is_cancelled() {
             return Err(io::Error::other("the power is off"));
         }
-        if self.bug == Some(Bug::NeverRecovers) && self.knobs().failed_once {
+        if self.bug == Some(Bug::NeverRecovers) && self.settings().failed_once {
             return Err(io::Error::other("the disk has failed once"));
         }
         let skips = self.bug == Some(Bug::SyncSkipped);
@@ -109,8 +109,8 @@ impl Disk {
         self.recorder.count(DISKS, what, TIMES);
     }
 
-    fn knobs(&self) -> MutexGuard<'_, Knobs> {
-        self.knobs.lock().expect("no panic while the lock is held")
+    fn settings(&self) -> MutexGuard<'_, DiskSettings> {
+        self.settings.lock().expect("no panic while the lock is held")
     }
 }
 
@@ -129,10 +129,10 @@ impl LogBackend for Backend {
         if self.disk.bug == Some(Bug::VoteForgotten) {
             ops.retain(|op| !matches!(op, Op::Vote(_)));
         }
-        let cut = self.disk.knobs().cut_in_commit.take();
+        let cut = self.disk.settings().cut_in_commit.take();
         let Some(torn) = cut else {
             let committed = self.inner.commit(ops);
-            self.disk.knobs().failed_once |= committed.is_err();
+            self.disk.settings().failed_once |= committed.is_err();
             self.disk.count(match &committed {
                 Ok(()) => "committed",
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => "no space",
@@ -173,7 +173,7 @@ impl LogBackend for Backend {
     }
 
     fn pause(&self) -> Option<Duration> {
-        Some(self.disk.knobs().pause)
+        Some(self.disk.settings().pause)
     }
 }
 

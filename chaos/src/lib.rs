@@ -5,8 +5,8 @@
 //! stores through [`api`] while the [`nemesis`] injects faults. All events go into the [`trace`], which is the only
 //! input of [`check`]. The [`tally`] counts the events.
 //!
-//! `plane` runs the whole control plane on these computers. `commands` also leads to the crate `suite`, which tests real
-//! clusters.
+//! `plane` runs the whole control plane on these computers. `commands` has the commands for it and for the crate `suite`,
+//! which tests real clusters.
 //!
 //! Invariants: the checks share no code with the store. No simulation uses a clock, the randomness of the operating
 //! system or a second thread.
@@ -33,6 +33,6 @@ pub mod sim;
 pub mod tally;
 pub mod trace;
 pub mod translate;
+pub mod types;
 pub mod watcher;
-pub mod words;
 pub mod workload;

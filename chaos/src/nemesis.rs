@@ -71,14 +71,14 @@ fn install(cluster: &Cluster, fault: Fault, plan: &Plan) -> bool {
         | Fault::Replace { of, .. }
         | Fault::Retire { of, .. } => {
             let hit =
-                cluster.targets(of).into_iter().filter(|computer| strike(cluster, computer, fault, plan));
+                cluster.targets(of).into_iter().filter(|computer| inject(cluster, computer, fault, plan));
             hit.count() > 0
         }
     }
 }
 
 /// Injects a fault into one computer.
-fn strike(cluster: &Cluster, computer: &Computer, fault: Fault, plan: &Plan) -> bool {
+fn inject(cluster: &Cluster, computer: &Computer, fault: Fault, plan: &Plan) -> bool {
     let disk = computer.disk();
     match fault {
         Fault::Cut { torn, .. } => return disk.cut(torn),

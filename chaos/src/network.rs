@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use raft_store::peers::{PeerReply, PeerRequest, Transport, Unreached, message};
+use raft_store::peers::{PeerReply, PeerRequest, Transport, TransportError, message};
 use raft_store::{MemberId, Store};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -89,7 +89,7 @@ struct Node {
 }
 
 /// The random decisions for a message.
-struct Fate {
+struct Delivery {
     there: Duration,
     back: Duration,
     is_lost: bool,
@@ -97,7 +97,7 @@ struct Fate {
     again_after: Option<Duration>,
 }
 
-/// What a wire does with a message.
+/// The state of the connection between two computers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wire {
     Open,
@@ -171,18 +171,18 @@ impl Network {
     }
 
     /// Sends a member's request for admission to another member and returns the answer.
-    pub async fn ask_to_admit(&self, member: u64, address: String, whom: u64) -> &'static str {
-        let Some(node) = self.wires().nodes.get(&member).cloned() else { return "off" };
+    pub async fn ask_to_admit(&self, member: u64, address: String, whom: u64) -> Result<(), &'static str> {
+        let Some(node) = self.wires().nodes.get(&member).cloned() else { return Err("off") };
         let envelope = message::Envelope { cluster: CLUSTER.into(), from: member, to: whom };
         let newcomer = raft_store::peers::Member { id: member, address };
         let request = message::AdmitRequest { envelope: Some(envelope), member: Some(newcomer) };
         let port = self.port(node.computer, node.power.clone());
         let asking = port.call(MemberId(whom), "", PeerRequest::Admit(request));
         match node.power.run_until_cancelled(asking).await {
-            None => "power",
-            Some(Ok(PeerReply::Admit(reply))) if reply.admitted => "done",
-            Some(Ok(_)) => "not admitted",
-            Some(Err(_)) => "unknown",
+            None => Err("power"),
+            Some(Ok(PeerReply::Admit(reply))) if reply.admitted => Ok(()),
+            Some(Ok(_)) => Err("not admitted"),
+            Some(Err(_)) => Err("unknown"),
         }
     }
 
@@ -196,7 +196,7 @@ impl Wires {
         self.conditions.values().flatten().copied()
     }
 
-    fn fate(&mut self, from: usize, to: u64, is_snapshot: bool) -> Fate {
+    fn delivery(&mut self, from: usize, to: u64, is_snapshot: bool) -> Delivery {
         let to = self.nodes.get(&to).map_or(from, |node| node.computer);
         let (mut slow_ms, mut lossy, mut doubling) = (0, 0, 0);
         for condition in self.conditions() {
@@ -222,7 +222,7 @@ impl Wires {
             Duration::from_millis(self.draw.within(0..=self.network_ms) + late_ms + slow_ms)
         };
         let (there, back, again) = (way(), way(), way());
-        Fate {
+        Delivery {
             there,
             back,
             is_lost: self.draw.percent(lossy),
@@ -254,7 +254,7 @@ impl Transport for Port {
         to: MemberId,
         _address: &str,
         request: PeerRequest,
-    ) -> BoxFuture<'static, Result<PeerReply, Unreached>> {
+    ) -> BoxFuture<'static, Result<PeerReply, TransportError>> {
         let (reply, receiver) = oneshot::channel();
         if !self.power.is_cancelled() {
             // A separate task, because a message is not withdrawn when its caller gives up.
@@ -273,23 +273,23 @@ impl Transport for Port {
     }
 }
 
-type Reply = oneshot::Sender<Result<PeerReply, Unreached>>;
+type Reply = oneshot::Sender<Result<PeerReply, TransportError>>;
 
 /// An answer, an error that the sender gets, or `None` if the sender gets nothing.
-type Heard = Option<Result<PeerReply, Unreached>>;
+type CallResult = Option<Result<PeerReply, TransportError>>;
 
 impl Port {
     /// Carries a request to its receiver and the reply back. If `reply` is dropped, the caller gets no answer.
     async fn carry(self, to: u64, request: PeerRequest, reply: Reply) {
         let kind = kind(&request);
         let is_snapshot = matches!(request, PeerRequest::Snapshot(..));
-        let fate = self.network.wires().fate(self.computer, to, is_snapshot);
+        let delivery = self.network.wires().delivery(self.computer, to, is_snapshot);
         self.count(kind, SENT);
         let is_refused = Arc::new(AtomicBool::new(false));
-        if let Some(after) = fate.again_after {
+        if let Some(after) = delivery.again_after {
             let (port, request, is_refused) = (self.clone(), request.clone(), is_refused.clone());
             tokio::spawn(async move {
-                sleep(fate.there + after).await;
+                sleep(delivery.there + after).await;
                 // A message cannot arrive after its sender got an error that says that it did not arrive.
                 if is_refused.load(Ordering::Relaxed) {
                     return;
@@ -301,8 +301,8 @@ impl Port {
             });
         }
         let invented = forgery::append_reply(self.network.bug, &request);
-        sleep(fate.there).await;
-        let delivered = if fate.is_lost {
+        sleep(delivery.there).await;
+        let delivered = if delivery.is_lost {
             self.count(kind, LOST);
             if let Some(request) = forgery::cut_short(request) {
                 let _ = self.deliver(to, request).await;
@@ -319,8 +319,8 @@ impl Port {
             (Some(answer), _) => answer,
             (None, None) => return,
         };
-        sleep(fate.back).await;
-        if fate.is_reply_lost && answer.is_ok() {
+        sleep(delivery.back).await;
+        if delivery.is_reply_lost && answer.is_ok() {
             self.count(kind, REPLY_LOST);
             return;
         }
@@ -332,7 +332,7 @@ impl Port {
     }
 
     /// Delivers a request and returns the answer of the member.
-    async fn deliver(&self, to: u64, request: PeerRequest) -> Heard {
+    async fn deliver(&self, to: u64, request: PeerRequest) -> CallResult {
         let kind = kind(&request);
         let (node, wire) = {
             let wires = self.network.wires();
@@ -369,7 +369,13 @@ impl Port {
     }
 
     /// What the sender gets for a message on a connection that is cut. `None` if it is open.
-    fn cut_off(&self, kind: &'static str, wire: Wire, reason: &str, may_have_arrived: bool) -> Option<Heard> {
+    fn cut_off(
+        &self,
+        kind: &'static str,
+        wire: Wire,
+        reason: &str,
+        may_have_arrived: bool,
+    ) -> Option<CallResult> {
         if wire != Wire::Open {
             self.count(kind, CUT_OFF);
         }
@@ -403,8 +409,8 @@ fn kind(request: &PeerRequest) -> &'static str {
     }
 }
 
-fn unreached(reason: &str, may_have_arrived: bool) -> Unreached {
-    Unreached { reason: reason.to_owned(), may_have_arrived }
+fn unreached(reason: &str, may_have_arrived: bool) -> TransportError {
+    TransportError { reason: reason.to_owned(), may_have_arrived }
 }
 
 impl fmt::Debug for Network {

@@ -14,7 +14,7 @@ const SOLE_PERCENT: u64 = 15;
 
 /// The computers that a fault affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Target {
+pub enum FaultTarget {
     /// The computer of this number, from 0.
     One(usize),
     /// The leader at the time of the fault.
@@ -26,13 +26,13 @@ pub enum Target {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
     /// One computer neither sends nor receives.
-    Alone(Target),
+    Alone(FaultTarget),
     /// One computer does not receive.
-    Deaf(Target),
+    Deaf(FaultTarget),
     /// One computer does not send.
-    Mute(Target),
+    Mute(FaultTarget),
     /// Only messages from and to this computer arrive.
-    Bridge(Target),
+    Bridge(FaultTarget),
     /// Messages from one computer to one other do not arrive.
     OneWay { from: usize, to: usize },
     /// No message arrives.
@@ -43,19 +43,19 @@ pub enum Shape {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// Cuts the power. Of the operations that are written but not synced, `torn` survive.
-    Cut { of: Target, torn: usize },
+    Cut { of: FaultTarget, torn: usize },
     /// Cuts the power in the middle of the next commit, of which `torn` operations survive.
-    CutInCommit { of: Target, torn: usize },
+    CutInCommit { of: FaultTarget, torn: usize },
     /// Fills the disk.
-    Fill { of: Target, for_ms: u64 },
+    Fill { of: FaultTarget, for_ms: u64 },
     /// Fails a commit between its write and its sync.
-    InputOutput { of: Target },
+    InputOutput { of: FaultTarget },
     /// Makes each commit take `pause_ms`.
-    Slow { of: Target, pause_ms: u64, for_ms: u64 },
+    Slow { of: FaultTarget, pause_ms: u64, for_ms: u64 },
     /// Stops the store and starts it again.
-    Restart { of: Target },
+    Restart { of: FaultTarget },
     /// Sets the clock forward or back.
-    ClockJump { of: Target, by_ms: i64 },
+    ClockJump { of: FaultTarget, by_ms: i64 },
     /// Cuts connections between computers.
     Partition {
         shape: Shape,
@@ -68,24 +68,24 @@ pub enum Fault {
     /// Delivers some of the messages twice.
     Double { percent: u64, for_ms: u64 },
     /// Delays the messages from and to one computer by up to `delay_ms`.
-    SlowLink { of: Target, delay_ms: u64, for_ms: u64 },
+    SlowLink { of: FaultTarget, delay_ms: u64, for_ms: u64 },
     /// Transfers leadership to another member.
     Transfer,
     /// Removes a member with its disk permanently and adds a new member in its place.
     Replace {
-        of: Target,
+        of: FaultTarget,
         /// Whether the old member is removed before the new one is added.
         is_removed_first: bool,
     },
     /// Removes a member and adds it again later, with the same disk.
-    Retire { of: Target, for_ms: u64 },
+    Retire { of: FaultTarget, for_ms: u64 },
 }
 
 impl Fault {
     /// The name under which it is counted.
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Cut { of: Target::All, .. } => "power of all",
+            Self::Cut { of: FaultTarget::All, .. } => "power of all",
             Self::Cut { .. } => "power",
             Self::CutInCommit { .. } => "power, in a commit",
             Self::Fill { .. } => "disk full",
@@ -170,7 +170,7 @@ fn fault(draw: &mut Stream, members: usize) -> Fault {
     let of = target(draw, members);
     match draw.within(0..=12) {
         0 | 1 => {
-            let of = if draw.percent(25) { Target::All } else { of };
+            let of = if draw.percent(25) { FaultTarget::All } else { of };
             Fault::Cut { of, torn: index(draw.within(0..=3)) }
         }
         2..=4 => Fault::CutInCommit { of, torn: index(draw.within(0..=6)) },
@@ -215,8 +215,8 @@ fn shape(draw: &mut Stream, members: usize) -> Shape {
     }
 }
 
-fn target(draw: &mut Stream, members: usize) -> Target {
-    if members > 1 && draw.percent(40) { Target::Leader } else { Target::One(one(draw, members)) }
+fn target(draw: &mut Stream, members: usize) -> FaultTarget {
+    if members > 1 && draw.percent(40) { FaultTarget::Leader } else { FaultTarget::One(one(draw, members)) }
 }
 
 fn one(draw: &mut Stream, members: usize) -> usize {

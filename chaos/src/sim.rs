@@ -25,9 +25,9 @@ use crate::nemesis;
 use crate::plan::Plan;
 use crate::seed::Stream;
 use crate::tally::Tally;
-use crate::trace::{Event, Recorder, Timed};
-use crate::watcher::{Habit, Watcher};
-use crate::words::{Action, Answer, RESOURCES, Scope};
+use crate::trace::{Event, Recorder, Timed, count_events};
+use crate::types::{Action, RESOURCES, Response, Scope};
+use crate::watcher::{WatchStyle, Watcher};
 use crate::workload;
 
 /// How long everything may take once the faults are over. A failed disk is opened again after 2 s, a failed opening is
@@ -64,7 +64,7 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Run {
     let stream = Stream::new(seed);
     let plan = Arc::new(Plan::of(&stream));
     let ((trace, mut tally), panics) = simulate(seed, play(stream, plan.clone(), bug));
-    tally.read(&trace);
+    count_events(&trace, &mut tally);
     let mut violations = check::all(&trace, &plan, &mut tally);
     violations.extend(panics.into_iter().map(|text| Violation { promise: "no panic", at: None, text }));
     Run { seed, trace, violations, tally }
@@ -183,11 +183,11 @@ async fn play(seed: Stream, plan: Arc<Plan>, bug: Option<Bug>) -> (Vec<Timed>, T
 /// Starts one diligent watcher for each resource, and the fickle watchers.
 fn watchers(world: &World) -> Vec<watch::Receiver<u64>> {
     let mut draw = world.seed.named("scopes", 0);
-    let diligent = RESOURCES.map(|resource| (Scope::Resource(resource), Habit::Diligent));
-    let fickle = (0..world.plan.watchers).map(|_| (workload::scope(&mut draw), Habit::Fickle));
+    let diligent = RESOURCES.map(|resource| (Scope::Resource(resource), WatchStyle::Diligent));
+    let fickle = (0..world.plan.watchers).map(|_| (workload::scope(&mut draw), WatchStyle::Fickle));
     let all = diligent.into_iter().chain(fickle).zip(0..);
-    let start = |((scope, habit), number)| {
-        let (watcher, reached) = Watcher::new(world, number, scope, habit);
+    let start = |((scope, style), number)| {
+        let (watcher, reached) = Watcher::new(world, number, scope, style);
         tokio::spawn(watcher.run());
         reached
     };
@@ -215,16 +215,16 @@ async fn settle(
     *doing = "writes through every member";
     for number in 0..world.cluster.computers().len() {
         let write = |call| Action::Write(workload::plain_write(&mut draw, call));
-        until(world, &mut auditor, number, write, |answer| matches!(answer, Answer::Applied { .. })).await;
+        until(world, &mut auditor, number, write, |answer| matches!(answer, Response::Applied { .. })).await;
     }
     *doing = "reads through every member";
     let mut newest = 0;
     for number in 0..world.cluster.computers().len() {
         for resource in RESOURCES {
             let list = |_| Action::List(resource);
-            let is_listed = |answer: &Answer| matches!(answer, Answer::Listed { .. });
+            let is_listed = |answer: &Response| matches!(answer, Response::Listed { .. });
             let answer = until(world, &mut auditor, number, list, is_listed).await;
-            if let Answer::Listed { at, .. } = answer {
+            if let Response::Listed { at, .. } = answer {
                 newest = newest.max(at);
             }
         }
@@ -246,8 +246,8 @@ async fn until(
     auditor: &mut Client,
     number: usize,
     mut action: impl FnMut(u32) -> Action,
-    is_good: fn(&Answer) -> bool,
-) -> Answer {
+    is_good: fn(&Response) -> bool,
+) -> Response {
     loop {
         if let Some(api) = world.cluster.computers()[number].running() {
             auditor.go(number);

@@ -6,9 +6,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::trace::{Event, Timed};
-use crate::words::Answer;
-
 /// The tables in the order of the output, with the columns of each.
 pub const TABLES: &[(&str, &[&str])] = &[
     (FAULTS, &[INSTALLED, SKIPPED]),
@@ -71,13 +68,6 @@ impl Tally {
         *self.0.entry((table, row)).or_default().entry(column).or_default() += times;
     }
 
-    /// Counts the events of a trace.
-    pub fn read(&mut self, trace: &[Timed]) {
-        for (table, row) in trace.iter().filter_map(|timed| counted_as(&timed.event)) {
-            self.add(table, row, TIMES, 1);
-        }
-    }
-
     /// Adds the counts of another run.
     pub fn merge(&mut self, other: &Self) {
         for ((table, row), columns) in &other.0 {
@@ -88,33 +78,6 @@ impl Tally {
     pub fn get(&self, table: Name, row: Name, column: Name) -> u64 {
         self.0.get(&(table, row)).and_then(|columns| columns.get(column)).copied().unwrap_or(0)
     }
-}
-
-fn counted_as(event: &Event) -> Option<(Name, Name)> {
-    Some(match event {
-        Event::Booted { .. } => (MEMBERS, "booted"),
-        Event::BootFailed { .. } => (MEMBERS, "did not boot"),
-        Event::Leads { .. } => (MEMBERS, "began to lead"),
-        Event::Answered { answer, .. } => (
-            ANSWERS,
-            match answer {
-                Answer::Applied { .. } => "applied",
-                Answer::Refused { .. } => "refused",
-                Answer::NotAppended(_) => "not appended",
-                Answer::Unknown => "unknown",
-                Answer::Found { .. } => "found",
-                Answer::Listed { .. } => "listed",
-                Answer::Compacted { .. } => "compacted",
-                Answer::Done => "done",
-                Answer::Failed(_) => "failed",
-            },
-        ),
-        Event::WatchOpened { after: 0, .. } => (WATCHES, "begun from nothing"),
-        Event::WatchOpened { .. } => (WATCHES, "resumed"),
-        Event::WatchRefused { .. } => (WATCHES, "refused: history is forgotten"),
-        Event::WatchEnded { why, .. } => (WATCHES, why),
-        _ => return None,
-    })
 }
 
 impl fmt::Display for Tally {

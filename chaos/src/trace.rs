@@ -1,16 +1,14 @@
 //! The trace of a run: the calls of clients and their answers, the events of watches, and the faults.
 //!
 //! The checks read nothing else. The same seed always produces the same trace.
-//!
-//! Import circle with `tally`: the trace counts its events, and the tally names them.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
 
-use crate::tally::Tally;
-use crate::words::{Action, Answer, Scope, Seen};
+use crate::tally::{ANSWERS, MEMBERS, TIMES, Tally, WATCHES};
+use crate::types::{Action, BootError, Response, Scope, WatchEvent};
 
 /// An event that is visible outside the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +21,7 @@ pub enum Event {
         revision: u64,
     },
     /// The store did not open. The computer tries again.
-    BootFailed { computer: usize, why: String },
+    BootFailed { computer: usize, why: BootError },
     /// A member began to lead in a term.
     Leads { computer: usize, term: u64 },
     /// A member stopped leading.
@@ -39,7 +37,7 @@ pub enum Event {
         hash: String,
     },
     /// The cluster should have other members from now on.
-    Wanted { members: Vec<u64> },
+    DesiredMembers { members: Vec<u64> },
     /// The operator changes the members, or gets the result of a change.
     Operator(String),
     /// The nemesis injected a fault.
@@ -51,7 +49,7 @@ pub enum Event {
     /// A client makes a call.
     Called { call: u32, client: u64, computer: usize, action: Action },
     /// A client gets an answer, or gives up.
-    Answered { call: u32, answer: Answer },
+    Answered { call: u32, answer: Response },
     /// A watch begins.
     WatchOpened {
         /// The number of the watch. A watcher that resumes begins a new watch.
@@ -71,7 +69,7 @@ pub enum Event {
         oldest: u64,
     },
     /// A watch delivers changes.
-    Delivered { watch: u32, changes: Vec<Seen> },
+    Delivered { watch: u32, changes: Vec<WatchEvent> },
     /// A watch reports its progress.
     Progress {
         watch: u32,
@@ -140,6 +138,40 @@ pub fn render(trace: &[Timed]) -> String {
     trace.iter().map(|timed| format!("{timed}\n")).collect()
 }
 
+/// Adds the events of a trace to a tally.
+pub fn count_events(trace: &[Timed], tally: &mut Tally) {
+    for (table, row) in trace.iter().filter_map(|timed| counted_as(&timed.event)) {
+        tally.add(table, row, TIMES, 1);
+    }
+}
+
+fn counted_as(event: &Event) -> Option<(&'static str, &'static str)> {
+    Some(match event {
+        Event::Booted { .. } => (MEMBERS, "booted"),
+        Event::BootFailed { .. } => (MEMBERS, "did not boot"),
+        Event::Leads { .. } => (MEMBERS, "began to lead"),
+        Event::Answered { answer, .. } => (
+            ANSWERS,
+            match answer {
+                Response::Applied { .. } => "applied",
+                Response::Refused { .. } => "refused",
+                Response::NotAppended(_) => "not appended",
+                Response::Unknown => "unknown",
+                Response::Found { .. } => "found",
+                Response::Listed { .. } => "listed",
+                Response::Compacted { .. } => "compacted",
+                Response::Done => "done",
+                Response::Failed(_) => "failed",
+            },
+        ),
+        Event::WatchOpened { after: 0, .. } => (WATCHES, "begun from nothing"),
+        Event::WatchOpened { .. } => (WATCHES, "resumed"),
+        Event::WatchRefused { .. } => (WATCHES, "refused: history is forgotten"),
+        Event::WatchEnded { why, .. } => (WATCHES, why),
+        _ => return None,
+    })
+}
+
 impl fmt::Display for Timed {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{:>7} {}", self.at_ms, self.event)
@@ -158,7 +190,7 @@ impl fmt::Display for Event {
             Self::State { computer, revision, oldest, hash } => {
                 write!(formatter, "computer {computer} is at {revision}, oldest {oldest}, hash {hash}")
             }
-            Self::Wanted { members } => write!(formatter, "nemesis   members should be {members:?}"),
+            Self::DesiredMembers { members } => write!(formatter, "nemesis   members should be {members:?}"),
             Self::Operator(what) => write!(formatter, "operator  {what}"),
             Self::Fault { fault, effect } => write!(formatter, "nemesis   {fault}: {effect:?}"),
             Self::PowerLost { computer } => write!(formatter, "computer {computer} power lost"),

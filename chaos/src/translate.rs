@@ -10,9 +10,9 @@ use raft_store::{
     Change, ChangeKind, Entry, Interest, Key, Object, Operation, Precondition, Revision, Term, Transaction,
 };
 
-use crate::words::{
-    Content, Guard, Id, Kind, NAMES, NAMESPACES, OWNERS, PHASES, Place, RESOURCES, Scope, Seen, Step, TAGS,
-    Version, Write,
+use crate::types::{
+    Content, Guard, Id, Kind, NAMES, NAMESPACES, OWNERS, ObjectKey, PHASES, RESOURCES, Scope, Step, TAGS,
+    Version, WatchEvent, Write,
 };
 
 /// The name of the indexed attribute.
@@ -22,8 +22,8 @@ fn attribute(resource: &str) -> &'static str {
 
 pub fn transaction(call: u32, write: &Write) -> Transaction {
     let operations = write.steps.iter().zip(0..).map(|(step, index)| match step {
-        Step::Put(place, content) => Operation::Put(object(place, Id { call, step: index }, content)),
-        Step::Delete(place) => Operation::Delete(key(place)),
+        Step::Put(key, content) => Operation::Put(object(key, Id { call, step: index }, content)),
+        Step::Delete(key) => Operation::Delete(store_key(key)),
     });
     Transaction {
         preconditions: write.guards.iter().map(precondition).collect(),
@@ -33,21 +33,22 @@ pub fn transaction(call: u32, write: &Write) -> Transaction {
     }
 }
 
-fn key(place: &Place) -> Key {
-    Key::new(place.resource, place.namespace, place.name)
+/// The key of an object in the store.
+pub fn store_key(key: &ObjectKey) -> Key {
+    Key::new(key.resource, key.namespace, key.name)
 }
 
 /// The bytes of an object are its id and its uid, and padding that varies the size.
-fn object(place: &Place, id: Id, content: &Content) -> Object {
+fn object(key: &ObjectKey, id: Id, content: &Content) -> Object {
     let padding = usize::try_from(id.call % 7).expect("small") * 40;
     let bytes = format!("{id} {} {:padding$}", content.uid, "");
     Object {
-        key: key(place),
+        key: store_key(key),
         uid: content.uid.to_string().into(),
         version: "v1".into(),
         sealing: None,
         labels: Vec::new(),
-        attributes: vec![(attribute(place.resource).into(), content.tag.into())],
+        attributes: vec![(attribute(key.resource).into(), content.tag.into())],
         owners: vec![content.owner.into()],
         metadata: 0..0,
         revision_at: 0,
@@ -57,13 +58,13 @@ fn object(place: &Place, id: Id, content: &Content) -> Object {
 
 fn precondition(guard: &Guard) -> Precondition {
     match guard {
-        Guard::Absent(place) => Precondition::Absent(key(place)),
-        Guard::Exists(place) => Precondition::Exists(key(place)),
-        Guard::At(place, revision) => Precondition::AtRevision(key(place), Revision(*revision)),
-        Guard::Uid(place, uid) => Precondition::Uid(key(place), uid.to_string().into()),
-        Guard::Tag(place, tag) => Precondition::Attribute {
-            key: key(place),
-            name: attribute(place.resource).into(),
+        Guard::Absent(key) => Precondition::Absent(store_key(key)),
+        Guard::Exists(key) => Precondition::Exists(store_key(key)),
+        Guard::At(key, revision) => Precondition::AtRevision(store_key(key), Revision(*revision)),
+        Guard::Uid(key, uid) => Precondition::Uid(store_key(key), uid.to_string().into()),
+        Guard::Tag(key, tag) => Precondition::Attribute {
+            key: store_key(key),
+            name: attribute(key.resource).into(),
             value: (*tag).into(),
         },
         Guard::NamespaceEmpty(namespace) => Precondition::NamespaceEmpty { namespace: (*namespace).into() },
@@ -82,7 +83,7 @@ pub fn interest(scope: &Scope) -> Interest {
         Scope::Namespace(resource, namespace) => {
             Interest::Namespace { resource: (*resource).into(), namespace: (*namespace).into() }
         }
-        Scope::Object(place) => Interest::Object(key(place)),
+        Scope::Object(key) => Interest::Object(store_key(key)),
         Scope::Tag(resource, tag) => Interest::Attribute {
             resource: (*resource).into(),
             name: attribute(resource).into(),
@@ -92,15 +93,10 @@ pub fn interest(scope: &Scope) -> Interest {
     }
 }
 
-/// The key of an object in the store.
-pub fn store_key(place: &Place) -> Key {
-    key(place)
-}
-
-/// The place of a stored object.
-pub fn place(key: &Key) -> Place {
+/// The simulator's key for a key of the store.
+pub fn object_key(key: &Key) -> ObjectKey {
     let names = [&NAMES[..], &NAMESPACES[..]].concat();
-    Place {
+    ObjectKey {
         resource: word(&key.resource, &RESOURCES),
         namespace: if key.namespace.is_empty() { "" } else { word(&key.namespace, &NAMESPACES) },
         name: word(&key.name, &names),
@@ -120,15 +116,15 @@ pub fn version(entry: &Entry) -> Version {
     Version { revision: entry.revision.0, id, content }
 }
 
-pub fn seen(change: &Change) -> Seen {
-    Seen {
+pub fn watch_event(change: &Change) -> WatchEvent {
+    WatchEvent {
         revision: change.revision.0,
         kind: match change.kind {
             ChangeKind::Created => Kind::Created,
             ChangeKind::Updated => Kind::Updated,
             ChangeKind::Deleted => Kind::Deleted,
         },
-        place: place(change.key()),
+        key: object_key(change.key()),
         version: version(&change.entry),
         previous: change.previous.as_deref().map(version),
     }

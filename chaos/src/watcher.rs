@@ -9,14 +9,14 @@ use crate::api::Watch;
 use crate::client::{Client, World};
 use crate::seed::Stream;
 use crate::trace::Event;
-use crate::words::{Action, Answer, Scope};
+use crate::types::{Action, Response, Scope};
 
 /// How often the progress is read while no changes arrive.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How a watcher reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Habit {
+pub enum WatchStyle {
     /// Without pauses, until the end of the run.
     Diligent,
     /// With pauses; sometimes it ends its watch and resumes.
@@ -28,7 +28,7 @@ pub struct Watcher {
     world: World,
     number: u64,
     scope: Scope,
-    habit: Habit,
+    style: WatchStyle,
     draw: Stream,
     /// Lists the objects when a watch cannot resume because its revision is compacted.
     lister: Client,
@@ -38,11 +38,11 @@ pub struct Watcher {
 
 impl Watcher {
     /// Creates a watcher, and a receiver of the newest revision that it has reached.
-    pub fn new(world: &World, number: u64, scope: Scope, habit: Habit) -> (Self, watch::Receiver<u64>) {
+    pub fn new(world: &World, number: u64, scope: Scope, style: WatchStyle) -> (Self, watch::Receiver<u64>) {
         let (reached, follow) = watch::channel(0);
         let (world, draw) = (world.clone(), world.seed.named("watcher", number));
         let lister = Client::new(&world, 100 + number);
-        (Self { world, number, scope, habit, draw, lister, reached, progress: 0 }, follow)
+        (Self { world, number, scope, style, draw, lister, reached, progress: 0 }, follow)
     }
 
     /// Watches until the end of the run.
@@ -84,7 +84,7 @@ impl Watcher {
                 Err(_) => {}
             }
             self.record_progress(&watch, number);
-            if self.habit == Habit::Fickle {
+            if self.style == WatchStyle::Fickle {
                 sleep(Duration::from_millis(self.draw.within(0..=150))).await;
                 if self.draw.percent(4) {
                     break "left";
@@ -107,9 +107,9 @@ impl Watcher {
     /// Lists the objects, as a client does when its revision is compacted.
     async fn list_again(&mut self, after: u64) -> u64 {
         let call = self.world.next_call();
-        let action = Action::List(crate::words::RESOURCES[1]);
+        let action = Action::List(crate::types::RESOURCES[1]);
         match self.lister.call(call, &action, Duration::from_secs(8)).await {
-            Answer::Listed { at, .. } => at,
+            Response::Listed { at, .. } => at,
             _ => after,
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use mvcc::Revision;
 use proto::peer::{HistoryReply, HistoryRequest};
 
-use crate::past::{Arrival, Past, Taken};
+use crate::past::{IncomingGeneration, PageOutcome, Past};
 use crate::peers::{PeerReply, PeerRequest, Refused};
 use crate::replica::{PeerClient, Replica};
 
@@ -66,16 +66,16 @@ async fn copy_from(past: &Arc<Past>, other: &PeerClient) -> io::Result<()> {
     let mut unfinished = None;
     loop {
         let past = past.clone();
-        let next = blocking(move || Ok(unfinished.or_else(|| Arrival::begin(&past))));
+        let next = blocking(move || Ok(unfinished.or_else(|| IncomingGeneration::begin(&past))));
         let Some(copy) = next.await? else { return Ok(()) };
         let request = HistoryRequest { envelope: other.envelope(), until: copy.wanted().0 };
         let reply =
             other.call(PeerRequest::History(request), PAGE_WAIT_MAX).await.map_err(io::Error::other)?;
         let PeerReply::History(page) = reply else { return Err(io::Error::other("the reply is no history")) };
         unfinished = match blocking(move || copy.take(page)).await? {
-            Taken::Part(copy) => Some(copy),
-            Taken::Whole => None,
-            Taken::Nothing => return Ok(()),
+            PageOutcome::Incomplete(copy) => Some(copy),
+            PageOutcome::Complete => None,
+            PageOutcome::NotNeeded => return Ok(()),
         };
     }
 }

@@ -1,12 +1,10 @@
 //! The errors of the store. The variants of each type differ in what the caller has to do next.
-//!
-//! Import circle with `store`: errors name members by the identifier that the public interface defines.
 
 use std::io;
 
 use mvcc::Revision;
 
-use crate::store::MemberId;
+use crate::member_id::MemberId;
 
 /// The reason why a store could not be opened.
 #[derive(Debug, thiserror::Error)]

@@ -2,6 +2,8 @@
 //!
 //! History is compacted by a replicated command, so that every member keeps the same history. Each member decides about
 //! its own snapshots and log.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/storage/etcd3`, `go.etcd.io/etcd/server/v3/etcdserver/api/v3compactor`.
 
 use std::collections::VecDeque;
 use std::time::Duration;

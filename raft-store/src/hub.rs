@@ -6,6 +6,8 @@
 //! it yet is disconnected at its next read.
 //!
 //! Lock order: the map of topics, then the log of one topic. No lock is held across an await.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/storage/cacher`, `go.etcd.io/etcd/server/v3/storage/mvcc`.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -56,7 +58,7 @@ enum TopicEnd {
 }
 
 /// A watcher's subscription to a topic.
-pub(crate) struct Seat {
+pub(crate) struct Subscription {
     pub(crate) topic: Arc<Topic>,
     /// Position of the next revision to deliver.
     pub(crate) position: u64,
@@ -76,7 +78,7 @@ impl Hub {
     }
 
     /// Subscribes to an interest. No change is lost between `joined` and the first position.
-    pub(crate) fn join(&self, interest: &Interest) -> Seat {
+    pub(crate) fn join(&self, interest: &Interest) -> Subscription {
         let mut topics = lock(&self.topics);
         let stopped = topics.stopped;
         let topic = topics.by_interest.entry(interest.clone()).or_insert_with(Topic::new).clone();
@@ -88,7 +90,7 @@ impl Hub {
             }
             log.next_position()
         };
-        Seat { topic, position, joined: self.dispatched() }
+        Subscription { topic, position, joined: self.dispatched() }
     }
 
     /// Ends a subscription. The topic is removed with its last watcher.

@@ -3,20 +3,36 @@
 //! This crate decides when a command is durable, when it becomes visible and which watchers are notified. The crate
 //! `mvcc` decides what a command does. Neither of them interprets the bytes of an object.
 //!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `store` | the public interface |
+//! | `replica` | consensus through openraft, snapshots, membership, backups |
+//! | [`log`] | log entries in segment files; sled holds the list of the segments |
+//! | `machine` | applies committed commands and publishes the state |
+//! | `hub`, `watcher` | watches |
+//! | [`past`] | the history on disk, in sled |
+//! | [`peers`] | requests between members, and their transport |
+//! | `maintenance` | compaction, snapshots and the check of free space |
+//!
 //! Invariants: nothing is readable or sent to a watcher before it is committed and synced to disk; a slow watcher never
 //! delays apply; this crate does not depend on HTTP or on Kubernetes kinds.
+//!
+//! Assertions state the invariants of the code. Damaged data from a disk or from another member is reported as an error
+//! where it is decoded. An assertion that depends on such data should be a `debug_assert!`: tests and the simulator run it.
+//!
+//! Upstream: `go.etcd.io/etcd/server/v3/etcdserver`, `k8s.io/apiserver/pkg/storage/etcd3`.
 
 mod alarm;
 mod backfill;
-mod chores;
 mod error;
-mod home;
 mod housekeeping;
 mod hub;
 mod inspection;
 pub mod log;
 mod machine;
+mod maintenance;
 mod medium;
+mod member_id;
 pub mod past;
 pub mod peers;
 mod proposal;
@@ -26,6 +42,7 @@ mod space;
 mod store;
 #[cfg(test)]
 mod tests;
+mod thread;
 mod unread;
 pub mod vitals;
 mod volume;
@@ -36,16 +53,18 @@ pub use error::{OpenError, ProposeError, ReadError, WatchEnd};
 pub use housekeeping::Limits;
 pub use inspection::inspect;
 pub use log::Damage;
-pub use medium::{Medium, SnapshotShelf, check_unused};
+pub use medium::{Medium, check_unused};
+pub use member_id::MemberId;
 pub use mvcc::{
     Change, ChangeKind, Compacted, Entry, FEATURE_LEVEL_MAX, Feature, Interest, Key, Object, Operation,
     Origin, Outcome, Precondition, REFUSED_BY_FENCE, Revision, StateHash, Term, Transaction, View,
 };
 pub use replica::{
-    Announced, MemberInfo, MemberLevel, MembershipError, Position, RaiseError, Survivor, backup, untrusted,
+    Announced, MemberInfo, MemberLevel, MembershipError, MemorySnapshot, Position, RaiseError, Survivor,
+    backup, untrusted,
 };
 pub use seams::{Clock, HashSeed, Random, Seams};
 pub use space::{FREE_BYTES_MIN, RESERVE_BYTES, Shortage, make_room_to_start};
-pub use store::{MemberId, Options, Store};
+pub use store::{Options, Store};
 pub use volume::Volume;
 pub use watcher::Watcher;

@@ -4,6 +4,7 @@
 //! with committed commands.
 
 use std::collections::{HashMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use arc_swap::ArcSwap;
@@ -12,7 +13,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::hub::Hub;
 use crate::seams::HashSeed;
-use crate::unread::Unread;
+use crate::unread::UnreadChanges;
 
 /// Number of old views that are kept for clients that read a list in pages. Each costs the tree nodes that have changed
 /// since; sixteen are enough for as many paginated lists at a time.
@@ -27,7 +28,7 @@ pub(crate) struct Shared {
     state: ArcSwap<State>,
     applied: watch::Sender<Revision>,
     pub(crate) hub: Hub,
-    pub(crate) unread: Unread,
+    pub(crate) unread: UnreadChanges,
     proposals: Mutex<HashMap<ProposalId, oneshot::Sender<Outcome>, HashSeed>>,
     old_views: Mutex<OldViews>,
 }
@@ -42,10 +43,10 @@ struct OldViews {
 }
 
 impl OldViews {
-    /// The view at the lowest revision that is not below the wanted one.
-    fn nearest(&self, wanted: Revision) -> Option<View> {
+    /// The view at the lowest revision of a range.
+    fn nearest(&self, revisions: &RangeInclusive<Revision>) -> Option<View> {
         let views = self.checkpoints.iter().chain(&self.asked);
-        views.filter(|view| view.revision() >= wanted).min_by_key(|view| view.revision()).cloned()
+        views.filter(|view| revisions.contains(&view.revision())).min_by_key(|view| view.revision()).cloned()
     }
 
     fn keep(&mut self, view: View) {
@@ -76,7 +77,7 @@ impl Shared {
             state: ArcSwap::from_pointee(state),
             applied: watch::Sender::new(revision),
             hub: Hub::new(seed, revision),
-            unread: Unread::default(),
+            unread: UnreadChanges::default(),
             proposals: Mutex::new(HashMap::with_hasher(seed)),
             old_views: Mutex::default(),
         })
@@ -127,7 +128,8 @@ impl Shared {
         if wanted == state.revision() {
             return Ok(state.view().clone());
         }
-        let nearest = self.old_views().nearest(wanted);
+        // Another thread may have kept a view of a later state, whose last changes are missing from this history.
+        let nearest = self.old_views().nearest(&(wanted..=state.revision()));
         let view = nearest.as_ref().unwrap_or(state.view()).rewound(state.history(), wanted)?;
         if nearest.is_none_or(|nearest| nearest.revision() != wanted) {
             self.old_views().keep(view.clone());
@@ -216,6 +218,12 @@ impl Machine {
         }
         let revision = self.state.revision();
         let oldest = self.state.history().oldest();
+        assert_eq!(
+            self.shared.state().revision().0 + self.changes.len() as u64,
+            revision.0,
+            "a batch continues the published state without a gap"
+        );
+        debug_assert!(self.shared.hub.dispatched() <= revision, "watchers are never ahead of the state");
         {
             let mut old_views = self.shared.old_views();
             old_views.checkpoint(self.state.view());
@@ -233,5 +241,31 @@ impl Machine {
     fn publish_state(&self) {
         self.shared.state.store(Arc::new(self.state.clone()));
         self.shared.applied.send_replace(self.state.revision());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mvcc::CommandBody;
+
+    use super::*;
+    use crate::tests::fixture::put;
+
+    /// Regression test: `publish` keeps a checkpoint before it publishes the state. A reader in between rewound that
+    /// checkpoint with the older history, and got a view that still contained the newest batch.
+    #[test]
+    fn an_old_view_contains_nothing_of_a_batch_that_is_being_published() {
+        let create = |name| Command::new(ProposalId(0), CommandBody::Transact(put(name, "v")));
+        let mut machine = Machine::new(State::default(), HashSeed(0));
+        machine.apply(&create("a"), Term(1));
+        let first = machine.state().hash();
+        machine.apply(&create("b"), Term(1));
+        machine.publish();
+        machine.apply(&create("c"), Term(1));
+        machine.shared.old_views().checkpoints.push_back(machine.state().view().clone());
+
+        let view = machine.shared.view_at(Revision(1)).expect("nothing is compacted");
+
+        assert_eq!((view.len(), view.hash()), (1, first));
     }
 }

@@ -1,4 +1,4 @@
-//! The storage of a store: a log backend and a place for snapshots.
+//! The storage of a store: a log backend and the storage for snapshots.
 
 use std::fmt;
 use std::fs::DirBuilder;
@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::log::{self, DiskLog, LogBackend};
-use crate::replica::{Shelf, Snapshots};
+use crate::replica::{MemorySnapshot, Snapshots};
 use crate::space::Space;
 
 /// The folders of a data directory.
@@ -24,11 +24,6 @@ pub struct Medium {
     pub(crate) backend: Option<Box<dyn LogBackend>>,
     pub(crate) snapshots: Snapshots,
 }
-
-/// A place for snapshots in memory that outlives the store, for tests and the simulator. Only the store that was opened
-/// last can write to it.
-#[derive(Debug, Clone, Default)]
-pub struct SnapshotShelf(Shelf);
 
 /// Checks that no other process uses the store in a directory.
 ///
@@ -69,8 +64,8 @@ impl Medium {
     }
 
     /// Uses a log backend that the caller provides, and keeps snapshots in memory.
-    pub fn new(backend: Box<dyn LogBackend>, shelf: &SnapshotShelf) -> Self {
-        Self { backend: Some(backend), snapshots: Snapshots::Memory(shelf.0.open()) }
+    pub fn new(backend: Box<dyn LogBackend>, memory_snapshot: &MemorySnapshot) -> Self {
+        Self { backend: Some(backend), snapshots: Snapshots::Memory(memory_snapshot.open()) }
     }
 }
 

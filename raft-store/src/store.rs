@@ -1,10 +1,4 @@
 //! The public interface of the store.
-//!
-//! Import circle with `replica::membership` and `replica::levels`: the public interface returns its types, and they
-//! contain identifiers of members.
-//! Import circle with `replica::moving`: the public interface returns its result.
-//! Import circle with `backfill`: the store starts this task, which uses the replica.
-//! Import circle with `replica::supervisor`: the store starts the replica with the settings that are defined here.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,30 +18,21 @@ use tokio_util::sync::CancellationToken;
 
 use crate::alarm::{Alarm, Failed, Guard};
 use crate::backfill;
-use crate::chores::{House, watch_space};
 use crate::error::{OpenError, ProposeError, ReadError};
-use crate::home::Home;
 use crate::housekeeping::Limits;
 use crate::machine::Shared;
+use crate::maintenance::{Maintenance, watch_space};
 use crate::medium::Medium;
+use crate::member_id::MemberId;
 use crate::past::{self, Past};
 use crate::peers::{PeerReply, PeerRequest, Peering, Refused, SnapshotReceiver};
 use crate::proposal::{TRANSACTION_BYTES_MAX, proposal_id, transaction_cost};
 use crate::replica::{Announced, MemberInfo, MemberLevel, MembershipError, Opener, RaiseError, Replica};
 use crate::seams::Seams;
 use crate::space::{Shortage, Space};
+use crate::thread::StoreThread;
 use crate::vitals::{Progress, Vitals};
 use crate::watcher::Watcher;
-
-/// The number of a member. It is unique in the cluster and never changes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MemberId(pub u64);
-
-impl std::fmt::Display for MemberId {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.fmt(formatter)
-    }
-}
 
 /// The configuration of a store.
 #[derive(Debug, Clone)]
@@ -110,7 +95,7 @@ struct Inner {
     past: Arc<Past>,
     identity: Option<Arc<str>>,
     /// `None` for a store that runs in the runtime of its caller.
-    _home: Option<Home>,
+    _thread: Option<StoreThread>,
 }
 
 impl Drop for Inner {
@@ -129,9 +114,9 @@ impl Store {
                 let space = Arc::new(Space::of(&dir));
                 let (dir, within) = (Arc::<Path>::from(dir), space.clone());
                 let opener = Arc::new(move || opened_aside(dir.clone(), within.clone()));
-                let home = Home::start().await.map_err(OpenError::Medium)?;
-                let runtime = home.runtime().clone();
-                let starting = runtime.spawn(Self::start(opener, Some(space), Some(home), options, seams));
+                let thread = StoreThread::start().await.map_err(OpenError::Medium)?;
+                let runtime = thread.runtime().clone();
+                let starting = runtime.spawn(Self::start(opener, Some(space), Some(thread), options, seams));
                 starting.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
             }
         }
@@ -150,7 +135,7 @@ impl Store {
     fn start(
         opener: Opener,
         space: Option<Arc<Space>>,
-        home: Option<Home>,
+        thread: Option<StoreThread>,
         options: Options,
         seams: Seams,
     ) -> BoxFuture<'static, Result<Self, OpenError>> {
@@ -159,18 +144,26 @@ impl Store {
             let peering = options.peering.map(Arc::new);
             let alarm = Alarm::default();
             let held = options.limits.log_held_bytes_max;
-            let starting =
-                Replica::start(opener, options.member, peering, held, home.is_some(), &seams, alarm.clone());
-            let (replica, chores, shared) = starting.await?;
+            let starting = Replica::start(
+                opener,
+                options.member,
+                peering,
+                held,
+                thread.is_some(),
+                &seams,
+                alarm.clone(),
+            );
+            let (replica, background, shared) = starting.await?;
             let tasks = CancellationToken::new();
             let guarded = |part, work| tokio::spawn(guarded(tasks.clone(), alarm.guard(part), work));
-            guarded("the request forwarder", replica.clone().work(chores).boxed());
+            guarded("the request forwarder", replica.clone().work(background).boxed());
             let leadership = Arc::new(watch::Sender::new(replica.leads()));
             let membership = Arc::new(watch::Sender::new(replica.members()));
             let supervised = replica.clone().supervise(leadership.clone(), membership.clone());
             guarded("the supervisor", supervised.boxed());
-            let chores = House { replica: replica.clone(), shared: shared.clone(), space: space.clone() };
-            guarded("housekeeping", chores.keep(seams.clone(), options.limits).boxed());
+            let maintenance =
+                Maintenance { replica: replica.clone(), shared: shared.clone(), space: space.clone() };
+            guarded("housekeeping", maintenance.run(seams.clone(), options.limits).boxed());
             if let Some(space) = &space {
                 let watching = watch_space(space.clone(), replica.clone(), shared.clone());
                 guarded("the check of free space", watching.boxed());
@@ -198,7 +191,7 @@ impl Store {
                     space,
                     past,
                     identity,
-                    _home: home,
+                    _thread: thread,
                 }),
             })
         })
@@ -245,7 +238,7 @@ impl Store {
         self.inner.shared.view_at(revision)
     }
 
-    /// The changes that this member remembers, also those that have left the memory.
+    /// The history of this member, including the changes that are only on disk.
     pub fn past(&self) -> &Past {
         &self.inner.past
     }

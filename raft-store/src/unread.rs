@@ -1,5 +1,5 @@
-//! The changes that the history on the disk has not looked at yet. After a burst of large writes, the state compacts them
-//! within a moment, and a history that has missed one change is lost as a whole.
+//! Queues the published changes until the history on disk reads them. After a burst of large writes, the state may compact
+//! them before that, and the history on disk has to start again if it misses one change.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,9 +14,9 @@ type Queue = (VecDeque<Arc<Change>>, usize);
 
 /// Keeps nothing until it has a reader.
 #[derive(Default)]
-pub(crate) struct Unread(Mutex<Option<Queue>>);
+pub(crate) struct UnreadChanges(Mutex<Option<Queue>>);
 
-impl Unread {
+impl UnreadChanges {
     /// From now on, changes are kept.
     pub(crate) fn subscribe(&self) {
         *self.lock() = Some(Default::default());
@@ -24,6 +24,10 @@ impl Unread {
 
     pub(crate) fn add(&self, added: &[Arc<Change>]) {
         let Some((changes, bytes)) = &mut *self.lock() else { return };
+        debug_assert!(
+            changes.back().zip(added.first()).is_none_or(|(last, next)| last.revision < next.revision),
+            "unread changes are in order of revision"
+        );
         changes.extend(added.iter().cloned());
         *bytes += added.iter().map(|change| change.cost()).sum::<usize>();
         if *bytes > BYTES_MAX {

@@ -1,4 +1,4 @@
-//! What a member observes about replication: positions in the log, durations and elections. Nothing is decided by them.
+//! The metrics of replication on one member: positions in the log, durations and elections. No decision depends on them.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};

@@ -2,13 +2,15 @@
 //!
 //! This module decides which changes a watcher receives next and when it is disconnected. A watcher never delays
 //! `apply`.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/storage/cacher`, `go.etcd.io/etcd/server/v3/storage/mvcc`.
 
 use std::sync::Arc;
 
 use mvcc::{Change, Compacted, History, Interest, Revision};
 
 use crate::error::WatchEnd;
-use crate::hub::Seat;
+use crate::hub::Subscription;
 use crate::machine::Shared;
 
 /// Maximum number of changes that are returned at once. Large enough that a slow reader catches up with few locks, and
@@ -19,7 +21,7 @@ const BATCH_MAX: usize = 256;
 pub struct Watcher {
     shared: Arc<Shared>,
     interest: Interest,
-    seat: Seat,
+    subscription: Subscription,
     /// The history at the start of the watch. It is read before the topic.
     backlog: Option<History>,
     /// The revision up to which all changes have been delivered.
@@ -28,9 +30,9 @@ pub struct Watcher {
 
 impl Watcher {
     pub(crate) fn new(shared: Arc<Shared>, interest: Interest, after: Revision) -> Result<Self, Compacted> {
-        let seat = shared.hub.join(&interest);
+        let subscription = shared.hub.join(&interest);
         let history = shared.state().history().clone();
-        let watcher = Self { shared, interest, seat, backlog: Some(history), delivered: after };
+        let watcher = Self { shared, interest, subscription, backlog: Some(history), delivered: after };
         let history = watcher.backlog.as_ref().expect("set above");
         if after < history.oldest() {
             return Err(Compacted { oldest: history.oldest() });
@@ -42,7 +44,7 @@ impl Watcher {
     /// dropped.
     pub async fn next(&mut self) -> Result<Vec<Arc<Change>>, WatchEnd> {
         loop {
-            let topic = self.seat.topic.clone();
+            let topic = self.subscription.topic.clone();
             let mut changed = std::pin::pin!(topic.changed.notified());
             // Registered before the check, so that a change in between wakes this task.
             changed.as_mut().enable();
@@ -56,11 +58,22 @@ impl Watcher {
 
     /// The changes that are available now, possibly none.
     pub fn try_next(&mut self) -> Result<Vec<Arc<Change>>, WatchEnd> {
-        let changes = self.catch_up();
-        if !changes.is_empty() {
-            return Ok(changes);
+        let before = self.delivered;
+        let mut changes = self.catch_up();
+        if changes.is_empty() {
+            changes = self.follow()?;
         }
-        self.follow()
+        debug_assert!(
+            changes.first().is_none_or(|first| first.revision > before),
+            "no change is delivered twice"
+        );
+        debug_assert!(changes.is_sorted_by(|a, b| a.revision < b.revision), "changes are delivered in order");
+        debug_assert!(
+            changes.last().is_none_or(|last| last.revision <= self.delivered),
+            "a watch resumes after everything that it has delivered"
+        );
+        assert!(self.delivered >= before, "a watch never goes back");
+        Ok(changes)
     }
 
     /// The revision up to which every change that concerns this watch has been delivered, and after which it may be
@@ -68,10 +81,10 @@ impl Watcher {
     pub fn progress(&self) -> Revision {
         // Read before the topic, so that changes that are dispatched in between have a higher revision.
         let dispatched = self.shared.hub.dispatched();
-        if self.backlog.is_some() || self.seat.topic.broken(self.seat.position) {
+        if self.backlog.is_some() || self.subscription.topic.broken(self.subscription.position) {
             return self.delivered;
         }
-        match self.seat.topic.peek(self.seat.position) {
+        match self.subscription.topic.peek(self.subscription.position) {
             Some(next) => self.delivered.max(Revision(next.0 - 1)),
             None => self.delivered.max(dispatched),
         }
@@ -80,7 +93,7 @@ impl Watcher {
     /// Reads the changes from before the subscription from history.
     fn catch_up(&mut self) -> Vec<Arc<Change>> {
         let Some(history) = &self.backlog else { return Vec::new() };
-        let until = self.seat.joined;
+        let until = self.subscription.joined;
         let changes: Vec<Arc<Change>> = history
             .after(self.delivered)
             .expect("checked when the watch began")
@@ -100,7 +113,8 @@ impl Watcher {
 
     /// Reads the changes since the subscription from the topic.
     fn follow(&mut self) -> Result<Vec<Arc<Change>>, WatchEnd> {
-        let revisions = self.seat.topic.read(self.seat.position, self.delivered, BATCH_MAX)?;
+        let revisions =
+            self.subscription.topic.read(self.subscription.position, self.delivered, BATCH_MAX)?;
         let state = self.shared.state();
         let mut changes = Vec::with_capacity(revisions.len());
         for revision in revisions {
@@ -112,7 +126,7 @@ impl Watcher {
                 changes.push(change.clone());
                 self.delivered = revision;
             }
-            self.seat.position += 1;
+            self.subscription.position += 1;
         }
         Ok(changes)
     }
@@ -120,7 +134,7 @@ impl Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.shared.hub.leave(&self.interest, &self.seat.topic);
+        self.shared.hub.leave(&self.interest, &self.subscription.topic);
     }
 }
 

@@ -7,14 +7,15 @@
 use std::collections::BTreeMap;
 
 use super::{Evidence, Finding, Timeline};
-use crate::words::{Action, Answer, Place, Step, Version};
+use crate::types::{Action, ObjectKey, Response, Step, Version};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let timeline = &evidence.timeline;
     let mut findings = Vec::new();
     for (resource, (listed, items)) in last_lists(timeline) {
         for call in timeline.calls.values() {
-            let (Some(write), Some((answered, Answer::Applied { first, .. }))) = (call.write(), &call.answer)
+            let (Some(write), Some((answered, Response::Applied { first, .. }))) =
+                (call.write(), &call.answer)
             else {
                 continue;
             };
@@ -22,18 +23,16 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
                 continue;
             }
             for (step, revision) in write.steps.iter().zip(*first..) {
-                let place = step.place();
-                if place.resource != resource {
+                let key = step.key();
+                if key.resource != resource {
                     continue;
                 }
                 evidence.examined();
-                let found = items.iter().find(|(at, _)| at == place).map(|(_, version)| *version);
-                if !stays(timeline, place, matches!(step, Step::Delete(_)), revision, found) {
+                let found = items.iter().find(|(at, _)| at == key).map(|(_, version)| *version);
+                if !stays(timeline, key, matches!(step, Step::Delete(_)), revision, found) {
                     let found = found.map_or("nothing".into(), |found| found.to_string());
-                    let text = format!(
-                        "#{} wrote {place} at {revision}, but the final list has {found}",
-                        call.number
-                    );
+                    let text =
+                        format!("#{} wrote {key} at {revision}, but the final list has {found}", call.number);
                     findings.push((listed, text));
                 }
             }
@@ -43,13 +42,14 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
 }
 
 /// A list, and the position in the trace where it was requested.
-pub(super) type List<'a> = (usize, &'a [(Place, Version)]);
+pub(super) type List<'a> = (usize, &'a [(ObjectKey, Version)]);
 
 /// The last list of each resource.
 pub(super) fn last_lists(timeline: &Timeline) -> BTreeMap<&'static str, List<'_>> {
     let mut last: BTreeMap<&'static str, List<'_>> = BTreeMap::new();
     for call in timeline.calls.values() {
-        let (Action::List(resource), Some((_, Answer::Listed { items, .. }))) = (&call.action, &call.answer)
+        let (Action::List(resource), Some((_, Response::Listed { items, .. }))) =
+            (&call.action, &call.answer)
         else {
             continue;
         };
@@ -63,7 +63,7 @@ pub(super) fn last_lists(timeline: &Timeline) -> BTreeMap<&'static str, List<'_>
 /// Whether the final list agrees with a write at a revision.
 pub(super) fn stays(
     timeline: &Timeline,
-    place: &Place,
+    key: &ObjectKey,
     is_deleted: bool,
     revision: u64,
     found: Option<Version>,
@@ -74,7 +74,7 @@ pub(super) fn stays(
         (true, None) => true,
         (false, None) => {
             let mut later = timeline.facts.range(revision + 1..);
-            later.any(|(_, fact)| fact.place == *place && fact.deleted)
+            later.any(|(_, fact)| fact.key == *key && fact.deleted)
                 || timeline.blind_within(revision, u64::MAX)
         }
     }

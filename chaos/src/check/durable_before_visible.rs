@@ -36,15 +36,15 @@ fn lost(evidence: &Evidence<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let lists = acknowledged_stays::last_lists(timeline);
     for (revision, fact) in &timeline.facts {
-        let Some((listed, items)) = lists.get(fact.place.resource).filter(|(index, _)| fact.seen < *index)
+        let Some((listed, items)) = lists.get(fact.key.resource).filter(|(index, _)| fact.seen < *index)
         else {
             continue;
         };
         evidence.examined();
-        let found = items.iter().find(|(place, _)| *place == fact.place).map(|(_, version)| *version);
-        if !acknowledged_stays::stays(timeline, &fact.place, fact.deleted, *revision, found) {
+        let found = items.iter().find(|(key, _)| *key == fact.key).map(|(_, version)| *version);
+        if !acknowledged_stays::stays(timeline, &fact.key, fact.deleted, *revision, found) {
             let found = found.map_or("nothing".into(), |found| found.to_string());
-            let text = format!("{} was read at {revision}, but the final list has {found}", fact.place);
+            let text = format!("{} was read at {revision}, but the final list has {found}", fact.key);
             findings.push((*listed, text));
         }
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{Call, Evidence, Finding};
 use crate::trace::Event;
-use crate::words::Answer;
+use crate::types::Response;
 
 /// The position in the trace where a member began to lead, and its term.
 type Leads = (usize, u64);
@@ -36,10 +36,10 @@ fn fenced(evidence: &Evidence<'_>, terms: &[Leads], call: &Call) -> Option<Findi
     evidence.examined();
     let possible = possible(terms, call.called, *index);
     match answer {
-        Answer::Applied { .. } if possible.iter().all(|term| *term != fence) => {
+        Response::Applied { .. } if possible.iter().all(|term| *term != fence) => {
             Some((*index, format!("#{} was applied although its term {fence} is over", call.number)))
         }
-        Answer::Refused { guard: usize::MAX } if possible.iter().all(|term| *term == fence) => {
+        Response::Refused { guard: usize::MAX } if possible.iter().all(|term| *term == fence) => {
             Some((*index, format!("#{} was refused by its fence although the term is {fence}", call.number)))
         }
         _ => None,

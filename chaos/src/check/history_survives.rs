@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{Evidence, Finding};
 use crate::trace::Event;
-use crate::words::{Action, Answer};
+use crate::types::{Action, Response};
 
 /// Compaction never splits a transaction, so it may remove up to this many revisions more than requested.
 const STEPS_MAX: u64 = 3;
@@ -37,7 +37,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
             Event::State { oldest: 0, .. } => continue,
             Event::State { computer, oldest, .. } => (*computer, *oldest - 1, *oldest),
             Event::WatchRefused { computer, after, oldest, .. } => (*computer, *after, *oldest),
-            Event::Answered { call, answer: Answer::Compacted { oldest } } => {
+            Event::Answered { call, answer: Response::Compacted { oldest } } => {
                 match timeline.calls.get(call).map(|call| (call.computer, &call.action)) {
                     Some((computer, Action::ListAt(_, at))) => (computer, *at, *oldest),
                     _ => continue,

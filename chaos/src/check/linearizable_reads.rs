@@ -2,7 +2,7 @@
 //! the version at the revision of the view.
 
 use super::{Call, Evidence, Finding};
-use crate::words::{Action, Answer, Place};
+use crate::types::{Action, ObjectKey, Response};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     evidence.timeline.calls.values().flat_map(|call| read(evidence, call)).collect()
@@ -23,18 +23,18 @@ fn read(evidence: &Evidence<'_>, call: &Call) -> Vec<Finding> {
         }
     };
     let disagreements: Vec<String> = match (&call.action, answer) {
-        (Action::Read(place), Answer::Found { at, version }) => {
+        (Action::Read(key), Response::Found { at, version }) => {
             old(*at);
-            timeline.agrees(place, *at, *version).err().into_iter().collect()
+            timeline.agrees(key, *at, *version).err().into_iter().collect()
         }
-        (Action::List(resource), Answer::Listed { at, items }) => {
+        (Action::List(resource), Response::Listed { at, items }) => {
             old(*at);
-            let sorted = items.is_sorted_by_key(|(place, _)| (place.namespace, place.name));
+            let sorted = items.is_sorted_by_key(|(key, _)| (key.namespace, key.name));
             let unsorted = (!sorted).then(|| format!("#{} is not in order", call.number));
-            let places = Place::all().into_iter().filter(|place| place.resource == *resource);
-            let disagreements = places.filter_map(|place| {
-                let found = items.iter().find(|(here, _)| *here == place).map(|(_, version)| *version);
-                timeline.agrees(&place, *at, found).err()
+            let keys = ObjectKey::all().into_iter().filter(|key| key.resource == *resource);
+            let disagreements = keys.filter_map(|key| {
+                let found = items.iter().find(|(here, _)| *here == key).map(|(_, version)| *version);
+                timeline.agrees(&key, *at, found).err()
             });
             unsorted.into_iter().chain(disagreements).collect()
         }

@@ -24,7 +24,7 @@ mod watches;
 use std::cell::Cell;
 use std::fmt;
 
-pub use timeline::{Call, Fact, Known, Timeline};
+pub use timeline::{Call, Fact, ObjectState, Timeline};
 
 use watches::{Segment, segments};
 

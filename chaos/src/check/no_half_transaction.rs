@@ -3,7 +3,7 @@
 
 use super::{Call, Evidence, Finding, Timeline};
 use crate::trace::Event;
-use crate::words::{Action, Answer, Place};
+use crate::types::{Action, ObjectKey, Response};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let timeline = &evidence.timeline;
@@ -26,10 +26,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
                 .or_else(|| cut(index, *oldest, "the oldest revision")),
             Event::WatchRefused { oldest, .. } => cut(index, *oldest, "the oldest revision"),
             Event::Answered { answer, .. } => match answer {
-                Answer::Found { at, .. } | Answer::Listed { at, .. } => {
+                Response::Found { at, .. } | Response::Listed { at, .. } => {
                     cut(index, *at, "the view's revision")
                 }
-                Answer::Compacted { oldest } => cut(index, *oldest, "the oldest revision"),
+                Response::Compacted { oldest } => cut(index, *oldest, "the oldest revision"),
                 _ => None,
             },
             _ => None,
@@ -41,7 +41,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
 
 /// A list at an earlier revision must contain exactly the objects at that revision.
 fn old_list(timeline: &Timeline, call: &Call) -> Vec<Finding> {
-    let (Action::ListAt(resource, wanted), Some((index, Answer::Listed { at, items }))) =
+    let (Action::ListAt(resource, wanted), Some((index, Response::Listed { at, items }))) =
         (&call.action, &call.answer)
     else {
         return Vec::new();
@@ -50,9 +50,9 @@ fn old_list(timeline: &Timeline, call: &Call) -> Vec<Finding> {
     if at < wanted && *at < timeline.observed_before(call.called) {
         findings.push((*index, format!("#{} asked for {wanted} and got {at}", call.number)));
     }
-    for place in Place::all().into_iter().filter(|place| place.resource == *resource) {
-        let found = items.iter().find(|(here, _)| *here == place).map(|(_, version)| *version);
-        findings.extend(timeline.agrees(&place, *at, found).err().map(|text| (*index, text)));
+    for key in ObjectKey::all().into_iter().filter(|key| key.resource == *resource) {
+        let found = items.iter().find(|(here, _)| *here == key).map(|(_, version)| *version);
+        findings.extend(timeline.agrees(&key, *at, found).err().map(|text| (*index, text)));
     }
     findings
 }

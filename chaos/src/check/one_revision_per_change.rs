@@ -2,7 +2,7 @@
 //! across restarts. The revisions of a transaction are contiguous.
 
 use super::{Call, Evidence, Finding};
-use crate::words::{Answer, RESOURCES, Scope};
+use crate::types::{RESOURCES, Response, Scope};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let timeline = &evidence.timeline;
@@ -14,7 +14,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
 
 fn acknowledged(evidence: &Evidence<'_>, call: &Call) -> Option<Finding> {
     let (write, (index, answer)) = (call.write()?, call.answer.as_ref()?);
-    let Answer::Applied { first, last, versions } = answer else { return None };
+    let Response::Applied { first, last, versions } = answer else { return None };
     let (number, steps) = (call.number, write.steps.len() as u64);
     evidence.examined();
     let before = evidence.timeline.observed_before(call.called);

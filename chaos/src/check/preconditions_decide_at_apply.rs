@@ -1,8 +1,8 @@
 //! *preconditions decide at apply*: a transaction is applied only if all its preconditions hold in the state right
 //! before it. It is refused only because of one that did not hold at some time during the call.
 
-use super::{Call, Evidence, Finding, Known, Timeline};
-use crate::words::{Answer, Guard, NAMES, Place, RESOURCES, Step, Write};
+use super::{Call, Evidence, Finding, ObjectState, Timeline};
+use crate::types::{Guard, NAMES, ObjectKey, RESOURCES, Response, Step, Write};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     evidence.timeline.calls.values().filter_map(|call| decided(evidence, call)).collect()
@@ -12,7 +12,7 @@ fn decided(evidence: &Evidence<'_>, call: &Call) -> Option<Finding> {
     let timeline = &evidence.timeline;
     let write = call.write()?;
     let end = call.answer.as_ref().map_or(call.called, |(index, _)| *index);
-    if let Some((_, Answer::Refused { guard })) = &call.answer {
+    if let Some((_, Response::Refused { guard })) = &call.answer {
         evidence.examined();
         return wrongly_refused(timeline, call, write, end, *guard).map(|text| (end, text));
     }
@@ -51,34 +51,33 @@ fn wrongly_refused(
     }
     // An index beyond the preconditions is a deletion of an object that does not exist. The fence has a separate check.
     let step = index.checked_sub(write.guards.len()).and_then(|step| Some((step, write.steps.get(step)?)));
-    let (step, Step::Delete(place)) = step? else {
+    let (step, Step::Delete(key)) = step? else {
         return (index != usize::MAX)
             .then(|| format!("#{number} was refused by precondition {index}, which it does not have"));
     };
-    let earlier = write.steps[..step].iter().any(|earlier| earlier.place() == place);
-    let there = |at| matches!(timeline.state(place, at), Known::Present(_));
-    (!earlier && moments.clone().all(there))
-        .then(|| format!("#{number} was refused although {place} existed"))
+    let earlier = write.steps[..step].iter().any(|earlier| earlier.key() == key);
+    let there = |at| matches!(timeline.state(key, at), ObjectState::Present(_));
+    (!earlier && moments.clone().all(there)).then(|| format!("#{number} was refused although {key} existed"))
 }
 
 /// Whether a precondition holds at a revision; `None` if the trace does not show it.
 fn holds(timeline: &Timeline, guard: &Guard, at: u64) -> Option<bool> {
-    let present = |place: &Place| match timeline.state(place, at) {
-        Known::Present(version) => Some(Some(version)),
-        Known::Absent => Some(None),
-        Known::Unclear => None,
+    let present = |key: &ObjectKey| match timeline.state(key, at) {
+        ObjectState::Present(version) => Some(Some(version)),
+        ObjectState::Absent => Some(None),
+        ObjectState::Unclear => None,
     };
     match guard {
-        Guard::Absent(place) => present(place).map(|version| version.is_none()),
-        Guard::Exists(place) => present(place).map(|version| version.is_some()),
-        Guard::At(place, revision) => {
-            present(place).map(|version| version.is_some_and(|version| version.revision == *revision))
+        Guard::Absent(key) => present(key).map(|version| version.is_none()),
+        Guard::Exists(key) => present(key).map(|version| version.is_some()),
+        Guard::At(key, revision) => {
+            present(key).map(|version| version.is_some_and(|version| version.revision == *revision))
         }
-        Guard::Uid(place, uid) => {
-            present(place).map(|version| version.is_some_and(|version| version.content.uid == *uid))
+        Guard::Uid(key, uid) => {
+            present(key).map(|version| version.is_some_and(|version| version.content.uid == *uid))
         }
-        Guard::Tag(place, tag) => {
-            present(place).map(|version| version.is_some_and(|version| version.content.tag == *tag))
+        Guard::Tag(key, tag) => {
+            present(key).map(|version| version.is_some_and(|version| version.content.tag == *tag))
         }
         Guard::NamespaceEmpty(namespace) => {
             let empty = RESOURCES[1..].iter().map(|resource| is_empty(timeline, resource, namespace, at));
@@ -100,10 +99,10 @@ fn holds(timeline: &Timeline, guard: &Guard, at: u64) -> Option<bool> {
 }
 
 fn is_empty(timeline: &Timeline, resource: &'static str, namespace: &'static str, at: u64) -> Option<bool> {
-    let empty = NAMES.iter().map(|name| match timeline.state(&Place { resource, namespace, name }, at) {
-        Known::Present(_) => Some(false),
-        Known::Absent => Some(true),
-        Known::Unclear => None,
+    let empty = NAMES.iter().map(|name| match timeline.state(&ObjectKey { resource, namespace, name }, at) {
+        ObjectState::Present(_) => Some(false),
+        ObjectState::Absent => Some(true),
+        ObjectState::Unclear => None,
     });
     empty.reduce(both)?
 }

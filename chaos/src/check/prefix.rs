@@ -6,6 +6,7 @@
 
 use super::{Evidence, Finding};
 use crate::trace::Event;
+use crate::types::BootError;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let damaged = evidence.trace.iter().enumerate().filter_map(|(index, timed)| match &timed.event {
@@ -13,7 +14,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
             evidence.examined();
             None
         }
-        Event::BootFailed { why, .. } if why == "damaged" => Some((index, "the log is damaged".to_owned())),
+        Event::BootFailed { why: BootError::Damaged, .. } => Some((index, "the log is damaged".to_owned())),
         _ => None,
     });
     damaged.collect()

@@ -3,7 +3,7 @@
 //! they are answered again.
 
 use super::{Evidence, Finding};
-use crate::words::{Action, Answer};
+use crate::types::{Action, CallError, Response};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     if !evidence.is_sole() {
@@ -15,7 +15,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
         .values()
         .filter(|call| matches!(call.action, Action::Read(_) | Action::List(_) | Action::ListAt(..)));
     let failed = reads.inspect(|_| evidence.examined()).filter_map(|call| match call.answer.as_ref()? {
-        (index, Answer::Failed(why)) if !["power", "stopped"].contains(why) => {
+        (index, Response::Failed(why)) if !matches!(why, CallError::PowerLost | CallError::Stopped) => {
             Some((*index, format!("#{} is not answered: {why}", call.number)))
         }
         _ => None,

@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use crate::trace::{Event, Timed};
-use crate::words::{Action, Answer, Id, Kind, Place, Scope, Seen, Step, Version, Write};
+use crate::types::{Action, Id, Kind, ObjectKey, Response, Scope, Step, Version, WatchEvent, Write};
 
 /// The change of one revision.
 #[derive(Debug, Clone, Copy)]
 pub struct Fact {
-    pub place: Place,
+    pub key: ObjectKey,
     /// Whether the revision deleted the object.
     pub deleted: bool,
     /// The written version; for a deletion, the deleted one.
@@ -30,7 +30,7 @@ pub struct Call {
     /// The position in the trace where it began.
     pub called: usize,
     /// The position in the trace where it ended, and the answer.
-    pub answer: Option<(usize, Answer)>,
+    pub answer: Option<(usize, Response)>,
 }
 
 impl Call {
@@ -43,9 +43,9 @@ impl Call {
     }
 }
 
-/// What is known of an object at a revision.
+/// The state of an object at a revision, as far as the trace shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Known {
+pub enum ObjectState {
     Present(Version),
     Absent,
     /// The trace does not show it.
@@ -65,7 +65,7 @@ pub struct Timeline {
     pub applied: BTreeMap<Id, Vec<u64>>,
     /// For each event, the newest revision that the trace has shown up to it.
     observed: Vec<u64>,
-    by_place: BTreeMap<Place, Vec<u64>>,
+    by_key: BTreeMap<ObjectKey, Vec<u64>>,
     blind: Vec<u64>,
     /// The writes that took effect: the position of the call in the trace, and the first revision.
     firsts: Vec<(usize, u64)>,
@@ -115,47 +115,46 @@ impl Timeline {
     }
 
     /// The state of an object at a revision.
-    pub fn state(&self, place: &Place, at: u64) -> Known {
-        let revisions = self.by_place.get(place).map_or(&[][..], Vec::as_slice);
+    pub fn state(&self, key: &ObjectKey, at: u64) -> ObjectState {
+        let revisions = self.by_key.get(key).map_or(&[][..], Vec::as_slice);
         let until = revisions.partition_point(|revision| *revision <= at);
         let last = until.checked_sub(1).map(|index| revisions[index]);
         if self.blind_within(last.unwrap_or(0), at) {
-            return Known::Unclear;
+            return ObjectState::Unclear;
         }
         match last.map(|revision| self.facts[&revision]) {
-            Some(fact) if !fact.deleted => Known::Present(fact.version),
-            _ => Known::Absent,
+            Some(fact) if !fact.deleted => ObjectState::Present(fact.version),
+            _ => ObjectState::Absent,
         }
     }
 
     /// Checks that a reader may have found this version at a revision. Fails with a description of the difference.
-    pub fn agrees(&self, place: &Place, at: u64, found: Option<Version>) -> Result<(), String> {
-        let (known, shown) =
-            (self.state(place, at), found.map_or("nothing".into(), |found| found.to_string()));
+    pub fn agrees(&self, key: &ObjectKey, at: u64, found: Option<Version>) -> Result<(), String> {
+        let (known, shown) = (self.state(key, at), found.map_or("nothing".into(), |found| found.to_string()));
         match (known, found) {
-            (Known::Unclear, _) | (Known::Absent, None) => Ok(()),
-            (Known::Present(known), Some(found)) if known == found => Ok(()),
-            (Known::Present(known), _) => Err(format!("{place} at {at} is {known}, not {shown}")),
-            (Known::Absent, Some(_)) => Err(format!("{place} at {at} is nothing, not {shown}")),
+            (ObjectState::Unclear, _) | (ObjectState::Absent, None) => Ok(()),
+            (ObjectState::Present(known), Some(found)) if known == found => Ok(()),
+            (ObjectState::Present(known), _) => Err(format!("{key} at {at} is {known}, not {shown}")),
+            (ObjectState::Absent, Some(_)) => Err(format!("{key} at {at} is nothing, not {shown}")),
         }
     }
 
     /// Whether a watch of a set must deliver a revision; `None` if the trace does not show it.
     pub fn concerns(&self, scope: &Scope, revision: u64, fact: &Fact) -> Option<bool> {
-        if scope.covers(&fact.place, &fact.version.content) {
+        if scope.covers(&fact.key, &fact.version.content) {
             return Some(true);
         }
-        match self.state(&fact.place, revision - 1) {
-            Known::Present(previous) => Some(scope.covers(&fact.place, &previous.content)),
-            Known::Absent => Some(false),
-            Known::Unclear => None,
+        match self.state(&fact.key, revision - 1) {
+            ObjectState::Present(previous) => Some(scope.covers(&fact.key, &previous.content)),
+            ObjectState::Absent => Some(false),
+            ObjectState::Unclear => None,
         }
     }
 
     /// The revisions of a transaction that took effect, whether it was answered or not.
     pub fn range(&self, call: &Call) -> Option<(u64, u64)> {
         let steps = call.write()?.steps.len() as u64;
-        if let Some((_, Answer::Applied { first, last, .. })) = &call.answer {
+        if let Some((_, Response::Applied { first, last, .. })) = &call.answer {
             return Some((*first, *last));
         }
         let mut ids =
@@ -195,28 +194,28 @@ impl Timeline {
         }
     }
 
-    fn take_answer(&mut self, index: usize, call: u32, answer: &Answer) -> u64 {
+    fn take_answer(&mut self, index: usize, call: u32, answer: &Response) -> u64 {
         match answer {
-            Answer::Applied { first, last, versions } => {
+            Response::Applied { first, last, versions } => {
                 let write = self.calls.get(&call).and_then(Call::write).cloned();
                 let steps = write.map(|write| write.steps).unwrap_or_default();
                 for ((step, version), revision) in steps.iter().zip(versions).zip(*first..) {
                     let deleted = matches!(step, Step::Delete(_));
-                    self.add(index, revision, *step.place(), deleted, *version);
+                    self.add(index, revision, *step.key(), deleted, *version);
                 }
                 *last
             }
-            Answer::Found { at, version } => {
-                if let (Some(version), Some(Action::Read(place))) =
+            Response::Found { at, version } => {
+                if let (Some(version), Some(Action::Read(key))) =
                     (version, self.calls.get(&call).map(|call| call.action.clone()))
                 {
-                    self.add(index, version.revision, place, false, *version);
+                    self.add(index, version.revision, key, false, *version);
                 }
                 *at
             }
-            Answer::Listed { at, items } => {
-                for (place, version) in items {
-                    self.add(index, version.revision, *place, false, *version);
+            Response::Listed { at, items } => {
+                for (key, version) in items {
+                    self.add(index, version.revision, *key, false, *version);
                 }
                 *at
             }
@@ -224,34 +223,34 @@ impl Timeline {
         }
     }
 
-    fn take_seen(&mut self, index: usize, seen: &Seen) {
+    fn take_seen(&mut self, index: usize, seen: &WatchEvent) {
         let deleted = seen.kind == Kind::Deleted;
-        self.add(index, seen.revision, seen.place, deleted, seen.version);
+        self.add(index, seen.revision, seen.key, deleted, seen.version);
         if let Some(previous) = seen.previous {
-            self.add(index, previous.revision, seen.place, false, previous);
+            self.add(index, previous.revision, seen.key, false, previous);
         }
     }
 
-    fn add(&mut self, index: usize, revision: u64, place: Place, deleted: bool, version: Version) {
+    fn add(&mut self, index: usize, revision: u64, key: ObjectKey, deleted: bool, version: Version) {
         if deleted {
-            self.add(index, version.revision, place, false, version);
+            self.add(index, version.revision, key, false, version);
         } else {
-            self.check_content(index, &place, &version);
+            self.check_content(index, &key, &version);
             let applied = self.applied.entry(version.id).or_default();
             if !applied.contains(&revision) {
                 applied.push(revision);
             }
             if version.revision != revision {
-                let text = format!("{place} {version} was written at {revision}");
+                let text = format!("{key} {version} was written at {revision}");
                 self.conflicts.push((index, text));
             }
         }
-        let fact = Fact { place, deleted, version, seen: index };
+        let fact = Fact { key, deleted, version, seen: index };
         let known = self.facts.entry(revision).or_insert(fact);
-        if (known.place, known.deleted, known.version) != (place, deleted, version) {
+        if (known.key, known.deleted, known.version) != (key, deleted, version) {
             let text = format!(
-                "revision {revision} is {place} {version} here and {} {} in line {}",
-                known.place,
+                "revision {revision} is {key} {version} here and {} {} in line {}",
+                known.key,
                 known.version,
                 known.seen + 1
             );
@@ -260,19 +259,19 @@ impl Timeline {
     }
 
     /// Checks that a version has the content that its call has written.
-    fn check_content(&mut self, index: usize, place: &Place, version: &Version) {
+    fn check_content(&mut self, index: usize, key: &ObjectKey, version: &Version) {
         let write = self.calls.get(&version.id.call).and_then(Call::write);
         let step = write.and_then(|write| write.steps.get(usize::from(version.id.step)));
         let written =
-            matches!(step, Some(Step::Put(at, content)) if at == place && *content == version.content);
+            matches!(step, Some(Step::Put(at, content)) if at == key && *content == version.content);
         if !written {
-            self.conflicts.push((index, format!("no call has written {place} {version} with this content")));
+            self.conflicts.push((index, format!("no call has written {key} {version} with this content")));
         }
     }
 
     fn finish(&mut self, newest: u64) {
         for (revision, fact) in &self.facts {
-            self.by_place.entry(fact.place).or_default().push(*revision);
+            self.by_key.entry(fact.key).or_default().push(*revision);
         }
         self.blind = (1..=newest).filter(|revision| !self.facts.contains_key(revision)).collect();
         let firsts = self.calls.values().filter_map(|call| Some((call.called, self.range(call)?.0)));

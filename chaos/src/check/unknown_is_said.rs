@@ -2,7 +2,7 @@
 //! appended never takes effect. A write with an unknown outcome takes effect once and completely, or not at all.
 
 use super::{Call, Evidence, Fact, Finding, Timeline};
-use crate::words::{Answer, Id, Step, Write};
+use crate::types::{Id, Response, Step, Write};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let timeline = &evidence.timeline;
@@ -13,20 +13,20 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let unexplained = deletions.filter(|(revision, fact)| !explained(timeline, **revision, fact));
     findings.extend(
         unexplained
-            .map(|(revision, fact)| (fact.seen, format!("no call deleted {} at {revision}", fact.place))),
+            .map(|(revision, fact)| (fact.seen, format!("no call deleted {} at {revision}", fact.key))),
     );
     findings
 }
 
 fn resolved(evidence: &Evidence<'_>, call: &Call, write: &Write) -> Vec<Finding> {
     let timeline = &evidence.timeline;
-    if !matches!(call.answer, Some((_, Answer::Applied { .. }))) {
+    if !matches!(call.answer, Some((_, Response::Applied { .. }))) {
         evidence.examined();
     }
     let mut findings = Vec::new();
     let end = call.answer.as_ref().map_or(call.called, |(index, _)| *index);
     let Some((first, last)) = timeline.range(call) else { return findings };
-    if let Some((_, Answer::Refused { .. } | Answer::NotAppended(_))) = &call.answer {
+    if let Some((_, Response::Refused { .. } | Response::NotAppended(_))) = &call.answer {
         findings.push((end, format!("#{} failed but took effect at {first}..{last}", call.number)));
     }
     for ((step, number), revision) in write.steps.iter().zip(0..).zip(first..) {
@@ -37,9 +37,8 @@ fn resolved(evidence: &Evidence<'_>, call: &Call, write: &Write) -> Vec<Finding>
         }
         // The trace may not show all steps, but it must not show another change in place of one.
         let there = timeline.facts.get(&revision);
-        let fits = there.is_none_or(|fact| {
-            fact.place == *step.place() && fact.deleted == matches!(step, Step::Delete(_))
-        });
+        let fits = there
+            .is_none_or(|fact| fact.key == *step.key() && fact.deleted == matches!(step, Step::Delete(_)));
         if !fits {
             findings.push((end, format!("#{} took effect without its step {number}", call.number)));
         }
@@ -51,11 +50,11 @@ fn resolved(evidence: &Evidence<'_>, call: &Call, write: &Write) -> Vec<Finding>
 fn explained(timeline: &Timeline, revision: u64, fact: &Fact) -> bool {
     let deletes = |call: &Call, step: &Step, number: u64| {
         let may = match &call.answer {
-            Some((_, Answer::Applied { first, .. })) => first + number == revision,
-            Some((_, Answer::Unknown)) | None => call.called < fact.seen,
+            Some((_, Response::Applied { first, .. })) => first + number == revision,
+            Some((_, Response::Unknown)) | None => call.called < fact.seen,
             Some(_) => false,
         };
-        may && *step == Step::Delete(fact.place)
+        may && *step == Step::Delete(fact.key)
     };
     timeline.calls.values().any(|call| {
         let steps = call.write().map_or(&[][..], |write| write.steps.as_slice());

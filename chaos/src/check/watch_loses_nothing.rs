@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::watches::{Report, Segment};
 use super::{Evidence, Finding};
-use crate::words::Seen;
+use crate::types::WatchEvent;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     evidence.segments.iter().flat_map(|segment| watched(evidence, segment)).collect()
@@ -35,13 +35,13 @@ fn watched(evidence: &Evidence<'_>, segment: &Segment) -> Vec<Finding> {
     for (revision, fact) in timeline.facts.range(segment.after + 1..=last.max(segment.after + 1)) {
         let due = *revision <= last && timeline.concerns(&segment.scope, *revision, fact) == Some(true);
         if due && !delivered.contains(revision) {
-            findings.push((end, format!("{} misses {revision} {}", segment.name(), fact.place)));
+            findings.push((end, format!("{} misses {revision} {}", segment.name(), fact.key)));
         }
     }
     findings
 }
 
-fn concerns(segment: &Segment, seen: &Seen) -> bool {
+fn concerns(segment: &Segment, seen: &WatchEvent) -> bool {
     let mut versions = seen.previous.iter().chain([&seen.version]);
-    versions.any(|version| segment.scope.covers(&seen.place, &version.content))
+    versions.any(|version| segment.scope.covers(&seen.key, &version.content))
 }

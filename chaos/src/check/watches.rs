@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::trace::{Event, Timed};
-use crate::words::{Scope, Seen};
+use crate::types::{Scope, WatchEvent};
 
 /// One watch, from its beginning to its end.
 pub(super) struct Segment {
@@ -15,7 +15,7 @@ pub(super) struct Segment {
 
 /// An event of a watch.
 pub(super) enum Report {
-    Changes(Vec<Seen>),
+    Changes(Vec<WatchEvent>),
     Progress(u64),
 }
 

@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, ready};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde_json::Value;
-use suite::cluster::{Lost, Reply, Request, Servers};
+use suite::cluster::{Reply, Request, RequestError, Servers};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::codec::{FramedRead, LinesCodec};
@@ -32,7 +32,7 @@ const LATENCY: Duration = Duration::from_millis(1);
 /// No run creates a token, so all can share a key.
 static SIGNER: LazyLock<Signer> = LazyLock::new(|| Signer::with_key(Key::generate().expect("a new RSA key")));
 
-/// An API server, and what is cancelled when its computer goes off.
+/// An API server, and the token that is cancelled when its computer goes off.
 type Serving = Option<(ApiServer, CancellationToken)>;
 
 pub struct Planes(Vec<watch::Receiver<Serving>>);
@@ -51,16 +51,16 @@ impl Planes {
         &self,
         server: usize,
         request: Request,
-    ) -> Result<(http::Response<Body>, CancellationToken), Lost> {
+    ) -> Result<(http::Response<Body>, CancellationToken), RequestError> {
         sleep(LATENCY).await;
         let serving = self.0[server].borrow().clone();
-        let (api, power) = serving.filter(|(_, power)| !power.is_cancelled()).ok_or(Lost::NotSent)?;
+        let (api, power) = serving.filter(|(_, power)| !power.is_cancelled()).ok_or(RequestError::NotSent)?;
         let administrator = UserInfo::authenticated("chaos", &[access::groups::MASTERS]);
         let answer =
             power.run_until_cancelled(api.local(administrator, "chaos").oneshot(request.to_http())).await;
         match answer {
             Some(Ok(response)) if !power.is_cancelled() => Ok((response, power)),
-            _ => Err(Lost::Unanswered),
+            _ => Err(RequestError::Unanswered),
         }
     }
 }
@@ -73,7 +73,7 @@ impl Servers for Planes {
     fn send(&self, server: usize, request: Request) -> BoxFuture<'_, Reply> {
         Box::pin(async move {
             let (parts, body) = self.call(server, request).await?.0.into_parts();
-            let bytes = axum::body::to_bytes(body, usize::MAX).await.map_err(|_| Lost::Unanswered)?;
+            let bytes = axum::body::to_bytes(body, usize::MAX).await.map_err(|_| RequestError::Unanswered)?;
             Ok((parts.status.as_u16(), serde_json::from_slice(&bytes).unwrap_or_default()))
         })
     }

@@ -83,14 +83,14 @@ impl Bug {
 }
 
 /// Servers with a bug.
-pub struct Broken {
+pub struct BuggyServers {
     inner: Arc<dyn Servers>,
     bug: Bug,
     requests: AtomicU64,
     cached: OnceLock<Reply>,
 }
 
-impl Broken {
+impl BuggyServers {
     pub fn new(inner: Arc<dyn Servers>, bug: Bug) -> Self {
         Self { inner, bug, requests: AtomicU64::new(1), cached: OnceLock::new() }
     }
@@ -150,7 +150,7 @@ impl Broken {
     }
 }
 
-impl Servers for Broken {
+impl Servers for BuggyServers {
     fn count(&self) -> usize {
         self.inner.count()
     }

@@ -11,7 +11,7 @@ use tests::random::Random;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::{Lost, Request, Servers};
+use crate::cluster::{Request, RequestError, Servers};
 use crate::history::{Entry, Fact, Outcome, Recorder, Revision, Time};
 
 /// How long a client waits for an answer during the load.
@@ -38,7 +38,7 @@ pub struct Client {
 
 /// A completed request.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     pub began: Time,
     pub ended: Time,
     pub server: usize,
@@ -48,7 +48,7 @@ pub struct Answer {
     pub body: Value,
 }
 
-impl Answer {
+impl Response {
     pub fn is_ok(&self) -> bool {
         self.outcome == Outcome::Ok
     }
@@ -81,23 +81,24 @@ impl Client {
         self.history.now()
     }
 
-    pub async fn send(&mut self, request: Request) -> Answer {
+    pub async fn send(&mut self, request: Request) -> Response {
         self.send_within(request, ANSWER_MAX).await
     }
 
-    async fn send_within(&mut self, request: Request, limit: Duration) -> Answer {
+    async fn send_within(&mut self, request: Request, limit: Duration) -> Response {
         let (began, server) = (self.history.now(), self.server);
-        let reply = timeout(limit, self.servers.send(server, request)).await.unwrap_or(Err(Lost::Unanswered));
+        let reply =
+            timeout(limit, self.servers.send(server, request)).await.unwrap_or(Err(RequestError::Unanswered));
         let outcome = match reply {
             Ok((200..300, _)) => Outcome::Ok,
-            Ok((400..500 | 503, _)) | Err(Lost::NotSent) => Outcome::Failed,
+            Ok((400..500 | 503, _)) | Err(RequestError::NotSent) => Outcome::Failed,
             _ => Outcome::Unknown,
         };
         let (code, body) = reply.unwrap_or_default();
         if !(200..500).contains(&code) || self.random.below(100) < MOVE_PERCENT {
             self.move_on();
         }
-        Answer { began, ended: self.history.now(), server, outcome, code, body }
+        Response { began, ended: self.history.now(), server, outcome, code, body }
     }
 
     /// Selects another server.
@@ -106,13 +107,13 @@ impl Client {
         self.server = (self.server + 1 + self.random.below(count.max(2) as u64 - 1) as usize) % count;
     }
 
-    pub fn record(&self, answer: &Answer, fact: Fact) {
-        let Answer { began, ended, server, outcome, .. } = *answer;
+    pub fn record(&self, answer: &Response, fact: Fact) {
+        let Response { began, ended, server, outcome, .. } = *answer;
         self.history.record(Entry { began, ended, server: Some(server), outcome, fact });
     }
 
     /// Sends and records a request that no check looks at.
-    pub async fn drive(&mut self, request: Request) -> Answer {
+    pub async fn drive(&mut self, request: Request) -> Response {
         let text = format!("{} {}", request.method, request.path);
         let answer = self.send(request).await;
         self.record(&answer, Fact::Request(format!("{text}: {} at {}", answer.code, revision(&answer.body))));
@@ -120,7 +121,7 @@ impl Client {
     }
 
     /// Repeats a request until it succeeds, or until the object that it creates exists. With `only`, no other server is asked.
-    pub async fn insist(&mut self, request: Request, only: Option<usize>) -> Answer {
+    pub async fn insist(&mut self, request: Request, only: Option<usize>) -> Response {
         loop {
             self.server = only.unwrap_or(self.server);
             let answer = self.send_within(request.clone(), PATIENT_ANSWER_MAX).await;

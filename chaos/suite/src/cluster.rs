@@ -1,4 +1,4 @@
-//! What the workloads need of a cluster, whether it is real or simulated.
+//! The interfaces through which workloads reach a real or a simulated cluster.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -49,13 +49,13 @@ impl Request {
 
 /// Why a request has no answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lost {
+pub enum RequestError {
     NotSent,
     Unanswered,
 }
 
 /// The status code and the body.
-pub type Reply = Result<(u16, Value), Lost>;
+pub type Reply = Result<(u16, Value), RequestError>;
 
 /// The API of a cluster. No method repeats a request or limits its time.
 pub trait Servers: Send + Sync {
@@ -70,7 +70,7 @@ pub const NODE_PORT: u16 = 30080;
 /// The word in the command of a StatefulSet's container that the name of its pod follows.
 pub const IDENTITY: &str = "chaos-identity";
 
-/// What really happens on the nodes, whatever the API says.
+/// Observes the nodes directly, independently of the API.
 pub trait Nodes: Send + Sync {
     /// The sorted names of the pods of the workload `statefulset` whose containers run now.
     fn identities(&self) -> Vec<String>;

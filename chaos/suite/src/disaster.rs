@@ -40,7 +40,7 @@ pub fn prepare(bed: &Testbed, kontiki: &Kontiki) -> Result<()> {
 }
 
 /// Destroys the cluster, restores it on the spare host, and records what has come back.
-pub async fn strike(bed: &Testbed, kontiki: &Kontiki, mut client: Client, bug: Option<Bug>) -> Result<()> {
+pub async fn inject(bed: &Testbed, kontiki: &Kontiki, mut client: Client, bug: Option<Bug>) -> Result<()> {
     let index = client.random.below(bed.servers.len() as u64) as usize;
     let lonely = &bed.servers[index];
     let cut = "add table ip disaster; add chain ip disaster input { type filter hook input priority -300; policy drop; }";

@@ -39,7 +39,7 @@ pub enum Step {
 
 /// An event of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Seen {
+pub enum WatchEvent {
     Change { revision: Revision, value: u64 },
     Bookmark(Revision),
 }
@@ -77,7 +77,7 @@ pub enum Fact {
     /// One connection of a watcher.
     Watched {
         after: Revision,
-        events: Vec<Seen>,
+        events: Vec<WatchEvent>,
     },
     /// A candidate acquires or renews the lease. It acts as the leader from the answer until the given time.
     Leads {

@@ -1,7 +1,7 @@
 //! Runs clients against a cluster with faults, records what they see, and checks the whole history.
 //!
 //! The [`workload`]s reach a [`cluster`] through a [`client`] and write a [`history`], which is the only input of
-//! [`check`] and of the [`report`]. [`play`] leads through a run. The cluster is a [`testbed`] of real processes, on which
+//! [`check`] and of the [`report`]. [`play`] runs the phases of a run. The cluster is a [`testbed`] of real processes, on which
 //! the [`nemesis`] installs the faults of a [`plan`], or the simulated control plane of the crate `chaos`.
 //!
 //! This crate depends on no part of Kontiki. It knows only the Kubernetes API and the command line.

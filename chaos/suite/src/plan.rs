@@ -1,4 +1,4 @@
-//! What a run does: its cluster, its workloads and its schedule of faults. A scenario and a seed determine it. Pure.
+//! The plan of a run: its cluster, its workloads and its schedule of faults. A scenario and a seed determine it. Pure.
 
 use ::tests::random::Random;
 use clap::ValueEnum;

@@ -8,7 +8,7 @@ use futures::future::{BoxFuture, join_all};
 use tests::random::Random;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::bugs::{Broken, Bug};
+use crate::bugs::{Bug, BuggyServers};
 use crate::client::Client;
 use crate::cluster::{Nodes, Servers};
 use crate::history::{Entry, Fact, Outcome, Recorder};
@@ -20,7 +20,7 @@ const PHASE_MAX: Duration = Duration::from_secs(240);
 /// The client from which all others of a run are derived.
 pub fn first_client(servers: Arc<dyn Servers>, seed: u64, bug: Option<Bug>) -> Client {
     let servers = match bug {
-        Some(bug) => Arc::new(Broken::new(servers, bug)),
+        Some(bug) => Arc::new(BuggyServers::new(servers, bug)),
         None => servers,
     };
     let over = tokio_util::sync::CancellationToken::new();

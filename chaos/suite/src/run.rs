@@ -78,7 +78,7 @@ async fn load(bed: &Arc<Testbed>, plan: &Plan, stop: &CancellationToken) -> Resu
     let (history, last) = (client.history.clone(), client.fork());
     play(client, nodes, &workloads, Box::pin(async { tokio::task::spawn_blocking(nemesis).await? })).await?;
     if let Some(kontiki) = backed_up.filter(|_| !stop.is_cancelled()) {
-        disaster::strike(bed, kontiki, last, plan.bug).await?;
+        disaster::inject(bed, kontiki, last, plan.bug).await?;
     }
     Ok(history.after(0))
 }

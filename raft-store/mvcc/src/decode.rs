@@ -10,8 +10,8 @@ use bytes::Bytes;
 use prost::Message as _;
 use prost::encoding::{WireType, decode_varint};
 
-use crate::state::{Command, CommandBody, ProposalId};
-use crate::types::{Key, Object, Operation, Origin, Term, Transaction};
+use crate::state::{Command, ProposalId};
+use crate::types::{CommandBody, Key, Object, Operation, Origin, Term, Transaction};
 use crate::wire;
 
 /// The fields of a message that have not been read yet.
@@ -69,13 +69,13 @@ impl<'a> Fields<'a> {
 #[derive(Default)]
 pub struct Transactions {
     strings: Vec<Arc<str>>,
-    place: usize,
+    position: usize,
 }
 
 impl Transactions {
     /// Reads a `Command` message, which must be a part of `buffer`. The bytes of objects are slices of that buffer.
     pub fn read(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Command> {
-        self.place = 0;
+        self.position = 0;
         Fields::of(message, |fields| {
             let proposal = ProposalId(u128::from_be_bytes(fields.bytes(1).try_into().ok()?));
             let feature_level = fields.small(2)?;
@@ -141,14 +141,14 @@ impl Transactions {
     }
 
     fn text(&mut self, bytes: &[u8]) -> Option<Arc<str>> {
-        let place = self.place;
-        self.place += 1;
-        match self.strings.get_mut(place) {
+        let position = self.position;
+        self.position += 1;
+        match self.strings.get_mut(position) {
             Some(known) if known.as_bytes() == bytes => {}
             Some(known) => *known = str::from_utf8(bytes).ok()?.into(),
             None => self.strings.push(str::from_utf8(bytes).ok()?.into()),
         }
-        Some(self.strings[place].clone())
+        Some(self.strings[position].clone())
     }
 }
 

@@ -2,8 +2,10 @@
 //!
 //! This module is the only place that decides which level a feature needs. docs/internals/checklists/feature-level.md describes
 //! how to add one.
+//!
+//! Upstream: `go.etcd.io/etcd/server/v3/etcdserver/version`.
 
-use crate::state::CommandBody;
+use crate::types::CommandBody;
 
 /// The highest feature level that this version supports.
 pub const FEATURE_LEVEL_MAX: u32 = 2;

@@ -2,14 +2,12 @@
 //!
 //! It is compared after a restart, after the installation of a snapshot and between members. It detects corruption and
 //! divergence, but does not protect against an attacker who constructs collisions.
-//!
-//! Import circle with `encode`: the digest covers the encoded object.
 
 use std::fmt;
 
 use sha2::{Digest as _, Sha256};
 
-use crate::encode;
+use crate::fields::delimited;
 use crate::types::{Object, Revision};
 
 /// SHA-256 of one stored version in canonical form, as four numbers of 64 bits.
@@ -19,7 +17,7 @@ pub(crate) type Digest = [u64; 4];
 /// encoding, then the bytes. Large objects are therefore hashed without being copied.
 pub(crate) fn digest(object: &Object, revision: Revision, created: Revision) -> Digest {
     let mut header = Vec::with_capacity(512);
-    encode::delimited(&mut header, |fields| fields.version(object, &[], revision, created));
+    delimited(&mut header, |fields| fields.version(object, &[], revision, created));
     let hash = Sha256::new().chain_update(&header).chain_update(&object.bytes).finalize();
     let mut lanes = [0; 4];
     for (lane, chunk) in lanes.iter_mut().zip(hash.chunks_exact(8)) {

@@ -2,12 +2,15 @@
 //!
 //! This module decides at which revisions a read or a watch may still start. It never decides when to compact: that is
 //! a replicated command, so that every member keeps the same history.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/storage/cacher`.
 
 use std::sync::Arc;
 
 use imbl::Vector;
 
-use crate::types::{Change, Revision};
+use crate::entry::Change;
+use crate::types::Revision;
 
 /// The requested revision has been compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -134,5 +137,6 @@ impl History {
             self.bytes -= change.cost();
             self.compacted = change.revision;
         }
+        assert!(!self.changes.is_empty() || self.bytes == 0, "an empty history has no size");
     }
 }

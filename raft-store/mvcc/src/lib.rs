@@ -13,10 +13,14 @@
 //! view_at 1                  ->  read as 2: a@1 b@2, undone backwards through the history
 //! compact 2, view_at 1       ->  compacted: oldest is 2
 //! ```
+//!
+//! Upstream: `go.etcd.io/etcd/server/v3/storage/mvcc`.
 
 pub mod decode;
 pub mod encode;
+mod entry;
 pub mod feature;
+mod fields;
 mod hash;
 mod history;
 mod order;
@@ -27,12 +31,12 @@ mod types;
 mod view;
 pub mod wire;
 
+pub use entry::{Change, ChangeKind, Entry, Outcome, REFUSED_BY_FENCE, REFUSED_BY_LEVEL};
 pub use feature::{FEATURE_LEVEL_MAX, Feature};
 pub use hash::StateHash;
 pub use history::{Compacted, History};
-pub use state::{Applied, Command, CommandBody, ProposalId, State};
+pub use state::{Applied, Command, ProposalId, State};
 pub use types::{
-    Change, ChangeKind, Entry, Interest, Key, Object, Operation, Origin, Outcome, Precondition,
-    REFUSED_BY_FENCE, REFUSED_BY_LEVEL, Revision, Term, Transaction,
+    CommandBody, Interest, Key, Object, Operation, Origin, Precondition, Revision, Term, Transaction,
 };
 pub use view::View;

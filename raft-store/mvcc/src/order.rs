@@ -8,22 +8,23 @@ use std::sync::Arc;
 
 use equivalent::{Comparable, Equivalent};
 
-use crate::types::{Entry, Key};
+use crate::entry::Entry;
+use crate::types::Key;
 
 /// An object in the table of its resource, ordered by (namespace, name).
 #[derive(Debug, Clone)]
-pub(crate) struct Stored(pub(crate) Arc<Entry>);
+pub(crate) struct TableRow(pub(crate) Arc<Entry>);
 
 /// A position in the table of a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place<'a> {
+pub(crate) struct NamespacedName<'a> {
     pub(crate) namespace: &'a str,
     pub(crate) name: &'a str,
 }
 
 /// One attribute of an object, ordered by (resource, attribute, value, namespace, name).
 #[derive(Debug, Clone)]
-pub(crate) struct Tagged {
+pub(crate) struct AttributePosting {
     entry: Arc<Entry>,
     /// Index into the object's attributes.
     position: u32,
@@ -31,7 +32,7 @@ pub(crate) struct Tagged {
 
 /// The first position of the objects that have the same attribute value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct TagQuery<'a> {
+pub(crate) struct AttributeQuery<'a> {
     pub(crate) resource: &'a str,
     pub(crate) name: &'a str,
     pub(crate) value: &'a str,
@@ -39,7 +40,7 @@ pub(crate) struct TagQuery<'a> {
 
 /// One owner of an object, ordered by (owner, key).
 #[derive(Debug, Clone)]
-pub(crate) struct Owned {
+pub(crate) struct OwnerPosting {
     entry: Arc<Entry>,
     /// Index into the object's owners.
     position: u32,
@@ -51,13 +52,13 @@ pub(crate) struct OwnerQuery<'a> {
     pub(crate) uid: &'a str,
 }
 
-impl Stored {
-    fn place(&self) -> Place<'_> {
-        place(&self.0)
+impl TableRow {
+    fn namespaced_name(&self) -> NamespacedName<'_> {
+        namespaced_name(&self.0)
     }
 }
 
-impl Tagged {
+impl AttributePosting {
     pub(crate) fn all(entry: &Arc<Entry>) -> impl Iterator<Item = Self> {
         (0..).zip(&entry.object.attributes).map(|(position, _)| Self { entry: entry.clone(), position })
     }
@@ -70,7 +71,7 @@ impl Tagged {
         &self.entry.object.attributes[self.position as usize]
     }
 
-    pub(crate) fn is(&self, query: &TagQuery<'_>) -> bool {
+    pub(crate) fn is(&self, query: &AttributeQuery<'_>) -> bool {
         self.group() == *query
     }
 
@@ -78,13 +79,13 @@ impl Tagged {
         self.group() == other.group()
     }
 
-    fn group(&self) -> TagQuery<'_> {
+    fn group(&self) -> AttributeQuery<'_> {
         let (name, value) = self.attribute();
-        TagQuery { resource: &self.entry.object.key.resource, name, value }
+        AttributeQuery { resource: &self.entry.object.key.resource, name, value }
     }
 }
 
-impl Owned {
+impl OwnerPosting {
     pub(crate) fn all(entry: &Arc<Entry>) -> impl Iterator<Item = Self> {
         (0..).zip(&entry.object.owners).map(|(position, _)| Self { entry: entry.clone(), position })
     }
@@ -110,23 +111,25 @@ impl Owned {
     }
 }
 
-fn place(entry: &Entry) -> Place<'_> {
-    Place { namespace: &entry.object.key.namespace, name: &entry.object.key.name }
+fn namespaced_name(entry: &Entry) -> NamespacedName<'_> {
+    NamespacedName { namespace: &entry.object.key.namespace, name: &entry.object.key.name }
 }
 
-impl Ord for Stored {
+impl Ord for TableRow {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.place().cmp(&other.place())
+        self.namespaced_name().cmp(&other.namespaced_name())
     }
 }
 
-impl Ord for Tagged {
+impl Ord for AttributePosting {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.group().cmp(&other.group()).then_with(|| place(&self.entry).cmp(&place(&other.entry)))
+        self.group()
+            .cmp(&other.group())
+            .then_with(|| namespaced_name(&self.entry).cmp(&namespaced_name(&other.entry)))
     }
 }
 
-impl Ord for Owned {
+impl Ord for OwnerPosting {
     fn cmp(&self, other: &Self) -> Ordering {
         self.order().cmp(&other.order())
     }
@@ -151,42 +154,42 @@ macro_rules! ordered {
     )*};
 }
 
-ordered!(Stored, Tagged, Owned);
+ordered!(TableRow, AttributePosting, OwnerPosting);
 
-impl Equivalent<Stored> for Place<'_> {
-    fn equivalent(&self, stored: &Stored) -> bool {
-        *self == stored.place()
+impl Equivalent<TableRow> for NamespacedName<'_> {
+    fn equivalent(&self, row: &TableRow) -> bool {
+        *self == row.namespaced_name()
     }
 }
 
-impl Comparable<Stored> for Place<'_> {
-    fn compare(&self, stored: &Stored) -> Ordering {
-        self.cmp(&stored.place())
+impl Comparable<TableRow> for NamespacedName<'_> {
+    fn compare(&self, row: &TableRow) -> Ordering {
+        self.cmp(&row.namespaced_name())
     }
 }
 
-impl Equivalent<Tagged> for TagQuery<'_> {
-    fn equivalent(&self, tagged: &Tagged) -> bool {
-        self.compare(tagged) == Ordering::Equal
+impl Equivalent<AttributePosting> for AttributeQuery<'_> {
+    fn equivalent(&self, posting: &AttributePosting) -> bool {
+        self.compare(posting) == Ordering::Equal
     }
 }
 
-impl Comparable<Tagged> for TagQuery<'_> {
+impl Comparable<AttributePosting> for AttributeQuery<'_> {
     /// A group begins before its first element.
-    fn compare(&self, tagged: &Tagged) -> Ordering {
-        self.cmp(&tagged.group()).then(Ordering::Less)
+    fn compare(&self, posting: &AttributePosting) -> Ordering {
+        self.cmp(&posting.group()).then(Ordering::Less)
     }
 }
 
-impl Equivalent<Owned> for OwnerQuery<'_> {
-    fn equivalent(&self, owned: &Owned) -> bool {
-        self.compare(owned) == Ordering::Equal
+impl Equivalent<OwnerPosting> for OwnerQuery<'_> {
+    fn equivalent(&self, posting: &OwnerPosting) -> bool {
+        self.compare(posting) == Ordering::Equal
     }
 }
 
-impl Comparable<Owned> for OwnerQuery<'_> {
+impl Comparable<OwnerPosting> for OwnerQuery<'_> {
     /// A group begins before its first element.
-    fn compare(&self, owned: &Owned) -> Ordering {
-        (*self.uid).cmp(owned.uid()).then(Ordering::Less)
+    fn compare(&self, posting: &OwnerPosting) -> Ordering {
+        (*self.uid).cmp(posting.uid()).then(Ordering::Less)
     }
 }

@@ -1,12 +1,13 @@
 //! Decides whether a transaction may be applied to a state. Never modifies the state.
+//!
+//! Upstream: `go.etcd.io/etcd/server/v3/etcdserver/txn`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::entry::{Entry, REFUSED_BY_FENCE};
 use crate::history::History;
-use crate::types::{
-    Entry, Interest, Key, Operation, Precondition, REFUSED_BY_FENCE, Revision, Term, Transaction,
-};
+use crate::types::{Interest, Key, Operation, Precondition, Revision, Term, Transaction};
 use crate::view::View;
 
 /// The first condition that does not hold. The fields are those of [`crate::Outcome::Refused`].

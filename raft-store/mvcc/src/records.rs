@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use proto::store as wire;
 
+use crate::entry::{Change, ChangeKind, Entry};
 use crate::hash::StateHash;
 use crate::state::State;
-use crate::types::{Change, ChangeKind, Entry, Key, Revision};
+use crate::types::{Key, Revision};
 use crate::wire::{Malformed, entry, kind, origin, read_entry, read_kind, read_origin};
 
 /// The objects of a state, in key order.
@@ -36,9 +37,9 @@ pub fn changes(state: &State) -> impl Iterator<Item = wire::Change> {
 
 /// Computes the state hash of objects one by one, without keeping them.
 #[derive(Debug, Default)]
-pub struct Tally(StateHash);
+pub struct StateHasher(StateHash);
 
-impl Tally {
+impl StateHasher {
     /// Adds an object.
     pub fn add(&mut self, message: wire::Entry) -> Result<(), Malformed> {
         self.0.add(read_entry(message)?.digest());

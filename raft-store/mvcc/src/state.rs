@@ -1,16 +1,13 @@
 //! The state machine: it applies one committed command and returns its outcome.
-//!
-//! Import circle with `feature`: the state contains the feature level, which decides about commands of this module.
 
 use std::sync::Arc;
 
+use crate::entry::{Change, ChangeKind, Entry, Outcome, REFUSED_BY_LEVEL};
 use crate::feature::{self, Feature};
 use crate::hash::StateHash;
 use crate::history::{Compacted, History};
 use crate::precondition;
-use crate::types::{
-    Change, ChangeKind, Entry, Object, Operation, Outcome, REFUSED_BY_LEVEL, Revision, Term, Transaction,
-};
+use crate::types::{CommandBody, Object, Operation, Revision, Term, Transaction};
 use crate::view::View;
 
 /// Identifies a proposal, so that the member that proposed it finds the outcome when it applies the command.
@@ -33,23 +30,6 @@ impl Command {
     pub fn new(proposal: ProposalId, body: CommandBody) -> Self {
         Self { proposal, feature_level: feature::level_of(&body), body }
     }
-}
-
-/// The kinds of command.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum CommandBody {
-    /// Writes objects.
-    Transact(Transaction),
-    /// Removes history at or below a revision.
-    Compact(Revision),
-    /// Raises the replicated feature level. A level that is not higher than the current one changes nothing.
-    RaiseFeatureLevel {
-        /// The new level.
-        level: u32,
-        /// Log index of the membership whose members all support the level. The replica refuses the command if the
-        /// membership has changed since.
-        membership: u64,
-    },
 }
 
 /// The result of a command.
@@ -135,7 +115,7 @@ impl State {
     /// Applies one committed command. Total and deterministic: a refused command is reported as an [`Outcome`], never
     /// as an `Err` or a panic.
     pub fn apply(&mut self, command: &Command, term: Term) -> Applied {
-        let (before, level) = (self.revision(), self.feature_level);
+        let (before, oldest, level) = (self.revision(), self.history.oldest(), self.feature_level);
         let applied = if command.feature_level > self.feature_level {
             refused(REFUSED_BY_LEVEL, None)
         } else {
@@ -153,6 +133,12 @@ impl State {
         );
         assert_eq!(self.history.newest(), self.revision(), "history ends at the newest revision");
         assert!(self.feature_level >= level, "the feature level never goes down");
+        debug_assert!(self.history.oldest() >= oldest, "the compaction point never goes back");
+        debug_assert!(
+            self.history.oldest() <= self.revision(),
+            "the compaction point is not above the revision"
+        );
+        self.view.check_totals();
         applied
     }
 
@@ -179,6 +165,10 @@ impl State {
 
     fn change(&self, operation: &Operation, revision: Revision, visible: Revision) -> Change {
         let previous = self.view.get(operation.key());
+        debug_assert!(
+            previous.as_ref().is_none_or(|previous| previous.revision < revision),
+            "the revision of an object only grows"
+        );
         match operation {
             Operation::Put(object) => {
                 let object = match &previous {

@@ -1,15 +1,10 @@
-//! The data types of the store: what writers propose, what is stored, and what watchers receive.
-//!
-//! Import circle with `hash`: an object keeps its digest.
+//! The types that a writer proposes: keys, objects, preconditions and transactions.
 
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-
-use crate::hash::{self, Digest};
 
 /// A position in the store's history. Each change of an object has its own revision, which becomes the object's
 /// resourceVersion.
@@ -136,89 +131,6 @@ impl Object {
     }
 }
 
-/// A stored version of an object. All readers share it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
-    /// The content.
-    pub object: Object,
-    /// The revision that wrote this version.
-    pub revision: Revision,
-    /// The revision that created the object.
-    pub created: Revision,
-    digest: Digest,
-    checked: Checked,
-}
-
-/// Whether the content has passed [`Entry::passes`]. It is no part of the state: it is neither stored nor compared.
-#[derive(Debug, Default)]
-struct Checked(AtomicBool);
-
-impl Clone for Checked {
-    fn clone(&self) -> Self {
-        Self::default()
-    }
-}
-
-impl PartialEq for Checked {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for Checked {}
-
-impl Entry {
-    /// Creates a stored version and computes its digest for the state hash, which is needed more than once.
-    pub fn new(object: Object, revision: Revision, created: Revision) -> Self {
-        let digest = hash::digest(&object, revision, created);
-        Self { object, revision, created, digest, checked: Checked::default() }
-    }
-
-    /// Runs the check of the content that the reader of the store needs, unless this version has passed it before. All calls must
-    /// pass the same check.
-    pub fn passes(&self, check: impl FnOnce(&Object) -> bool) -> bool {
-        let has_passed = self.checked.0.load(Ordering::Relaxed);
-        if !has_passed && check(&self.object) {
-            self.checked.0.store(true, Ordering::Relaxed);
-            return true;
-        }
-        has_passed
-    }
-
-    /// The digest that this version adds to the state hash.
-    pub(crate) fn digest(&self) -> &Digest {
-        &self.digest
-    }
-}
-
-/// The kind of a change.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum ChangeKind {
-    /// The key was absent before the change.
-    Created,
-    /// The key was present before the change.
-    Updated,
-    /// The key is absent after the change.
-    Deleted,
-}
-
-/// One change of one object.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
-    /// The revision of this change.
-    pub revision: Revision,
-    /// The last revision of its transaction. The change became visible there.
-    pub visible: Revision,
-    /// The kind of the change.
-    pub kind: ChangeKind,
-    /// The content after the change; for a deletion, the last content.
-    pub entry: Arc<Entry>,
-    /// The content before the change; `None` for a creation.
-    pub previous: Option<Arc<Entry>>,
-    /// The origin of its transaction.
-    pub origin: Option<Arc<Origin>>,
-}
-
 /// Who proposed a transaction, and when. It is only reported: a member may lack it if an older version passed the command on.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Origin {
@@ -230,19 +142,6 @@ pub struct Origin {
     pub client: Arc<str>,
     /// The verb, followed by the subresource if there is one.
     pub request: Arc<str>,
-}
-
-impl Change {
-    /// The key of the object that changed.
-    pub fn key(&self) -> &Key {
-        &self.entry.object.key
-    }
-
-    /// The memory that this change is counted with in the history, in bytes. The previous content is counted with the
-    /// change that wrote it.
-    pub fn cost(&self) -> usize {
-        self.entry.object.cost()
-    }
 }
 
 /// One write within a transaction.
@@ -363,12 +262,6 @@ impl Interest {
             Self::Owner(uid) => object.owners.contains(uid),
         }
     }
-
-    /// Whether a change concerns the set: the object belongs to the set after the change, or did before it.
-    pub fn concerns(&self, change: &Change) -> bool {
-        self.covers(&change.entry.object)
-            || change.previous.as_ref().is_some_and(|previous| self.covers(&previous.object))
-    }
 }
 
 /// Writes that are applied all together or not at all.
@@ -380,35 +273,23 @@ pub struct Transaction {
     pub operations: Vec<Operation>,
     /// The term in which the writer's member leads. The transaction is refused in any other term.
     pub fence: Option<Term>,
-    /// Who proposes it.
+    /// The user and the client that propose the transaction.
     pub origin: Option<Arc<Origin>>,
 }
 
-/// The index in [`Outcome::Refused`] that stands for the fence.
-pub const REFUSED_BY_FENCE: usize = usize::MAX;
-
-/// The index in [`Outcome::Refused`] that stands for the feature level: the command needs a higher one than the
-/// cluster uses.
-pub const REFUSED_BY_LEVEL: usize = usize::MAX - 1;
-
-/// The result of a command.
+/// The kinds of command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
-    /// All operations were applied.
-    Applied {
-        /// Revision of the first operation.
-        first: Revision,
-        /// Revision of the last operation. Without operations it is the current revision, which is below `first`.
-        last: Revision,
-        /// The written version of each operation; for a deletion, the last content.
-        entries: Vec<Arc<Entry>>,
-    },
-    /// Nothing was applied.
-    Refused {
-        /// Index of the precondition that did not hold; [`REFUSED_BY_FENCE`] or [`REFUSED_BY_LEVEL`]; for the
-        /// deletion of an absent object, the number of preconditions plus the index of the operation.
-        precondition: usize,
-        /// The object that the precondition checks, as it is now.
-        current: Option<Arc<Entry>>,
+pub enum CommandBody {
+    /// Writes objects.
+    Transact(Transaction),
+    /// Removes history at or below a revision.
+    Compact(Revision),
+    /// Raises the replicated feature level. A level that is not higher than the current one changes nothing.
+    RaiseFeatureLevel {
+        /// The new level.
+        level: u32,
+        /// Log index of the membership whose members all support the level. The replica refuses the command if the
+        /// membership has changed since.
+        membership: u64,
     },
 }

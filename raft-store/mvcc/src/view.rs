@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use crate::entry::{Change, ChangeKind, Entry};
 use crate::hash::StateHash;
 use crate::history::{Compacted, History};
-use crate::order::{Owned, OwnerQuery, Place, Stored, TagQuery, Tagged};
-use crate::types::{Change, ChangeKind, Entry, Key, Revision};
+use crate::order::{AttributePosting, AttributeQuery, NamespacedName, OwnerPosting, OwnerQuery, TableRow};
+use crate::types::{Key, Revision};
 
 /// The state at one revision. Cheap to clone; a clone never changes.
 ///
@@ -22,13 +23,13 @@ use crate::types::{Change, ChangeKind, Entry, Key, Revision};
 pub struct View {
     revision: Revision,
     /// The objects of each resource, in (namespace, name) order; resources without objects are absent.
-    tables: OrdMap<Arc<str>, OrdSet<Stored>>,
+    tables: OrdMap<Arc<str>, OrdSet<TableRow>>,
     /// The number of objects by (namespace, resource); pairs without objects are absent.
     counts: OrdMap<(Arc<str>, Arc<str>), usize>,
     /// One element for each attribute of each object, by (resource, attribute, value, namespace, name).
-    attributes: OrdSet<Tagged>,
+    attributes: OrdSet<AttributePosting>,
     /// One element for each owner of each object, by (owner, key).
-    owners: OrdSet<Owned>,
+    owners: OrdSet<OwnerPosting>,
     /// The number of encrypted objects by the id of their key; keys without objects are absent.
     sealings: OrdMap<Arc<str>, usize>,
     /// The cost of the objects by resource, and of all; resources without objects are absent.
@@ -60,7 +61,7 @@ impl View {
 
     /// As [`View::entry`], without the need to construct a [`Key`].
     pub fn find(&self, resource: &str, namespace: &str, name: &str) -> Option<&Arc<Entry>> {
-        self.tables.get(resource)?.get(&Place { namespace, name }).map(|stored| &stored.0)
+        self.tables.get(resource)?.get(&NamespacedName { namespace, name }).map(|stored| &stored.0)
     }
 
     /// The objects of a resource, in one namespace or in all, in (namespace, name) order. With `after`, the list starts
@@ -72,7 +73,7 @@ impl View {
         after: Option<(&str, &str)>,
     ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
         let next = namespace.map(|namespace| format!("{namespace}\0"));
-        let end = next.as_deref().map(|namespace| Place { namespace, name: "" });
+        let end = next.as_deref().map(|namespace| NamespacedName { namespace, name: "" });
         let start = start_of(namespace, after);
         // Nothing follows a position behind the end of the namespace.
         let is_empty = matches!((start, end), (Bound::Excluded(start), Some(end)) if start >= end);
@@ -86,8 +87,8 @@ impl View {
         match namespace {
             None => self.tables.get(resource).map_or(0, OrdSet::len),
             Some(namespace) => {
-                let place = (namespace.into(), resource.into());
-                self.counts.get(&place).copied().unwrap_or(0)
+                let pair = (namespace.into(), resource.into());
+                self.counts.get(&pair).copied().unwrap_or(0)
             }
         }
     }
@@ -112,11 +113,11 @@ impl View {
         name: &str,
         value: &str,
     ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
-        let query = TagQuery { resource, name, value };
+        let query = AttributeQuery { resource, name, value };
         let mut postings = self.attributes.range((Bound::Included(query), Bound::Unbounded));
         let first = postings.next().filter(|first| first.is(&query));
         let rest = postings.take_while(move |posting| first.is_some_and(|first| posting.same_group(first)));
-        first.into_iter().chain(rest).map(Tagged::entry)
+        first.into_iter().chain(rest).map(AttributePosting::entry)
     }
 
     /// The objects of any resource that have an owner with this uid, in key order.
@@ -125,7 +126,7 @@ impl View {
         let mut postings = self.owners.range((Bound::Included(query), Bound::Unbounded));
         let first = postings.next().filter(|first| first.is(&query));
         let rest = postings.take_while(move |posting| first.is_some_and(|first| posting.same_group(first)));
-        first.into_iter().chain(rest).map(Owned::entry)
+        first.into_iter().chain(rest).map(OwnerPosting::entry)
     }
 
     /// The resources that have objects.
@@ -164,8 +165,9 @@ impl View {
     }
 
     /// The view at an earlier revision: undoes the changes of the history, newest first. A revision inside a
-    /// transaction is read as the transaction's last one.
+    /// transaction is read as the transaction's last one. The history must reach the revision of this view.
     pub fn rewound(&self, history: &History, at: Revision) -> Result<View, Compacted> {
+        debug_assert!(self.revision <= history.newest(), "the history has every change that is to be undone");
         let wanted = history.visible(at)?;
         let mut view = self.clone();
         for change in history.between(wanted, self.revision).rev() {
@@ -196,9 +198,9 @@ impl View {
 
     /// A copy of a key that uses the resource and the namespace of the objects beside it.
     pub(crate) fn shared_key(&self, key: &Key) -> Key {
-        let place = (key.namespace.clone(), key.resource.clone());
+        let pair = (key.namespace.clone(), key.resource.clone());
         let (namespace, resource) =
-            self.counts.get_key_value(&place).map_or(&place, |(known, _)| known).clone();
+            self.counts.get_key_value(&pair).map_or(&pair, |(known, _)| known).clone();
         Key { resource, namespace, name: key.name.clone() }
     }
 
@@ -220,6 +222,10 @@ impl View {
 
     /// The only function that modifies objects and indexes, so that they always agree.
     fn replace(&mut self, before: Option<&Arc<Entry>>, after: Option<&Arc<Entry>>) {
+        debug_assert!(
+            before.is_none_or(|entry| self.is_stored_and_indexed(entry)),
+            "a version that is replaced is in its table and in all its indexes"
+        );
         self.count_bytes(before, after);
         if let Some(entry) = before {
             self.hash.remove(entry.digest());
@@ -234,6 +240,31 @@ impl View {
             self.count_sealing(entry, true);
             self.store(entry, before.is_none());
             self.index(entry);
+        }
+    }
+
+    fn is_stored_and_indexed(&self, version: &Entry) -> bool {
+        self.entry(&version.object.key).is_some_and(|stored| {
+            stored.revision == version.revision
+                && AttributePosting::all(stored).all(|posting| self.attributes.contains(&posting))
+                && OwnerPosting::all(stored).all(|posting| self.owners.contains(&posting))
+        })
+    }
+
+    /// Checks that the counts, the indexes and the hash keep nothing of objects that are gone.
+    pub(crate) fn check_totals(&self) {
+        debug_assert_eq!(
+            self.sizes.len(),
+            self.tables.len(),
+            "exactly the resources with objects have a size"
+        );
+        debug_assert_eq!(self.counts.is_empty(), self.is_empty(), "exactly the stored objects are counted");
+        debug_assert_eq!(self.bytes == 0, self.is_empty(), "every object has a cost");
+        if self.is_empty() {
+            debug_assert!(self.attributes.is_empty(), "the index of attributes has only stored objects");
+            debug_assert!(self.owners.is_empty(), "the index of owners has only stored objects");
+            debug_assert!(self.sealings.is_empty(), "only stored objects use an encryption key");
+            debug_assert_eq!(self.hash, StateHash::default(), "the hash covers only stored objects");
         }
     }
 
@@ -259,7 +290,7 @@ impl View {
 
     fn store(&mut self, entry: &Arc<Entry>, new: bool) {
         let key = &entry.object.key;
-        let before = self.tables.entry(key.resource.clone()).or_default().insert(Stored(entry.clone()));
+        let before = self.tables.entry(key.resource.clone()).or_default().insert(TableRow(entry.clone()));
         assert_eq!(before.is_none(), new, "a change and the table agree on whether {key} exists");
         if new {
             *self.counts.entry((key.namespace.clone(), key.resource.clone())).or_insert(0) += 1;
@@ -269,36 +300,36 @@ impl View {
     fn forget(&mut self, entry: &Arc<Entry>) {
         let key = &entry.object.key;
         let table = self.tables.get_mut(&key.resource).expect("a stored object has a table");
-        table.remove(&Place { namespace: &key.namespace, name: &key.name });
+        table.remove(&NamespacedName { namespace: &key.namespace, name: &key.name });
         if table.is_empty() {
             self.tables.remove(&key.resource);
         }
-        let place = (key.namespace.clone(), key.resource.clone());
-        let count = self.counts.get_mut(&place).expect("a stored object is counted");
+        let pair = (key.namespace.clone(), key.resource.clone());
+        let count = self.counts.get_mut(&pair).expect("a stored object is counted");
         *count -= 1;
         if *count == 0 {
-            self.counts.remove(&place);
+            self.counts.remove(&pair);
         }
     }
 
     /// Adds the object to the indexes. Elements of an earlier version at the same positions are replaced.
     fn index(&mut self, entry: &Arc<Entry>) {
-        for posting in Tagged::all(entry) {
+        for posting in AttributePosting::all(entry) {
             self.attributes.insert(posting);
         }
-        for posting in Owned::all(entry) {
+        for posting in OwnerPosting::all(entry) {
             self.owners.insert(posting);
         }
     }
 
     /// Removes from the indexes the elements that `after` will not replace.
     fn unindex(&mut self, entry: &Arc<Entry>, after: Option<&Arc<Entry>>) {
-        for posting in Tagged::all(entry) {
+        for posting in AttributePosting::all(entry) {
             if after.is_none_or(|after| !after.object.attributes.contains(posting.attribute())) {
                 self.attributes.remove(&posting);
             }
         }
-        for posting in Owned::all(entry) {
+        for posting in OwnerPosting::all(entry) {
             if after.is_none_or(|after| !after.object.owners.contains(posting.uid())) {
                 self.owners.remove(&posting);
             }
@@ -307,9 +338,9 @@ impl View {
 }
 
 /// The start of a list: the beginning of its namespace, or the given position if that is further on.
-fn start_of<'a>(namespace: Option<&'a str>, after: Option<(&'a str, &'a str)>) -> Bound<Place<'a>> {
-    let first = namespace.map(|namespace| Place { namespace, name: "" });
-    let after = after.map(|(namespace, name)| Place { namespace, name });
+fn start_of<'a>(namespace: Option<&'a str>, after: Option<(&'a str, &'a str)>) -> Bound<NamespacedName<'a>> {
+    let first = namespace.map(|namespace| NamespacedName { namespace, name: "" });
+    let after = after.map(|(namespace, name)| NamespacedName { namespace, name });
     match (first, after) {
         (None, None) => Bound::Unbounded,
         (Some(first), None) => Bound::Included(first),

@@ -9,9 +9,10 @@ use bytes::Bytes;
 use proto::store as wire;
 use proto::store::{command, interest, operation, precondition};
 
-use crate::state::{Command, CommandBody, ProposalId};
+use crate::entry::{ChangeKind, Entry};
+use crate::state::{Command, ProposalId};
 use crate::types::{
-    ChangeKind, Entry, Interest, Key, Object, Operation, Origin, Precondition, Revision, Term, Transaction,
+    CommandBody, Interest, Key, Object, Operation, Origin, Precondition, Revision, Term, Transaction,
 };
 
 /// A message is not a valid command or record.

@@ -19,11 +19,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::frame::{self, Place};
-use super::known::Known;
-use super::places::{Places, Spot};
+use super::frame::{self, FramePosition};
 use super::segment::{self, Segment};
+use super::segment_list::SegmentList;
 use super::sled::{self, Contents, Extent, Marks};
+use super::spans::{FrameRange, SpanIndex};
 use super::{LogBackend, LogStats, MemBackend, Op, Record, Recovered, damaged, lock, rebuild};
 use crate::space::Space;
 use crate::volume::Volume;
@@ -62,14 +62,14 @@ const JOURNAL: &str = "journal";
 /// A log that is stored in a directory.
 pub struct DiskLog {
     dir: PathBuf,
-    known: Known,
+    segment_list: SegmentList,
     active: Segment,
     /// The last frame.
-    place: Place,
+    position: FramePosition,
     marks: Marks,
     /// The index after the last record.
     end: u64,
-    places: Places,
+    spans: SpanIndex,
     spares: Vec<u64>,
     large_spares: Vec<u64>,
     /// When the last large frame was written.
@@ -108,9 +108,9 @@ impl DiskLog {
         }
         fs::create_dir_all(dir)?;
         let lock = lock::take(dir)?;
-        let known = Known::open(dir)?;
-        let contents = known.contents().clone();
-        if known.index.is_none() {
+        let segment_list = SegmentList::open(dir)?;
+        let contents = segment_list.contents().clone();
+        if segment_list.index.is_none() {
             prepare_first(dir, segment_bytes)?;
         }
         let mut replay = Replay::after(contents.marks);
@@ -118,23 +118,23 @@ impl DiskLog {
         let active = loop {
             let (number, extent) = segments.next().ok_or_else(|| damaged("the log has no segment"))?;
             let mut segment = Segment::open(dir, *number).map_err(missing)?;
-            let mut place = extent.begin;
-            segment.read(&mut place, |spot, ops| replay.take(spot, ops))?;
+            let mut position = extent.begin;
+            segment.read(&mut position, |frames, ops| replay.take(frames, ops))?;
             match segments.peek() {
-                Some((_, next)) if next.begin == place => {}
+                Some((_, next)) if next.begin == position => {}
                 Some(_) => return Err(damaged("a segment of the log ends early")),
-                None => break (segment, place),
+                None => break (segment, position),
             }
         };
-        let (active, place) = active;
+        let (active, position) = active;
         let opened = Self {
             dir: dir.to_owned(),
-            known,
+            segment_list,
             active,
-            place,
+            position,
             marks: replay.marks,
             end: replay.end,
-            places: replay.places,
+            spans: replay.spans,
             spares: Vec::new(),
             large_spares: Vec::new(),
             busy_at: Instant::now(),
@@ -156,7 +156,7 @@ impl DiskLog {
     /// Removes files that sled does not list. A crash has left them, or they were kept for reuse.
     fn tidy(&self) -> io::Result<()> {
         for number in segment::all(&self.dir)? {
-            if !self.known.contents().segments.contains_key(&number) {
+            if !self.segment_list.contents().segments.contains_key(&number) {
                 fs::remove_file(segment::path(&self.dir, number))?;
             }
         }
@@ -185,9 +185,9 @@ impl DiskLog {
             let bytes = self.segment_bytes.max(frame_bytes) as u64;
             let _ = space.make_room(bytes + BESIDE_BYTES) || space.make_room(bytes);
         }
-        let founded = self.known.found().map(drop);
-        founded.map_err(|error| self.unless_full(error))?;
-        let number = self.known.contents().segments.keys().next_back().map_or(0, |last| last + 1);
+        let created = self.segment_list.ensure_index().map(drop);
+        created.map_err(|error| self.unless_full(error))?;
+        let number = self.segment_list.contents().segments.keys().next_back().map_or(0, |last| last + 1);
         let spare = if frame_bytes <= self.segment_bytes { self.spares.pop() } else { None };
         let bytes = self.segment_bytes.max(frame_bytes);
         let next = match spare.is_none().then(|| self.large_segment(number, bytes)).flatten() {
@@ -196,12 +196,12 @@ impl DiskLog {
                 Segment::create(&self.dir, number, bytes, spare).map_err(|error| self.unless_full(error))?
             }
         };
-        let mut contents = self.known.contents().clone();
+        let mut contents = self.segment_list.contents().clone();
         contents.marks = self.marks.clone();
         if let Some(extent) = contents.segments.get_mut(&self.active.number) {
             extent.end = self.end;
         }
-        contents.segments.insert(number, Extent { begin: self.place, end: 0 });
+        contents.segments.insert(number, Extent { begin: self.position, end: 0 });
         self.store(contents)?;
         self.active = next;
         Ok(())
@@ -209,8 +209,8 @@ impl DiskLog {
 
     /// A segment for large batches, if the last one had such and the disk has plenty of space.
     fn large_segment(&mut self, number: u64, bytes: usize) -> Option<Segment> {
-        let begin = self.known.contents().segments.get(&self.active.number)?.begin;
-        let frames = usize::try_from(self.place.sequence - begin.sequence).ok()?;
+        let begin = self.segment_list.contents().segments.get(&self.active.number)?.begin;
+        let frames = usize::try_from(self.position.sequence - begin.sequence).ok()?;
         if frames == 0 || self.active.offset() / frames < LARGE_FRAME_BYTES || !self.has_plenty() {
             return None;
         }
@@ -238,7 +238,7 @@ impl DiskLog {
     /// Removes the segments that contain no remaining records.
     fn drop_purged(&mut self) -> io::Result<()> {
         let Some((through, _)) = self.marks.purged else { return Ok(()) };
-        let mut contents = self.known.contents().clone();
+        let mut contents = self.segment_list.contents().clone();
         let active = self.active.number;
         let is_gone = |number: &u64, extent: &Extent| *number != active && extent.end <= through + 1;
         let gone = contents.segments.iter().take_while(|(number, extent)| is_gone(number, extent));
@@ -267,8 +267,8 @@ impl DiskLog {
     }
 
     fn store(&mut self, contents: Contents) -> io::Result<()> {
-        self.known.write(contents).map_err(|error| self.unless_full(error))?;
-        self.known.sync().map_err(|error| self.doubt(error))
+        self.segment_list.write(contents).map_err(|error| self.unless_full(error))?;
+        self.segment_list.sync().map_err(|error| self.doubt(error))
     }
 
     /// Handles a failed write. If the disk was full, the existing data is intact.
@@ -297,9 +297,9 @@ fn prepare_first(dir: &Path, segment_bytes: usize) -> io::Result<()> {
     let is_used = match Segment::open(dir, 0) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
         segment => {
-            let mut place = Place::default();
-            segment?.read(&mut place, |_, _| {})?;
-            place != Place::default()
+            let mut position = FramePosition::default();
+            segment?.read(&mut position, |_, _| {})?;
+            position != FramePosition::default()
         }
     };
     if !is_used {
@@ -320,20 +320,24 @@ impl LogBackend for DiskLog {
         if ops.is_empty() {
             return Ok(());
         }
+        debug_assert!(
+            ops.iter().all(has_consecutive_indexes),
+            "a frame stores only the first index of an append"
+        );
         self.found = None;
         let bytes = frame::bytes(&ops);
         if !self.active.has_room(bytes) {
             self.begin_segment(bytes)?;
         }
-        let before = self.place;
-        self.place = frame::write(&mut self.frame, before, &ops);
-        let spot = self.active.spot(self.frame.len(), before);
+        let before = self.position;
+        self.position = frame::write(&mut self.frame, before, &ops);
+        let frames = self.active.frames(self.frame.len(), before);
         self.active.write(&self.frame).map_err(|error| self.unless_full(error))?;
         self.active.sync().map_err(|error| self.doubt(error))?;
         if self.frame.capacity() > FRAME_BYTES_KEPT {
             self.frame = Vec::new();
         }
-        self.places.note(spot, &ops);
+        self.spans.note(frames, &ops);
         let mut purges = false;
         for op in &ops {
             purges |= matches!(op, Op::Purge { .. });
@@ -344,17 +348,17 @@ impl LogBackend for DiskLog {
     }
 
     fn load(&mut self) -> io::Result<Recovered> {
-        if self.known.index.is_some() {
+        if self.segment_list.index.is_some() {
             sled::keep_ballast(&self.dir);
         }
         let mut found = match self.found.take() {
             Some(found) => found,
             None => {
-                let mut replay = Replay::after(self.known.contents().marks.clone());
-                for (number, extent) in &self.known.contents().segments {
-                    let mut place = extent.begin;
+                let mut replay = Replay::after(self.segment_list.contents().marks.clone());
+                for (number, extent) in &self.segment_list.contents().segments {
+                    let mut position = extent.begin;
                     let mut segment = Segment::open(&self.dir, *number)?;
-                    segment.read(&mut place, |spot, ops| replay.take(spot, ops))?;
+                    segment.read(&mut position, |frames, ops| replay.take(frames, ops))?;
                 }
                 replay.log
             }
@@ -366,7 +370,7 @@ impl LogBackend for DiskLog {
 
     fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<Record>> {
         let mut found = Vec::new();
-        for span in self.places.of(&indexes) {
+        for span in self.spans.of(&indexes) {
             let records = segment::records(&self.dir, span).map_err(missing)?;
             found.extend(records.into_iter().filter(|record| indexes.contains(&record.index)));
         }
@@ -374,10 +378,14 @@ impl LogBackend for DiskLog {
     }
 
     fn stats(&self) -> LogStats {
-        let numbers = self.known.contents().segments.keys().chain(&self.spares).chain(&self.large_spares);
+        let numbers =
+            self.segment_list.contents().segments.keys().chain(&self.spares).chain(&self.large_spares);
         let files = numbers.filter_map(|number| fs::metadata(segment::path(&self.dir, *number)).ok());
         let segments: u64 = files.map(|file| file.len()).sum();
-        LogStats { disk_bytes: self.known.disk_bytes() + segments, stray_files: self.known.stray_files() }
+        LogStats {
+            disk_bytes: self.segment_list.disk_bytes() + segments,
+            stray_files: self.segment_list.stray_files(),
+        }
     }
 
     fn is_inline(&self) -> bool {
@@ -393,7 +401,7 @@ struct Replay {
     log: MemBackend,
     marks: Marks,
     end: u64,
-    places: Places,
+    spans: SpanIndex,
 }
 
 impl Replay {
@@ -401,16 +409,21 @@ impl Replay {
     /// segments are ever removed, so the last value of a mark in the remaining ones is the newest.
     fn after(marks: Marks) -> Self {
         let end = marks.purged.as_ref().map_or(0, |(through, _)| through + 1);
-        Self { log: MemBackend::default(), marks, end, places: Places::default() }
+        Self { log: MemBackend::default(), marks, end, spans: SpanIndex::default() }
     }
 
-    fn take(&mut self, spot: Spot, ops: Vec<Op>) {
-        self.places.note(spot, &ops);
+    fn take(&mut self, frames: FrameRange, ops: Vec<Op>) {
+        self.spans.note(frames, &ops);
         for op in ops {
             note(&op, &mut self.marks, &mut self.end);
             self.log.apply(op);
         }
     }
+}
+
+fn has_consecutive_indexes(op: &Op) -> bool {
+    let Op::Append(records) = op else { return true };
+    records.windows(2).all(|pair| pair[0].index + 1 == pair[1].index)
 }
 
 /// Updates the marks and the end of the log after an operation.

@@ -30,13 +30,13 @@ const COMMITTED: u8 = 5;
 
 /// A position in the sequence of frames.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct FramePosition {
     pub(super) sequence: u64,
     /// The checksum of the frame with this number.
     pub(super) crc: u32,
 }
 
-impl Place {
+impl FramePosition {
     /// Length of an encoded position.
     pub(super) const BYTES: usize = 12;
 
@@ -52,7 +52,7 @@ impl Place {
 }
 
 /// Encodes a frame into the buffer, replacing its content. Returns the position that the next frame follows.
-pub(super) fn write(frame: &mut Vec<u8>, before: Place, ops: &[Op]) -> Place {
+pub(super) fn write(frame: &mut Vec<u8>, before: FramePosition, ops: &[Op]) -> FramePosition {
     let sequence = before.sequence + 1;
     frame.clear();
     frame.reserve_exact(bytes(ops));
@@ -64,7 +64,7 @@ pub(super) fn write(frame: &mut Vec<u8>, before: Place, ops: &[Op]) -> Place {
     frame[CRC_BYTES..CRC_BYTES + 4].copy_from_slice(&length.to_be_bytes());
     let crc = chained(before.crc, &frame[CRC_BYTES..]);
     frame[..CRC_BYTES].copy_from_slice(&crc.to_be_bytes());
-    Place { sequence, crc }
+    FramePosition { sequence, crc }
 }
 
 /// The size of the frame that [`write`] will produce.
@@ -80,25 +80,29 @@ pub(super) fn bytes(ops: &[Op]) -> usize {
 
 /// Decodes the frame at the start of `bytes` and returns it with its length; `None` if it does not follow `before`,
 /// which is the end of the sequence.
-pub(super) fn read(bytes: &Bytes, before: Place) -> io::Result<Option<(Place, Vec<Op>, usize)>> {
-    let Some((place, length)) = header(bytes, before.sequence + 1) else { return Ok(None) };
-    if chained(before.crc, &bytes[CRC_BYTES..length]) != place.crc {
+pub(super) fn read(
+    bytes: &Bytes,
+    before: FramePosition,
+) -> io::Result<Option<(FramePosition, Vec<Op>, usize)>> {
+    let Some((position, length)) = header(bytes, before.sequence + 1) else { return Ok(None) };
+    if chained(before.crc, &bytes[CRC_BYTES..length]) != position.crc {
         // A crash can only leave the last frame incomplete. If a valid frame follows, this one was damaged later.
         let later = bytes.slice(length..);
-        if let Some((next, length)) = header(&later, place.sequence + 1)
-            && chained(place.crc, &later[CRC_BYTES..length]) == next.crc
+        if let Some((next, length)) = header(&later, position.sequence + 1)
+            && chained(position.crc, &later[CRC_BYTES..length]) == next.crc
         {
             return Err(damaged("a frame of the log has a wrong checksum, and valid frames follow it"));
         }
         return Ok(None);
     }
-    Ok(Some((place, read_ops(bytes.slice(HEADER_BYTES..length))?, length)))
+    Ok(Some((position, read_ops(bytes.slice(HEADER_BYTES..length))?, length)))
 }
 
-fn header(bytes: &Bytes, sequence: u64) -> Option<(Place, usize)> {
+fn header(bytes: &Bytes, sequence: u64) -> Option<(FramePosition, usize)> {
     let mut header = bytes.get(..HEADER_BYTES)?;
     let (crc, length) = (header.get_u32(), HEADER_BYTES + header.get_u32() as usize);
-    (header.get_u64() == sequence && length <= bytes.len()).then_some((Place { sequence, crc }, length))
+    (header.get_u64() == sequence && length <= bytes.len())
+        .then_some((FramePosition { sequence, crc }, length))
 }
 
 fn chained(before: u32, bytes: &[u8]) -> u32 {
@@ -169,8 +173,8 @@ fn read_records(bytes: &mut Bytes) -> io::Result<Vec<Record>> {
     let first = bytes.try_get_u64().map_err(ends_early)?;
     let count = u64::from(bytes.try_get_u32().map_err(ends_early)?);
     let mut records = Vec::new();
-    for place in 0..count {
-        let index = first.checked_add(place).ok_or_else(|| damaged("a log index exceeds 64 bits"))?;
+    for offset in 0..count {
+        let index = first.checked_add(offset).ok_or_else(|| damaged("a log index exceeds 64 bits"))?;
         records.push(Record { index, bytes: read_bytes(bytes)? });
     }
     Ok(records)
@@ -207,25 +211,25 @@ mod tests {
         ]
     }
 
-    const BEGIN: Place = Place { sequence: 9, crc: 77 };
+    const BEGIN: FramePosition = FramePosition { sequence: 9, crc: 77 };
 
-    fn frame(before: Place) -> (Place, Bytes) {
+    fn frame(before: FramePosition) -> (FramePosition, Bytes) {
         let mut frame = Vec::new();
-        let place = write(&mut frame, before, &ops());
-        (place, frame.into())
+        let position = write(&mut frame, before, &ops());
+        (position, frame.into())
     }
 
     #[test]
     fn a_decoded_frame_equals_the_encoded_one() {
-        let (place, frame) = frame(BEGIN);
+        let (position, frame) = frame(BEGIN);
         assert_eq!(frame.len(), bytes(&ops()));
-        assert_eq!(read(&frame, BEGIN).expect("whole"), Some((place, ops(), frame.len())));
+        assert_eq!(read(&frame, BEGIN).expect("whole"), Some((position, ops(), frame.len())));
     }
 
     #[test]
     fn only_the_next_frame_is_read() {
-        let (place, frame) = frame(BEGIN);
-        for before in [Place { sequence: 8, ..BEGIN }, Place { crc: 78, ..BEGIN }, place] {
+        let (position, frame) = frame(BEGIN);
+        for before in [FramePosition { sequence: 8, ..BEGIN }, FramePosition { crc: 78, ..BEGIN }, position] {
             assert_eq!(read(&frame, before).expect("an end"), None, "after {before:?}");
         }
     }
@@ -234,19 +238,19 @@ mod tests {
     #[test]
     fn an_incomplete_frame_ends_the_sequence() {
         let (_, frame) = frame(BEGIN);
-        for place in 0..frame.len() {
+        for position in 0..frame.len() {
             let mut torn = frame.to_vec();
-            torn[place] ^= 1;
-            assert_eq!(read(&torn.into(), BEGIN).expect("an end"), None, "byte {place}");
-            assert_eq!(read(&frame.slice(..place), BEGIN).expect("an end"), None, "{place} bytes");
+            torn[position] ^= 1;
+            assert_eq!(read(&torn.into(), BEGIN).expect("an end"), None, "byte {position}");
+            assert_eq!(read(&frame.slice(..position), BEGIN).expect("an end"), None, "{position} bytes");
         }
     }
 
     /// Damage to acknowledged data must not look like an incomplete write.
     #[test]
     fn a_damaged_frame_before_a_valid_one_is_an_error() {
-        let (place, first) = frame(BEGIN);
-        let (_, second) = frame(place);
+        let (position, first) = frame(BEGIN);
+        let (_, second) = frame(position);
         let mut both = [first, second].concat();
         both[HEADER_BYTES + 20] ^= 1;
         assert!(read(&both.into(), BEGIN).is_err());

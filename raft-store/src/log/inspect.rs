@@ -12,7 +12,7 @@ use super::database::SNAPSHOT;
 use super::direct::BLOCK_BYTES;
 use super::disk::{LARGE_SEGMENT_FACTOR, SEGMENT_BYTES};
 use super::frame::{self, HEADER_BYTES};
-use super::known::FOUNDING;
+use super::segment_list::FOUNDING;
 use super::sled::{BLOBS, Contents, DATA, Extent, Index, SETTINGS};
 use super::{Op, segment};
 
@@ -32,14 +32,14 @@ impl Damage {
 }
 
 /// The files of a log that are whole.
-pub(crate) struct Inspected {
+pub(crate) struct InspectedLog {
     dir: PathBuf,
     contents: Contents,
 }
 
 /// Inspects a log that has been used. Returns `None` if that is not possible, for example on a full disk; opening the log
 /// then reports what it finds.
-pub(crate) fn inspect(dir: &Path) -> Result<Option<Inspected>, Damage> {
+pub(crate) fn inspect(dir: &Path) -> Result<Option<InspectedLog>, Damage> {
     let Ok(numbers) = segment::all(dir) else {
         // A crash has interrupted the replacement of the folder, which the next opening completes.
         let is_lost = !dir.exists() && !dir.with_added_extension("old").exists();
@@ -75,20 +75,20 @@ pub(crate) fn inspect(dir: &Path) -> Result<Option<Inspected>, Damage> {
             Err(_) => return Err(Damage::of(path, "it contains the log")),
         }
     }
-    Ok(Some(Inspected { dir: dir.to_owned(), contents }))
+    Ok(Some(InspectedLog { dir: dir.to_owned(), contents }))
 }
 
-impl Inspected {
+impl InspectedLog {
     /// Whether a snapshot has replaced the beginning of the log. Reads all segments.
     pub(crate) fn is_purged(&self) -> bool {
         let purges = |(number, extent): (&u64, &Extent)| {
             let mut bytes = Bytes::from(fs::read(segment::path(&self.dir, *number)).unwrap_or_default());
-            let mut place = extent.begin;
-            while let Ok(Some((next, ops, length))) = frame::read(&bytes, place) {
+            let mut position = extent.begin;
+            while let Ok(Some((next, ops, length))) = frame::read(&bytes, position) {
                 if ops.iter().any(|op| matches!(op, Op::Purge { .. })) {
                     return true;
                 }
-                place = next;
+                position = next;
                 bytes.advance(length);
             }
             false

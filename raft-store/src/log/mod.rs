@@ -2,6 +2,8 @@
 //!
 //! A [`LogBackend`] stores opaque records by index and does not depend on Raft. It guarantees that a batch for which
 //! [`LogBackend::commit`] has returned `Ok` survives any crash, and that an incomplete batch leaves at most a prefix.
+//!
+//! Upstream: `go.etcd.io/etcd/server/v3/storage/wal`.
 
 mod database;
 mod direct;
@@ -9,13 +11,13 @@ mod disk;
 mod faulty;
 mod frame;
 mod inspect;
-mod known;
 mod lock;
 mod memory;
-mod places;
 mod rebuild;
 mod segment;
+mod segment_list;
 mod sled;
+mod spans;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -45,9 +47,9 @@ pub(crate) fn check_unused(dir: &Path) -> io::Result<()> {
 
 /// Decodes the frames at the beginning of a log into batches.
 pub(crate) fn frames(bytes: &Bytes) -> io::Result<Vec<Vec<Op>>> {
-    let (mut place, mut offset, mut batches) = (frame::Place::default(), 0, Vec::new());
-    while let Some((next, ops, length)) = frame::read(&bytes.slice(offset..), place)? {
-        place = next;
+    let (mut position, mut offset, mut batches) = (frame::FramePosition::default(), 0, Vec::new());
+    while let Some((next, ops, length)) = frame::read(&bytes.slice(offset..), position)? {
+        position = next;
         offset += length;
         batches.push(ops);
     }
@@ -56,9 +58,9 @@ pub(crate) fn frames(bytes: &Bytes) -> io::Result<Vec<Vec<Op>>> {
 
 /// Encodes batches as the first frames of a log.
 pub(crate) fn framed(batches: &[Vec<Op>]) -> Bytes {
-    let (mut place, mut frame, mut all) = (frame::Place::default(), Vec::new(), Vec::new());
+    let (mut position, mut frame, mut all) = (frame::FramePosition::default(), Vec::new(), Vec::new());
     for ops in batches {
-        place = frame::write(&mut frame, place, ops);
+        position = frame::write(&mut frame, position, ops);
         all.extend_from_slice(&frame);
     }
     all.into()

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::direct::{BLOCK_BYTES, Direct};
-use super::frame::{self, Place};
-use super::places::{Span, Spot};
+use super::frame::{self, FramePosition};
+use super::spans::{FrameRange, Span};
 use super::{Op, Record, damaged};
 
 const PREFIX: &str = "segment-";
@@ -49,13 +49,13 @@ pub(super) fn all(dir: &Path) -> io::Result<Vec<u64>> {
 
 /// Reads the records of a span. They must exist, because they were written or read before.
 pub(super) fn records(dir: &Path, span: &Span) -> io::Result<Vec<Record>> {
-    let Spot { segment, offset, bytes, before } = span.spot;
-    let frames = read_at(&File::open(path(dir, segment))?, offset as u64, bytes)?;
-    let (mut place, mut read, mut found) = (before, 0, BTreeMap::new());
+    let FrameRange { segment, offset, bytes, before } = span.frames;
+    let encoded = read_at(&File::open(path(dir, segment))?, offset as u64, bytes)?;
+    let (mut position, mut read, mut found) = (before, 0, BTreeMap::new());
     while read < bytes {
-        let frame = frame::read(&frames.slice(read..), place)?;
+        let frame = frame::read(&encoded.slice(read..), position)?;
         let (next, ops, length) = frame.ok_or_else(|| damaged("a frame of the log has changed on disk"))?;
-        (place, read) = (next, read + length);
+        (position, read) = (next, read + length);
         for op in ops {
             let Op::Append(records) = op else { continue };
             let wanted = records.into_iter().filter(|record| span.indexes.contains(&record.index));
@@ -120,21 +120,25 @@ impl Segment {
         Ok(Self { number, file, bytes, offset: 0, direct: None })
     }
 
-    /// Reads the frames that follow `place`. The next frame will be written after the last one.
-    pub(super) fn read(&mut self, place: &mut Place, mut take: impl FnMut(Spot, Vec<Op>)) -> io::Result<()> {
+    /// Reads the frames that follow `position`. The next frame will be written after the last one.
+    pub(super) fn read(
+        &mut self,
+        position: &mut FramePosition,
+        mut take: impl FnMut(FrameRange, Vec<Op>),
+    ) -> io::Result<()> {
         let bytes = read_at(&self.file, 0, self.bytes)?;
         self.offset = 0;
-        while let Some((next, ops, length)) = frame::read(&bytes.slice(self.offset..), *place)? {
-            take(self.spot(length, *place), ops);
-            *place = next;
+        while let Some((next, ops, length)) = frame::read(&bytes.slice(self.offset..), *position)? {
+            take(self.frames(length, *position), ops);
+            *position = next;
             self.offset += length;
         }
         Ok(())
     }
 
-    /// The position of the next frame, which has this size.
-    pub(super) fn spot(&self, bytes: usize, before: Place) -> Spot {
-        Spot { segment: self.number, offset: self.offset, bytes, before }
+    /// The range that the next frame will occupy if it has this size.
+    pub(super) fn frames(&self, bytes: usize, before: FramePosition) -> FrameRange {
+        FrameRange { segment: self.number, offset: self.offset, bytes, before }
     }
 
     /// Whether a frame of this size fits into the rest of the file.
@@ -144,6 +148,7 @@ impl Segment {
 
     /// Writes a frame, which must fit. It is durable after [`Segment::sync`].
     pub(super) fn write(&mut self, frame: &[u8]) -> io::Result<()> {
+        assert!(self.has_room(frame.len()), "a frame never extends its segment");
         match &mut self.direct {
             Some(direct) => direct.append(frame)?,
             None => self.file.write_all_at(frame, self.offset as u64)?,

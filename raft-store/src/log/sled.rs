@@ -21,7 +21,7 @@ use bytes::{Buf as _, Bytes};
 
 use super::damaged;
 use super::database::{Database, SNAPSHOT};
-use super::frame::Place;
+use super::frame::FramePosition;
 
 /// sled's segment size. It is stored in the database when that is created, and must never change. sled writes a page
 /// that is larger than a quarter of a segment to a separate file, which is never synced. The values have less than a
@@ -57,7 +57,7 @@ pub(super) struct Marks {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Extent {
     /// The frame before the first one of the segment.
-    pub(super) begin: Place,
+    pub(super) begin: FramePosition,
     /// The index after the last record at the time when the next segment was started; 0 as long as there is none.
     pub(super) end: u64,
 }
@@ -197,8 +197,8 @@ impl Extent {
     }
 
     fn read(bytes: &[u8]) -> io::Result<Self> {
-        let begin = Place::read(bytes)?;
-        let end = bytes.get(Place::BYTES..).and_then(|end| end.try_into().ok());
+        let begin = FramePosition::read(bytes)?;
+        let end = bytes.get(FramePosition::BYTES..).and_then(|end| end.try_into().ok());
         let end = end.ok_or_else(|| damaged("the index entry of a segment is incomplete"))?;
         Ok(Self { begin, end: u64::from_be_bytes(end) })
     }

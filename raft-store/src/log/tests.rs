@@ -121,10 +121,10 @@ fn marker(through: u64) -> Bytes {
 }
 
 /// Runs random sequences. `open` is called for each reopening and receives the previous backend.
-fn holds<Home>(
+fn holds<StoreThread>(
     cases: u32,
-    home: impl Fn() -> Home,
-    open: impl Fn(&mut Home, Option<Box<dyn LogBackend>>) -> Box<dyn LogBackend>,
+    home: impl Fn() -> StoreThread,
+    open: impl Fn(&mut StoreThread, Option<Box<dyn LogBackend>>) -> Box<dyn LogBackend>,
 ) {
     let mut runner = TestRunner::new(Config { cases, failure_persistence: None, ..Config::default() });
     let outcome = runner.run(&prop::collection::vec(step(), 1..25), |steps| {

@@ -51,7 +51,7 @@ enum Request {
 /// Accepts commits and reads. The store limits the proposals in flight, and thereby the length of the queue.
 pub(crate) enum Writer {
     /// Runs commits in the calling task.
-    Inline(Mutex<Owner>),
+    Inline(Mutex<Committer>),
     Task(Mutex<Option<Task>>),
     /// Used for logs that are only in memory.
     Nowhere,
@@ -62,7 +62,7 @@ pub(crate) struct Task {
     handle: tokio::task::JoinHandle<()>,
 }
 
-pub(crate) struct Owner {
+pub(crate) struct Committer {
     backend: Box<dyn LogBackend>,
     failed: Option<io::ErrorKind>,
     vitals: Arc<Vitals>,
@@ -76,12 +76,12 @@ impl Writer {
         alarm: Alarm,
         vitals: Arc<Vitals>,
     ) -> Self {
-        let owner = Owner { backend, failed: None, vitals };
+        let committer = Committer { backend, failed: None, vitals };
         let (sender, receiver) = mpsc::unbounded_channel();
-        let handle = match owner.backend.pause() {
-            Some(_) => tokio::spawn(run_paused(owner, receiver, alarm)),
-            None if owner.backend.is_inline() => return Self::Inline(Mutex::new(owner)),
-            None => tokio::spawn(run(owner, receiver, may_block, alarm)),
+        let handle = match committer.backend.pause() {
+            Some(_) => tokio::spawn(run_paused(committer, receiver, alarm)),
+            None if committer.backend.is_inline() => return Self::Inline(Mutex::new(committer)),
+            None => tokio::spawn(run(committer, receiver, may_block, alarm)),
         };
         Self::Task(Mutex::new(Some(Task { sender, handle })))
     }
@@ -106,7 +106,7 @@ impl Writer {
     fn send(&self, request: Request) {
         match self {
             Self::Nowhere => request.pass(),
-            Self::Inline(owner) => lock(owner).serve(vec![request]),
+            Self::Inline(committer) => lock(committer).serve(vec![request]),
             Self::Task(task) => {
                 let unsent = match &*lock(task) {
                     Some(task) => task.sender.send(request).err().map(|unsent| unsent.0),
@@ -172,7 +172,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 async fn run(
-    mut owner: Owner,
+    mut committer: Committer,
     mut requests: mpsc::UnboundedReceiver<Request>,
     may_block: bool,
     alarm: Alarm,
@@ -191,29 +191,30 @@ async fn run(
         let is_quick = is_quick && is_small(group.iter().map(Request::bytes).sum());
         let serve = move || {
             let began = Instant::now();
-            owner.serve(group);
-            (owner, began.elapsed())
+            committer.serve(group);
+            (committer, began.elapsed())
         };
-        (owner, took) = match if is_quick { Ok(serve()) } else { tokio::task::spawn_blocking(serve).await } {
-            Ok(served) => served,
-            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            // The runtime is shutting down.
-            Err(_) => return,
-        };
+        (committer, took) =
+            match if is_quick { Ok(serve()) } else { tokio::task::spawn_blocking(serve).await } {
+                Ok(served) => served,
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                // The runtime is shutting down.
+                Err(_) => return,
+            };
     }
 }
 
 /// As [`run`], in virtual time.
-async fn run_paused(mut owner: Owner, mut requests: mpsc::UnboundedReceiver<Request>, alarm: Alarm) {
+async fn run_paused(mut committer: Committer, mut requests: mpsc::UnboundedReceiver<Request>, alarm: Alarm) {
     let _guard = alarm.guard(PART);
     let mut group = Vec::new();
     while requests.recv_many(&mut group, GROUP_MAX).await > 0 {
-        tokio::time::sleep(owner.backend.pause().unwrap_or(Duration::ZERO)).await;
-        owner.serve(std::mem::take(&mut group));
+        tokio::time::sleep(committer.backend.pause().unwrap_or(Duration::ZERO)).await;
+        committer.serve(std::mem::take(&mut group));
     }
 }
 
-impl Owner {
+impl Committer {
     fn serve(&mut self, group: Vec<Request>) {
         let mut ops = Vec::new();
         let mut waiting = Vec::new();

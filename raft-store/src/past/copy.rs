@@ -1,4 +1,4 @@
-//! Hands the history to a member that lacks it. The copy goes backwards from the oldest revision of the receiver, one page
+//! Copies the history to a member that lacks it. The copy goes backwards from the oldest revision of the receiver, one page
 //! after the other, and each generation of the sender becomes one of the receiver.
 //!
 //! A generation gets its extent when it is complete. An interrupted copy therefore leaves nothing that a start would read.
@@ -19,7 +19,7 @@ use crate::volume::Volume;
 const PAGE_BYTES: usize = 1 << 20;
 
 /// A generation that is being received. It is removed if it is dropped before it is complete.
-pub(crate) struct Arrival {
+pub(crate) struct IncomingGeneration {
     past: Arc<Past>,
     /// `None` once it belongs to the history.
     generation: Option<Arc<Generation>>,
@@ -27,14 +27,14 @@ pub(crate) struct Arrival {
     extent: Extent,
 }
 
-/// The effect of a page.
-pub(crate) enum Taken {
+/// The result of storing a page.
+pub(crate) enum PageOutcome {
     /// The generation needs more pages.
-    Part(Arrival),
+    Incomplete(IncomingGeneration),
     /// The history now reaches further back.
-    Whole,
+    Complete,
     /// The sender has nothing older, or the history has no use for it any more.
-    Nothing,
+    NotNeeded,
 }
 
 impl Reader {
@@ -65,7 +65,7 @@ impl Reader {
     }
 }
 
-impl Arrival {
+impl IncomingGeneration {
     /// Prepares the generation before the oldest one; `None` if the history has all that the limits allow. Blocks on the disk.
     pub(crate) fn begin(past: &Arc<Past>) -> Option<Self> {
         let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
@@ -75,7 +75,7 @@ impl Arrival {
             && past.has_room_for(retention.bytes / u64::from(super::GENERATIONS));
         let dir = past.dir.as_deref().filter(|_| is_wanted)?;
         // One of them may have the name that the copy gets.
-        let dropped = std::mem::take(&mut past.known().dropped);
+        let dropped = std::mem::take(&mut past.inventory().dropped);
         dropped.iter().for_each(|generation| generation.remove());
         let generation = Some(Arc::new(Generation::at(Generation::folder(dir, oldest.revision))));
         Some(Self { past: past.clone(), generation, extent: Extent { from: oldest, until: oldest } })
@@ -87,12 +87,12 @@ impl Arrival {
     }
 
     /// Stores the next page. Blocks on the disk.
-    pub(crate) fn take(mut self, page: HistoryReply) -> io::Result<Taken> {
+    pub(crate) fn take(mut self, page: HistoryReply) -> io::Result<PageOutcome> {
         let (past, after) = (self.past.clone(), Revision(page.after));
         let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let generation = self.generation.clone().expect("a complete copy takes no page");
         if after >= self.wanted() || !past.has_room_for(generation.bytes()) {
-            return Ok(Taken::Nothing);
+            return Ok(PageOutcome::NotNeeded);
         }
         let records = self.checked(after, Record::decode_all(page.changes)?)?;
         generation.insert(&records)?;
@@ -101,18 +101,18 @@ impl Arrival {
         self.extent.from = Mark { revision: after, time_us };
         if page.start_time_us.is_none() {
             generation.close();
-            return Ok(Taken::Part(self));
+            return Ok(PageOutcome::Incomplete(self));
         }
         generation.commit(self.extent)?;
         generation.close();
-        let mut known = past.known();
+        let mut inventory = past.inventory();
         // The history may have begun again meanwhile.
-        if known.oldest() != self.extent.until {
-            return Ok(Taken::Nothing);
+        if inventory.oldest() != self.extent.until {
+            return Ok(PageOutcome::NotNeeded);
         }
-        known.generations.insert(0, (self.extent, generation));
+        inventory.generations.insert(0, (self.extent, generation));
         self.generation = None;
-        Ok(Taken::Whole)
+        Ok(PageOutcome::Complete)
     }
 
     /// Verifies the order of a page. The clock of the sender may be ahead, and time must not decrease in the history.
@@ -129,7 +129,7 @@ impl Arrival {
     }
 }
 
-impl Drop for Arrival {
+impl Drop for IncomingGeneration {
     fn drop(&mut self) {
         self.generation.iter().for_each(|generation| generation.remove());
     }
@@ -138,7 +138,7 @@ impl Drop for Arrival {
 impl Past {
     /// Whether the limits and the disk allow further files of this size.
     fn has_room_for(&self, bytes: u64) -> bool {
-        let (retention, is_failing) = (self.retention(), self.known().is_failing);
+        let (retention, is_failing) = (self.retention(), self.inventory().is_failing);
         let volume = self.dir.as_deref().and_then(|dir| dir.parent());
         let is_free = |dir| Volume::free_bytes(dir).is_ok_and(|free| free >= 2 * FREE_BYTES_MIN);
         retention.keeps_any()

@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex};
 use mvcc::Revision;
 
 use super::index;
-use super::record::{Recent, Record, Storable, damaged};
+use super::record::{RecentChange, Record, Storable, damaged};
 use crate::log::Database;
 
 /// sled writes a page that is larger than a quarter of a segment to a file that it never syncs. A page has up to seventeen
@@ -109,7 +109,7 @@ impl Generation {
     }
 
     /// Adds the records after `known`, which is the end of the extent so far, and makes them durable.
-    pub(super) fn append(&self, known: Revision, records: &[Recent], extent: Extent) -> io::Result<()> {
+    pub(super) fn append(&self, known: Revision, records: &[RecentChange], extent: Extent) -> io::Result<()> {
         remove_after(&*self.tree()?, known)?;
         self.insert(records)?;
         self.commit(extent)
@@ -117,14 +117,18 @@ impl Generation {
 
     /// Adds consecutive records. They count once [`Self::commit`] has included them in the extent.
     pub(super) fn insert(&self, records: &[impl Storable]) -> io::Result<()> {
+        debug_assert!(
+            records.is_sorted_by(|a, b| a.revision_and_time().0 < b.revision_and_time().0),
+            "a chunk is searched by revision"
+        );
         let tree = self.tree()?;
         let (mut chunk, mut first) = (Vec::with_capacity(2 * CHUNK_BYTES), 0);
         let (mut compressed, mut index) = (Vec::new(), index::Additions::default());
         for (at, record) in records.iter().enumerate() {
             record.encode(&mut chunk);
-            index.add(record.key(), record.place().0);
+            index.add(record.key(), record.revision_and_time().0);
             if chunk.len() >= CHUNK_BYTES || at + 1 == records.len() {
-                let (revision, time_us) = records[first].place();
+                let (revision, time_us) = records[first].revision_and_time();
                 for (part, bytes) in (0_u32..).zip(compress(&chunk, &mut compressed).chunks(PART_BYTES)) {
                     tree.insert(numbered(b'c', revision.0, &part.to_be_bytes()), bytes)?;
                     self.cached_bytes.fetch_add(bytes.len(), Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! The history of objects beyond the memory. Each member keeps its own, from its published state and never in the way of a
-//! write.
+//! The history of objects on disk, which reaches further back than the history in memory. Each member writes its own from
+//! its published state, in the background, so that no write waits for it.
 //!
 //! A change is kept with the version that it replaced. The version of an object at a revision is therefore in its first change
 //! after that revision, or else in the state. This needs every change since then: a member that has missed some, for example
@@ -31,20 +31,20 @@ use tokio::sync::Notify;
 use crate::machine::Shared;
 use crate::seams::{Clock, Seams};
 use crate::volume::Volume;
-pub(crate) use copy::{Arrival, Taken};
+pub(crate) use copy::{IncomingGeneration, PageOutcome};
 pub use generation::Mark;
 use generation::{Extent, Generation};
 pub use reader::{Reader, Scope};
-use record::Recent;
+use record::RecentChange;
 pub use record::Record;
 
-/// Resources that change all the time and say little later. They are readable as long as they are in the memory.
+/// Resources that change often and whose old versions are of little use. Their history is kept only in memory.
 pub const FLEETING: [&str; 2] = ["leases.coordination.k8s.io", "events"];
 
 /// The folder of the history in the directory of a store.
 pub(crate) const FOLDER: &str = "history";
 
-/// The pause between two looks at a changing state.
+/// The pause between two reads of the published changes.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
 /// Recent records are written at this interval, and after changes of this size. Both are far below what the state keeps, so
 /// the log still has them after a crash.
@@ -72,19 +72,20 @@ pub struct Past {
     dir: Option<PathBuf>,
     shared: Arc<Shared>,
     clock: Arc<dyn Clock>,
-    known: Mutex<Known>,
+    inventory: Mutex<Inventory>,
     /// Held while files are written or removed.
     writing: Mutex<()>,
     shortened: Notify,
 }
 
+/// The generations on disk, and the changes that are not written yet.
 #[derive(Default)]
-struct Known {
+struct Inventory {
     /// Oldest first, without gaps. The last one ends at `recent_from`.
     generations: Vec<(Extent, Arc<Generation>)>,
     /// Generations whose files are still to be removed.
     dropped: Vec<Arc<Generation>>,
-    recent: VecDeque<Recent>,
+    recent: VecDeque<RecentChange>,
     recent_from: Mark,
     recent_bytes: usize,
     /// The size of all changes since the last attempt to write.
@@ -99,7 +100,7 @@ struct Known {
 
 impl Past {
     pub(crate) fn open(dir: Option<PathBuf>, shared: Arc<Shared>, clock: Arc<dyn Clock>) -> Self {
-        let known = dir.as_deref().map(Known::read).unwrap_or_default();
+        let inventory = dir.as_deref().map(Inventory::read).unwrap_or_default();
         if dir.is_some() {
             shared.unread.subscribe();
         }
@@ -107,7 +108,7 @@ impl Past {
             dir,
             shared,
             clock,
-            known: Mutex::new(known),
+            inventory: Mutex::new(inventory),
             writing: Mutex::default(),
             shortened: Notify::new(),
         }
@@ -115,14 +116,14 @@ impl Past {
 
     /// Sets the limits. They apply within two minutes.
     pub fn retain(&self, retention: Retention) {
-        if self.known().retention.replace(retention) != Some(retention) {
+        if self.inventory().retention.replace(retention) != Some(retention) {
             self.shortened.notify_one();
         }
     }
 
     /// The limits that were set last.
     pub fn retention(&self) -> Retention {
-        self.known().retention.unwrap_or(Retention { age: Duration::ZERO, bytes: 0 })
+        self.inventory().retention.unwrap_or(Retention { age: Duration::ZERO, bytes: 0 })
     }
 
     /// The oldest state that can be read.
@@ -132,16 +133,17 @@ impl Past {
 
     /// The size of the files.
     pub fn bytes(&self) -> u64 {
-        let generations = self.known().generations.clone();
+        let generations = self.inventory().generations.clone();
         generations.iter().map(|(_, generation)| generation.bytes()).sum()
     }
 
     /// The history up to the published state. Its methods block on the disk.
     pub fn reader(&self) -> Reader {
-        let (known, state) = self.look();
-        let recent = known.recent.iter().map(|recent| Record::of(&recent.change, recent.time_us)).collect();
-        let generations = known.generations.clone();
-        Reader { oldest: known.oldest(), state, generations, recent, chunk: Vec::new() }
+        let (inventory, state) = self.look();
+        let recent =
+            inventory.recent.iter().map(|recent| Record::of(&recent.change, recent.time_us)).collect();
+        let generations = inventory.generations.clone();
+        Reader { oldest: inventory.oldest(), state, generations, recent, chunk: Vec::new() }
     }
 
     /// Returns when other members may have history that this one lacks and could keep.
@@ -157,9 +159,9 @@ impl Past {
         // The running server applies its limits.
         past.retain(Retention { age: Duration::MAX, bytes: u64::MAX });
         {
-            let (mut known, _) = past.look();
+            let (mut inventory, _) = past.look();
             // Files that are ahead of the log describe changes that are lost. The next start finds a gap, and removes them.
-            let Some(seen) = known.seen.as_mut().filter(|seen| seen.revision == revision) else { return };
+            let Some(seen) = inventory.seen.as_mut().filter(|seen| seen.revision == revision) else { return };
             seen.revision = next;
         }
         past.write();
@@ -196,7 +198,7 @@ impl Past {
                 past.write();
             }
             let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
-            let generations = past.known().generations.clone();
+            let generations = past.inventory().generations.clone();
             generations.iter().for_each(|(_, generation)| generation.close());
         });
         // A panic has been logged, and the history is not needed for anything else.
@@ -204,27 +206,30 @@ impl Past {
     }
 
     /// Adds the changes of the published state to the recent ones.
-    fn look(&self) -> (MutexGuard<'_, Known>, Arc<State>) {
-        let mut known = self.known();
+    fn look(&self) -> (MutexGuard<'_, Inventory>, Arc<State>) {
+        let mut inventory = self.inventory();
         let state = Arc::clone(&self.shared.state());
         let now_us = self.now_us();
         for change in self.shared.unread.take(state.revision()) {
-            known.add(change, now_us);
+            inventory.add(change, now_us);
         }
-        if known.follow(&state, now_us) {
+        if inventory.follow(&state, now_us) {
             self.shortened.notify_one();
         }
-        if self.dir.is_none() || known.is_failing || !known.retention.is_some_and(Retention::keeps_any) {
-            known.forget_before(state.history().oldest());
+        if self.dir.is_none()
+            || inventory.is_failing
+            || !inventory.retention.is_some_and(Retention::keeps_any)
+        {
+            inventory.forget_before(state.history().oldest());
         }
-        (known, state)
+        (inventory, state)
     }
 
     /// Writes the recent changes, and removes generations beyond the limits.
     fn write(&self) {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        self.known().changed_bytes = 0;
-        let retention = self.known().retention;
+        self.inventory().changed_bytes = 0;
+        let retention = self.inventory().retention;
         let (Some(dir), Some(retention)) = (&self.dir, retention) else { return };
         let is_short =
             Volume::free_bytes(dir.parent().unwrap_or(dir)).is_ok_and(|free| free < FREE_BYTES_MIN);
@@ -235,11 +240,11 @@ impl Past {
                 .unwrap_or_else(|_| Err(io::Error::other("sled has panicked"))),
             false => Ok(()),
         };
-        let generations = self.known().generations.clone();
+        let generations = self.inventory().generations.clone();
         generations.iter().rev().skip(1).for_each(|(_, full)| full.close());
         let sizes: Vec<u64> = generations.iter().map(|(_, generation)| generation.bytes()).collect();
-        let mut known = self.known();
-        let was_failing = std::mem::replace(&mut known.is_failing, written.is_err());
+        let mut inventory = self.inventory();
+        let was_failing = std::mem::replace(&mut inventory.is_failing, written.is_err());
         if let Some(error) = written.as_ref().err().filter(|_| !was_failing) {
             tracing::warn!(%error, "failed to write the history, keeping only that in memory");
         }
@@ -247,18 +252,23 @@ impl Past {
             self.shortened.notify_one();
         }
         let is_kept = written.is_ok() && retention.keeps_any();
-        let count = if is_kept { known.expired(retention, &sizes, self.now_us()) } else { usize::MAX };
-        known.drop_generations(count);
-        let dropped = std::mem::take(&mut known.dropped);
-        drop(known);
+        let count = if is_kept { inventory.expired(retention, &sizes, self.now_us()) } else { usize::MAX };
+        inventory.drop_generations(count);
+        let dropped = std::mem::take(&mut inventory.dropped);
+        drop(inventory);
         dropped.iter().for_each(|generation| generation.remove());
     }
 
     fn append(&self, dir: &Path, retention: Retention) -> io::Result<()> {
         let (records, from, until, last) = {
-            let (known, _) = self.look();
-            let records: Vec<Recent> = known.recent.iter().cloned().collect();
-            (records, known.recent_from, known.seen.unwrap_or_default(), known.generations.last().cloned())
+            let (inventory, _) = self.look();
+            let records: Vec<RecentChange> = inventory.recent.iter().cloned().collect();
+            (
+                records,
+                inventory.recent_from,
+                inventory.seen.unwrap_or_default(),
+                inventory.generations.last().cloned(),
+            )
         };
         // Without records, the extent still has to follow, or the next start would find a gap.
         if until.revision == from.revision || (records.is_empty() && last.is_none()) {
@@ -276,14 +286,18 @@ impl Past {
             }
         };
         let appended = generation.append(from.revision, &records, extent);
-        let mut known = self.known();
+        let mut inventory = self.inventory();
         // The history may have begun again meanwhile.
-        if appended.is_ok() && known.recent_from == from {
-            known.generations.retain(|(_, known)| !Arc::ptr_eq(known, &generation));
-            known.generations.push((extent, generation));
-            known.take_recent(until);
+        if appended.is_ok() && inventory.recent_from == from {
+            debug_assert!(
+                inventory.generations.last().is_none_or(|(last, _)| last.until == from),
+                "the generations and the recent changes have no gap between them"
+            );
+            inventory.generations.retain(|(_, other)| !Arc::ptr_eq(other, &generation));
+            inventory.generations.push((extent, generation));
+            inventory.take_recent(until);
         } else if extent.from == from {
-            known.dropped.push(generation);
+            inventory.dropped.push(generation);
         }
         appended
     }
@@ -292,8 +306,8 @@ impl Past {
         micros(self.clock.now())
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().expect("no panic while the lock is held")
+    fn inventory(&self) -> MutexGuard<'_, Inventory> {
+        self.inventory.lock().expect("no panic while the lock is held")
     }
 }
 
@@ -308,26 +322,26 @@ impl Retention {
     }
 }
 
-impl Known {
+impl Inventory {
     /// Finds the generations in a directory. Those before a gap, and those that were never completed, are dropped.
     fn read(dir: &Path) -> Self {
         let mut folders: Vec<PathBuf> =
             std::fs::read_dir(dir).into_iter().flatten().flatten().map(|folder| folder.path()).collect();
         folders.sort();
-        let mut known = Self::default();
+        let mut inventory = Self::default();
         for folder in folders {
             let (extent, generation) = (Generation::read_extent(&folder), Arc::new(Generation::at(folder)));
             let Some(extent) = extent else {
                 generation.remove();
                 continue;
             };
-            if known.seen != Some(extent.from) {
-                known.drop_generations(usize::MAX);
+            if inventory.seen != Some(extent.from) {
+                inventory.drop_generations(usize::MAX);
             }
-            known.generations.push((extent, generation));
-            (known.recent_from, known.seen) = (extent.until, Some(extent.until));
+            inventory.generations.push((extent, generation));
+            (inventory.recent_from, inventory.seen) = (extent.until, Some(extent.until));
         }
-        known
+        inventory
     }
 
     fn oldest(&self) -> Mark {
@@ -365,7 +379,7 @@ impl Known {
         *seen = Mark { revision: change.revision, time_us: time_of(&change, now_us).max(seen.time_us) };
         self.changed_bytes += change.cost();
         if !FLEETING.contains(&&*change.key().resource) {
-            let recent = Recent::new(change, seen.time_us);
+            let recent = RecentChange::new(change, seen.time_us);
             self.recent_bytes += recent.cost;
             self.recent.push_back(recent);
         }
@@ -381,14 +395,19 @@ impl Known {
     }
 
     fn take_recent(&mut self, until: Mark) {
+        debug_assert!(
+            self.recent_from.revision <= until.revision,
+            "the start of the recent changes never goes back"
+        );
         while let Some(record) = self.recent.pop_front_if(|record| record.change.revision <= until.revision) {
             self.recent_bytes -= record.cost;
         }
+        assert!(!self.recent.is_empty() || self.recent_bytes == 0, "only the recent changes are counted");
         self.recent.shrink_to(2 * self.recent.len());
         self.recent_from = until;
     }
 
-    /// The number of generations that have to go, so that the others and the growth of the last one are within the limits.
+    /// The number of old generations to remove, so that the others and the growth of the last one are within the limits.
     fn expired(&self, retention: Retention, sizes: &[u64], now_us: i64) -> usize {
         let is_expired = |(at, (extent, _)): &(usize, &(Extent, Arc<Generation>))| {
             sizes.iter().skip(*at).sum::<u64>() > retention.fitting_bytes()

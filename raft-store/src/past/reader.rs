@@ -1,4 +1,4 @@
-//! Questions about the history, answered from one state with the recent changes and the generations that lead to it.
+//! Reads the history: one state, with the recent changes and the generations that lead to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,7 +20,7 @@ pub struct Reader {
     pub(super) chunk: Vec<Record>,
 }
 
-/// The objects of a resource; only those of a namespace, and only one of these.
+/// Selects the objects of a resource, optionally narrowed to a namespace and then to a name.
 #[derive(Debug, Clone, Copy)]
 pub struct Scope<'a> {
     /// The resource, as in [`Key`].

@@ -31,7 +31,7 @@ pub struct Record {
 
 /// A change that is not on the disk yet, with its time.
 #[derive(Clone)]
-pub(super) struct Recent {
+pub(super) struct RecentChange {
     pub(super) change: Arc<Change>,
     pub(super) time_us: i64,
     /// The memory that it keeps alive, in bytes.
@@ -52,12 +52,12 @@ pub(super) fn damaged(error: impl std::fmt::Display) -> io::Error {
 pub(super) trait Storable {
     fn key(&self) -> &Key;
     /// Its revision and its time.
-    fn place(&self) -> (Revision, i64);
+    fn revision_and_time(&self) -> (Revision, i64);
     /// Appends its `PastChange` to a chunk.
     fn encode(&self, chunk: &mut Vec<u8>);
 }
 
-impl Recent {
+impl RecentChange {
     pub(super) fn new(change: Arc<Change>, time_us: i64) -> Self {
         // The version that it wrote is in the state, or is counted with the next change of the object.
         let cost = change.previous.as_ref().map_or(0, |previous| previous.object.cost());
@@ -65,12 +65,12 @@ impl Recent {
     }
 }
 
-impl Storable for Recent {
+impl Storable for RecentChange {
     fn key(&self) -> &Key {
         self.change.key()
     }
 
-    fn place(&self) -> (Revision, i64) {
+    fn revision_and_time(&self) -> (Revision, i64) {
         (self.change.revision, self.time_us)
     }
 
@@ -93,7 +93,7 @@ impl Storable for Record {
         &self.key
     }
 
-    fn place(&self) -> (Revision, i64) {
+    fn revision_and_time(&self) -> (Revision, i64) {
         (self.revision, self.time_us)
     }
 

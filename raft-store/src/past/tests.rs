@@ -82,12 +82,14 @@ impl Rig {
     fn copy_from(&self, other: &Self, most: usize) -> usize {
         let mut unfinished = None;
         for pages in 0..most {
-            let Some(arrival) = unfinished.or_else(|| Arrival::begin(&self.past)) else { return pages };
+            let Some(arrival) = unfinished.or_else(|| IncomingGeneration::begin(&self.past)) else {
+                return pages;
+            };
             let page = other.past.reader().page(arrival.wanted()).unwrap();
             unfinished = match arrival.take(page).unwrap() {
-                Taken::Part(arrival) => Some(arrival),
-                Taken::Whole => None,
-                Taken::Nothing => return pages,
+                PageOutcome::Incomplete(arrival) => Some(arrival),
+                PageOutcome::Complete => None,
+                PageOutcome::NotNeeded => return pages,
             };
         }
         most
@@ -134,7 +136,7 @@ fn the_cache_is_freed_after_many_writes_and_nothing_is_lost() {
         rig.put("a", &noise(round, 1 << 19));
         rig.past.write();
         rig.compact();
-        closings += usize::from(!rig.past.known().generations[0].1.is_open());
+        closings += usize::from(!rig.past.inventory().generations[0].1.is_open());
     }
     assert_eq!((closings, rig.check()), (2, 40));
 }
@@ -167,7 +169,7 @@ fn every_state_is_readable_after_it_has_left_the_memory_and_after_restarts() {
             _ => {}
         }
     }
-    assert!(rig.past.known().generations.len() > 1);
+    assert!(rig.past.inventory().generations.len() > 1);
     assert_eq!(rig.check(), 400);
     let (mut reader, mut revisions) = (rig.past.reader(), Vec::new());
     reader
@@ -278,7 +280,7 @@ fn damaged_files_are_given_up() {
         rig.compact();
     }
     assert_eq!(rig.check(), 2);
-    assert!(!rig.past.known().is_failing);
+    assert!(!rig.past.inventory().is_failing);
 }
 
 #[test]
@@ -332,7 +334,7 @@ fn veteran() -> Rig {
             rig.compact();
         }
     }
-    assert_eq!(rig.past.known().generations.len(), 3);
+    assert_eq!(rig.past.inventory().generations.len(), 3);
     assert_eq!(rig.check(), 40);
     rig
 }
@@ -369,7 +371,7 @@ fn a_copy_stays_within_the_limits() {
 fn a_page_with_other_revisions_than_the_wanted_ones_is_refused() {
     let veteran = veteran();
     let rig = veteran.newcomer(AMPLE);
-    let arrival = Arrival::begin(&rig.past).unwrap();
+    let arrival = IncomingGeneration::begin(&rig.past).unwrap();
     let page = veteran.past.reader().page(arrival.wanted().next()).unwrap();
     assert!(arrival.take(page).is_err_and(|error| error.to_string().contains("out of order")));
     assert_eq!(rig.check(), 3);

@@ -4,7 +4,7 @@
 //! change their order; the members still agree. Servers use gRPC over mutual TLS ([`grpc`]); the simulator has its own
 //! transport.
 //!
-//! Import circle with `store`: requests name members by the identifier that the public interface defines.
+//! Upstream: `go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp`.
 
 pub mod grpc;
 
@@ -17,8 +17,8 @@ use futures::future::BoxFuture;
 pub use proto::peer as message;
 pub use proto::store::Member;
 
+use crate::member_id::MemberId;
 use crate::replica::{Image, Incoming, Snapshots};
-use crate::store::MemberId;
 
 /// Sends requests to other members.
 pub trait Transport: Send + Sync + 'static {
@@ -28,13 +28,13 @@ pub trait Transport: Send + Sync + 'static {
         to: MemberId,
         address: &str,
         request: PeerRequest,
-    ) -> BoxFuture<'static, Result<PeerReply, Unreached>>;
+    ) -> BoxFuture<'static, Result<PeerReply, TransportError>>;
 }
 
 /// The reason why a request has no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cannot reach the server: {reason}")]
-pub struct Unreached {
+pub struct TransportError {
     /// The error of the transport.
     pub reason: String,
     /// Whether the request may have arrived. If not, it is safe to repeat it.
@@ -101,8 +101,8 @@ pub enum PeerRequest {
     Admit(message::AdmitRequest),
     /// Asks the leader to remove a member.
     Remove(message::RemoveRequest),
-    /// Asks the leader for a whole snapshot. The second value is the place for its bytes.
-    Fetch(message::FetchRequest, SnapshotPlace),
+    /// Asks the leader for a whole snapshot. The second value says where its bytes are stored.
+    Fetch(message::FetchRequest, SnapshotDestination),
     /// Asks for a part of the history.
     History(message::HistoryRequest),
 }
@@ -150,12 +150,12 @@ impl PeerRequest {
     }
 }
 
-/// The place for the bytes of a requested snapshot.
+/// The storage for the bytes of a requested snapshot.
 #[derive(Debug, Clone)]
-pub struct SnapshotPlace(pub(crate) Snapshots);
+pub struct SnapshotDestination(pub(crate) Snapshots);
 
-impl SnapshotPlace {
-    /// A placeholder for the member that answers the request, which does not need the place.
+impl SnapshotDestination {
+    /// A placeholder for the member that answers the request, which stores no snapshot.
     pub(crate) fn nowhere() -> Self {
         Self(Snapshots::nowhere())
     }

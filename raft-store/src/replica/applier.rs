@@ -1,6 +1,4 @@
 //! Implements openraft's state machine with a [`Machine`]: applies committed entries and publishes them in batches.
-//!
-//! Import circle with `replica::levels`: both read the position of the stored membership.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,11 +10,10 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder as _};
 
 use super::ledger::Mark;
-use super::levels::membership_index;
 use super::log_store::LogStore;
 use super::snapshot::{Builder, Contents, Image, Snapshot, Snapshots};
 use super::soundness::Soundness;
-use super::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use super::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, membership_index};
 use crate::alarm::Alarm;
 use crate::machine::Machine;
 
@@ -51,6 +48,10 @@ impl Core {
 
     pub(super) fn apply(&mut self, entry: &Entry) {
         assert!(Some(entry.log_id) > self.last_applied, "entries are applied once, in the order of the log");
+        debug_assert!(
+            self.last_applied.is_none_or(|last| last.index() < entry.log_id.index()),
+            "the applied index only grows"
+        );
         match &entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Normal(proposal) => {
@@ -211,6 +212,10 @@ impl RaftStateMachine<TypeConfig> for Applier {
         } else {
             install()?
         };
+        debug_assert!(
+            self.last_applied() <= contents.last_applied,
+            "a snapshot never undoes applied entries"
+        );
         self.core().replace(contents);
         Ok(())
     }

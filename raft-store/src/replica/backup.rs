@@ -20,9 +20,10 @@ use mvcc::{
 use prost::Message as _;
 
 use super::convert::damaged;
+use super::recovery::Survivor;
 use super::snapshot::{self, Contents};
-use super::survivor::Survivor;
-use crate::store::{MemberId, Store};
+use crate::member_id::MemberId;
+use crate::store::Store;
 
 /// The length of a frame's head.
 const HEAD: usize = 60;

@@ -14,9 +14,9 @@ use proto::peer as wire;
 use super::member::Member;
 use super::membership::{MemberInfo, MembershipError, infos};
 use super::moving::read_index;
-use super::types::StoredMembership;
+use super::types::membership_index;
 use crate::error::{ProposeError, ReadError};
-use crate::store::MemberId;
+use crate::member_id::MemberId;
 
 /// How long a member may take to say which feature level it supports. A leader first waits for a quorum.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
@@ -176,9 +176,4 @@ impl Member {
             }),
         }
     }
-}
-
-/// The log index of a membership; 0 before the first one.
-pub(super) fn membership_index(membership: &StoredMembership) -> u64 {
-    membership.log_id().as_ref().map_or(0, |log_id| log_id.index())
 }

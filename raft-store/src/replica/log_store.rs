@@ -151,6 +151,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let stored = self.tail().vote;
+        debug_assert!(
+            stored.is_none_or(|stored| stored.leader_id.term <= vote.leader_id.term),
+            "the term only grows"
+        );
         let record = convert::record(&convert::vote(vote));
         self.commit(move || vec![Op::Vote(record)]).await?;
         self.tail().vote = Some(*vote);

@@ -18,20 +18,20 @@ use proto::store as stored;
 use tokio::time::Instant;
 
 use super::applier::Core;
+use super::arrivals::Arrivals;
 use super::convert;
-use super::forward::Arrivals;
 use super::network::PeerClient;
 use super::soundness::Soundness;
-use super::types::{LogId, Peer, Proposal, Raft, Runtime, TypeConfig};
+use super::types::{LogId, Peer, Proposal, Runtime, TypeConfig};
 use super::{Applier, LogStore, Peers, Snapshots};
 use crate::alarm::Alarm;
 use crate::error::{OpenError, ProposeError, ReadError};
 use crate::housekeeping::Limits;
 use crate::log::LogBackend;
 use crate::medium::Medium;
+use crate::member_id::MemberId;
 use crate::peers::{Begin, PeerReply, PeerRequest};
 use crate::seams::Clock;
-use crate::store::MemberId;
 use crate::vitals::Vitals;
 use proto::peer as wire;
 
@@ -48,6 +48,8 @@ const LEASE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a leader may take to confirm its leadership with a quorum for a read, including the request of a follower.
 const READ_INDEX_MAX: Duration = Duration::from_secs(1);
 
+type Raft = openraft::Raft<TypeConfig, Applier>;
+
 pub(super) type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
 type Metrics = openraft::type_config::alias::WatchReceiverOf<TypeConfig, openraft::RaftMetrics<TypeConfig>>;
@@ -63,8 +65,8 @@ pub(super) const BATCH_MAX: usize = 256;
 const SNAPSHOT_STEP_MAX: Duration = Duration::from_secs(60);
 const SNAPSHOT_STEPS_MAX: usize = 5;
 
-/// The data that outlives an engine.
-pub(super) struct Lasting {
+/// The state and the settings that an engine passes on to its successor.
+pub(super) struct EngineContext {
     pub(super) core: Arc<Mutex<Core>>,
     /// The requests that followers have sent.
     pub(super) arrivals: Arc<Mutex<Arrivals>>,
@@ -72,7 +74,7 @@ pub(super) struct Lasting {
     /// Maximum size of the applied entries that the log keeps in memory, in bytes.
     pub(super) log_held_bytes_max: usize,
     /// Whether the store has a thread of its own.
-    pub(super) has_home: bool,
+    pub(super) has_own_thread: bool,
     pub(super) alarm: Alarm,
     pub(super) vitals: Arc<Vitals>,
     pub(super) clock: Arc<dyn Clock>,
@@ -90,7 +92,7 @@ pub(super) struct Member {
     is_sole: AtomicBool,
     /// The time of the last message from the leader.
     heard: Mutex<Option<Instant>>,
-    lasting: Lasting,
+    context: EngineContext,
 }
 
 impl Member {
@@ -100,7 +102,7 @@ impl Member {
         medium: Medium,
         id: MemberId,
         peers: Peers,
-        lasting: Lasting,
+        context: EngineContext,
         seed: u64,
     ) -> Result<Self, OpenError> {
         let Medium { backend, snapshots } = medium;
@@ -109,8 +111,8 @@ impl Member {
         {
             return Err(OpenError::Medium(error));
         }
-        let log = open_log(backend, &lasting).await?;
-        let (core, alarm) = (lasting.core.clone(), lasting.alarm.clone());
+        let log = open_log(backend, &context).await?;
+        let (core, alarm) = (context.core.clone(), context.alarm.clone());
         let applier = Applier::new(core, log.clone(), snapshots.clone(), alarm);
         if applier.last_applied() > log.last() {
             // Entries were committed by the other members and applied here, but the failed disk did not store them. The
@@ -133,7 +135,7 @@ impl Member {
         let (voters, members): (Vec<u64>, usize) = asking.await.map_err(refused)?;
         let is_sole = AtomicBool::new(voters == [id.0]);
         let heard = Mutex::default();
-        let member = Self { raft, log, snapshots, id, peers, is_sole, heard, lasting };
+        let member = Self { raft, log, snapshots, id, peers, is_sole, heard, context };
         match member.recover(members > 1).await {
             Ok(()) => Ok(member),
             Err(error) => {
@@ -171,7 +173,7 @@ impl Member {
 
     /// The replicated feature level, as far as this member has applied the log.
     pub(super) fn feature_level(&self) -> u32 {
-        self.lasting.core.lock().expect("no panic while the lock is held").feature_level()
+        self.context.core.lock().expect("no panic while the lock is held").feature_level()
     }
 
     /// Whether this member is the only voter.
@@ -212,7 +214,7 @@ impl Member {
     }
 
     pub(super) fn soundness(&self) -> &Soundness {
-        &self.lasting.soundness
+        &self.context.soundness
     }
 
     pub(super) fn id(&self) -> MemberId {
@@ -223,12 +225,12 @@ impl Member {
         self.raft.metrics()
     }
 
-    pub(super) fn lasting(&self) -> &Lasting {
-        &self.lasting
+    pub(super) fn context(&self) -> &EngineContext {
+        &self.context
     }
 
     pub(super) fn arrivals(&self) -> MutexGuard<'_, Arrivals> {
-        self.lasting.arrivals.lock().expect("no panic while the lock is held")
+        self.context.arrivals.lock().expect("no panic while the lock is held")
     }
 
     /// Records that a message from the leader has arrived.
@@ -470,15 +472,18 @@ impl Member {
     }
 }
 
-async fn open_log(backend: Option<Box<dyn LogBackend>>, lasting: &Lasting) -> Result<LogStore, OpenError> {
+async fn open_log(
+    backend: Option<Box<dyn LogBackend>>,
+    context: &EngineContext,
+) -> Result<LogStore, OpenError> {
     let Some(backend) = backend else { return Ok(LogStore::in_memory()) };
-    let (held, alarm, vitals) = (lasting.log_held_bytes_max, lasting.alarm.clone(), lasting.vitals.clone());
-    let has_home = lasting.has_home;
+    let (held, alarm, vitals) = (context.log_held_bytes_max, context.alarm.clone(), context.vitals.clone());
+    let has_own_thread = context.has_own_thread;
     let opened = if backend.is_inline() {
-        LogStore::open(backend, held, has_home, alarm, vitals)
+        LogStore::open(backend, held, has_own_thread, alarm, vitals)
     } else {
         let opening =
-            tokio::task::spawn_blocking(move || LogStore::open(backend, held, has_home, alarm, vitals));
+            tokio::task::spawn_blocking(move || LogStore::open(backend, held, has_own_thread, alarm, vitals));
         opening.await.expect("loading does not panic and is not aborted")
     };
     opened.map_err(|error| match error.kind() {

@@ -1,4 +1,6 @@
 //! Changes of the membership: admits members, removes them, and transfers leadership.
+//!
+//! Upstream: `go.etcd.io/etcd/server/v3/etcdserver/api/membership`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,8 +18,8 @@ use super::member::Member;
 #[cfg(test)]
 use super::types::Membership;
 use super::types::{LogId, Peer, StoredMembership};
+use crate::member_id::MemberId;
 use crate::peers::Refused;
-use crate::store::MemberId;
 
 /// Number of entries that a learner may be behind when it becomes a voter. One round of replication sends the rest.
 const LAG_MAX: u64 = 256;

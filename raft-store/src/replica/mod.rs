@@ -1,48 +1,44 @@
 //! Replication: combines openraft with the log, the state machine and the peer transport of this crate.
 //!
 //! Invariant: no module outside this folder uses openraft.
+//!
+//! Upstream: `go.etcd.io/etcd/server/v3/etcdserver`.
 
-mod answer;
-mod appends;
+mod address_book;
 mod applier;
+mod arrivals;
 pub mod backup;
-mod book;
 mod convert;
-mod forward;
-mod incoming;
 mod ledger;
 mod levels;
 mod log_store;
 mod member;
 mod membership;
+mod memory_snapshot;
 mod moving;
 mod network;
 mod pace;
+mod peer_requests;
 mod progress;
-mod reads;
+mod recovery;
 mod reinstall;
-mod shelf;
 mod snapshot;
 mod soundness;
-mod submit;
 mod supervisor;
-mod survivor;
 mod tail;
 #[cfg(test)]
 mod tests;
 mod types;
 pub mod untrusted;
-mod verifier;
 
 use applier::Applier;
-pub(crate) use incoming::Incoming;
 pub use levels::{MemberLevel, RaiseError};
 use log_store::LogStore;
 pub use membership::{MemberInfo, MembershipError};
+pub use memory_snapshot::MemorySnapshot;
 pub use moving::Announced;
 pub(crate) use network::PeerClient;
 use network::Peers;
-pub(crate) use shelf::Shelf;
-pub(crate) use snapshot::{CHECKSUM, HEAD, Image, Snapshots, check_head};
+pub use recovery::{Position, Survivor};
+pub(crate) use snapshot::{CHECKSUM, HEAD, Image, Incoming, Snapshots, check_head};
 pub(crate) use supervisor::{Opener, Replica};
-pub use survivor::{Position, Survivor};

@@ -1,6 +1,6 @@
-//! A member that was started with another address than the membership has.
+//! Changes the address of a member that was started with another address than the membership has.
 //!
-//! It tells its address to the others with `ReadIndex`, whose new fields older versions ignore. Each of them checks that the
+//! The member tells its address to the others with `ReadIndex`, whose new fields older versions ignore. Each of them checks that the
 //! member answers there and that no other process answers for it at the old address, and then calls it at the new one. This
 //! needs no quorum. The leader also writes the address into the membership.
 //!
@@ -18,8 +18,8 @@ use super::member::Member;
 use super::membership::{CHANGE_MAX, MemberInfo};
 use super::network::{OTHER_REPLY, PeerClient};
 use super::types::Peer;
+use crate::member_id::MemberId;
 use crate::peers::{PeerReply, PeerRequest};
-use crate::store::MemberId;
 
 /// How long a member may take to answer at an address that is being checked.
 const CHECK_MAX: Duration = Duration::from_secs(2);

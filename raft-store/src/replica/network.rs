@@ -1,6 +1,6 @@
 //! Implements openraft's network interface: converts its requests to messages of the peer protocol, and replies back.
-//!
-//! Import circle with `replica::appends`: a client starts the appends, which are sent with it.
+
+mod appends;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use openraft::raft::{
 };
 use proto::peer as wire;
 
-use super::appends::{self, Reply};
-use super::book::Book;
+use self::appends::Reply;
+use super::address_book::AddressBook;
 use super::convert;
 use super::pace::Pace;
 use super::snapshot::{Image, Snapshot};
 use super::soundness::Soundness;
 use super::types::{Peer, TypeConfig, Vote};
-use crate::peers::{Begin, PeerReply, PeerRequest, Peering, SnapshotBody, Unreached};
-use crate::store::MemberId;
+use crate::member_id::MemberId;
+use crate::peers::{Begin, PeerReply, PeerRequest, Peering, SnapshotBody, TransportError};
 
 /// How long an append may take. It includes a write to the follower's disk.
 const APPEND_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -44,7 +44,7 @@ pub(crate) struct Peers {
     peering: Option<Arc<Peering>>,
     soundness: Arc<Soundness>,
     pace: Arc<Pace>,
-    book: Arc<Book>,
+    book: Arc<AddressBook>,
 }
 
 /// The client for one member.
@@ -57,7 +57,7 @@ pub(crate) struct PeerClient {
     soundness: Arc<Soundness>,
     pace: Arc<Pace>,
     /// Has the present address of the member; `None` for a client that calls only `address`.
-    book: Option<Arc<Book>>,
+    book: Option<Arc<AddressBook>>,
 }
 
 impl Peers {
@@ -65,7 +65,7 @@ impl Peers {
         Self { me, peering, soundness, pace: Arc::default(), book: Arc::default() }
     }
 
-    pub(super) fn book(&self) -> &Book {
+    pub(super) fn book(&self) -> &AddressBook {
         &self.book
     }
 
@@ -96,7 +96,11 @@ impl Peers {
 
 impl PeerClient {
     /// Sends a request and waits for its reply for at most the given time.
-    pub(crate) async fn call(&self, request: PeerRequest, within: Duration) -> Result<PeerReply, Unreached> {
+    pub(crate) async fn call(
+        &self,
+        request: PeerRequest,
+        within: Duration,
+    ) -> Result<PeerReply, TransportError> {
         let Some(peering) = &self.peering else { return Err(unsent("this store has no peers")) };
         let address = self.address();
         if address.is_empty() {
@@ -104,7 +108,7 @@ impl PeerClient {
         }
         let calling = peering.transport.call(self.member, &address, request);
         tokio::time::timeout(within, calling).await.unwrap_or_else(|_| {
-            Err(Unreached { reason: format!("no reply within {within:?}"), may_have_arrived: true })
+            Err(TransportError { reason: format!("no reply within {within:?}"), may_have_arrived: true })
         })
     }
 
@@ -146,8 +150,8 @@ impl PeerClient {
     }
 }
 
-fn unsent(reason: &str) -> Unreached {
-    Unreached { reason: reason.to_owned(), may_have_arrived: false }
+fn unsent(reason: &str) -> TransportError {
+    TransportError { reason: reason.to_owned(), may_have_arrived: false }
 }
 
 impl RaftNetworkFactory<TypeConfig> for Peers {

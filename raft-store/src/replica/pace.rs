@@ -23,7 +23,7 @@ pub(super) const COMMIT_HOLD: Duration = Duration::from_millis(2);
 /// How long a member gets everything at once after one of its requests.
 const URGENT: Duration = Duration::from_millis(100);
 
-/// What a leader knows about the speed of the other members.
+/// The progress of the followers, from which the leader paces its appends.
 #[derive(Default)]
 pub(crate) struct Pace(Mutex<Members>);
 

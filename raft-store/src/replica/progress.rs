@@ -30,12 +30,12 @@ impl Member {
         let now = metrics.borrow_watched();
         if let Some(leader) = now.current_leader.filter(|_| now.current_term > *noted) {
             *noted = now.current_term;
-            self.lasting().vitals.on_leader(self.lasting().clock.now(), *noted, leader);
+            self.context().vitals.on_leader(self.context().clock.now(), *noted, leader);
         }
     }
 
     /// The clock of this member in milliseconds since 1970.
     pub(super) fn time_ms(&self) -> u64 {
-        u64::try_from(self.lasting().clock.now().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.context().clock.now().as_millis()).unwrap_or(u64::MAX)
     }
 }

@@ -12,7 +12,7 @@ use super::member::Member;
 use super::network::{OTHER_REPLY, SNAPSHOT_WAIT_MAX};
 use super::snapshot::Contents;
 use super::types::LogId;
-use crate::peers::{PeerReply, PeerRequest, Refused, SnapshotBody, SnapshotPlace};
+use crate::peers::{PeerReply, PeerRequest, Refused, SnapshotBody, SnapshotDestination};
 
 impl Member {
     /// Fetches the leader's state and replaces this member's snapshots with it. Asks every other member, because this
@@ -26,8 +26,8 @@ impl Member {
                 envelope: client.envelope(),
                 at_least: at_least.as_ref().map(convert::position),
             };
-            let place = SnapshotPlace(self.snapshots().clone());
-            match client.call(PeerRequest::Fetch(request, place), SNAPSHOT_WAIT_MAX).await {
+            let destination = SnapshotDestination(self.snapshots().clone());
+            match client.call(PeerRequest::Fetch(request, destination), SNAPSHOT_WAIT_MAX).await {
                 Ok(PeerReply::Fetch(body)) => return self.take_state(body, at_least).await,
                 Ok(_) => OTHER_REPLY.clone_into(&mut reason),
                 Err(error) => reason = error.to_string(),

@@ -9,10 +9,10 @@
 //! A file gets its final name only after it is complete and synced to disk. A snapshot is used only if its checksum,
 //! its record counts and the hash of the restored state are correct.
 //!
-//! Import circle with `replica::incoming`: a received snapshot is spooled in the same folder and installed like one
-//! of this server.
-//! Import circle with `replica::verifier`: a snapshot is verified before it is loaded, with the format that is
-//! defined here.
+//! Upstream: `go.etcd.io/etcd/server/v3/etcdserver/api/snap`.
+
+mod incoming;
+mod verifier;
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -28,11 +28,12 @@ use proto::FORMAT_VERSION;
 use proto::store as wire;
 use sha2::{Digest as _, Sha256};
 
+pub(crate) use self::incoming::Incoming;
+use self::incoming::Spooled;
+use self::verifier::Verifier;
 use super::convert::{self, damaged};
-use super::incoming::Spooled;
-use super::shelf::Shelf;
+use super::memory_snapshot::MemorySnapshot;
 use super::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
-use super::verifier::Verifier;
 use crate::alarm::Alarm;
 
 const MAGIC: &[u8; 8] = b"KNTKSNAP";
@@ -45,7 +46,7 @@ pub(crate) const HEAD: usize = MAGIC.len() + 1;
 const FORMAT_LEVELED: u8 = 2;
 
 /// The extension of an incomplete file.
-pub(super) const UNFINISHED: &str = "tmp";
+const UNFINISHED: &str = "tmp";
 
 /// The size of the writes to a file.
 const WRITE_BYTES: usize = 64 << 10;
@@ -58,8 +59,8 @@ pub(crate) const CHECKSUM: usize = 32;
 pub(crate) enum Snapshots {
     /// In a directory.
     Dir(PathBuf),
-    /// In memory, as long as the shelf exists.
-    Memory(Shelf),
+    /// In memory, as long as a clone of the storage exists.
+    Memory(MemorySnapshot),
     /// Not encoded: a frozen copy of the state, which shares the unchanged objects with the current state.
     Frozen(Arc<Mutex<Option<Box<Contents>>>>),
 }
@@ -127,7 +128,7 @@ impl Image {
     }
 }
 
-pub(super) fn meta_of(header: wire::SnapshotHeader) -> io::Result<SnapshotMeta> {
+fn meta_of(header: wire::SnapshotHeader) -> io::Result<SnapshotMeta> {
     Ok(SnapshotMeta {
         last_log_id: header.last_applied.map(convert::read_position),
         last_membership: convert::read_stored_membership(header.membership.unwrap_or_default())?,
@@ -213,7 +214,7 @@ impl Snapshots {
     pub(crate) fn reset(&self, image: &Image, contents: &Contents) -> io::Result<()> {
         match self {
             Self::Frozen(current) => *lock(current) = None,
-            Self::Memory(shelf) => shelf.replace(|_| Ok(None))?,
+            Self::Memory(memory_snapshot) => memory_snapshot.replace(|_| Ok(None))?,
             Self::Dir(dir) => {
                 let Image::File(kept) = self.adopt_file(dir, image, contents)? else {
                     unreachable!("a directory holds files")
@@ -251,11 +252,11 @@ impl Snapshots {
     ) -> io::Result<Image> {
         match self {
             Self::Frozen(_) => unreachable!("a frozen state is never written"),
-            Self::Memory(shelf) => {
+            Self::Memory(memory_snapshot) => {
                 let mut bytes = Vec::new();
                 write(&mut bytes)?;
                 let bytes = Bytes::from(bytes);
-                shelf.replace(|kept| {
+                memory_snapshot.replace(|kept| {
                     let before = kept.clone().map(|bytes| Image::Memory(bytes).meta()).transpose()?;
                     let is_newer = before.is_none_or(|before| before.last_log_id <= last_applied);
                     Ok(if is_newer { Some(bytes.clone()) } else { kept })
@@ -279,7 +280,7 @@ impl Snapshots {
     fn newest(&self) -> io::Result<Option<Image>> {
         match self {
             Self::Frozen(current) => Ok(lock(current).clone().map(Image::Frozen)),
-            Self::Memory(shelf) => Ok(shelf.snapshot().map(Image::Memory)),
+            Self::Memory(memory_snapshot) => Ok(memory_snapshot.snapshot().map(Image::Memory)),
             // The name begins with the log index, so the greatest name is the newest snapshot.
             Self::Dir(dir) => Ok(files(dir)?.into_iter().max().map(Image::File)),
         }
@@ -420,7 +421,7 @@ pub(crate) fn check_head(head: &[u8]) -> io::Result<()> {
 }
 
 /// Checks that this version supports the feature level of a snapshot, and that the format belongs to that level.
-pub(super) fn check_header(head: &[u8], header: &wire::SnapshotHeader) -> io::Result<()> {
+fn check_header(head: &[u8], header: &wire::SnapshotHeader) -> io::Result<()> {
     convert::check_supported(header.feature_level)?;
     let is_leveled = head.last() == Some(&FORMAT_LEVELED);
     if is_leveled != (header.feature_level >= Feature::LeveledSnapshots.level()) {

@@ -1,6 +1,10 @@
 //! Keeps a member running: after a disk failure it stops the engine, opens the medium again and starts a new engine.
 //! Meanwhile reads and watches continue, and writes are refused.
 
+mod forward;
+mod reads;
+mod submit;
+
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -15,26 +19,27 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::forward::{ForwardTask, Forwarded, Forwarder};
+use self::reads::{ReadGate, ReadTask};
+use self::submit::{Batcher, Submitter};
 use super::applier::Core;
-use super::forward::{Arrivals, Forwarded, Forwarder, Walk};
-use super::incoming::Incoming;
+use super::arrivals::Arrivals;
 use super::levels::MemberLevel;
-use super::member::{COMMIT_WAIT_MAX, Lasting, Member};
+use super::member::{COMMIT_WAIT_MAX, EngineContext, Member};
 use super::membership::{CHANGE_MAX, HANDOVER_MAX, MemberInfo, MembershipError};
 use super::moving::Announced;
 use super::network::{OTHER_REPLY, PeerClient, Peers};
-use super::reads::{Keeper, ReadGate};
+use super::snapshot::Incoming;
 use super::soundness::Soundness;
-use super::submit::{Batcher, Submitter};
 use super::types::TypeConfig;
 use crate::alarm::Alarm;
 use crate::error::{OpenError, ProposeError, ReadError};
 use crate::housekeeping::Limits;
 use crate::machine::{Machine, Shared};
 use crate::medium::Medium;
+use crate::member_id::MemberId;
 use crate::peers::{PeerReply, PeerRequest, Peering, Refused};
 use crate::seams::Seams;
-use crate::store::MemberId;
 use crate::vitals::{Cause, Progress, Vitals};
 
 /// Opens the medium. Called again after each disk failure.
@@ -60,21 +65,21 @@ const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct Replica {
     running: Arc<ArcSwap<Member>>,
-    start: Arc<Start>,
+    factory: Arc<EngineFactory>,
     forwarder: Forwarder,
     gate: ReadGate,
     submitter: Submitter,
 }
 
 /// The background work of a replica. It ends with the last handle to the store.
-pub(crate) struct Chores {
-    walk: Walk,
-    keeper: Keeper,
+pub(crate) struct BackgroundTasks {
+    forwarding: ForwardTask,
+    reading: ReadTask,
     batcher: Batcher,
 }
 
 /// Everything that is needed to start an engine.
-struct Start {
+struct EngineFactory {
     opener: Opener,
     id: MemberId,
     peering: Option<Arc<Peering>>,
@@ -84,7 +89,7 @@ struct Start {
     log_held_bytes_max: usize,
     /// The runtime of the engine, and whether it belongs to the store.
     runtime: Handle,
-    has_home: bool,
+    has_own_thread: bool,
     alarm: Alarm,
     vitals: Arc<Vitals>,
     seams: Seams,
@@ -93,7 +98,7 @@ struct Start {
 }
 
 /// The reason why an engine has to be replaced.
-enum Ended {
+enum RestartCause {
     /// The engine has stopped.
     Engine(Fatal<TypeConfig>),
     /// The state differs from that of the majority.
@@ -107,17 +112,17 @@ impl Replica {
         id: MemberId,
         peering: Option<Arc<Peering>>,
         log_held_bytes_max: usize,
-        has_home: bool,
+        has_own_thread: bool,
         seams: &Seams,
         alarm: Alarm,
-    ) -> Result<(Self, Chores, Arc<Shared>), OpenError> {
+    ) -> Result<(Self, BackgroundTasks, Arc<Shared>), OpenError> {
         let machine = Machine::new(State::default(), seams.hash_seed);
         let shared = machine.shared().clone();
         let soundness = Arc::new(Soundness::new(id.0));
         let (core, arrivals) = (Core::new(machine, soundness.clone()), Arc::default());
         let seams = seams.clone();
         let half_changed = watch::Sender::new(false);
-        let start = Arc::new(Start {
+        let factory = Arc::new(EngineFactory {
             opener,
             id,
             peering,
@@ -126,26 +131,30 @@ impl Replica {
             soundness,
             log_held_bytes_max,
             runtime: Handle::current(),
-            has_home,
+            has_own_thread,
             alarm,
             vitals: Arc::default(),
             seams,
             half_changed,
         });
-        let running = Arc::new(ArcSwap::from_pointee(start.member().await?));
-        let ((forwarder, walk), (gate, keeper)) =
-            (Forwarder::new(start.seams.random.next()), ReadGate::new());
+        let running = Arc::new(ArcSwap::from_pointee(factory.member().await?));
+        let ((forwarder, forwarding), (gate, reading)) =
+            (Forwarder::new(factory.seams.random.next()), ReadGate::new());
         let (submitter, batcher) = Submitter::new();
-        Ok((Self { running, start, forwarder, gate, submitter }, Chores { walk, keeper, batcher }, shared))
+        Ok((
+            Self { running, factory, forwarder, gate, submitter },
+            BackgroundTasks { forwarding, reading, batcher },
+            shared,
+        ))
     }
 
     /// Writes and forwards proposals, confirms reads and completes membership changes. Never returns.
-    pub(crate) async fn work(self, chores: Chores) {
-        let Chores { walk, keeper, batcher } = chores;
+    pub(crate) async fn work(self, tasks: BackgroundTasks) {
+        let BackgroundTasks { forwarding, reading, batcher } = tasks;
         tokio::join!(
             batcher.run(self.clone()),
-            walk.run(self.clone()),
-            keeper.run(self.clone()),
+            forwarding.run(self.clone()),
+            reading.run(self.clone()),
             self.settle()
         );
     }
@@ -155,7 +164,7 @@ impl Replica {
         if !self.has_peers() {
             return;
         }
-        let (mut half_changed, mut found) = (self.start.half_changed.subscribe(), None);
+        let (mut half_changed, mut found) = (self.factory.half_changed.subscribe(), None);
         loop {
             let _ = half_changed.wait_for(|is_half| *is_half).await;
             tokio::time::sleep(SETTLE_INTERVAL).await;
@@ -165,7 +174,7 @@ impl Replica {
             // Only if it was already there one interval ago: otherwise its initiator may be about to complete it.
             if half.is_some()
                 && half == found
-                && let Some(Err(error)) = self.unhurried(async move { member.settle().await }).await
+                && let Some(Err(error)) = self.uncancellable(async move { member.settle().await }).await
             {
                 tracing::warn!(%error, "membership change incomplete, retrying");
             }
@@ -185,12 +194,12 @@ impl Replica {
 
     /// The runtime in which the engine runs.
     pub(crate) fn runtime(&self) -> &Handle {
-        &self.start.runtime
+        &self.factory.runtime
     }
 
     /// Runs a call to the engine in a separate task, so that it is not cancelled with its caller. If a call is cancelled
     /// while the engine is stopping, the next call to the engine panics.
-    fn unhurried<T: Send + 'static>(
+    fn uncancellable<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> impl Future<Output = Option<T>> {
@@ -224,7 +233,7 @@ impl Replica {
     }
 
     pub(crate) fn vitals(&self) -> &Vitals {
-        &self.start.vitals
+        &self.factory.vitals
     }
 
     pub(crate) fn progress(&self) -> Progress {
@@ -233,7 +242,7 @@ impl Replica {
 
     /// Whether the store can have other members.
     pub(crate) fn has_peers(&self) -> bool {
-        self.start.peering.is_some()
+        self.factory.peering.is_some()
     }
 
     /// Writes a command here or through the leader, and returns once the leader has applied it.
@@ -242,7 +251,7 @@ impl Replica {
         loop {
             let member = self.member();
             let (own, proposed) = (member.clone(), command.clone());
-            let writing = self.unhurried(async move { own.write(proposed).await });
+            let writing = self.uncancellable(async move { own.write(proposed).await });
             let written = tokio::time::timeout(COMMIT_WAIT_MAX, writing).await.ok().flatten();
             let refused = match written.unwrap_or(Err(ProposeError::Unknown)) {
                 Err(refused @ ProposeError::NotLeader { .. }) if self.has_peers() => refused,
@@ -277,7 +286,9 @@ impl Replica {
     /// One attempt at [`Replica::confirm`].
     pub(super) async fn confirm_once(&self, deadline: Instant) -> Result<(), ReadError> {
         let member = self.member();
-        self.unhurried(async move { member.confirm(deadline).await }).await.unwrap_or(Err(ReadError::Stopped))
+        self.uncancellable(async move { member.confirm(deadline).await })
+            .await
+            .unwrap_or(Err(ReadError::Stopped))
     }
 
     /// Whether this member has had contact with a leader within that time, and its state is not known to be wrong.
@@ -287,7 +298,7 @@ impl Replica {
 
     /// Whether the state has not been found to differ from that of the majority.
     pub(crate) fn is_sound(&self) -> bool {
-        self.start.soundness.is_sound()
+        self.factory.soundness.is_sound()
     }
 
     /// Whether the engine runs.
@@ -299,7 +310,7 @@ impl Replica {
     /// Modifies the state without a log entry, as a memory error would.
     #[cfg(test)]
     pub(crate) fn spoil(&self, spoil: impl FnOnce(&mut Machine)) {
-        spoil(self.start.core.lock().expect("no panic while the lock is held").machine());
+        spoil(self.factory.core.lock().expect("no panic while the lock is held").machine());
     }
 
     /// The leader that this member knows.
@@ -310,13 +321,13 @@ impl Replica {
     /// A client for each other member.
     pub(crate) fn others(&self) -> Vec<PeerClient> {
         let member = self.running.load();
-        let others = member.members().into_iter().filter(|other| other.id != self.start.id);
+        let others = member.members().into_iter().filter(|other| other.id != self.factory.id);
         others.map(|other| member.peers().client(other.id, &other.address)).collect()
     }
 
     /// Checks that a request is for this member of this cluster.
     pub(crate) fn check_addressee(&self, request: &PeerRequest) -> Result<(), Refused> {
-        let Some(peering) = &self.start.peering else { return Err(Refused::Stopped) };
+        let Some(peering) = &self.factory.peering else { return Err(Refused::Stopped) };
         let envelope = request.envelope();
         let envelope = envelope.ok_or_else(|| Refused::Malformed { what: "`envelope` is missing".into() })?;
         if *envelope.cluster != *peering.cluster {
@@ -324,8 +335,8 @@ impl Replica {
             return Err(Refused::Cluster { theirs, ours });
         }
         // A new member does not know the ids of the others yet.
-        if envelope.to != self.start.id.0 && !matches!(request, PeerRequest::Admit(_)) {
-            return Err(Refused::Member { meant: envelope.to, ours: self.start.id.0 });
+        if envelope.to != self.factory.id.0 && !matches!(request, PeerRequest::Admit(_)) {
+            return Err(Refused::Member { meant: envelope.to, ours: self.factory.id.0 });
         }
         Ok(())
     }
@@ -340,9 +351,9 @@ impl Replica {
         let answered = match request {
             // The future of the other requests is many times as large.
             PeerRequest::Append(request) => {
-                self.unhurried(async move { member.append(request).await.map(PeerReply::Append) }).await
+                self.uncancellable(async move { member.append(request).await.map(PeerReply::Append) }).await
             }
-            request => self.unhurried(Box::pin(async move { member.answer(request).await })).await,
+            request => self.uncancellable(Box::pin(async move { member.answer(request).await })).await,
         };
         answered.unwrap_or(Err(Refused::Stopped))
     }
@@ -359,8 +370,8 @@ impl Replica {
 
     /// This member; `None` without peers.
     pub(crate) fn own_member(&self) -> Option<MemberInfo> {
-        let address = self.start.peering.as_ref()?.address.to_string();
-        let id = self.start.id;
+        let address = self.factory.peering.as_ref()?.address.to_string();
+        let id = self.factory.id;
         let is_voter = self.members().iter().any(|member| member.id == id && member.is_voter);
         Some(MemberInfo { id, address, is_voter })
     }
@@ -368,14 +379,16 @@ impl Replica {
     /// Admits a new member and makes it a voter.
     pub(crate) async fn admit(&self, id: MemberId, address: String) -> Result<(), MembershipError> {
         let member = self.member();
-        let admitting = self.unhurried(async move { member.admit(id, &address).await });
+        let admitting = self.uncancellable(async move { member.admit(id, &address).await });
         admitting.await.unwrap_or_else(|| Err(unknown(ENGINE_STOPPED)))
     }
 
     /// Tells the address of this member to the others.
     pub(crate) async fn announce(&self, elsewhere: Vec<proto::store::Member>) -> Announced {
         let member = self.member();
-        self.unhurried(async move { member.announce(elsewhere).await }).await.unwrap_or(Announced::Unanswered)
+        self.uncancellable(async move { member.announce(elsewhere).await })
+            .await
+            .unwrap_or(Announced::Unanswered)
     }
 
     /// Asks every member which feature levels it supports. Also returns the log index of the membership that was asked.
@@ -390,12 +403,12 @@ impl Replica {
 
     /// Removes a member, here or through the leader. A leader that is to be removed first transfers its leadership.
     pub(crate) async fn remove(&self, id: MemberId) -> Result<(), MembershipError> {
-        if id == self.start.id {
+        if id == self.factory.id {
             self.hand_over().await;
         }
         let member = self.member();
         let Some((leader, _)) = member.leader() else {
-            let removing = self.unhurried(async move { member.remove(id).await });
+            let removing = self.uncancellable(async move { member.remove(id).await });
             return removing.await.unwrap_or_else(|| Err(unknown(ENGINE_STOPPED)));
         };
         let request = wire::RemoveRequest { envelope: leader.envelope(), id: id.0 };
@@ -422,8 +435,8 @@ impl Replica {
         if member.is_sole() || !self.has_peers() || member.leads().is_none() {
             return false;
         }
-        self.start.vitals.expect(Cause::Transfer);
-        self.unhurried(async move { member.hand_over(HANDOVER_MAX).await }).await.unwrap_or(false)
+        self.factory.vitals.expect(Cause::Transfer);
+        self.uncancellable(async move { member.hand_over(HANDOVER_MAX).await }).await.unwrap_or(false)
     }
 
     /// Whether the log is long enough for a snapshot.
@@ -440,13 +453,15 @@ impl Replica {
     /// Takes a snapshot of the applied state and purges the log that it replaces.
     pub(crate) async fn snapshot(&self, limits: &Limits) -> Result<(), ReadError> {
         let (member, limits) = (self.member(), *limits);
-        self.unhurried(async move { member.snapshot(&limits).await }).await.unwrap_or(Err(ReadError::Stopped))
+        self.uncancellable(async move { member.snapshot(&limits).await })
+            .await
+            .unwrap_or(Err(ReadError::Stopped))
     }
 
     /// Stops the engine and closes its log.
     pub(crate) async fn stop(&self) {
         let member = self.member();
-        self.unhurried(async move { member.stop().await }).await;
+        self.uncancellable(async move { member.stop().await }).await;
     }
 
     /// Publishes changes of leadership and membership, and replaces the engine after a disk failure. Returns when the
@@ -463,7 +478,7 @@ impl Replica {
                 member.note_leader(&mut noted);
                 publish(&leadership, member.leads());
                 let (position, is_settled) = (member.membership_position(), member.is_settled());
-                publish(&self.start.half_changed, member.leads().is_some() && !is_settled);
+                publish(&self.factory.half_changed, member.leads().is_some() && !is_settled);
                 if seen.replace((position, is_settled)) != Some((position, is_settled)) {
                     let members = member.members();
                     let voters = members.iter().filter(|member| member.is_voter && is_settled);
@@ -475,30 +490,30 @@ impl Replica {
                     publish(&membership, members);
                 }
             };
-            let ended = tokio::select! {
+            let cause = tokio::select! {
                 biased;
-                ended = member.follow(changed) => Ended::Engine(ended),
-                () = self.start.soundness.found_wrong() => Ended::Wrong,
+                cause = member.follow(changed) => RestartCause::Engine(cause),
+                () = self.factory.soundness.found_wrong() => RestartCause::Wrong,
             };
             publish(&leadership, None);
-            match &ended {
-                Ended::Engine(Fatal::Stopped) => return,
-                Ended::Engine(Fatal::Panicked) => return self.start.alarm.raise("replication"),
-                Ended::Engine(Fatal::StorageError(error)) => {
+            match &cause {
+                RestartCause::Engine(Fatal::Stopped) => return,
+                RestartCause::Engine(Fatal::Panicked) => return self.factory.alarm.raise("replication"),
+                RestartCause::Engine(Fatal::StorageError(error)) => {
                     tracing::error!(%error, "disk failed, refusing writes until it recovers");
                 }
-                Ended::Wrong => self.start.core().disown(),
+                RestartCause::Wrong => self.factory.core().disown(),
             }
             member.stop().await;
-            if let Ended::Wrong = ended {
-                self.start.reinstall(&member).await;
+            if let RestartCause::Wrong = cause {
+                self.factory.reinstall(&member).await;
             }
             drop(member);
-            self.running.store(Arc::new(self.start.again().await));
-            match ended {
-                Ended::Engine(_) => tracing::info!("disk recovered, accepting writes"),
-                Ended::Wrong => {
-                    self.start.soundness.restored();
+            self.running.store(Arc::new(self.factory.again().await));
+            match cause {
+                RestartCause::Engine(_) => tracing::info!("disk recovered, accepting writes"),
+                RestartCause::Wrong => {
+                    self.factory.soundness.restored();
                     tracing::info!("wrong state replaced with that of the leader, accepting requests");
                 }
             }
@@ -506,22 +521,22 @@ impl Replica {
     }
 }
 
-impl Start {
+impl EngineFactory {
     async fn member(&self) -> Result<Member, OpenError> {
         let medium = (self.opener)().await.map_err(OpenError::from)?;
         let seed = self.seams.random.next();
         let peers = Peers::new(self.id, self.peering.clone(), self.soundness.clone());
-        let lasting = Lasting {
+        let context = EngineContext {
             core: self.core.clone(),
             arrivals: self.arrivals.clone(),
             soundness: self.soundness.clone(),
             log_held_bytes_max: self.log_held_bytes_max,
-            has_home: self.has_home,
+            has_own_thread: self.has_own_thread,
             alarm: self.alarm.clone(),
             vitals: self.vitals.clone(),
             clock: self.seams.clock.clone(),
         };
-        Member::start(medium, self.id, peers, lasting, seed).await
+        Member::start(medium, self.id, peers, context, seed).await
     }
 
     fn core(&self) -> MutexGuard<'_, Core> {

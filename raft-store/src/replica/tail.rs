@@ -87,7 +87,7 @@ impl Tail {
         let held = self.held();
         let start = start.clamp(self.first, self.end());
         let end = end.clamp(start, self.end());
-        let at = |index: u64| place(index.saturating_sub(held));
+        let at = |index: u64| offset(index.saturating_sub(held));
         let entries = self.entries.range(at(start)..at(end)).cloned().collect();
         (start..end.min(held).max(start), entries)
     }
@@ -96,11 +96,11 @@ impl Tail {
     pub(super) fn limited(&self, indexes: Range<u64>, bytes_max: usize) -> u64 {
         let start = indexes.start.clamp(self.first, self.end());
         let mut bytes = 0;
-        let fitting = self.weights.range(place(start - self.first)..).take_while(|weight| {
+        let fitting = self.weights.range(offset(start - self.first)..).take_while(|weight| {
             bytes += **weight as usize;
             bytes <= bytes_max
         });
-        let most = place(indexes.end.saturating_sub(start));
+        let most = offset(indexes.end.saturating_sub(start));
         indexes.end.min(start + fitting.take(most).count().max(1) as u64)
     }
 
@@ -180,7 +180,7 @@ impl Tail {
     }
 }
 
-fn place(index: u64) -> usize {
+fn offset(index: u64) -> usize {
     usize::try_from(index).expect("an index into memory")
 }
 

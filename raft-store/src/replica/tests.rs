@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
 use super::applier::Core;
-use super::shelf::Shelf;
+use super::memory_snapshot::MemorySnapshot;
 use super::snapshot::Contents;
 use super::soundness::Soundness;
 use super::types::{Entry, LogId, Runtime, StoredMembership, TypeConfig};
@@ -162,7 +162,7 @@ fn an_older_snapshot_does_not_replace_a_newer_one() {
     let dir = tempfile::tempdir().expect("a writable temporary directory");
     let places = [
         Snapshots::nowhere(),
-        Snapshots::Memory(Shelf::default()),
+        Snapshots::Memory(MemorySnapshot::default()),
         Snapshots::in_dir(dir.path()).expect("a writable directory"),
     ];
     for snapshots in places {

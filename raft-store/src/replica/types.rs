@@ -1,6 +1,4 @@
 //! The type parameters of openraft.
-//!
-//! Import circle with `replica::applier`: openraft's type parameters include the state machine, which uses them.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -67,10 +65,14 @@ openraft::declare_raft_types!(
         AsyncRuntime = SeededRuntime,
 );
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, super::Applier>;
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub(crate) type Membership = openraft::Membership<u64, Peer>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
+
+/// The log index of a membership; 0 before the first one.
+pub(super) fn membership_index(membership: &StoredMembership) -> u64 {
+    membership.log_id().as_ref().map_or(0, |log_id| log_id.index())
+}

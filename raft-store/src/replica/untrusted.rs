@@ -11,7 +11,7 @@ use prost::Message;
 use proto::peer as wire;
 
 use super::ledger::Mark;
-use super::{answer, convert, snapshot};
+use super::{convert, peer_requests, snapshot};
 use crate::log::{self, Op};
 use crate::peers::Refused;
 
@@ -94,7 +94,7 @@ fn again<M: Message + Default>(message: Bytes, read: fn(M) -> Result<M, Refused>
 
 fn append(request: wire::AppendRequest) -> Result<wire::AppendRequest, Refused> {
     let (envelope, agreed) = (request.envelope.clone(), request.agreed.as_ref().and_then(Mark::read));
-    let read = answer::read_append(request)?;
+    let read = peer_requests::read_append(request)?;
     Ok(wire::AppendRequest {
         envelope,
         agreed: agreed.map(Mark::to_wire),
@@ -107,7 +107,7 @@ fn append(request: wire::AppendRequest) -> Result<wire::AppendRequest, Refused> 
 
 fn vote_request(request: wire::VoteRequest) -> Result<wire::VoteRequest, Refused> {
     let envelope = request.envelope.clone();
-    let read = answer::read_vote_request(request)?;
+    let read = peer_requests::read_vote_request(request)?;
     Ok(wire::VoteRequest {
         envelope,
         vote: Some(convert::vote(&read.vote)),
@@ -117,7 +117,7 @@ fn vote_request(request: wire::VoteRequest) -> Result<wire::VoteRequest, Refused
 }
 
 fn offer(offer: wire::SnapshotOffer) -> Result<wire::SnapshotOffer, Refused> {
-    let (vote, meta) = answer::read_offer(offer.clone())?;
+    let (vote, meta) = peer_requests::read_offer(offer.clone())?;
     Ok(wire::SnapshotOffer {
         vote: Some(convert::vote(&vote)),
         last: meta.last_log_id.as_ref().map(convert::position),
@@ -128,7 +128,7 @@ fn offer(offer: wire::SnapshotOffer) -> Result<wire::SnapshotOffer, Refused> {
 
 fn transfer(request: wire::TransferRequest) -> Result<wire::TransferRequest, Refused> {
     let envelope = request.envelope.clone();
-    let read = answer::read_transfer(request)?;
+    let read = peer_requests::read_transfer(request)?;
     Ok(wire::TransferRequest {
         envelope,
         from: Some(convert::vote(read.from_leader())),
@@ -138,6 +138,6 @@ fn transfer(request: wire::TransferRequest) -> Result<wire::TransferRequest, Ref
 }
 
 fn propose(request: wire::ProposeRequest) -> Result<wire::ProposeRequest, Refused> {
-    let read = answer::read_commands(request.commands)?;
+    let read = peer_requests::read_commands(request.commands)?;
     Ok(wire::ProposeRequest { commands: read.iter().map(mvcc::wire::command).collect(), ..request })
 }

@@ -144,8 +144,8 @@ impl LogBackend for Slow {
 #[tokio::test(start_paused = true)]
 async fn a_sole_voter_is_known_as_such_from_its_first_start() {
     let computer = Computer::default();
-    let (disk, shelf) = (computer.disk.clone(), computer.shelf.clone());
-    let medium = move || Ok(Medium::new(Box::new(Slow(FaultyBackend::open(&disk))), &shelf));
+    let (disk, memory_snapshot) = (computer.disk.clone(), computer.memory_snapshot.clone());
+    let medium = move || Ok(Medium::new(Box::new(Slow(FaultyBackend::open(&disk))), &memory_snapshot));
     let store = Store::open_on(medium, Options::in_memory(), Seams::seeded(1)).await.expect("an empty disk");
     applied(&store, put("kept", "v")).await;
     computer.disk.fill();
@@ -282,7 +282,7 @@ async fn a_snapshot_shortens_a_log_in_memory() {
     let computer = Computer::default();
     let store = computer.boot().await;
     write_some(&store).await;
-    store.snapshot().await.expect("the shelf takes it");
+    store.snapshot().await.expect("the snapshot is stored");
     applied(&store, put("after", "v")).await;
     let before = (store.view().revision(), store.hash());
     drop(store);

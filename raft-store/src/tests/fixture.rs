@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mvcc::{Entry, Key, Object, Operation, Outcome, Precondition, Revision, Transaction};
 
 use crate::log::{FaultyBackend, FaultyDisk};
-use crate::{Medium, Options, Seams, SnapshotShelf, Store};
+use crate::{Medium, MemorySnapshot, Options, Seams, Store};
 
 pub(crate) fn key(name: &str) -> Key {
     Key::new("configmaps", "default", name)
@@ -58,7 +58,7 @@ pub(crate) fn text(entry: &Entry) -> String {
 #[derive(Default)]
 pub(super) struct Computer {
     pub(super) disk: FaultyDisk,
-    pub(super) shelf: SnapshotShelf,
+    pub(super) memory_snapshot: MemorySnapshot,
 }
 
 impl Computer {
@@ -71,8 +71,8 @@ impl Computer {
     }
 
     async fn boot_on(&self, open: fn(&FaultyDisk) -> FaultyBackend) -> Store {
-        let (disk, shelf) = (self.disk.clone(), self.shelf.clone());
-        let medium = move || Ok(Medium::new(Box::new(open(&disk)), &shelf));
+        let (disk, memory_snapshot) = (self.disk.clone(), self.memory_snapshot.clone());
+        let medium = move || Ok(Medium::new(Box::new(open(&disk)), &memory_snapshot));
         Store::open_on(medium, Options::in_memory(), Seams::seeded(1)).await.expect("the disk is readable")
     }
 }

@@ -125,7 +125,8 @@ async fn a_store_does_not_start_with_a_level_that_it_does_not_support() {
     let bytes = [&last.bytes[..1], &entry.encode_to_vec()].concat().into();
     backend.commit(vec![Op::Append(vec![Record { index, bytes }])]).expect("writable");
 
-    let medium = move || Ok(Medium::new(Box::new(FaultyBackend::open(&computer.disk)), &computer.shelf));
+    let medium =
+        move || Ok(Medium::new(Box::new(FaultyBackend::open(&computer.disk)), &computer.memory_snapshot));
     let opened = Store::open_on(medium, Options::in_memory(), Seams::seeded(1)).await;
 
     let Err(OpenError::Medium(error)) = opened else { panic!("{opened:?}") };

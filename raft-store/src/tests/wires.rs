@@ -11,7 +11,9 @@ use futures::future::BoxFuture;
 
 use super::fixture::Computer;
 use crate::log::FaultyBackend;
-use crate::peers::{Begin, PeerReply, PeerRequest, Peering, SnapshotBody, Transport, Unreached, message};
+use crate::peers::{
+    Begin, PeerReply, PeerRequest, Peering, SnapshotBody, Transport, TransportError, message,
+};
 use crate::{Limits, Medium, MemberId, Options, Seams, Store};
 
 /// How long a message takes in one direction.
@@ -88,9 +90,9 @@ impl Transport for End {
         to: MemberId,
         address: &str,
         request: PeerRequest,
-    ) -> BoxFuture<'static, Result<PeerReply, Unreached>> {
+    ) -> BoxFuture<'static, Result<PeerReply, TransportError>> {
         let (wires, me, address) = (self.wires.clone(), self.me, address.to_owned());
-        let lost = |may_have_arrived| Unreached { reason: "cut".into(), may_have_arrived };
+        let lost = |may_have_arrived| TransportError { reason: "cut".into(), may_have_arrived };
         async move {
             tokio::time::sleep(DELAY).await;
             wires.swallow(me, to.0).await;
@@ -114,7 +116,7 @@ impl Transport for End {
                 return Err(lost(true));
             }
             let reply = reply.map(|reply| wires.age(to.0, reply));
-            reply.map_err(|refused| Unreached { reason: refused.to_string(), may_have_arrived: false })
+            reply.map_err(|refused| TransportError { reason: refused.to_string(), may_have_arrived: false })
         }
         .boxed()
     }
@@ -191,8 +193,8 @@ impl Wires {
         begin: Begin,
         address: &str,
     ) -> Store {
-        let (disk, shelf) = (computer.disk.clone(), computer.shelf.clone());
-        let medium = move || Ok(Medium::new(Box::new(FaultyBackend::open(&disk)), &shelf));
+        let (disk, memory_snapshot) = (computer.disk.clone(), computer.memory_snapshot.clone());
+        let medium = move || Ok(Medium::new(Box::new(FaultyBackend::open(&disk)), &memory_snapshot));
         let end = End { wires: self.clone(), me: member };
         let peering =
             Peering { cluster: "test".into(), address: address.into(), transport: Arc::new(end), begin };

@@ -2,7 +2,7 @@
 
 use super::changes::Changes;
 use super::verdict::Verdict;
-use crate::history::{Entry, Fact, Seen};
+use crate::history::{Entry, Fact, WatchEvent};
 
 pub fn check(history: &[Entry], verdict: &mut Verdict) {
     let changes = Changes::of(history);
@@ -11,8 +11,8 @@ pub fn check(history: &[Entry], verdict: &mut Verdict) {
         let mut delivered = *after;
         for event in events {
             match *event {
-                Seen::Change { revision, .. } => delivered = revision,
-                Seen::Bookmark(mark) => {
+                WatchEvent::Change { revision, .. } => delivered = revision,
+                WatchEvent::Bookmark(mark) => {
                     match changes.next(delivered).filter(|((next, _), _)| *next <= mark) {
                         Some((_, witness)) => {
                             verdict.fail(format!("bookmark {mark} passes a change"), &[witness, entry])

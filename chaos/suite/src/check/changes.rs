@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Entry, Fact, Revision, Seen};
+use crate::history::{Entry, Fact, Revision, WatchEvent};
 
 /// The value of each revision, and the entry that shows it. An acknowledgement is preferred to an event.
 pub struct Changes<'a>(BTreeMap<Revision, (u64, &'a Entry)>);
@@ -31,9 +31,9 @@ impl<'a> Changes<'a> {
 }
 
 /// The revisions and values of the events that are no bookmarks.
-pub fn delivered(events: &[Seen]) -> impl Iterator<Item = (Revision, u64)> {
+pub fn delivered(events: &[WatchEvent]) -> impl Iterator<Item = (Revision, u64)> {
     events.iter().filter_map(|event| match *event {
-        Seen::Change { revision, value } => Some((revision, value)),
-        Seen::Bookmark(_) => None,
+        WatchEvent::Change { revision, value } => Some((revision, value)),
+        WatchEvent::Bookmark(_) => None,
     })
 }

@@ -19,7 +19,7 @@ pub fn check(history: &[Entry], verdict: &mut Verdict) {
         let revisions = revisions(operations, verdict);
         // A write with an unknown outcome has taken effect if its value was read.
         let effective = operations.iter().filter(|entry| entry.is_ok() || may_have_written(entry));
-        let mut order: Vec<Placed<'_>> =
+        let mut order: Vec<EntryAtRevision<'_>> =
             effective.filter_map(|entry| Some((*revisions.get(&result(entry).0)?, *entry))).collect();
         order.sort_by_key(|(revision, entry)| (*revision, !is_write(entry), entry.began));
         agrees_with_real_time(&order, verdict);
@@ -29,7 +29,7 @@ pub fn check(history: &[Entry], verdict: &mut Verdict) {
 }
 
 /// An operation with the revision that it wrote or read.
-type Placed<'a> = (Revision, &'a Entry);
+type EntryAtRevision<'a> = (Revision, &'a Entry);
 
 fn is_write(entry: &Entry) -> bool {
     matches!(entry.fact, Fact::Write { .. })
@@ -59,7 +59,7 @@ fn revisions(operations: &[&Entry], verdict: &mut Verdict) -> BTreeMap<u64, Revi
 }
 
 /// No operation has ended before an earlier one in the order began.
-fn agrees_with_real_time(order: &[Placed<'_>], verdict: &mut Verdict) {
+fn agrees_with_real_time(order: &[EntryAtRevision<'_>], verdict: &mut Verdict) {
     let Some(mut latest) = order.first().map(|(_, entry)| *entry) else { return };
     for (_, entry) in order {
         let holds = !entry.is_ok() || entry.ended > latest.began;
@@ -75,8 +75,8 @@ fn agrees_with_real_time(order: &[Placed<'_>], verdict: &mut Verdict) {
 }
 
 /// Plays the order on a register.
-fn agrees_with_a_register(order: &[Placed<'_>], verdict: &mut Verdict) {
-    let mut last: Option<Placed<'_>> = None;
+fn agrees_with_a_register(order: &[EntryAtRevision<'_>], verdict: &mut Verdict) {
+    let mut last: Option<EntryAtRevision<'_>> = None;
     for &(revision, entry) in order {
         let evidence = [last.map_or(entry, |(_, write)| write), entry];
         if let Fact::Write { expected, .. } = entry.fact {

@@ -1,6 +1,6 @@
 //! Small histories with known anomalies.
 
-use crate::history::{Entry, Fact, Outcome, Seen, Step};
+use crate::history::{Entry, Fact, Outcome, Step, WatchEvent};
 
 fn ok(began: u64, ended: u64, fact: Fact) -> Entry {
     Entry { began, ended, server: Some(0), outcome: Outcome::Ok, fact }
@@ -76,7 +76,7 @@ fn anomalies_have_their_names() {
 #[test]
 fn repeated_and_reordered_events_are_found() {
     for (after, revisions) in [(0, [1, 2, 2]), (0, [1, 3, 2]), (1, [1, 2, 3])] {
-        let events = revisions.map(|revision| Seen::Change { revision, value: revision }).into();
+        let events = revisions.map(|revision| WatchEvent::Change { revision, value: revision }).into();
         assert_ne!(found(&[ok(0, 1, Fact::Watched { after, events })]), "");
     }
 }

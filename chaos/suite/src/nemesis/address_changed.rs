@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 
-use super::strike::{Strike, sent_by};
+use super::injection::{Injection, sent_by};
 use crate::history::Effect;
 use crate::testbed::host::Host;
 use crate::testbed::local::ADDRESS;
@@ -13,10 +13,10 @@ use crate::testbed::shell::{run, wait};
 /// The distance between the last parts of the two addresses.
 const OFFSET: u8 = 60;
 
-pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
-    let Some(kontiki) = strike.bed.kontiki() else { return Ok(Effect::Skipped) };
-    let (bed, servers) = (strike.bed, strike.shuffled());
-    let (host, asked) = (strike.note(servers[0]), servers[1]);
+pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+    let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
+    let (bed, servers) = (injection.bed, injection.shuffled());
+    let (host, asked) = (injection.note(servers[0]), servers[1]);
     let [a, b, c, d] = host.address.octets();
     let moved = host.at(Ipv4Addr::new(a, b, c, d + OFFSET));
     let ip =
@@ -29,7 +29,8 @@ pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
     };
     ip("add")?;
     let old = format!("{} ip daddr {} tcp dport {{ 6443, 6444, 10250 }}", sent_by(bed.nodes()), host.address);
-    let effect = strike.dropping(&[(host, old)], |strike| start_as(&moved).map(|()| strike.hold()))?;
+    let effect =
+        injection.dropping(&[(host, old)], |injection| start_as(&moved).map(|()| injection.hold()))?;
     bed.kill(host)?;
     ip("del")?;
     start_as(host).map(|()| effect)

@@ -2,12 +2,12 @@
 
 use anyhow::Result;
 
-use super::strike::Strike;
+use super::injection::Injection;
 use crate::history::Effect;
 
-pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
-    let Some(host) = strike.agent() else { return Ok(Effect::Skipped) };
-    strike.bed.kill(host)?;
-    let effect = strike.hold();
-    strike.bed.start(&[host]).map(|()| effect)
+pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+    let Some(host) = injection.agent() else { return Ok(Effect::Skipped) };
+    injection.bed.kill(host)?;
+    let effect = injection.hold();
+    injection.bed.start(&[host]).map(|()| effect)
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::strike::Strike;
+use super::injection::Injection;
 use crate::history::Effect;
 use crate::testbed::local::CLOCK;
 
@@ -12,24 +12,24 @@ use crate::testbed::local::CLOCK;
 const BACK_MAX: i64 = 240;
 const FORWARD_MAX: i64 = 900;
 
-pub fn jump(strike: &mut Strike<'_>) -> Result<Effect> {
-    let seconds = strike.random.below((BACK_MAX + FORWARD_MAX) as u64) as i64 - BACK_MAX;
-    strike.notes.push(format!("{seconds:+} s"));
-    misadjust(strike, |_| seconds)
+pub fn jump(injection: &mut Injection<'_>) -> Result<Effect> {
+    let seconds = injection.random.below((BACK_MAX + FORWARD_MAX) as u64) as i64 - BACK_MAX;
+    injection.notes.push(format!("{seconds:+} s"));
+    misadjust(injection, |_| seconds)
 }
 
 /// The clock stands still, or runs up to five times too fast.
-pub fn drift(strike: &mut Strike<'_>) -> Result<Effect> {
-    let gain = [-1, 1, 4][strike.random.below(3) as usize];
-    strike.notes.push(format!("{gain:+} s per second"));
-    misadjust(strike, |second| gain * second)
+pub fn drift(injection: &mut Injection<'_>) -> Result<Effect> {
+    let gain = [-1, 1, 4][injection.random.below(3) as usize];
+    injection.notes.push(format!("{gain:+} s per second"));
+    misadjust(injection, |second| gain * second)
 }
 
 /// libfaketime reads the offset once per second.
-fn misadjust(strike: &mut Strike<'_>, offset: impl Fn(i64) -> i64) -> Result<Effect> {
-    let Some(kontiki) = strike.bed.kontiki() else { return Ok(Effect::Skipped) };
-    let host = strike.server();
-    for second in 1..=strike.lasts.as_secs() as i64 + 1 {
+fn misadjust(injection: &mut Injection<'_>, offset: impl Fn(i64) -> i64) -> Result<Effect> {
+    let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
+    let host = injection.server();
+    for second in 1..=injection.lasts.as_secs() as i64 + 1 {
         kontiki.set(host, CLOCK, &format!("{:+}", offset(second)))?;
         std::thread::sleep(Duration::from_secs(1));
     }

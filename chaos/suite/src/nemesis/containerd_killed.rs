@@ -8,12 +8,14 @@ use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::unistd::Pid;
 
-use super::strike::Strike;
+use super::injection::Injection;
 use crate::history::Effect;
 use crate::testbed::shell::wait;
 
-pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
-    let Some((kontiki, host)) = strike.bed.kontiki().zip(strike.agent()) else { return Ok(Effect::Skipped) };
+pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+    let Some((kontiki, host)) = injection.bed.kontiki().zip(injection.agent()) else {
+        return Ok(Effect::Skipped);
+    };
     let listener = || {
         let connection = UnixStream::connect(kontiki.file(host, "containerd.sock")).ok()?;
         getsockopt(&connection, PeerCredentials).ok().map(|peer| peer.pid()).filter(|id| *id > 0)

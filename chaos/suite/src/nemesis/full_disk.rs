@@ -2,15 +2,15 @@
 
 use anyhow::Result;
 
-use super::strike::Strike;
+use super::injection::Injection;
 use crate::history::Effect;
 
-pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
-    let Some(kontiki) = strike.bed.kontiki() else { return Ok(Effect::Skipped) };
-    let victims = strike.victims();
+pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+    let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
+    let victims = injection.victims();
     // ext4 keeps what it has allocated when the space ends.
     let fill = "! fallocate -l 1T server/filler && [ -s server/filler ]";
     victims.iter().try_for_each(|host| kontiki.script(host, fill))?;
-    let effect = strike.hold();
+    let effect = injection.hold();
     victims.iter().try_for_each(|host| kontiki.script(host, "rm server/filler")).map(|()| effect)
 }

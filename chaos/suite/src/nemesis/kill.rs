@@ -2,12 +2,12 @@
 
 use anyhow::Result;
 
-use super::strike::Strike;
+use super::injection::Injection;
 use crate::history::Effect;
 
-pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
-    let victims = strike.victims();
-    victims.iter().try_for_each(|host| strike.bed.kill(host))?;
-    let effect = strike.hold();
-    strike.bed.start(&victims).map(|()| effect)
+pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+    let victims = injection.victims();
+    victims.iter().try_for_each(|host| injection.bed.kill(host))?;
+    let effect = injection.hold();
+    injection.bed.start(&victims).map(|()| effect)
 }

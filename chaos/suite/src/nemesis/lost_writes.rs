@@ -2,21 +2,21 @@
 
 use anyhow::Result;
 
-use super::strike::Strike;
+use super::injection::Injection;
 use crate::history::Effect;
 use crate::testbed::shell::wait;
 
-pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
-    let Some(kontiki) = strike.bed.kontiki() else { return Ok(Effect::Skipped) };
-    let victims = strike.victims();
+pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+    let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
+    let victims = injection.victims();
     victims.iter().try_for_each(|host| kontiki.script(host, "xfs_io -x -c shutdown server"))?;
-    victims.iter().try_for_each(|host| strike.bed.kill(host))?;
-    let effect = strike.hold();
+    victims.iter().try_for_each(|host| injection.bed.kill(host))?;
+    let effect = injection.hold();
     for host in &victims {
         // The last threads of the process may still have files open.
         wait("the disk is unmounted", || kontiki.script(host, "umount server").is_ok())?;
         wait("the disk is released", || kontiki.script(host, "[ -z \"$(losetup -j disk)\" ]").is_ok())?;
         kontiki.script(host, "mount -o loop disk server")?;
     }
-    strike.bed.start(&victims).map(|()| effect)
+    injection.bed.start(&victims).map(|()| effect)
 }

@@ -4,14 +4,14 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
-use super::strike::{Strike, sent_by};
+use super::injection::{Injection, sent_by};
 use crate::history::Effect;
 use crate::testbed::shell::{Running, wait};
 
-pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
-    let Some(kontiki) = strike.bed.kontiki() else { return Ok(Effect::Skipped) };
-    let (bed, servers) = (strike.bed, strike.shuffled());
-    let (alone, others) = (strike.note(servers[0]), &servers[1..]);
+pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+    let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
+    let (bed, servers) = (injection.bed, injection.shuffled());
+    let (alone, others) = (injection.note(servers[0]), &servers[1..]);
     let (spare, asked) = (&bed.spare, others[0]);
     let data = kontiki.file(spare, "data");
     std::fs::create_dir_all(&data)?;
@@ -23,7 +23,7 @@ pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
     let remove = || kontiki.member(asked, &["remove", &address]).is_ok();
 
     let rules = [(alone, sent_by(others.iter().copied().chain([spare])))];
-    let effect = strike.dropping(&rules, |_| {
+    let effect = injection.dropping(&rules, |_| {
         let log = kontiki.file(spare, "kontiki.log");
         let mut start = || Running::start(&mut command, &log);
         let mut server = start()?;

@@ -7,6 +7,7 @@ mod agent_killed;
 mod clock;
 mod containerd_killed;
 mod full_disk;
+mod injection;
 mod kill;
 mod lost_writes;
 mod membership;
@@ -18,7 +19,6 @@ mod pause;
 mod restart_storm;
 mod rolling_restart;
 mod slow_disk;
-mod strike;
 mod transfer;
 
 use std::sync::Mutex;
@@ -28,7 +28,7 @@ use anyhow::{Context as _, Result};
 use tests::random::Random;
 use tokio_util::sync::CancellationToken;
 
-use self::strike::Strike;
+use self::injection::Injection;
 use crate::history::{Effect, Fact, Outcome, Recorder};
 use crate::plan::{Fault, Plan, Step};
 use crate::testbed::Testbed;
@@ -95,17 +95,17 @@ impl Nemesis<'_> {
     fn perform(&self, step: &Step) -> Result<()> {
         let active = || self.active.lock().expect("no panic while the lock is held");
         let (began, lasts) = (self.history.now(), Duration::from_millis(step.for_ms));
-        let mut strike = Strike { bed: self.bed, random: Random(step.seed), lasts, notes: Vec::new() };
+        let mut injection = Injection { bed: self.bed, random: Random(step.seed), lasts, notes: Vec::new() };
         active().push(step.fault);
-        let effect = nemesis(step.fault)(&mut strike)?;
+        let effect = nemesis(step.fault)(&mut injection)?;
         active().retain(|fault| *fault != step.fault);
-        let fact = Fact::Fault { name: step.fault.name(), detail: strike.notes.join(", "), effect };
+        let fact = Fact::Fault { name: step.fault.name(), detail: injection.notes.join(", "), effect };
         self.history.since(began, Outcome::Ok, fact);
         Ok(())
     }
 }
 
-fn nemesis(fault: Fault) -> fn(&mut Strike<'_>) -> Result<Effect> {
+fn nemesis(fault: Fault) -> fn(&mut Injection<'_>) -> Result<Effect> {
     match fault {
         Fault::PartitionMajority => partition::majority,
         Fault::PartitionMinority => partition::minority,
@@ -114,22 +114,22 @@ fn nemesis(fault: Fault) -> fn(&mut Strike<'_>) -> Result<Effect> {
         Fault::PartitionRing => partition::ring,
         Fault::PartitionLeader => partition::leader,
         Fault::PartitionClients => partition::clients,
-        Fault::Kill => kill::strike,
-        Fault::Pause => pause::strike,
-        Fault::RestartStorm => restart_storm::strike,
-        Fault::RollingRestart => rolling_restart::strike,
+        Fault::Kill => kill::inject,
+        Fault::Pause => pause::inject,
+        Fault::RestartStorm => restart_storm::inject,
+        Fault::RollingRestart => rolling_restart::inject,
         Fault::ClockJump => clock::jump,
         Fault::ClockDrift => clock::drift,
-        Fault::SlowDisk => slow_disk::strike,
-        Fault::FullDisk => full_disk::strike,
-        Fault::LostWrites => lost_writes::strike,
-        Fault::Membership => membership::strike,
-        Fault::Transfer => transfer::strike,
-        Fault::ContainerdKilled => containerd_killed::strike,
-        Fault::AgentKilled => agent_killed::strike,
-        Fault::PacketLoss => packet_loss::strike,
-        Fault::PacketDelay => packet_delay::strike,
-        Fault::AddressChanged => address_changed::strike,
-        Fault::NodeDeleted => node_deleted::strike,
+        Fault::SlowDisk => slow_disk::inject,
+        Fault::FullDisk => full_disk::inject,
+        Fault::LostWrites => lost_writes::inject,
+        Fault::Membership => membership::inject,
+        Fault::Transfer => transfer::inject,
+        Fault::ContainerdKilled => containerd_killed::inject,
+        Fault::AgentKilled => agent_killed::inject,
+        Fault::PacketLoss => packet_loss::inject,
+        Fault::PacketDelay => packet_delay::inject,
+        Fault::AddressChanged => address_changed::inject,
+        Fault::NodeDeleted => node_deleted::inject,
     }
 }

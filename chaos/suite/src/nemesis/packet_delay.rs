@@ -9,19 +9,19 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
-use super::strike::Strike;
+use super::injection::Injection;
 use crate::history::Effect;
 use crate::testbed::shell::{inside, ip};
 
 const WIREFILTER: &str = "/usr/bin/wirefilter";
 
-pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
+pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
     if !Path::new(WIREFILTER).exists() || !Path::new("/dev/net/tun").exists() {
         return Ok(Effect::Skipped);
     }
-    let (host, millis) = (strike.server(), 10 + strike.random.below(91));
-    strike.notes.push(format!("{millis} ms"));
-    let switch = &strike.bed.switch;
+    let (host, millis) = (injection.server(), 10 + injection.random.below(91));
+    injection.notes.push(format!("{millis} ms"));
+    let switch = &injection.bed.switch;
     let configure = |words: &str| ip(&format!("-n {switch} {words}"));
     configure("link add slow up type bridge")?;
     // A bridge takes the lowest address of its ports, unless it has been given one.
@@ -34,7 +34,7 @@ pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
     let mut command = inside(switch, "dpipe");
     let mut cable =
         command.args(words.split(' ')).process_group(0).stdin(Stdio::null()).stderr(Stdio::null()).spawn()?;
-    let held = configure(&format!("link set {} master slow", host.port())).map(|()| strike.hold());
+    let held = configure(&format!("link set {} master slow", host.port())).map(|()| injection.hold());
     let has_worked = cable.try_wait()?.is_none();
     if has_worked {
         killpg(Pid::from_raw(cable.id() as i32), Signal::SIGKILL)?;

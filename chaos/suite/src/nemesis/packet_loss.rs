@@ -2,14 +2,14 @@
 
 use anyhow::Result;
 
-use super::strike::{Strike, sent_by};
+use super::injection::{Injection, sent_by};
 use crate::history::Effect;
 
-pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
-    let (host, percent) = (strike.server(), 5 + strike.random.below(26));
-    strike.notes.push(format!("{percent} %"));
-    let senders = sent_by(strike.bed.nodes().filter(|other| *other != host));
-    strike.dropping(&[(host, format!("{senders} numgen random mod 100 < {percent}"))], |strike| {
-        Ok(strike.hold())
+pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+    let (host, percent) = (injection.server(), 5 + injection.random.below(26));
+    injection.notes.push(format!("{percent} %"));
+    let senders = sent_by(injection.bed.nodes().filter(|other| *other != host));
+    injection.dropping(&[(host, format!("{senders} numgen random mod 100 < {percent}"))], |injection| {
+        Ok(injection.hold())
     })
 }

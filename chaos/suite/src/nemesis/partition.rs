@@ -2,64 +2,64 @@
 
 use anyhow::Result;
 
-use super::strike::{Rule, Strike, sent_by};
+use super::injection::{Injection, Rule, sent_by};
 use crate::history::Effect;
 use crate::testbed::host::{API_PORT, Host};
 
 /// The leader keeps a bare majority.
-pub fn majority(strike: &mut Strike<'_>) -> Result<Effect> {
-    cut(strike, |from, to, count| (from <= count / 2) != (to <= count / 2))
+pub fn majority(injection: &mut Injection<'_>) -> Result<Effect> {
+    cut(injection, |from, to, count| (from <= count / 2) != (to <= count / 2))
 }
 
 /// The leader is in the largest minority. With three servers, no side has a majority.
-pub fn minority(strike: &mut Strike<'_>) -> Result<Effect> {
-    cut(strike, |from, to, count| count == 3 || (from < count / 2) != (to < count / 2))
+pub fn minority(injection: &mut Injection<'_>) -> Result<Effect> {
+    cut(injection, |from, to, count| count == 3 || (from < count / 2) != (to < count / 2))
 }
 
 /// Two halves, and one follower that reaches both.
-pub fn bridge(strike: &mut Strike<'_>) -> Result<Effect> {
-    cut(strike, |from, to, count| from.min(to) < count / 2 && from.max(to) > count / 2)
+pub fn bridge(injection: &mut Injection<'_>) -> Result<Effect> {
+    cut(injection, |from, to, count| from.min(to) < count / 2 && from.max(to) > count / 2)
 }
 
 /// The leader or a follower can call the others but cannot be called, or the reverse.
-pub fn one_way(strike: &mut Strike<'_>) -> Result<Effect> {
-    let (victim, is_deaf) = (strike.random.below(2) as usize, strike.random.below(2) == 0);
-    cut(strike, move |from, to, _| victim == if is_deaf { to } else { from })
+pub fn one_way(injection: &mut Injection<'_>) -> Result<Effect> {
+    let (victim, is_deaf) = (injection.random.below(2) as usize, injection.random.below(2) == 0);
+    cut(injection, move |from, to, _| victim == if is_deaf { to } else { from })
 }
 
 /// Each server reaches only its neighbours, so each sees another majority. Of three servers, each can call only the next.
-pub fn ring(strike: &mut Strike<'_>) -> Result<Effect> {
-    cut(strike, |from, to, count| (from + 1) % count != to && (count == 3 || (to + 1) % count != from))
+pub fn ring(injection: &mut Injection<'_>) -> Result<Effect> {
+    cut(injection, |from, to, count| (from + 1) % count != to && (count == 3 || (to + 1) % count != from))
 }
 
 /// The leader is alone.
-pub fn leader(strike: &mut Strike<'_>) -> Result<Effect> {
-    cut(strike, |from, to, _| from == 0 || to == 0)
+pub fn leader(injection: &mut Injection<'_>) -> Result<Effect> {
+    cut(injection, |from, to, _| from == 0 || to == 0)
 }
 
 /// The requests of the clients and agents arrive at one server, but its answers do not come back.
-pub fn clients(strike: &mut Strike<'_>) -> Result<Effect> {
-    let answers = format!("{} tcp sport {API_PORT}", sent_by([strike.server()]));
-    let hosts = strike.bed.clients.iter().chain(&strike.bed.agents);
+pub fn clients(injection: &mut Injection<'_>) -> Result<Effect> {
+    let answers = format!("{} tcp sport {API_PORT}", sent_by([injection.server()]));
+    let hosts = injection.bed.clients.iter().chain(&injection.bed.agents);
     let rules: Vec<Rule<'_>> = hosts.map(|host| (host, answers.clone())).collect();
-    strike.dropping(&rules, |strike| Ok(strike.hold()))
+    injection.dropping(&rules, |injection| Ok(injection.hold()))
 }
 
 /// Drops the calls between positions in a random order of the servers in which the leader is the first.
-fn cut(strike: &mut Strike<'_>, is_cut: impl Fn(usize, usize, usize) -> bool) -> Result<Effect> {
-    let Some(leader) = strike.bed.leader() else { return Ok(Effect::Skipped) };
-    let mut servers = strike.shuffled();
+fn cut(injection: &mut Injection<'_>, is_cut: impl Fn(usize, usize, usize) -> bool) -> Result<Effect> {
+    let Some(leader) = injection.bed.leader() else { return Ok(Effect::Skipped) };
+    let mut servers = injection.shuffled();
     servers.sort_by_key(|server| *server != leader);
     let (count, mut rules) = (servers.len(), Vec::new());
     for (to, receiver) in servers.iter().enumerate() {
         for (from, sender) in
             servers.iter().enumerate().filter(|(from, _)| *from != to && is_cut(*from, to, count))
         {
-            strike.notes.push(format!("{} to {}", sender.name, receiver.name));
+            injection.notes.push(format!("{} to {}", sender.name, receiver.name));
             rules.push((*receiver, packets(sender, is_cut(to, from, count))));
         }
     }
-    strike.dropping(&rules, |strike| Ok(strike.hold()))
+    injection.dropping(&rules, |injection| Ok(injection.hold()))
 }
 
 /// TCP needs packets in both directions, so a cut in one direction spares the connections that the receiver has opened.

@@ -3,13 +3,13 @@
 use anyhow::Result;
 use nix::sys::signal::Signal;
 
-use super::strike::Strike;
+use super::injection::Injection;
 use crate::history::Effect;
 
-pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
-    let victims = strike.victims();
-    victims.iter().for_each(|host| strike.bed.signal(host, Signal::SIGSTOP));
-    let effect = strike.hold();
-    victims.iter().for_each(|host| strike.bed.signal(host, Signal::SIGCONT));
+pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+    let victims = injection.victims();
+    victims.iter().for_each(|host| injection.bed.signal(host, Signal::SIGSTOP));
+    let effect = injection.hold();
+    victims.iter().for_each(|host| injection.bed.signal(host, Signal::SIGCONT));
     Ok(effect)
 }

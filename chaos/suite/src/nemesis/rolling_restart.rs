@@ -2,12 +2,12 @@
 
 use anyhow::Result;
 
-use super::strike::Strike;
+use super::injection::Injection;
 use crate::history::Effect;
 
-pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
-    for host in strike.shuffled() {
-        strike.bed.start(&[strike.note(host)])?;
+pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+    for host in injection.shuffled() {
+        injection.bed.start(&[injection.note(host)])?;
     }
     Ok(Effect::Installed)
 }

@@ -2,15 +2,15 @@
 
 use anyhow::Result;
 
-use super::strike::Strike;
+use super::injection::Injection;
 use crate::history::Effect;
 use crate::testbed::local::SYNC;
 
-pub fn strike(strike: &mut Strike<'_>) -> Result<Effect> {
-    let Some(kontiki) = strike.bed.kontiki() else { return Ok(Effect::Skipped) };
-    let (host, millis) = (strike.server(), 20 + strike.random.below(480));
-    strike.notes.push(format!("{millis} ms"));
+pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
+    let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
+    let (host, millis) = (injection.server(), 20 + injection.random.below(480));
+    injection.notes.push(format!("{millis} ms"));
     kontiki.set(host, SYNC, &format!("slow {}", millis * 1_000))?;
-    let effect = strike.hold();
+    let effect = injection.hold();
     kontiki.set(host, SYNC, "").map(|()| effect)
 }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tests::api::{Access, Api};
 
 use super::host::{API_PORT, Host};
-use crate::cluster::{Lost, Reply, Request, Servers};
+use crate::cluster::{Reply, Request, RequestError, Servers};
 
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
@@ -50,11 +50,11 @@ impl Servers for Remote {
             let kept = self.idle(server).pop();
             let mut api = match kept {
                 Some(api) => api,
-                None => self.connect(server).await.map_err(|_| Lost::NotSent)?,
+                None => self.connect(server).await.map_err(|_| RequestError::NotSent)?,
             };
             let Ok(answer) = api.exchange(request.to_http()).await else {
                 self.idle(server).clear();
-                return Err(Lost::Unanswered);
+                return Err(RequestError::Unanswered);
             };
             self.idle(server).push(api);
             Ok((answer.status().as_u16(), serde_json::from_slice(answer.body()).unwrap_or_default()))

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::client::{Answer, Client, items};
+use crate::client::{Client, Response, items};
 use crate::cluster::Request;
 use crate::history::{Fact, SECOND, Step, Time};
 
@@ -60,7 +60,7 @@ async fn in_several(client: &mut Client, object: u64) -> bool {
 }
 
 /// Chooses the steps and applies them to what was read. `place` finds the object of a list there.
-fn steps(client: &mut Client, read: &mut Answer, place: fn(&mut Value, u64) -> &mut Value) -> Vec<Step> {
+fn steps(client: &mut Client, read: &mut Response, place: fn(&mut Value, u64) -> &mut Value) -> Vec<Step> {
     let count = if read.is_ok() { 1 + client.random.below(4) } else { 0 };
     let step = |_| {
         let list = client.random.below(LISTS);
@@ -80,9 +80,9 @@ fn steps(client: &mut Client, read: &mut Answer, place: fn(&mut Value, u64) -> &
 }
 
 /// Writes if a step has appended, and records the transaction.
-async fn finish(client: &mut Client, (read, write): (Answer, Request), object: u64, steps: Vec<Step>) {
+async fn finish(client: &mut Client, (read, write): (Response, Request), object: u64, steps: Vec<Step>) {
     let answer = if steps.iter().any(|step| matches!(step, Step::Append { .. })) {
-        Answer { began: read.began, ..client.send(write).await }
+        Response { began: read.began, ..client.send(write).await }
     } else {
         read
     };

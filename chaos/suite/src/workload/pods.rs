@@ -1,4 +1,4 @@
-//! What the stories about controllers share.
+//! Functions that the workloads for controllers share.
 
 use std::time::Duration;
 

@@ -19,7 +19,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(300);
 const VISITS_MAX: u64 = 12;
 
 /// One volume, from its first claim to its last.
-struct Story<'a> {
+struct VolumeLifecycle<'a> {
     client: &'a mut Client,
     number: u64,
     claim: String,
@@ -28,11 +28,11 @@ struct Story<'a> {
 pub async fn run(mut client: Client) {
     while !client.over.is_cancelled() {
         let number = client.unique();
-        Story { client: &mut client, number, claim: format!("claim-{number}") }.play().await;
+        VolumeLifecycle { client: &mut client, number, claim: format!("claim-{number}") }.play().await;
     }
 }
 
-impl Story<'_> {
+impl VolumeLifecycle<'_> {
     async fn play(mut self) {
         self.create_claim("").await;
         while !self.visit().await {}

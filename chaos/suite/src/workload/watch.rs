@@ -8,7 +8,7 @@ use futures::future::join_all;
 
 use crate::client::{Client, config_map, number, revision};
 use crate::cluster::Request;
-use crate::history::{Fact, Outcome, Revision, Seen};
+use crate::history::{Fact, Outcome, Revision, WatchEvent};
 
 const OBJECTS: &str = "/api/v1/namespaces/watch/configmaps";
 const KEYS: u64 = 3;
@@ -61,8 +61,8 @@ async fn watch(mut client: Client, home: Option<usize>, last: &OnceLock<Revision
             }
             reached = revision(object);
             events.push(match event["type"] == "BOOKMARK" {
-                true => Seen::Bookmark(reached),
-                false => Seen::Change { revision: reached, value: number(&object["data"]["value"]) },
+                true => WatchEvent::Bookmark(reached),
+                false => WatchEvent::Change { revision: reached, value: number(&object["data"]["value"]) },
             });
         }
         client.history.since(began, Outcome::Ok, Fact::Watched { after, events });

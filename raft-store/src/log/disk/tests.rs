@@ -108,8 +108,8 @@ fn segments_without_records_are_reused() {
     assert!(segments(&dir).len() < before.len() + SPARES_MAX, "{:?}", segments(&dir));
     drop(log);
     assert_eq!(found(&dir), (451, 149));
-    let known = opened(&dir).known.contents().segments.keys().copied().collect::<Vec<_>>();
-    assert_eq!(segments(&dir), known, "spare files were not removed");
+    let listed = opened(&dir).segment_list.contents().segments.keys().copied().collect::<Vec<_>>();
+    assert_eq!(segments(&dir), listed, "spare files were not removed");
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn inodes(dir: &TempDir) -> [u64; 2] {
 /// The null device accepts a write and refuses the sync.
 fn check_failed_sync(spoil: fn(&mut DiskLog), fail: fn(&mut DiskLog) -> io::Result<()>) {
     let dir = written(5);
-    opened(&dir).known.found().expect("writable");
+    opened(&dir).segment_list.ensure_index().expect("writable");
     let before = inodes(&dir);
     let mut log = opened(&dir);
     log.load().expect("readable");
@@ -230,5 +230,8 @@ fn a_segment_whose_sync_failed_is_replaced() {
 
 #[test]
 fn an_index_whose_sync_failed_is_replaced() {
-    check_failed_sync(|log| log.known.found().expect("writable").data = null(), |log| log.begin_segment(1));
+    check_failed_sync(
+        |log| log.segment_list.ensure_index().expect("writable").data = null(),
+        |log| log.begin_segment(1),
+    );
 }

@@ -16,15 +16,15 @@ use tonic::transport::{Channel, Endpoint};
 use super::chunks::{sent, spool};
 use super::streams::Streams;
 use super::{CONNECT_MAX, KEEP_ALIVE, MESSAGE_BYTES_MAX, PEER_NAME};
-use crate::peers::{PeerReply, PeerRequest, Transport, Unreached};
-use crate::store::MemberId;
+use crate::member_id::MemberId;
+use crate::peers::{PeerReply, PeerRequest, Transport, TransportError};
 
 /// Sends requests to members over gRPC.
 pub struct Grpc {
     tls: TlsConnector,
     connections: Arc<Mutex<HashMap<String, Arc<Connection>>>>,
     /// The addresses at which servers of other clusters answered. Each is logged once.
-    strangers: Arc<Mutex<HashSet<String>>>,
+    foreign_servers: Arc<Mutex<HashSet<String>>>,
 }
 
 struct Connection {
@@ -45,7 +45,7 @@ impl Grpc {
         Self {
             tls: TlsConnector::from(Arc::new(tls)),
             connections: Arc::default(),
-            strangers: Arc::default(),
+            foreign_servers: Arc::default(),
         }
     }
 }
@@ -56,20 +56,23 @@ impl Transport for Grpc {
         _to: MemberId,
         address: &str,
         request: PeerRequest,
-    ) -> BoxFuture<'static, Result<PeerReply, Unreached>> {
+    ) -> BoxFuture<'static, Result<PeerReply, TransportError>> {
         let (tls, connections, address) = (self.tls.clone(), self.connections.clone(), address.to_owned());
-        let strangers = self.strangers.clone();
+        let foreign_servers = self.foreign_servers.clone();
         async move {
             let known = lock(&connections).get(&address).cloned();
             let connection = match known {
                 Some(connection) => connection,
                 None => {
-                    let channel = Box::pin(connected(tls, &address)).await.inspect_err(|error| {
-                        if error.reason == STRANGER && lock(&strangers).insert(address.clone()) {
-                            tracing::error!(server = address, "{STRANGER}");
+                    let channel = Box::pin(connected(tls, &address)).await.map_err(|error| {
+                        if matches!(error, ConnectError::OtherCluster)
+                            && lock(&foreign_servers).insert(address.clone())
+                        {
+                            tracing::error!(server = address, "{error}");
                         }
+                        TransportError { reason: error.to_string(), may_have_arrived: false }
                     })?;
-                    lock(&strangers).remove(&address);
+                    lock(&foreign_servers).remove(&address);
                     let connection = Arc::new(Connection { channel, streams: Streams::default() });
                     lock(&connections).insert(address.clone(), connection.clone());
                     connection
@@ -88,7 +91,7 @@ impl Transport for Grpc {
                 if !(is_aside && (is_refusal(&status) || status.code() == tonic::Code::Unimplemented)) {
                     lock(&connections).remove(&address);
                 }
-                Unreached { reason: status.to_string(), may_have_arrived: !is_refusal(&status) }
+                TransportError { reason: status.to_string(), may_have_arrived: !is_refusal(&status) }
             })
         }
         .boxed()
@@ -100,25 +103,37 @@ fn is_refusal(status: &tonic::Status) -> bool {
     matches!(status.code(), tonic::Code::FailedPrecondition | tonic::Code::InvalidArgument)
 }
 
-/// The error for a server whose certificate was not issued by the authority of this cluster.
-const STRANGER: &str = "the server belongs to another cluster; if its cluster was made with `kontiki recover`, \
-    remove the data of this server and join again";
+/// The reason why there is no connection to a member.
+#[derive(Debug, thiserror::Error)]
+enum ConnectError {
+    /// The certificate of the server was not issued by the authority of this cluster.
+    #[error(
+        "the server belongs to another cluster; if its cluster was made with `kontiki recover`, remove the data of \
+         this server and join again"
+    )]
+    OtherCluster,
+    #[error("no connection within {CONNECT_MAX:?}")]
+    TimedOut,
+    /// The address is invalid, or TCP, TLS or HTTP/2 has failed. The text includes all causes.
+    #[error("{}", chain(.0))]
+    Transport(tonic::transport::Error),
+}
 
 /// Whether a connection has failed because the certificate of the other side is not accepted.
-fn is_stranger(error: &(dyn std::error::Error + 'static)) -> bool {
+fn is_of_other_cluster(error: &(dyn std::error::Error + 'static)) -> bool {
     let io = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
     let tls = io.and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    matches!(tls, Some(rustls::Error::InvalidCertificate(_))) || error.source().is_some_and(is_stranger)
+    matches!(tls, Some(rustls::Error::InvalidCertificate(_)))
+        || error.source().is_some_and(is_of_other_cluster)
 }
 
 fn lock<T>(shared: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     shared.lock().expect("no panic while the lock is held")
 }
 
-async fn connected(tls: TlsConnector, address: &str) -> Result<Channel, Unreached> {
-    let failed = |error: &dyn std::error::Error| Unreached { reason: chain(error), may_have_arrived: false };
+async fn connected(tls: TlsConnector, address: &str) -> Result<Channel, ConnectError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|error| failed(&error))?
+        .map_err(ConnectError::Transport)?
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE)
         .keep_alive_while_idle(true)
@@ -135,14 +150,9 @@ async fn connected(tls: TlsConnector, address: &str) -> Result<Channel, Unreache
         }
     });
     match tokio::time::timeout(CONNECT_MAX, endpoint.connect_with_connector(connector)).await {
-        Ok(Err(error)) if is_stranger(&error) => {
-            Err(Unreached { reason: STRANGER.into(), may_have_arrived: false })
-        }
-        Ok(connected) => connected.map_err(|error| failed(&error)),
-        Err(_) => Err(Unreached {
-            reason: format!("no connection within {CONNECT_MAX:?}"),
-            may_have_arrived: false,
-        }),
+        Ok(Err(error)) if is_of_other_cluster(&error) => Err(ConnectError::OtherCluster),
+        Ok(connected) => connected.map_err(ConnectError::Transport),
+        Err(_) => Err(ConnectError::TimedOut),
     }
 }
 
@@ -177,12 +187,12 @@ async fn send(mut client: PeerClient<Channel>, request: PeerRequest) -> Result<P
         PeerRequest::History(request) => {
             PeerReply::History(client.fetch_history(request).await?.into_inner())
         }
-        PeerRequest::Fetch(request, place) => {
+        PeerRequest::Fetch(request, destination) => {
             let mut chunks = client.fetch_snapshot(request).await?.into_inner();
             if !matches!(chunks.message().await?.and_then(|chunk| chunk.part), Some(Part::Offer(_))) {
                 return Err(tonic::Status::internal("the snapshot does not start with an offer"));
             }
-            PeerReply::Fetch(spool(place.receive(), chunks).await?)
+            PeerReply::Fetch(spool(destination.receive(), chunks).await?)
         }
     })
 }

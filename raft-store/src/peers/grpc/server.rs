@@ -27,7 +27,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::chunks::{sent, spool};
 use super::{CONNECT_MAX, KEEP_ALIVE, MESSAGE_BYTES_MAX};
-use crate::peers::{PeerReply, PeerRequest, Refused, SnapshotPlace};
+use crate::peers::{PeerReply, PeerRequest, Refused, SnapshotDestination};
 use crate::store::Store;
 
 /// Maximum number of accepted connections that wait for the gRPC server. There are only a few members.
@@ -77,7 +77,7 @@ fn serve_here(
         let (sender, opened) = mpsc::channel(OPENING_MAX);
         let accepting = accept(listener, TlsAcceptor::from(Arc::new(tls)), sender);
         tokio::spawn(stop.clone().run_until_cancelled_owned(accepting));
-        let service = PeerServer::new(Answering { store, stop: stop.clone() })
+        let service = PeerServer::new(PeerService { store, stop: stop.clone() })
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
         Server::builder()
             .http2_keepalive_interval(Some(KEEP_ALIVE))
@@ -179,12 +179,12 @@ impl AsyncWrite for Connection {
 }
 
 #[derive(Clone)]
-struct Answering {
+struct PeerService {
     store: Store,
     stop: CancellationToken,
 }
 
-impl Answering {
+impl PeerService {
     async fn answer(&self, request: PeerRequest) -> Result<PeerReply, Status> {
         let from = request.envelope().map_or(0, |envelope| envelope.from);
         self.store.answer(request).await.map_err(|refused| match refused {
@@ -218,7 +218,7 @@ macro_rules! answered {
 const OTHER_REPLY: &str = "the reply is of another type than the request";
 
 #[tonic::async_trait]
-impl Peer for Answering {
+impl Peer for PeerService {
     async fn append(
         &self,
         request: Request<wire::AppendRequest>,
@@ -232,10 +232,10 @@ impl Peer for Answering {
         &self,
         request: Request<Streaming<wire::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
-        let step = |(answering, mut requests): (Self, Streaming<wire::AppendRequest>)| async move {
+        let step = |(service, mut requests): (Self, Streaming<wire::AppendRequest>)| async move {
             let Some(request) = requests.message().await? else { return Ok(None) };
-            match answering.answer(PeerRequest::Append(request)).await? {
-                PeerReply::Append(reply) => Ok(Some((reply, (answering, requests)))),
+            match service.answer(PeerRequest::Append(request)).await? {
+                PeerReply::Append(reply) => Ok(Some((reply, (service, requests)))),
                 _ => Err(Status::internal(OTHER_REPLY)),
             }
         };
@@ -316,7 +316,7 @@ impl Peer for Answering {
         &self,
         request: Request<wire::FetchRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
-        let request = PeerRequest::Fetch(request.into_inner(), SnapshotPlace::nowhere());
+        let request = PeerRequest::Fetch(request.into_inner(), SnapshotDestination::nowhere());
         match self.answer(request).await? {
             PeerReply::Fetch(body) => {
                 let chunks = sent(wire::SnapshotOffer::default(), body);

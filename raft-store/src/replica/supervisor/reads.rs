@@ -1,15 +1,12 @@
 //! Linearizable reads. All waiting reads share one request to the leader, which is sent after the last of them has
 //! arrived.
-//!
-//! Import circle with `replica::supervisor`: the replica owns the gate of its reads, and a read asks the replica
-//! for the leader.
 
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::supervisor::Replica;
+use super::Replica;
 use crate::error::ReadError;
 
 /// Maximum number of waiting reads. Each belongs to an API request, and those are limited too.
@@ -20,7 +17,7 @@ const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A waiting read.
-struct Waiting {
+struct PendingRead {
     answer: oneshot::Sender<Result<(), ReadError>>,
     deadline: Instant,
 }
@@ -28,14 +25,14 @@ struct Waiting {
 /// The queue of waiting reads. Clones share it.
 #[derive(Clone)]
 pub(crate) struct ReadGate {
-    queue: mpsc::Sender<Waiting>,
+    queue: mpsc::Sender<PendingRead>,
 }
 
 impl ReadGate {
     /// Creates a queue and the task that answers it.
-    pub(crate) fn new() -> (Self, Keeper) {
+    pub(crate) fn new() -> (Self, ReadTask) {
         let (queue, arriving) = mpsc::channel(WAITING_MAX);
-        (Self { queue }, Keeper { arriving })
+        (Self { queue }, ReadTask { arriving })
     }
 
     /// Returns once every write that was acknowledged before the call is published here.
@@ -43,25 +40,25 @@ impl ReadGate {
         let (answer, receiver) = oneshot::channel();
         let deadline = Instant::now() + LEADER_WAIT_MAX;
         let passing = async {
-            self.queue.send(Waiting { answer, deadline }).await.map_err(|_| ReadError::Stopped)?;
+            self.queue.send(PendingRead { answer, deadline }).await.map_err(|_| ReadError::Stopped)?;
             receiver.await.unwrap_or(Err(ReadError::Stopped))
         };
-        // The keeper answers in time, unless its thread waits for a disk that has stopped.
+        // The read task answers in time, unless its thread waits for a disk that has stopped.
         tokio::time::timeout_at(deadline + LEADER_WAIT_MAX, passing).await.unwrap_or(Err(ReadError::NoLeader))
     }
 }
 
 /// Answers the reads of a [`ReadGate`].
-pub(crate) struct Keeper {
-    arriving: mpsc::Receiver<Waiting>,
+pub(crate) struct ReadTask {
+    arriving: mpsc::Receiver<PendingRead>,
 }
 
-impl Keeper {
+impl ReadTask {
     /// Answers reads in rounds until the queue is closed. The request of a round is sent after its last read has
     /// arrived. If it fails, it is repeated for the reads whose deadline has not passed and for those that have arrived
     /// since.
     pub(crate) async fn run(mut self, replica: Replica) {
-        let mut waiting: Vec<Waiting> = Vec::new();
+        let mut waiting: Vec<PendingRead> = Vec::new();
         loop {
             if waiting.is_empty() {
                 let Some(first) = self.arriving.recv().await else { return };
@@ -74,7 +71,7 @@ impl Keeper {
             let result = replica.confirm_once(latest).await;
             let now = Instant::now();
             let is_over =
-                |waiting: &mut Waiting| result != Err(ReadError::NoLeader) || waiting.deadline <= now;
+                |waiting: &mut PendingRead| result != Err(ReadError::NoLeader) || waiting.deadline <= now;
             for over in waiting.extract_if(.., is_over) {
                 // The caller may have been cancelled.
                 let _ = over.answer.send(result.clone());

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::snapshot::{Image, Snapshots, UNFINISHED};
-use super::types::SnapshotMeta;
 use super::verifier::Verifier;
+use super::{Image, Snapshots, UNFINISHED};
+use crate::replica::types::SnapshotMeta;
 
 /// The complete file of a received snapshot. It is removed with the last reference, unless it was installed.
 #[derive(Debug)]
@@ -46,45 +46,45 @@ static ARRIVED: AtomicU64 = AtomicU64::new(0);
 /// A snapshot that is being received. A file that a crash has left is removed at the next start.
 pub(crate) struct Incoming {
     verifier: Verifier,
-    place: Place,
+    sink: Sink,
 }
 
-enum Place {
+enum Sink {
     File(Unfinished, BufWriter<File>),
     Memory(Vec<u8>),
 }
 
 impl Incoming {
     pub(crate) fn new(snapshots: &Snapshots) -> io::Result<Self> {
-        let place = match snapshots {
+        let sink = match snapshots {
             Snapshots::Dir(dir) => {
                 let number = ARRIVED.fetch_add(1, Ordering::Relaxed);
                 let path = dir.join(format!("incoming-{number}")).with_extension(UNFINISHED);
                 let file = File::options().write(true).create_new(true).open(&path)?;
-                Place::File(Unfinished(path), BufWriter::new(file))
+                Sink::File(Unfinished(path), BufWriter::new(file))
             }
-            Snapshots::Memory(_) | Snapshots::Frozen(_) => Place::Memory(Vec::new()),
+            Snapshots::Memory(_) | Snapshots::Frozen(_) => Sink::Memory(Vec::new()),
         };
-        Ok(Self { verifier: Verifier::default(), place })
+        Ok(Self { verifier: Verifier::default(), sink })
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.verifier.take(bytes)?;
-        match &mut self.place {
-            Place::File(_, file) => file.write_all(bytes),
-            Place::Memory(all) => all.write_all(bytes),
+        match &mut self.sink {
+            Sink::File(_, file) => file.write_all(bytes),
+            Sink::Memory(all) => all.write_all(bytes),
         }
     }
 
     /// Must be called after the last byte. Syncs the file.
     pub(crate) fn finish(self) -> io::Result<Image> {
         let meta = self.verifier.finish()?;
-        match self.place {
-            Place::File(file, writer) => {
+        match self.sink {
+            Sink::File(file, writer) => {
                 writer.into_inner()?.sync_all()?;
                 Ok(Image::Spooled(Arc::new(Spooled { file, meta })))
             }
-            Place::Memory(all) => Ok(Image::Memory(all.into())),
+            Sink::Memory(all) => Ok(Image::Memory(all.into())),
         }
     }
 }

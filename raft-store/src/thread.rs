@@ -12,12 +12,12 @@ use tokio::sync::oneshot;
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// A running thread. When this is dropped, the thread drops its tasks and ends.
-pub(crate) struct Home {
+pub(crate) struct StoreThread {
     runtime: Handle,
     _stop: oneshot::Sender<()>,
 }
 
-impl Home {
+impl StoreThread {
     pub(crate) async fn start() -> io::Result<Self> {
         let ((stop, stopped), (started, runtime)) = (oneshot::channel(), oneshot::channel());
         std::thread::Builder::new().name("store".into()).spawn(move || {

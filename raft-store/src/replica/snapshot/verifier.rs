@@ -6,14 +6,14 @@
 use std::io::{self, Write};
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use mvcc::records::Tally;
+use mvcc::records::StateHasher;
 use prost::Message;
 use proto::store as wire;
 use sha2::{Digest as _, Sha256};
 
-use super::convert::damaged;
-use super::snapshot::{CHECKSUM, HEAD, check_head, check_header, meta_of};
-use super::types::SnapshotMeta;
+use super::{CHECKSUM, HEAD, check_head, check_header, meta_of};
+use crate::replica::convert::damaged;
+use crate::replica::types::SnapshotMeta;
 
 /// The largest record: a change that contains the largest object twice, before and after. Bounds the memory used.
 const RECORD_BYTES_MAX: usize = 32 << 20;
@@ -24,18 +24,18 @@ const LENGTH_BYTES: usize = 4;
 pub(crate) struct Verifier {
     /// The received bytes of the current part.
     pending: BytesMut,
-    next: Part,
+    next: Section,
     hash: Sha256,
     /// Magic and format version.
     head: Bytes,
     header: wire::SnapshotHeader,
-    tally: Tally,
+    state_hash: StateHasher,
     entries: u64,
     changes: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Part {
+enum Section {
     #[default]
     Magic,
     Header,
@@ -61,7 +61,7 @@ impl Verifier {
     /// # Errors
     /// The snapshot is incomplete.
     pub(crate) fn finish(self) -> io::Result<SnapshotMeta> {
-        if self.next != Part::End || !self.pending.is_empty() {
+        if self.next != Section::End || !self.pending.is_empty() {
             return Err(damaged("a snapshot is incomplete"));
         }
         meta_of(self.header)
@@ -70,50 +70,50 @@ impl Verifier {
     /// Verifies the next part if it has arrived completely.
     fn step(&mut self) -> io::Result<bool> {
         self.next = match self.next {
-            Part::Magic if self.pending.len() >= HEAD => {
+            Section::Magic if self.pending.len() >= HEAD => {
                 self.head = self.hashed(HEAD);
                 check_head(&self.head)?;
-                Part::Header
+                Section::Header
             }
-            Part::Header => {
+            Section::Header => {
                 let Some(record) = self.record()? else { return Ok(false) };
                 self.header = read(record)?;
                 check_header(&self.head, &self.header)?;
-                Part::Entries
+                Section::Entries
             }
-            Part::Entries if self.entries == self.header.entries => {
-                if self.tally.hash().to_bytes()[..] != self.header.state_hash[..] {
+            Section::Entries if self.entries == self.header.entries => {
+                if self.state_hash.hash().to_bytes()[..] != self.header.state_hash[..] {
                     return Err(damaged("a snapshot has a wrong state hash"));
                 }
-                Part::Changes
+                Section::Changes
             }
-            Part::Entries => {
+            Section::Entries => {
                 let Some(record) = self.record()? else { return Ok(false) };
-                self.tally.add(read(record)?).map_err(invalid)?;
+                self.state_hash.add(read(record)?).map_err(invalid)?;
                 self.entries += 1;
-                Part::Entries
+                Section::Entries
             }
-            Part::Changes if self.changes == self.header.changes => Part::Checksum,
-            Part::Changes => {
+            Section::Changes if self.changes == self.header.changes => Section::Checksum,
+            Section::Changes => {
                 let Some(record) = self.record()? else { return Ok(false) };
                 let change: wire::Change = read(record)?;
                 self.changes += 1;
                 if Some(change.revision) != self.header.compacted.checked_add(self.changes) {
                     return Err(damaged("the history of a snapshot has a gap"));
                 }
-                Part::Changes
+                Section::Changes
             }
-            Part::Checksum if self.pending.len() >= CHECKSUM => {
+            Section::Checksum if self.pending.len() >= CHECKSUM => {
                 let expected = std::mem::take(&mut self.hash).finalize();
                 if self.pending.split_to(CHECKSUM)[..] != expected[..] {
                     return Err(damaged("a snapshot has a wrong checksum"));
                 }
-                Part::End
+                Section::End
             }
-            Part::End if !self.pending.is_empty() => {
+            Section::End if !self.pending.is_empty() => {
                 return Err(damaged("a snapshot is followed by other bytes"));
             }
-            Part::Magic | Part::Checksum | Part::End => return Ok(false),
+            Section::Magic | Section::Checksum | Section::End => return Ok(false),
         };
         Ok(true)
     }

@@ -19,7 +19,7 @@ pub const OWNERS: [&str; 2] = ["o1", "o2"];
 
 /// The key of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place {
+pub struct ObjectKey {
     /// One of [`RESOURCES`].
     pub resource: &'static str,
     /// One of [`NAMESPACES`], or empty.
@@ -28,7 +28,7 @@ pub struct Place {
     pub name: &'static str,
 }
 
-impl Place {
+impl ObjectKey {
     /// The key of a namespace.
     pub fn of_namespace(name: &'static str) -> Self {
         Self { resource: RESOURCES[0], namespace: "", name }
@@ -36,13 +36,13 @@ impl Place {
 
     /// All keys, ordered by resource as in [`RESOURCES`], namespace and name.
     pub fn all() -> Vec<Self> {
-        let mut places: Vec<Self> = NAMESPACES.map(Self::of_namespace).to_vec();
+        let mut keys: Vec<Self> = NAMESPACES.map(Self::of_namespace).to_vec();
         for resource in &RESOURCES[1..] {
             for namespace in NAMESPACES {
-                places.extend(NAMES.map(|name| Self { resource, namespace, name }));
+                keys.extend(NAMES.map(|name| Self { resource, namespace, name }));
             }
         }
-        places
+        keys
     }
 }
 
@@ -80,7 +80,7 @@ pub enum Scope {
     Resource(&'static str),
     /// The objects of a resource in a namespace.
     Namespace(&'static str, &'static str),
-    Object(Place),
+    Object(ObjectKey),
     /// The objects of a resource with a tag.
     Tag(&'static str, &'static str),
     /// The objects of any resource with an owner.
@@ -89,14 +89,12 @@ pub enum Scope {
 
 impl Scope {
     /// Whether the set contains an object with this key and content.
-    pub fn covers(&self, place: &Place, content: &Content) -> bool {
+    pub fn covers(&self, key: &ObjectKey, content: &Content) -> bool {
         match self {
-            Self::Resource(resource) => place.resource == *resource,
-            Self::Namespace(resource, namespace) => {
-                place.resource == *resource && place.namespace == *namespace
-            }
-            Self::Object(object) => place == object,
-            Self::Tag(resource, tag) => place.resource == *resource && content.tag == *tag,
+            Self::Resource(resource) => key.resource == *resource,
+            Self::Namespace(resource, namespace) => key.resource == *resource && key.namespace == *namespace,
+            Self::Object(object) => key == object,
+            Self::Tag(resource, tag) => key.resource == *resource && content.tag == *tag,
             Self::Owner(owner) => content.owner == *owner,
         }
     }
@@ -106,15 +104,15 @@ impl Scope {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Guard {
     /// The object does not exist.
-    Absent(Place),
+    Absent(ObjectKey),
     /// The object exists.
-    Exists(Place),
+    Exists(ObjectKey),
     /// The object was last written at this revision.
-    At(Place, u64),
+    At(ObjectKey, u64),
     /// The object has this identity.
-    Uid(Place, Id),
+    Uid(ObjectKey, Id),
     /// The object has this tag.
-    Tag(Place, &'static str),
+    Tag(ObjectKey, &'static str),
     /// The namespace contains no object of any resource.
     NamespaceEmpty(&'static str),
     /// The namespace contains no object of the resource.
@@ -127,15 +125,15 @@ pub enum Guard {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     /// Creates or replaces.
-    Put(Place, Content),
+    Put(ObjectKey, Content),
     /// Deletes an object, which must exist.
-    Delete(Place),
+    Delete(ObjectKey),
 }
 
 impl Step {
-    pub fn place(&self) -> &Place {
+    pub fn key(&self) -> &ObjectKey {
         match self {
-            Self::Put(place, _) | Self::Delete(place) => place,
+            Self::Put(key, _) | Self::Delete(key) => key,
         }
     }
 }
@@ -156,7 +154,7 @@ pub struct Write {
 pub enum Action {
     Write(Write),
     /// Reads one object at the newest revision.
-    Read(Place),
+    Read(ObjectKey),
     /// Lists a resource at the newest revision.
     List(&'static str),
     /// Lists a resource at an earlier revision.
@@ -167,9 +165,9 @@ pub enum Action {
     Snapshot,
 }
 
-/// The answer to a client.
+/// The response to an [`Action`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum Response {
     /// All steps took effect.
     Applied {
         first: u64,
@@ -195,7 +193,7 @@ pub enum Answer {
         /// The revision of the view.
         at: u64,
         /// In the order of the store.
-        items: Vec<(Place, Version)>,
+        items: Vec<(ObjectKey, Version)>,
     },
     /// The revision is compacted.
     Compacted {
@@ -205,15 +203,49 @@ pub enum Answer {
     /// The operation succeeded and has no result.
     Done,
     /// A read, a compaction or a snapshot failed.
-    Failed(&'static str),
+    Failed(CallError),
+}
+
+/// The reason why a read, a compaction or a snapshot failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    #[error("power")]
+    PowerLost,
+    #[error("deadline")]
+    Deadline,
+    #[error("stopped")]
+    Stopped,
+    #[error("no leader")]
+    NoLeader,
+    /// The state of the member differs from that of the majority.
+    #[error("wrong")]
+    WrongState,
+    #[error("the disk has failed")]
+    DiskFailed,
+    #[error("compaction")]
+    Compaction,
+    #[error("snapshot")]
+    Snapshot,
+}
+
+/// The reason why a store did not open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum BootError {
+    /// The disk cannot be read or written.
+    #[error("medium")]
+    Medium,
+    #[error("damaged")]
+    Damaged,
+    #[error("replication")]
+    Replication,
 }
 
 /// A change as a watcher receives it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seen {
+pub struct WatchEvent {
     pub revision: u64,
     pub kind: Kind,
-    pub place: Place,
+    pub key: ObjectKey,
     /// The new version; for a deletion, the deleted one.
     pub version: Version,
     /// The version before the change.
@@ -228,7 +260,7 @@ pub enum Kind {
     Deleted,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ObjectKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}/{}/{}", self.resource, self.namespace, self.name)
     }
@@ -251,7 +283,7 @@ impl fmt::Display for Scope {
         match self {
             Self::Resource(resource) => write!(formatter, "{resource}"),
             Self::Namespace(resource, namespace) => write!(formatter, "{resource}/{namespace}"),
-            Self::Object(place) => write!(formatter, "{place}"),
+            Self::Object(key) => write!(formatter, "{key}"),
             Self::Tag(resource, tag) => write!(formatter, "{resource}[{tag}]"),
             Self::Owner(owner) => write!(formatter, "owner {owner}"),
         }
@@ -261,11 +293,11 @@ impl fmt::Display for Scope {
 impl fmt::Display for Guard {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Absent(place) => write!(formatter, "absent {place}"),
-            Self::Exists(place) => write!(formatter, "exists {place}"),
-            Self::At(place, revision) => write!(formatter, "{place}@{revision}"),
-            Self::Uid(place, uid) => write!(formatter, "{place} is {uid}"),
-            Self::Tag(place, tag) => write!(formatter, "{place}[{tag}]"),
+            Self::Absent(key) => write!(formatter, "absent {key}"),
+            Self::Exists(key) => write!(formatter, "exists {key}"),
+            Self::At(key, revision) => write!(formatter, "{key}@{revision}"),
+            Self::Uid(key, uid) => write!(formatter, "{key} is {uid}"),
+            Self::Tag(key, tag) => write!(formatter, "{key}[{tag}]"),
             Self::NamespaceEmpty(namespace) => write!(formatter, "empty {namespace}"),
             Self::RangeEmpty(resource, namespace) => write!(formatter, "empty {resource}/{namespace}"),
             Self::Unchanged(scope, since) => write!(formatter, "unchanged {scope} since {since}"),
@@ -278,10 +310,10 @@ impl fmt::Display for Write {
         for (index, step) in self.steps.iter().enumerate() {
             let comma = if index == 0 { "" } else { ", " };
             match step {
-                Step::Put(place, content) => {
-                    write!(formatter, "{comma}put {place}[{} {}]", content.tag, content.owner)?;
+                Step::Put(key, content) => {
+                    write!(formatter, "{comma}put {key}[{} {}]", content.tag, content.owner)?;
                 }
-                Step::Delete(place) => write!(formatter, "{comma}delete {place}")?,
+                Step::Delete(key) => write!(formatter, "{comma}delete {key}")?,
             }
         }
         for (index, guard) in self.guards.iter().enumerate() {
@@ -295,7 +327,7 @@ impl fmt::Display for Action {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Write(write) => write!(formatter, "{write}"),
-            Self::Read(place) => write!(formatter, "read {place}"),
+            Self::Read(key) => write!(formatter, "read {key}"),
             Self::List(resource) => write!(formatter, "list {resource}"),
             Self::ListAt(resource, at) => write!(formatter, "list {resource} at {at}"),
             Self::Compact(at) => write!(formatter, "compact {at}"),
@@ -304,7 +336,7 @@ impl fmt::Display for Action {
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for Response {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Applied { first, last, versions } => {
@@ -319,8 +351,8 @@ impl fmt::Display for Answer {
             Self::Found { at, version: None } => write!(formatter, "ok at {at}: nothing"),
             Self::Listed { at, items } => {
                 write!(formatter, "ok at {at}:")?;
-                items.iter().try_for_each(|(place, version)| {
-                    write!(formatter, " {}/{} {version}", place.namespace, place.name)
+                items.iter().try_for_each(|(key, version)| {
+                    write!(formatter, " {}/{} {version}", key.namespace, key.name)
                 })
             }
             Self::Compacted { oldest } => write!(formatter, "ok: compacted, oldest is {oldest}"),
@@ -330,8 +362,8 @@ impl fmt::Display for Answer {
     }
 }
 
-impl fmt::Display for Seen {
+impl fmt::Display for WatchEvent {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} {:?} {} {}", self.revision, self.kind, self.place, self.version)
+        write!(formatter, "{} {:?} {} {}", self.revision, self.kind, self.key, self.version)
     }
 }

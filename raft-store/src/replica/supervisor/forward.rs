@@ -1,9 +1,5 @@
 //! Forwards proposals from a follower to the leader: several in one message, and each at most once.
-//!
-//! Import circle with `replica::supervisor`: the replica forwards its proposals with this module, which calls the
-//! replica for those that arrive.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,9 +7,8 @@ use std::time::Duration;
 use mvcc::Command;
 use proto::peer as wire;
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::Instant;
 
-use super::supervisor::Replica;
+use super::Replica;
 use crate::peers::{PeerReply, PeerRequest};
 use crate::proposal;
 
@@ -38,7 +33,7 @@ pub(crate) enum Forwarded {
     Unknown,
 }
 
-struct Waiting {
+struct PendingProposal {
     command: Arc<Command>,
     answer: oneshot::Sender<Forwarded>,
 }
@@ -46,20 +41,20 @@ struct Waiting {
 /// The queue of proposals for the leader. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Forwarder {
-    queue: mpsc::Sender<Waiting>,
+    queue: mpsc::Sender<PendingProposal>,
 }
 
 impl Forwarder {
     /// Creates a queue and the task that sends its proposals.
-    pub(crate) fn new(sender: u64) -> (Self, Walk) {
+    pub(crate) fn new(sender: u64) -> (Self, ForwardTask) {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
-        (Self { queue }, Walk { waiting, sender, sequence: AtomicU64::new(1) })
+        (Self { queue }, ForwardTask { waiting, sender, sequence: AtomicU64::new(1) })
     }
 
     /// Sends a proposal to the leader and waits for the result.
     pub(crate) async fn forward(&self, command: Arc<Command>) -> Forwarded {
         let (answer, receiver) = oneshot::channel();
-        if self.queue.send(Waiting { command, answer }).await.is_err() {
+        if self.queue.send(PendingProposal { command, answer }).await.is_err() {
             return Forwarded::NotAppended;
         }
         receiver.await.unwrap_or(Forwarded::Unknown)
@@ -67,13 +62,13 @@ impl Forwarder {
 }
 
 /// Sends the proposals of a [`Forwarder`].
-pub(crate) struct Walk {
-    waiting: mpsc::Receiver<Waiting>,
+pub(crate) struct ForwardTask {
+    waiting: mpsc::Receiver<PendingProposal>,
     sender: u64,
     sequence: AtomicU64,
 }
 
-impl Walk {
+impl ForwardTask {
     /// Sends proposals until the queue is closed.
     pub(crate) async fn run(mut self, replica: Replica) {
         let under_way = Arc::new(Semaphore::new(UNDER_WAY_MAX));
@@ -89,7 +84,7 @@ impl Walk {
         }
     }
 
-    fn fill(&mut self, first: Waiting) -> Vec<Waiting> {
+    fn fill(&mut self, first: PendingProposal) -> Vec<PendingProposal> {
         let mut bytes = proposal::cost(&first.command);
         let mut batch = vec![first];
         while batch.len() < BATCH_MAX && bytes < BATCH_BYTES_MAX {
@@ -101,9 +96,9 @@ impl Walk {
     }
 }
 
-async fn send(replica: &Replica, batch: Vec<Waiting>, sender: u64, sequence: u64) {
+async fn send(replica: &Replica, batch: Vec<PendingProposal>, sender: u64, sequence: u64) {
     use wire::propose_outcome::Outcome;
-    let all = |batch: Vec<Waiting>, outcome| {
+    let all = |batch: Vec<PendingProposal>, outcome| {
         for waiting in batch {
             // The caller may have been cancelled.
             let _ = waiting.answer.send(outcome);
@@ -129,88 +124,5 @@ async fn send(replica: &Replica, batch: Vec<Waiting>, sender: u64, sequence: u64
             Some(Outcome::Unknown(_)) | None => Forwarded::Unknown,
         };
         let _ = waiting.answer.send(forwarded);
-    }
-}
-
-/// Maximum number of senders whose requests are recorded. A member is a new sender after each start. Five members can
-/// start a dozen times each before a running one is removed, and its next request then creates a new window.
-const SENDERS_MAX: usize = 64;
-
-/// Records which requests have arrived, so that a repeated one is accepted only once. The last 64 requests of each
-/// sender are distinguished. Older ones count as repeated, because a sender never has that many requests in flight.
-#[derive(Debug, Default)]
-pub(crate) struct Arrivals {
-    windows: HashMap<u64, Window>,
-}
-
-#[derive(Debug)]
-struct Window {
-    /// The highest number that has arrived.
-    newest: u64,
-    /// Bit n is set if the number `newest - n` has arrived.
-    seen: u64,
-    used: Instant,
-}
-
-impl Arrivals {
-    /// Records a request. Returns whether it is the first one with its number.
-    pub(crate) fn is_new(&mut self, sender: u64, sequence: u64) -> bool {
-        let now = Instant::now();
-        if !self.windows.contains_key(&sender) && self.windows.len() == SENDERS_MAX {
-            let oldest = self.windows.iter().min_by_key(|(sender, window)| (window.used, **sender));
-            let oldest = *oldest.expect("the map is full").0;
-            self.windows.remove(&oldest);
-        }
-        let window = self.windows.entry(sender).or_insert(Window { newest: 0, seen: 0, used: now });
-        window.used = now;
-        window.is_new(sequence)
-    }
-}
-
-impl Window {
-    fn is_new(&mut self, sequence: u64) -> bool {
-        if sequence > self.newest {
-            let ahead = sequence - self.newest;
-            self.seen = if ahead < 64 { self.seen << ahead } else { 0 };
-            self.newest = sequence;
-        }
-        let behind = self.newest - sequence;
-        if behind >= 64 || self.seen & (1 << behind) != 0 {
-            return false;
-        }
-        self.seen |= 1 << behind;
-        true
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Arrivals;
-
-    /// `arrivals` contains request numbers in the order of their arrival; `!` marks those that must be refused.
-    fn check(arrivals: &str) {
-        let mut seen = Arrivals::default();
-        for word in arrivals.split_whitespace() {
-            let (number, expected) = word.strip_suffix('!').map_or((word, true), |number| (number, false));
-            let number: u64 = number.parse().expect("a number");
-            assert_eq!(seen.is_new(7, number), expected, "{word} in {arrivals}");
-        }
-    }
-
-    #[test]
-    fn a_request_is_accepted_once() {
-        check("1 1! 2 2! 1!");
-        check("3 1 2 1! 2! 3!");
-        check("1 64 1! 65 1! 2 66 2!");
-        check("1 100 100! 1! 36! 37 37!");
-        check("5 500 5! 499 499!");
-    }
-
-    #[test]
-    fn each_sender_has_its_own_numbers() {
-        let mut seen = Arrivals::default();
-        assert!(seen.is_new(1, 1));
-        assert!(seen.is_new(2, 1));
-        assert!(!seen.is_new(1, 1));
     }
 }

@@ -10,7 +10,7 @@ use crate::testbed::Testbed;
 use crate::testbed::host::Host;
 use crate::testbed::shell::run;
 
-pub struct Strike<'a> {
+pub struct Injection<'a> {
     pub bed: &'a Testbed,
     pub random: Random,
     pub lasts: Duration,
@@ -21,7 +21,7 @@ pub struct Strike<'a> {
 /// A host, and the nftables match of the packets that it does not receive.
 pub type Rule<'a> = (&'a Host, String);
 
-impl<'a> Strike<'a> {
+impl<'a> Injection<'a> {
     /// Lets the fault last.
     pub fn hold(&self) -> Effect {
         std::thread::sleep(self.lasts);

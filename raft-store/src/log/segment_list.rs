@@ -18,14 +18,14 @@ use super::sled::{self, Contents, Extent, Index, Marks};
 pub(super) const FOUNDING: &str = "founding";
 
 /// The list of segments and the marks.
-pub(super) struct Known {
+pub(super) struct SegmentList {
     dir: PathBuf,
     /// `None` as long as there is only the first segment.
     pub(super) index: Option<Index>,
     contents: Contents,
 }
 
-impl Known {
+impl SegmentList {
     /// Reads the list of segments in a directory. The returned data is durable.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let mark = dir.join(FOUNDING);
@@ -54,15 +54,15 @@ impl Known {
     }
 
     /// Returns sled's index, and creates it if there is none yet. Must be called before a second segment is created.
-    pub(super) fn found(&mut self) -> io::Result<&mut Index> {
+    pub(super) fn ensure_index(&mut self) -> io::Result<&mut Index> {
         let index = match self.index.take() {
             Some(index) => index,
-            None => self.founded()?,
+            None => self.create_index()?,
         };
         Ok(self.index.insert(index))
     }
 
-    fn founded(&self) -> io::Result<Index> {
+    fn create_index(&self) -> io::Result<Index> {
         let mark = self.dir.join(FOUNDING);
         File::create(&mark)?;
         sync_dir(&self.dir)?;
@@ -75,9 +75,11 @@ impl Known {
         Ok(index)
     }
 
-    /// Replaces the stored data atomically. It is durable after [`Known::sync`].
+    /// Replaces the stored data atomically. It is durable after [`SegmentList::sync`].
     pub(super) fn write(&mut self, contents: Contents) -> io::Result<()> {
-        self.found()?.write(contents.clone())?;
+        // An index without segments would be read as no index at all.
+        assert!(!contents.segments.is_empty(), "the active segment is always listed");
+        self.ensure_index()?.write(contents.clone())?;
         self.contents = contents;
         Ok(())
     }
@@ -171,7 +173,7 @@ mod tests {
             },
             |dir| drop(Index::open(dir).expect("writable")),
             |dir| {
-                Known::open(dir).expect("readable").found().expect("writable");
+                SegmentList::open(dir).expect("readable").ensure_index().expect("writable");
             },
         ];
         for (number, crash) in states.into_iter().enumerate() {

@@ -14,8 +14,8 @@ use super::convert;
 use super::member::{COMMIT_WAIT_MAX, Member};
 use super::snapshot::Snapshot;
 use super::types::{SnapshotMeta, TypeConfig, Vote};
+use crate::member_id::MemberId;
 use crate::peers::{PeerReply, PeerRequest, Refused};
-use crate::store::MemberId;
 
 impl Member {
     /// Handles a request that is addressed to this member.
@@ -48,7 +48,7 @@ impl Member {
             }
             PeerRequest::Transfer(request) => {
                 let request = read_transfer(request)?;
-                self.lasting().vitals.expect(crate::vitals::Cause::Transfer);
+                self.context().vitals.expect(crate::vitals::Cause::Transfer);
                 let answer = self.raft().handle_transfer_leader(request).await.map_err(stopped)?;
                 Ok(PeerReply::Transfer(wire::TransferReply { accepted: answer.is_ok() }))
             }

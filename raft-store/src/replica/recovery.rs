@@ -1,4 +1,4 @@
-//! The data of a stopped member, from which a new cluster can be made after the majority of the old one was lost.
+//! Makes a new cluster from the data of a stopped member, after the majority of the old cluster was lost.
 //!
 //! The new cluster begins with a snapshot that contains every entry of the member's log, whether it is known to be
 //! committed or not: a write that was acknowledged to a client may be among the last ones. In the snapshot this member
@@ -21,9 +21,9 @@ use super::types::{LogId, Membership, Peer, StoredMembership, Vote};
 use crate::log::{DiskLog, LogBackend as _, Op};
 use crate::machine::Machine;
 use crate::medium::{LOG, SNAPSHOTS};
+use crate::member_id::MemberId;
 use crate::past::{self, Past};
 use crate::seams::HashSeed;
-use crate::store::MemberId;
 
 /// How far the revision advances. The lost members may have used the next revisions for writes that are gone now. A
 /// client that has seen one of them must list again instead of waiting for the changes after it.

@@ -1,6 +1,4 @@
-//! The periodic work of a store: it carries out what `housekeeping` and `space` decide.
-//!
-//! Import circle with `replica::supervisor`: the store starts this work, which proposes through its replica.
+//! The periodic work of a store: it executes the decisions of `housekeeping` and `space`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,17 +19,17 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a full disk is checked for free space.
 const SPACE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The parts of a store that housekeeping uses.
-pub(crate) struct House {
+/// The task that compacts the history and takes snapshots.
+pub(crate) struct Maintenance {
     pub(crate) replica: Replica,
     pub(crate) shared: Arc<Shared>,
     pub(crate) space: Option<Arc<Space>>,
 }
 
-impl House {
+impl Maintenance {
     /// Compacts history, takes snapshots and purges the log when that is due. Checks shortly after each write, and at
     /// long intervals otherwise.
-    pub(crate) async fn keep(self, seams: Seams, limits: Limits) {
+    pub(crate) async fn run(self, seams: Seams, limits: Limits) {
         let Self { replica, shared, space } = self;
         let mut retention = Retention::default();
         let (mut applied, mut snapshot) = (shared.applied(), None::<Instant>);

@@ -1,7 +1,5 @@
 //! Passes proposals to the engine in batches. Those that arrive while a batch is being committed form the next one, so they
 //! share its sync, its messages and the work of the engine. A proposal that finds no batch in progress does not wait.
-//!
-//! Import circle with `replica::supervisor`: the replica owns the queue, and a batch is written through the replica.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,11 +11,11 @@ use openraft::impls::ProgressResponder;
 use openraft::type_config::alias::OneshotReceiverOf;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use super::member::{BATCH_MAX, COMMIT_WAIT_MAX};
-use super::supervisor::Replica;
-use super::types::{LogId, Proposal, TypeConfig};
+use super::Replica;
 use crate::error::ProposeError;
 use crate::proposal::TRANSACTION_BYTES_MAX;
+use crate::replica::member::{BATCH_MAX, COMMIT_WAIT_MAX};
+use crate::replica::types::{LogId, Proposal, TypeConfig};
 
 /// The unit in which the size of proposals in flight is counted.
 const UNIT_BYTES: usize = 1024;
@@ -33,7 +31,7 @@ const SPLIT_MIN: usize = 16;
 const TURN_WAIT_MAX: Duration = Duration::from_millis(20);
 
 /// Receives the result of [`Replica::write`]. If it is closed, the outcome is unknown.
-pub(crate) type Written = oneshot::Receiver<Result<(), ProposeError>>;
+pub(crate) type WriteReceiver = oneshot::Receiver<Result<(), ProposeError>>;
 
 struct Submission {
     command: Arc<Command>,
@@ -68,7 +66,7 @@ impl Submitter {
     }
 
     /// Queues a command. It is written even if the receiver is dropped.
-    pub(crate) fn submit(&self, command: Command, room: OwnedSemaphorePermit) -> Written {
+    pub(crate) fn submit(&self, command: Command, room: OwnedSemaphorePermit) -> WriteReceiver {
         let (answer, written) = oneshot::channel();
         let submission =
             Submission { command: Arc::new(command), began: Instant::now(), answer, _room: room };
@@ -88,7 +86,7 @@ impl Submitter {
 impl Batcher {
     /// Writes proposals until the queue is closed.
     pub(super) async fn run(mut self, replica: Replica) {
-        let mut previous: Option<(Committed, usize)> = None;
+        let mut previous: Option<(CommitReceiver, usize)> = None;
         while let Some(first) = self.waiting.recv().await {
             let mut size = BATCH_MAX;
             if let Some((mut committed, before)) = previous.take()
@@ -115,7 +113,7 @@ impl Batcher {
     }
 }
 
-type Committed = OneshotReceiverOf<TypeConfig, LogId>;
+type CommitReceiver = OneshotReceiverOf<TypeConfig, LogId>;
 type EngineResult = openraft::raft::ClientWriteResult<TypeConfig>;
 type Response = (ProgressResponder<TypeConfig, EngineResult>, OneshotReceiverOf<TypeConfig, EngineResult>);
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::Op;
-use super::frame::Place;
+use super::frame::FramePosition;
 
 /// Consecutive frames are combined into one span up to this size. Large enough that the list of spans needs little
 /// memory, and small enough that little is read for a single record.
@@ -13,33 +13,33 @@ const SPAN_BYTES: usize = 64 << 10;
 
 /// Consecutive frames in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Spot {
+pub(super) struct FrameRange {
     pub(super) segment: u64,
     pub(super) offset: usize,
     pub(super) bytes: usize,
     /// The frame before the first of them.
-    pub(super) before: Place,
+    pub(super) before: FramePosition,
 }
 
 /// Consecutive records, and the frames that contain them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) indexes: Range<u64>,
-    pub(super) spot: Spot,
+    pub(super) frames: FrameRange,
 }
 
 /// The spans of a log, in order of index and without gaps.
 #[derive(Debug, Default)]
-pub(super) struct Places(VecDeque<Span>);
+pub(super) struct SpanIndex(VecDeque<Span>);
 
-impl Places {
+impl SpanIndex {
     /// Adds a frame.
-    pub(super) fn note(&mut self, spot: Spot, ops: &[Op]) {
+    pub(super) fn note(&mut self, frames: FrameRange, ops: &[Op]) {
         for op in ops {
             match op {
                 Op::Append(records) => {
                     if let (Some(first), Some(last)) = (records.first(), records.last()) {
-                        self.append(first.index..last.index + 1, spot);
+                        self.append(first.index..last.index + 1, frames);
                     }
                 }
                 Op::Truncate { from } => self.truncate(*from),
@@ -55,16 +55,20 @@ impl Places {
         self.0.range(first..).take_while(move |span| span.indexes.start < indexes.end)
     }
 
-    fn append(&mut self, indexes: Range<u64>, spot: Spot) {
+    fn append(&mut self, indexes: Range<u64>, frames: FrameRange) {
+        debug_assert!(
+            self.0.back().is_none_or(|last| last.indexes.end == indexes.start),
+            "the log has no gaps"
+        );
         if let Some(last) = self.0.back_mut()
             && last.indexes.end == indexes.start
-            && last.spot.is_continued_by(spot)
+            && last.frames.is_continued_by(frames)
         {
             last.indexes.end = indexes.end;
-            last.spot.bytes = spot.offset + spot.bytes - last.spot.offset;
+            last.frames.bytes = frames.offset + frames.bytes - last.frames.offset;
             return;
         }
-        self.0.push_back(Span { indexes, spot });
+        self.0.push_back(Span { indexes, frames });
     }
 
     fn truncate(&mut self, from: u64) {
@@ -82,8 +86,8 @@ impl Places {
     }
 }
 
-impl Spot {
-    /// Whether a frame belongs to this spot already, or follows it and keeps it within the maximum size.
+impl FrameRange {
+    /// Whether a frame belongs to this range already, or follows it and keeps it within the maximum size.
     fn is_continued_by(&self, frame: Self) -> bool {
         let end = self.offset + self.bytes;
         let frame_end = frame.offset + frame.bytes;
@@ -103,28 +107,29 @@ mod tests {
         Op::Append(indexes.map(|index| Record { index, bytes: Bytes::new() }).collect())
     }
 
-    fn spot(segment: u64, offset: usize, bytes: usize) -> Spot {
-        Spot { segment, offset, bytes, before: Place::default() }
+    fn frames(segment: u64, offset: usize, bytes: usize) -> FrameRange {
+        FrameRange { segment, offset, bytes, before: FramePosition::default() }
     }
 
-    fn spans(places: &Places) -> Vec<(Range<u64>, u64, usize, usize)> {
-        let span = |span: &Span| (span.indexes.clone(), span.spot.segment, span.spot.offset, span.spot.bytes);
-        places.0.iter().map(span).collect()
+    fn spans(index: &SpanIndex) -> Vec<(Range<u64>, u64, usize, usize)> {
+        let span =
+            |span: &Span| (span.indexes.clone(), span.frames.segment, span.frames.offset, span.frames.bytes);
+        index.0.iter().map(span).collect()
     }
 
     #[test]
     fn small_consecutive_frames_are_one_span() {
-        let mut places = Places::default();
-        places.note(spot(0, 0, 100), &[append(0..2)]);
-        places.note(spot(0, 100, 100), &[append(2..3)]);
-        places.note(spot(1, 0, 100), &[append(3..4)]);
-        places.note(spot(1, 300, 100), &[append(4..5)]);
-        places.note(spot(1, 400, SPAN_BYTES), &[append(5..6)]);
+        let mut index = SpanIndex::default();
+        index.note(frames(0, 0, 100), &[append(0..2)]);
+        index.note(frames(0, 100, 100), &[append(2..3)]);
+        index.note(frames(1, 0, 100), &[append(3..4)]);
+        index.note(frames(1, 300, 100), &[append(4..5)]);
+        index.note(frames(1, 400, SPAN_BYTES), &[append(5..6)]);
 
         let expected =
             [(0..3, 0, 0, 200), (3..4, 1, 0, 100), (4..5, 1, 300, 100), (5..6, 1, 400, SPAN_BYTES)];
-        assert_eq!(spans(&places), expected);
-        let of = |range: Range<u64>| places.of(&range).map(|span| span.indexes.start).collect::<Vec<_>>();
+        assert_eq!(spans(&index), expected);
+        let of = |range: Range<u64>| index.of(&range).map(|span| span.indexes.start).collect::<Vec<_>>();
         assert_eq!(of(2..5), [0, 3, 4]);
         assert_eq!(of(3..4), [3]);
         assert_eq!(of(6..9), [0; 0]);
@@ -132,13 +137,13 @@ mod tests {
 
     #[test]
     fn removed_records_have_no_position() {
-        let mut places = Places::default();
-        places.note(spot(0, 0, 100), &[append(0..5), Op::Truncate { from: 3 }, append(3..4)]);
-        places.note(spot(2, 0, 100), &[append(4..9)]);
-        places.note(spot(2, 100, 100), &[Op::Truncate { from: 6 }]);
-        places.note(spot(2, 200, 100), &[Op::Purge { through: 0, marker: Bytes::new() }]);
-        assert_eq!(spans(&places), [(1..4, 0, 0, 100), (4..6, 2, 0, 100)]);
-        places.note(spot(2, 300, 100), &[Op::Purge { through: 7, marker: Bytes::new() }, append(8..9)]);
-        assert_eq!(spans(&places), [(8..9, 2, 300, 100)]);
+        let mut index = SpanIndex::default();
+        index.note(frames(0, 0, 100), &[append(0..5), Op::Truncate { from: 3 }, append(3..4)]);
+        index.note(frames(2, 0, 100), &[append(4..9)]);
+        index.note(frames(2, 100, 100), &[Op::Truncate { from: 6 }]);
+        index.note(frames(2, 200, 100), &[Op::Purge { through: 0, marker: Bytes::new() }]);
+        assert_eq!(spans(&index), [(1..4, 0, 0, 100), (4..6, 2, 0, 100)]);
+        index.note(frames(2, 300, 100), &[Op::Purge { through: 7, marker: Bytes::new() }, append(8..9)]);
+        assert_eq!(spans(&index), [(8..9, 2, 300, 100)]);
     }
 }

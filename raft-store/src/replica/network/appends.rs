@@ -1,6 +1,4 @@
 //! Sends the engine's appends to one member, one at a time and at the times that [`Pace`] allows.
-//!
-//! Import circle with `replica::network`: its client starts these appends, which are sent with it.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -13,9 +11,9 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendRe
 use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep};
 
-use super::network::PeerClient;
-use super::pace::{COMMIT_HOLD, Pace, REST};
-use super::types::TypeConfig;
+use super::PeerClient;
+use crate::replica::pace::{COMMIT_HOLD, Pace, REST};
+use crate::replica::types::TypeConfig;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 pub(super) type Reply = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;

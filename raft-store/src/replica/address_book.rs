@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 
 /// The address of each member by its id.
 #[derive(Default)]
-pub(super) struct Book(Mutex<BTreeMap<u64, Addresses>>);
+pub(super) struct AddressBook(Mutex<BTreeMap<u64, Addresses>>);
 
 struct Addresses {
     /// The address in the membership.
@@ -17,7 +17,7 @@ struct Addresses {
     used: String,
 }
 
-impl Book {
+impl AddressBook {
     /// The address at which a member is called.
     pub(super) fn used(&self, member: u64) -> Option<String> {
         self.entries().get(&member).map(|addresses| addresses.used.clone())

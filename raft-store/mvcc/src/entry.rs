@@ -1,0 +1,140 @@
+//! The types that a command produces: stored versions, changes and outcomes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::hash::{self, Digest};
+use crate::types::{Interest, Key, Object, Origin, Revision};
+
+/// A stored version of an object. All readers share it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    /// The content.
+    pub object: Object,
+    /// The revision that wrote this version.
+    pub revision: Revision,
+    /// The revision that created the object.
+    pub created: Revision,
+    digest: Digest,
+    checked: CheckedFlag,
+}
+
+/// Whether the content has passed [`Entry::passes`]. It is no part of the state: it is neither stored nor compared.
+#[derive(Debug, Default)]
+struct CheckedFlag(AtomicBool);
+
+impl Clone for CheckedFlag {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+impl PartialEq for CheckedFlag {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for CheckedFlag {}
+
+impl Entry {
+    /// Creates a stored version and computes its digest for the state hash, which is needed more than once.
+    pub fn new(object: Object, revision: Revision, created: Revision) -> Self {
+        let digest = hash::digest(&object, revision, created);
+        Self { object, revision, created, digest, checked: CheckedFlag::default() }
+    }
+
+    /// Runs the check of the content that the reader of the store needs, unless this version has passed it before. All calls must
+    /// pass the same check.
+    pub fn passes(&self, check: impl FnOnce(&Object) -> bool) -> bool {
+        let has_passed = self.checked.0.load(Ordering::Relaxed);
+        if !has_passed && check(&self.object) {
+            self.checked.0.store(true, Ordering::Relaxed);
+            return true;
+        }
+        has_passed
+    }
+
+    /// The digest that this version adds to the state hash.
+    pub(crate) fn digest(&self) -> &Digest {
+        &self.digest
+    }
+}
+
+/// The kind of a change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum ChangeKind {
+    /// The key was absent before the change.
+    Created,
+    /// The key was present before the change.
+    Updated,
+    /// The key is absent after the change.
+    Deleted,
+}
+
+/// One change of one object.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Change {
+    /// The revision of this change.
+    pub revision: Revision,
+    /// The last revision of its transaction. The change became visible there.
+    pub visible: Revision,
+    /// The kind of the change.
+    pub kind: ChangeKind,
+    /// The content after the change; for a deletion, the last content.
+    pub entry: Arc<Entry>,
+    /// The content before the change; `None` for a creation.
+    pub previous: Option<Arc<Entry>>,
+    /// The origin of its transaction.
+    pub origin: Option<Arc<Origin>>,
+}
+
+impl Change {
+    /// The key of the object that changed.
+    pub fn key(&self) -> &Key {
+        &self.entry.object.key
+    }
+
+    /// The memory that this change is counted with in the history, in bytes. The previous content is counted with the
+    /// change that wrote it.
+    pub fn cost(&self) -> usize {
+        self.entry.object.cost()
+    }
+}
+
+impl Interest {
+    /// Whether a change concerns the set: the object belongs to the set after the change, or did before it.
+    pub fn concerns(&self, change: &Change) -> bool {
+        self.covers(&change.entry.object)
+            || change.previous.as_ref().is_some_and(|previous| self.covers(&previous.object))
+    }
+}
+
+/// The index in [`Outcome::Refused`] that stands for the fence.
+pub const REFUSED_BY_FENCE: usize = usize::MAX;
+
+/// The index in [`Outcome::Refused`] that stands for the feature level: the command needs a higher one than the
+/// cluster uses.
+pub const REFUSED_BY_LEVEL: usize = usize::MAX - 1;
+
+/// The result of a command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// All operations were applied.
+    Applied {
+        /// Revision of the first operation.
+        first: Revision,
+        /// Revision of the last operation. Without operations it is the current revision, which is below `first`.
+        last: Revision,
+        /// The written version of each operation; for a deletion, the last content.
+        entries: Vec<Arc<Entry>>,
+    },
+    /// Nothing was applied.
+    Refused {
+        /// Index of the precondition that did not hold; [`REFUSED_BY_FENCE`] or [`REFUSED_BY_LEVEL`]; for the
+        /// deletion of an absent object, the number of preconditions plus the index of the operation.
+        precondition: usize,
+        /// The object that the precondition checks, as it is now.
+        current: Option<Arc<Entry>>,
+    },
+}
