@@ -1,7 +1,13 @@
-//! Backups and restores. `folder` has their files, which `files` keeps in a directory or, through `bucket`, in an object store.
-//! `moment` names a state in them, and `history` finds it. In a server, `schedule` lets `writer` write backups and their
-//! archives, and `pruning` decides which ones go. `request` carries out commands: `selection` computes the transaction of a
-//! restore, and `batches` writes it. `boot` tries a backup out.
+//! Backups and restores.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | `folder`, `files`, `bucket` | read and write the files of backups, in a directory or an object store |
+//! | `moment`, `history` | parse `--at`, and find the backup that contains this state |
+//! | `schedule`, `writer`, `pruning` | write the scheduled backups of a server with their archives, and remove old ones |
+//! | `request` | executes the commands that a running server receives |
+//! | `selection`, `batches` | compute the transaction of a restore, and write it |
+//! | `boot` | verifies a backup by starting an API server from it |
 
 mod batches;
 pub mod boot;

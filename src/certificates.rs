@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use access::pki::{Described, Purpose, ROTATE, is_rotated, renewal};
+use access::pki::{CertificateSummary, Purpose, ROTATE, is_rotated, renewal};
 use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 
@@ -20,7 +20,7 @@ const AUTHORITY_WARNING: SignedDuration = SignedDuration::from_hours(24 * 365);
 /// A certificate, as `kontiki cert list` shows it.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Listed {
+pub struct CertificateInfo {
     /// The common name of the subject.
     pub identity: String,
     /// `ca`, `server`, `client` or `peer`.
@@ -38,12 +38,14 @@ pub struct Listed {
 ///
 /// # Errors
 /// There are none, or they cannot be read.
-pub fn list(data_dir: &Path, now: Timestamp) -> Result<Vec<Listed>, Failure> {
+pub fn list(data_dir: &Path, now: Timestamp) -> Result<Vec<CertificateInfo>, Failure> {
     let mut found = Vec::new();
     for (dir, renewal) in folders(data_dir) {
         for file in files(&dir)? {
             let pem = std::fs::read(&file).step(&format!("cannot read {}", file.display()))?;
-            found.extend(Described::from_pem(&pem).map(|described| listed(described, file, renewal, now)));
+            found.extend(
+                CertificateSummary::from_pem(&pem).map(|described| listed(described, file, renewal, now)),
+            );
         }
     }
     if found.is_empty() {
@@ -85,10 +87,10 @@ pub fn rotate(data_dir: &Path) -> Result<(), Failure> {
 }
 
 /// When a certificate with this content is renewed.
-type Renewed = fn(&Described) -> Timestamp;
+type RenewalTime = fn(&CertificateSummary) -> Timestamp;
 
 /// The folders of a data directory that contain certificates.
-fn folders(data_dir: &Path) -> [(PathBuf, Renewed); 2] {
+fn folders(data_dir: &Path) -> [(PathBuf, RenewalTime); 2] {
     [
         (data_dir.join("server/pki"), |described| renewal(described.until)),
         (data_dir.join("agent"), |described| agent_renewal(described.from, described.until)),
@@ -109,7 +111,12 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(paths.filter(|path| path.extension().is_some_and(|end| end == "crt" || end == "pem")).collect())
 }
 
-fn listed(described: Described, file: PathBuf, renewal: Renewed, now: Timestamp) -> Listed {
+fn listed(
+    described: CertificateSummary,
+    file: PathBuf,
+    renewal: RenewalTime,
+    now: Timestamp,
+) -> CertificateInfo {
     let next_renewal = described.purpose.map(|_| renewal(&described));
     let state = match next_renewal {
         _ if described.until <= now => "expired",
@@ -123,7 +130,7 @@ fn listed(described: Described, file: PathBuf, renewal: Renewed, now: Timestamp)
         Some(Purpose::Client) => "client",
         Some(Purpose::Peer) => "peer",
     };
-    Listed { identity: described.name, usage, expires: described.until, next_renewal, state, file }
+    CertificateInfo { identity: described.name, usage, expires: described.until, next_renewal, state, file }
 }
 
 #[cfg(test)]
@@ -135,7 +142,7 @@ mod tests {
         let from = Timestamp::UNIX_EPOCH;
         let day = SignedDuration::from_hours(24);
         let state = |purpose, days: i32| {
-            let described = Described { name: "a".into(), purpose, from, until: from + day * 365 };
+            let described = CertificateSummary { name: "a".into(), purpose, from, until: from + day * 365 };
             listed(described, "a.crt".into(), |described| renewal(described.until), from + day * days).state
         };
         let client = Some(Purpose::Client);

@@ -1,6 +1,6 @@
 //! Checks whether a host can run a server or a worker node, before anything is installed. Each finding says how to fix it.
 //!
-//! The functions in the submodules read the host. [`Wanted`] says what it is to be used for.
+//! The functions in the submodules read the host. [`IntendedUse`] describes the server or node that the host is to run.
 
 pub mod cis;
 mod disk;
@@ -21,14 +21,14 @@ use crate::compose::clock;
 use crate::compose::{AGENT_PORT, DNS_PORT, run};
 use crate::failure::{Code, Failure, Step};
 use crate::install::Role;
-use crate::install::runtime::{Choice, HOST_SOCKET, SOCKET};
+use crate::install::runtime::{HOST_SOCKET, RuntimeChoice, SOCKET};
 
 /// A difference of clocks that is worth a warning. Logs of several hosts are hard to compare beyond this.
 const CLOCK_WARNING: jiff::SignedDuration = jiff::SignedDuration::from_secs(2);
 
-/// What the host is to be used for.
+/// The role and the settings for which a host is checked.
 #[derive(Debug)]
-pub struct Wanted {
+pub struct IntendedUse {
     pub role: Role,
     /// Whether pods are to run on the host.
     pub has_node: bool,
@@ -40,14 +40,14 @@ pub struct Wanted {
     pub has_own_runtime: bool,
     /// Whether Kontiki connects the pods, and not another CNI plugin.
     pub has_own_network: bool,
-    pub network: netproxy::host::Needs,
+    pub network: netproxy::host::Requirements,
     /// `HOST:PORT` of the server to join. A host that has joined needs none.
     pub join: Option<String>,
     /// Whether the host has no data yet.
     pub is_new: bool,
 }
 
-impl Wanted {
+impl IntendedUse {
     /// Takes the settings that matter for the host; `value` returns the one of a flag.
     ///
     /// # Errors
@@ -71,7 +71,8 @@ impl Wanted {
         let data_dir = path("data-dir", "/var/lib/kontiki");
         let is_new = !data_dir.join(role.to_string()).exists();
         let join = value("join").filter(|_| is_new).map(|url| crate::compose::server_of(&url)).transpose()?;
-        let has_own_runtime = Choice::of_host(has_node, value("runtime-endpoint").as_deref()) == Choice::Own;
+        let has_own_runtime =
+            RuntimeChoice::of_host(has_node, value("runtime-endpoint").as_deref()) == RuntimeChoice::Own;
         let runtime_endpoint = path("runtime-endpoint", if has_own_runtime { SOCKET } else { HOST_SOCKET });
         let has_own_network = value("cni").as_deref() != Some("none");
         Ok(Self {
@@ -150,7 +151,7 @@ impl fmt::Display for Finding {
 }
 
 /// Runs all checks.
-pub fn check(wanted: &Wanted) -> Vec<Finding> {
+pub fn check(wanted: &IntendedUse) -> Vec<Finding> {
     let mut findings = Vec::new();
     if wanted.has_node {
         findings.extend(kernel::check(wanted));
@@ -216,11 +217,11 @@ mod tests {
     #[test]
     fn settings_decide_what_is_checked() {
         let wanted = |role, settings: &[(&str, &str)]| {
-            Wanted::new(role, |name| {
+            IntendedUse::new(role, |name| {
                 settings.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
             })
         };
-        let ports = |wanted: &Wanted| wanted.ports.iter().map(|(port, _)| *port).collect::<Vec<_>>();
+        let ports = |wanted: &IntendedUse| wanted.ports.iter().map(|(port, _)| *port).collect::<Vec<_>>();
         let server = wanted(Role::Server, &[("port", "7443"), ("no-agent", "true")]).expect("valid");
         assert_eq!((ports(&server), server.has_node), (vec![7443, 6444], false));
         let agent = [("join", "https://10.0.0.11"), ("data-dir", "/no/such/directory")];

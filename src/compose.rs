@@ -13,7 +13,7 @@ mod certificates;
 mod client;
 pub mod clock;
 pub mod data_dir;
-mod given;
+mod flag_settings;
 mod host_shutdown;
 mod invitation;
 mod joining;
@@ -37,11 +37,11 @@ mod tokens;
 mod vip;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use access::authn::Anonymous;
-use access::pki::Issued;
+use access::pki::IssuedCertificate;
 use access::{Mode, UserInfo, groups, users};
 use apiserver::{ApiServer, Remotes, RequestHeader};
 use futures::FutureExt as _;
@@ -51,7 +51,7 @@ use runtime::panics::{restarting, retrying};
 use rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::cluster::{ClusterSettings, Wishes};
+use crate::config::cluster::{ClusterSettings, RequestedSettings};
 use crate::config::features::Features;
 use crate::failure::{Code, Failure, Step};
 use crate::keys::signing::{Adoption, Signing};
@@ -60,19 +60,19 @@ use prepared::Prepared;
 pub use addressing::{Addressing, NodePortAddresses, TunnelMode};
 pub use administration::{Administration, Probe, read_key};
 pub use agent::servers::Health;
-pub use agent::{Agent, AgentConfig, Target, agent_renewal, ready_node};
+pub use agent::{Agent, AgentConfig, JoinTarget, agent_renewal, ready_node};
 pub use audit::Audit;
-pub use given::Given;
+pub use flag_settings::FlagSettings;
 pub use node::{AGENT_PORT, DNS_PORT, Node, Profile};
 use peers::Peers;
-pub use peers::{FOUNDER, Join, Listed, Members, Membership, PeersConfig, Role, server_of};
-pub use sealing::Holder;
+pub use peers::{FOUNDER, Join, ListedMember, Members, Membership, PeersConfig, Role, server_of};
+pub use sealing::KmsEndpoint;
 pub use server_token::reseal as reseal_join_token;
 pub use skew::can_follow;
 pub use tokens::{ListedToken, Tokens};
 
 /// The version that `/version` and the node agent report.
-pub const VERSION: &str = concat!("v1.36.1+kontiki.", env!("CARGO_PKG_VERSION"));
+pub const VERSION: &str = k8s::version::GIT_VERSION;
 /// How long the components may take to shut down.
 const STOP_MAX: Duration = Duration::from_secs(10);
 
@@ -96,7 +96,7 @@ pub struct ServerConfig {
     /// The parts of the network that run; `None` for a server that never has nodes.
     pub features: Option<Features>,
     /// The wanted settings of a new cluster.
-    pub cluster: Wishes,
+    pub cluster: RequestedSettings,
     /// Names in the serving certificate in addition to those that every cluster has.
     pub extra_names: Vec<String>,
     /// Authentication and authorization of requests.
@@ -124,20 +124,20 @@ pub struct Extras {
     /// The addresses at which clients outside the cluster reach this server.
     pub external: Vec<std::net::IpAddr>,
     /// The provider that is to hold the encryption keys; `None` keeps them as they are.
-    pub holder: Option<Holder>,
+    pub holder: Option<KmsEndpoint>,
     /// The receiver of traces.
     pub collector: Option<apiserver::Collector>,
     pub is_without_page: bool,
     /// Whether this server runs no controllers while it leads.
     pub is_without_controllers: bool,
     /// Settings of the running cluster from the flags of this server.
-    pub given: Given,
+    pub given: FlagSettings,
 }
 
 /// An API server for the tests of an operator, which make its certificates and write the status of workloads themselves.
 pub struct TestServer {
     /// The certificate to serve with.
-    pub serving: Issued,
+    pub serving: IssuedCertificate,
     /// Authorities whose client certificates are accepted in addition to the server's own.
     pub client_authorities: Vec<CertificateDer<'static>>,
     /// Whether pods need a service account, which no controller creates.
@@ -220,7 +220,7 @@ impl Server {
         let (api, store) = (prepared.api.clone(), prepared.store.clone());
         let (stop, mut tasks) = (CancellationToken::new(), tokio::task::JoinSet::new());
         let (dir, lineage) = (prepared.config.data_dir.as_deref(), &prepared.material.lineage);
-        let users = succession::Users::new(dir, lineage, &api, &prepared.tokens)?;
+        let users = succession::KeyConsumers::new(dir, lineage, &api, &prepared.tokens)?;
         for listener in std::mem::take(&mut prepared.config.listeners) {
             serve(&mut tasks, &api, listener)?;
         }
@@ -229,7 +229,7 @@ impl Server {
         let adoptions = spawn_keys(&mut tasks, &mut prepared, &stop);
         let Prepared { config, cluster, material, mut renewal, peers, metrics, .. } = prepared;
         renewal.kubeconfig.write(&material)?;
-        let leader = leading::Parts {
+        let leader = leading::ControllerInputs {
             issuer: users.issuer(),
             server_names: config.extra_names.clone(),
             cluster: cluster.clone(),
@@ -473,40 +473,5 @@ pub fn signals() -> Result<impl Future<Output = Result<(), Failure>>, Failure> {
             _ = interrupt.recv() => {}
         }
         Ok(())
-    })
-}
-
-/// Atomically writes a file that only its owner can read. The owner is that of the directory: with sudo, the kubeconfig
-/// belongs to the user who called sudo.
-///
-/// # Errors
-/// The file or its directory cannot be written.
-pub fn write_private(path: &Path, text: &str) -> Result<(), Failure> {
-    use std::io::Write;
-    use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
-    let written = || -> std::io::Result<()> {
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        std::fs::create_dir_all(folder)?;
-        let temporary = path.with_extension("new");
-        // A file that a crash left may belong to another user.
-        let _ = std::fs::remove_file(&temporary);
-        let mut file = std::fs::File::options().create_new(true).write(true).mode(0o600).open(&temporary)?;
-        let owner = std::fs::metadata(folder)?;
-        // Only root may do this, and root can read the file in any case.
-        let _ = fchown(&file, Some(owner.uid()), Some(owner.gid()));
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, path)
-    };
-    written().or_else(|error| {
-        let _ = std::fs::remove_file(path.with_extension("new"));
-        // A server starts on a full disk.
-        if std::fs::read(path).is_ok_and(|present| present == text.as_bytes()) {
-            return Ok(());
-        }
-        let folder = path.parent().unwrap_or(path).display();
-        Err(Failure::new(Code::Other, format!("cannot write {}", path.display())).why(error).fix(format!(
-            "see the free space and the owner of its directory: df -h {folder}; ls -ld {folder}"
-        )))
     })
 }

@@ -1,6 +1,6 @@
 //! Tests the network of a cluster with pods that need no registry: between all nodes, or on the node of this host.
 //!
-//! [`group`] runs the pods of some nodes through the API, [`own`] asks the agent of this host for one, and [`report`] turns
+//! [`group`] runs test pods on several nodes through the API. [`own`] asks the node agent of this host to run one. [`report`] turns
 //! the results into findings with a cause and a fix.
 
 mod group;

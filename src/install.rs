@@ -14,7 +14,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::check::{Outcome, Wanted};
+use crate::check::{IntendedUse, Outcome};
 use crate::compose::{Members, ready_node, run};
 use crate::config::files::Settings;
 use crate::failure::{Code, Failure, Step};
@@ -24,7 +24,7 @@ use crate::progress::Progress;
 pub use configuration::Configuration;
 pub use removal::uninstall;
 pub use role::Role;
-use runtime::Choice;
+use runtime::RuntimeChoice;
 
 pub const CONFIG: &str = "/etc/kontiki/config.yaml";
 const TOKEN: &str = "/etc/kontiki/token";
@@ -78,9 +78,9 @@ impl Installation {
         let settings = Settings::read(None).unwrap_or_default();
         let value = |name: &str| effective(configuration, &settings, name);
         let has_node = role == Role::Agent || value("no-agent").as_deref() != Some("true");
-        let choice = Choice::of_host(has_node, value("runtime-endpoint").as_deref());
+        let choice = RuntimeChoice::of_host(has_node, value("runtime-endpoint").as_deref());
         // Before the other unit, so that an interrupted installation makes the same choice again.
-        if choice == Choice::Own {
+        if choice == RuntimeChoice::Own {
             files.push(File {
                 path: runtime::UNIT.into(),
                 mode: mode_of(runtime::UNIT),
@@ -126,7 +126,7 @@ pub fn check(configuration: &Configuration) -> Result<(), Failure> {
         Err(_) if !configuration.is_empty() => Settings::default(),
         settings => settings?,
     };
-    let wanted = Wanted::new(configuration.role, |name| effective(configuration, &settings, name))?;
+    let wanted = IntendedUse::new(configuration.role, |name| effective(configuration, &settings, name))?;
     let findings = crate::check::check(&wanted);
     for finding in findings.iter().filter(|finding| finding.result != Outcome::Ok) {
         // A closed stderr does not change the result.

@@ -1,6 +1,7 @@
-//! The keys that encrypt objects at rest. `file` keeps them on a server, in plain text or wrapped by the provider of `kms`, and
-//! `rotation` gives all servers a new one and removes old ones. `signing` replaces the authorities and the key that signs
-//! tokens.
+//! The keys of a cluster and their rotation.
+//!
+//! `file` stores the keys that encrypt objects at rest, in plain text or wrapped by a provider of `kms`. `rotation` gives all
+//! servers a new encryption key and removes old ones. `signing` replaces the certificate authorities and the key that signs tokens.
 
 pub mod file;
 pub mod kms;

@@ -2,6 +2,8 @@
 //!
 //! This module adds what kubectl does and the crate does not: an empty `current-context` selects nothing, the file of a
 //! token may end with a newline, and the server is verified by the rules of upstream, see [`access::pki::trusting`].
+//!
+//! Upstream: `k8s.io/client-go/tools/clientcmd`.
 
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
@@ -155,7 +157,7 @@ impl Remote {
     }
 
     /// Sends a request, and returns when the answer begins.
-    pub fn send(&self, request: Request<Body>, user_agent: &'static str) -> Sending {
+    pub fn send(&self, request: Request<Body>, user_agent: &'static str) -> ResponseFuture {
         let (sending, server) = (self.send_unlimited(request, user_agent), self.server().to_owned());
         Box::pin(async move {
             match tokio::time::timeout(ANSWER_MAX, sending).await {
@@ -192,7 +194,7 @@ impl Remote {
             .fix("see `kontiki status` on a server"))
     }
 
-    fn send_unlimited(&self, mut request: Request<Body>, user_agent: &'static str) -> Sending {
+    fn send_unlimited(&self, mut request: Request<Body>, user_agent: &'static str) -> ResponseFuture {
         request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static(user_agent));
         if let Some(path) = &self.user.token_file {
             match bearer(path) {
@@ -210,9 +212,9 @@ impl Remote {
 }
 
 /// An answer that has not begun yet.
-pub type Sending = BoxFuture<'static, Result<Response<Incoming>, BoxError>>;
+pub type ResponseFuture = BoxFuture<'static, Result<Response<Incoming>, BoxError>>;
 
-fn transmit(transport: apiserver::Client, request: Request<Body>) -> Sending {
+fn transmit(transport: apiserver::Client, request: Request<Body>) -> ResponseFuture {
     Box::pin(async move {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();

@@ -1,6 +1,6 @@
 //! `kontiki local`: clusters on this machine. Each host of a cluster is a set of namespaces and cgroups that contains a
-//! container runtime and a kontiki process. Only the way out ([`outside`]) changes the machine's own network configuration,
-//! until the cluster is deleted.
+//! container runtime and a kontiki process. Only the connection to the internet ([`outside`])
+//! changes the machine's own network configuration, until the cluster is deleted.
 //!
 //! The directory of a cluster has a folder for each of its hosts. The first server exists in every cluster.
 
@@ -10,12 +10,12 @@ mod cgroup;
 mod containerd;
 mod drain;
 mod exiting;
-mod found;
 mod host;
 mod images;
 mod init;
 mod layout;
 mod logs;
+mod lookup;
 mod names;
 mod network;
 mod outside;
@@ -37,11 +37,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 pub use balancer::Balancer;
-pub use found::Found;
 pub use host::HostProcess;
 pub use logs::Logs;
+pub use lookup::ExistingCluster;
 pub use published::Published;
-pub use single::{Extent, NewRole, OneHost, add, connect, remove, resume};
+pub use single::{FaultScope, NewRole, OneHost, add, connect, remove, resume};
 pub use start::{Create, Start};
 
 use crate::cli::answer;
@@ -115,7 +115,7 @@ pub fn stop(name: &str, progress: &Progress) -> Result<(), Failure> {
 
 /// A cluster in the output of `local list`.
 #[derive(serde::Serialize)]
-struct Listed {
+struct ListedCluster {
     name: String,
     state: &'static str,
     hosts: Vec<ListedHost>,
@@ -129,7 +129,7 @@ struct ListedHost {
     state: &'static str,
 }
 
-impl Listed {
+impl ListedCluster {
     fn new(cluster: Cluster) -> Self {
         let state = |is_running: bool| if is_running { "running" } else { "stopped" };
         let hosts: Vec<ListedHost> = hosts(&cluster)
@@ -152,7 +152,7 @@ impl Listed {
 /// # Errors
 /// Neither HOME nor XDG_DATA_HOME is set, or stdout cannot be written to.
 pub fn list(json: bool) -> Result<(), Failure> {
-    let listed: Vec<Listed> = all()?.into_iter().map(Listed::new).collect();
+    let listed: Vec<ListedCluster> = all()?.into_iter().map(ListedCluster::new).collect();
     if json {
         return answer(&serde_json::to_string_pretty(&listed).step("cannot encode the list of clusters")?);
     }

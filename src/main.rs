@@ -1,5 +1,8 @@
-//! Entry point of the `kontiki` binary: parses the command line, runs the command and turns its result into an exit
-//! code.
+//! Entry point of the `kontiki` binary: parses the command line, runs the command and turns its result into an exit code.
+//!
+//! `cli` defines the commands, and `config` reads their settings. `compose` starts the components of a server or a worker node,
+//! and `local` runs whole clusters on one machine. The other modules implement the commands for operators, such as `install`,
+//! `check`, `backup` and `keys`. Every command reports an error as a `failure::Failure`.
 
 mod backup;
 mod certificates;
@@ -15,6 +18,7 @@ mod keys;
 mod kubeconfig;
 mod local;
 mod machine;
+mod private_file;
 mod progress;
 mod status;
 mod terminal;

@@ -1,4 +1,4 @@
-//! Judges what is known about a cluster, and says what to do.
+//! Evaluates the facts that `kontiki status` has collected about a cluster, and returns findings with a fix for each.
 
 mod workers;
 
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::backup::request::Report;
 use crate::certificates;
-use crate::compose::{Listed, Membership};
+use crate::compose::{ListedMember, Membership};
 
 pub use workers::failing_pods;
 
@@ -42,7 +42,7 @@ pub struct Facts {
     pub servers: Membership,
     pub backups: Report,
     /// Those of this host, the next to expire first.
-    pub certificates: Vec<certificates::Listed>,
+    pub certificates: Vec<certificates::CertificateInfo>,
     /// `None` if the API does not answer.
     pub workers: Option<Workers>,
     /// The report of `/kontiki/v1/store`, if the server has one.
@@ -58,14 +58,14 @@ pub struct Facts {
 #[serde(rename_all = "camelCase")]
 pub struct Workers {
     pub nodes: usize,
-    pub unready_nodes: Vec<Troubled>,
-    pub pending_pods: Vec<Troubled>,
+    pub unready_nodes: Vec<UnhealthyObject>,
+    pub pending_pods: Vec<UnhealthyObject>,
     /// The pods with a container that keeps failing; `None` if they were not listed in time.
-    pub failing_pods: Option<Vec<Troubled>>,
+    pub failing_pods: Option<Vec<UnhealthyObject>>,
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Troubled {
+pub struct UnhealthyObject {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub namespace: String,
     pub name: String,
@@ -118,7 +118,7 @@ impl Health {
 impl Workers {
     /// Pods belong to the users of the cluster, so they are listed but do not change its health.
     fn findings(&self) -> Vec<Finding> {
-        let nodes = self.unready_nodes.iter().map(|Troubled { name, reason, .. }| {
+        let nodes = self.unready_nodes.iter().map(|UnhealthyObject { name, reason, .. }| {
             finding(
                 Health::Degraded,
                 format!("node {name} is not Ready: {reason}"),
@@ -130,7 +130,7 @@ impl Workers {
         let pending = self.pending_pods.iter().filter(|pod| !listed.contains(&(&pod.namespace, &pod.name)));
         let pods =
             failing.iter().map(|pod| (pod, "keeps failing")).chain(pending.map(|pod| (pod, "is pending")));
-        let pods = pods.map(|(Troubled { namespace, name, reason }, state)| {
+        let pods = pods.map(|(UnhealthyObject { namespace, name, reason }, state)| {
             let what = format!("pod {namespace}/{name} {state}: {reason}");
             finding(Health::Healthy, what, format!("kubectl -n {namespace} describe pod {name}"))
         });
@@ -150,7 +150,7 @@ impl Facts {
     pub async fn ask_api(
         &mut self,
         client: &runtime::Client,
-        failing: impl Future<Output = Option<Vec<Troubled>>>,
+        failing: impl Future<Output = Option<Vec<UnhealthyObject>>>,
     ) {
         let asking = async {
             self.store = client.get_path("/kontiki/v1/store").await.ok();
@@ -227,7 +227,7 @@ impl Facts {
         Some(finding(Health::Unavailable, what, fix))
     }
 
-    fn server_finding(&self, member: &Listed) -> Option<Finding> {
+    fn server_finding(&self, member: &ListedMember) -> Option<Finding> {
         let label = member.label();
         if member.reachable == Some(false) {
             let fix = match self.can_write() {
@@ -252,7 +252,7 @@ impl Facts {
             .members
             .iter()
             .filter(|member| member.skew_ms.is_some_and(|ms| ms.unsigned_abs() > SKEW_MS_MAX));
-        let clock = |member: &Listed| {
+        let clock = |member: &ListedMember| {
             let what = format!(
                 "the clock of server {} differs by {} ms",
                 member.label(),
@@ -316,7 +316,7 @@ mod tests {
             ("vvx", Some(0), Health::Degraded),
             ("vxll", None, Health::Unavailable),
         ] {
-            let member = |letter| Listed {
+            let member = |letter| ListedMember {
                 id: String::new(),
                 name: None,
                 address: String::new(),
@@ -374,7 +374,8 @@ mod tests {
 
     #[test]
     fn a_pod_that_is_pending_because_it_fails_is_listed_once() {
-        let pod = |name: &str| Troubled { namespace: "n".into(), name: name.into(), reason: "r".into() };
+        let pod =
+            |name: &str| UnhealthyObject { namespace: "n".into(), name: name.into(), reason: "r".into() };
         let workers = Workers {
             pending_pods: vec![pod("a"), pod("b")],
             failing_pods: Some(vec![pod("b")]),

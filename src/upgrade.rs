@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::backup::folder::Backup;
 use crate::check::{Finding, Outcome};
-use crate::compose::{Listed, Membership, Role};
+use crate::compose::{ListedMember, Membership, Role};
 
 /// A backup without an archive is too old to return to after this time.
 const BACKUP_AGE_MAX: jiff::SignedDuration = jiff::SignedDuration::from_hours(1);
@@ -67,7 +67,7 @@ impl Facts {
             .members
             .iter()
             .filter(|one| one.reachable == Some(false))
-            .map(Listed::label)
+            .map(ListedMember::label)
             .collect();
         match self.servers.may_fail() {
             _ if !silent.is_empty() => Finding::fail(
@@ -159,9 +159,9 @@ impl Facts {
 
     /// The leader comes last, so that the leadership changes once.
     fn steps(&self) -> Vec<String> {
-        let mut servers: Vec<&Listed> = self.servers.members.iter().collect();
+        let mut servers: Vec<&ListedMember> = self.servers.members.iter().collect();
         servers.sort_by_key(|server| (server.role == Role::Leader, &server.address));
-        let server = |server: &&Listed| {
+        let server = |server: &&ListedMember| {
             let version = match &server.version {
                 Some(version) => version,
                 None if server.reachable == Some(false) => "unreachable, version unknown",

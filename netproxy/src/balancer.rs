@@ -1,7 +1,10 @@
 //! Services of type LoadBalancer without a cloud.
 //!
-//! The leader runs `assign`, which writes addresses into the status of the Services as `plan` computes them: from a `pool`, or
-//! else those of the nodes. Each node runs `announce`, and holds the addresses from the pool for which it is responsible.
+//! The leader runs `assign`, which writes addresses into the status of the Services. `plan` chooses them: from the `pool` if the
+//! cluster has one, otherwise from the addresses of the nodes. Each node runs `announce`, which holds the addresses from the pool
+//! for which that node is responsible.
+//!
+//! Upstream: `k8s.io/cloud-provider/controllers/service`.
 
 mod announce;
 mod assign;

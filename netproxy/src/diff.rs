@@ -1,5 +1,7 @@
 //! Computes which Services changed. This module is pure and does not know how the kernel is programmed: each compiler
 //! turns a change into its own transaction.
+//!
+//! Upstream: `pkg/proxy`, `pkg/proxy/conntrack`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,6 +1,8 @@
 //! The cluster DNS resolver of the node. `zone` computes the answers and is pure, `message` encodes and decodes DNS
 //! messages, `server` listens for queries, and `forward` sends those for names outside the cluster to other resolvers.
 //! `cache` keeps their replies, `settings` says which resolvers they are, and `counts` has the metrics.
+//!
+//! Upstream: `github.com/coredns/coredns/plugin/kubernetes`.
 
 mod cache;
 mod clients;

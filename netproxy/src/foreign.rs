@@ -32,7 +32,7 @@ pub struct ForeignPods(Arc<Shared>);
 struct Shared {
     /// The ranges of the cluster, one per address family.
     ranges: Vec<Range>,
-    book: Mutex<Book>,
+    by_pod: Mutex<PodAddresses>,
     wanted: watch::Sender<BTreeSet<IpAddr>>,
     /// What the kernel has.
     applied: watch::Sender<BTreeSet<IpAddr>>,
@@ -40,7 +40,7 @@ struct Shared {
 
 /// What is known about the pods of the node, by their uids.
 #[derive(Debug, Default)]
-struct Book {
+struct PodAddresses {
     /// The addresses in the status. `None` for a pod that has ended, or is in the host's network.
     listed: BTreeMap<String, Option<Vec<IpAddr>>>,
     /// The addresses of sandboxes that the status does not show yet, with the time of their report.
@@ -65,7 +65,7 @@ impl ForeignPods {
     pub fn outside(pod_cidrs: &[String]) -> Self {
         Self(Arc::new(Shared {
             ranges: pod_cidrs.iter().filter_map(|range| Range::parse(range)).collect(),
-            book: Mutex::default(),
+            by_pod: Mutex::default(),
             wanted: watch::Sender::default(),
             applied: watch::Sender::default(),
         }))
@@ -75,7 +75,7 @@ impl ForeignPods {
     /// container has started.
     pub async fn admit(&self, uid: String, addresses: Vec<IpAddr>) {
         let foreign = self.foreign(addresses.iter());
-        self.update(|book| book.start(uid, addresses, Instant::now()));
+        self.update(|by_pod| by_pod.start(uid, addresses, Instant::now()));
         let mut applied = self.0.applied.subscribe();
         let waiting = applied.wait_for(|applied| applied.is_superset(&foreign));
         if tokio::time::timeout(RULES_MAX, waiting).await.is_err() {
@@ -99,16 +99,16 @@ impl ForeignPods {
         caches.listed().await;
         loop {
             let listed = pods.all().into_iter().map(|pod| (pod.metadata.uid.clone(), pod.addresses.clone()));
-            self.update(|book| book.list(listed.collect(), Instant::now()));
+            self.update(|by_pod| by_pod.list(listed.collect(), Instant::now()));
             // Started pods also expire without a change.
             let _ = tokio::time::timeout(UNLISTED_MAX, caches.changed()).await;
         }
     }
 
-    fn update(&self, change: impl FnOnce(&mut Book)) {
-        let mut book = self.0.book.lock().unwrap_or_else(PoisonError::into_inner);
-        change(&mut book);
-        let new = self.foreign(book.addresses());
+    fn update(&self, change: impl FnOnce(&mut PodAddresses)) {
+        let mut by_pod = self.0.by_pod.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut by_pod);
+        let new = self.foreign(by_pod.addresses());
         self.0.wanted.send_if_modified(|wanted| std::mem::replace(wanted, new) != *wanted);
     }
 
@@ -121,7 +121,7 @@ impl ForeignPods {
     }
 }
 
-impl Book {
+impl PodAddresses {
     fn start(&mut self, uid: String, addresses: Vec<IpAddr>, now: Instant) {
         if !self.listed.get(&uid).is_some_and(|listed| is_settled(listed.as_deref(), &addresses)) {
             self.started.insert(uid, (addresses, now));
@@ -215,10 +215,10 @@ mod tests {
         for step in steps.split(", ") {
             match step.split(' ').collect::<Vec<_>>()[..] {
                 ["start", word] => {
-                    pods.update(|book| book.start(pod(word).0, pod(word).1.unwrap_or_default(), now))
+                    pods.update(|by_pod| by_pod.start(pod(word).0, pod(word).1.unwrap_or_default(), now))
                 }
                 ["list", ref words @ ..] => {
-                    pods.update(|book| book.list(words.iter().copied().map(pod).collect(), now))
+                    pods.update(|by_pod| by_pod.list(words.iter().copied().map(pod).collect(), now))
                 }
                 _ => now += UNLISTED_MAX,
             }

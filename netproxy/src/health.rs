@@ -1,4 +1,6 @@
-//! The pages of kube-proxy on its ports, and the health check node ports of Services.
+//! Serves the health and metrics endpoints on the ports that kube-proxy uses, and the health check node ports of Services.
+//!
+//! Upstream: `pkg/proxy/healthcheck`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -39,11 +41,11 @@ pub struct Health {
     node_ports: OpenRanges,
     metrics: Metrics,
     is_leaving: Arc<AtomicBool>,
-    services: BTreeMap<ServiceId, Checked>,
+    services: BTreeMap<ServiceId, HealthCheckServer>,
     _own: [AbortOnDropHandle<()>; 2],
 }
 
-struct Checked {
+struct HealthCheckServer {
     port: u16,
     backends: Arc<AtomicUsize>,
     _serving: AbortOnDropHandle<()>,
@@ -105,7 +107,11 @@ impl Health {
         };
         self.services.insert(
             id.clone(),
-            Checked { port, backends, _serving: serve(port, Some(self.node_ports.clone()), Arc::new(page)) },
+            HealthCheckServer {
+                port,
+                backends,
+                _serving: serve(port, Some(self.node_ports.clone()), Arc::new(page)),
+            },
         );
     }
 }

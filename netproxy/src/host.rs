@@ -1,8 +1,9 @@
 //! Prepares a host for the packets of pods, and repairs what other programs change later.
 //!
-//! `needs` loads kernel modules and checks the kernel. `firewall` opens iptables, `ruleset` the host's own table of nftables,
-//! and `firewalld` that daemon, for pods and for the hosts that `members` follows. `managers` keeps network managers away, and
-//! `bridge` repairs the bridge of the pods. `verdict` decides whether a fault makes the node NotReady.
+//! `requirements` loads kernel modules and checks the kernel. Three modules open the host's firewall for pods and for the hosts
+//! of the cluster, which `members` watches: `firewall` for iptables, `ruleset` for nftables, and `firewalld`. `managers` keeps
+//! network managers away from the node's devices, and `bridge` repairs the bridge of the pods. `verdict` decides whether a fault
+//! makes the node NotReady.
 
 mod bridge;
 mod fault;
@@ -11,7 +12,7 @@ mod firewall;
 mod firewalld;
 mod managers;
 mod members;
-mod needs;
+mod requirements;
 mod rules;
 mod ruleset;
 mod verdict;
@@ -27,10 +28,10 @@ use crate::kernel::settings;
 use crate::model::Range;
 pub use bridge::Bridge;
 pub use fault::Fault;
-use firewall::{Firewall, Found};
+use firewall::{FilterPolicy, Firewall};
 use firewalld::Firewalld;
-use members::{Allowed, Members};
-pub use needs::{Needs, has_module};
+use members::{AllowedSources, Members};
+pub use requirements::{Requirements, has_module};
 use ruleset::Ruleset;
 pub use verdict::Verdict;
 
@@ -38,7 +39,7 @@ const CHECK: Duration = Duration::from_secs(5);
 
 /// The host in the network namespace of the calling thread.
 pub struct Host {
-    needs: Needs,
+    requirements: Requirements,
     bridge: Option<Bridge>,
     /// Whether the kernel has everything that the node needs. It does not lose that.
     is_fit: bool,
@@ -53,7 +54,7 @@ pub fn keep(client: kube::Client, mut host: Host, verdict: Verdict) -> BoxFuture
     Box::pin(async move {
         let (mut members, mut logged) = (None::<Members>, Vec::new());
         loop {
-            let mut faults = Vec::from_iter(managers::keep_away(host.needs.connects_pods).await.err());
+            let mut faults = Vec::from_iter(managers::keep_away(host.requirements.connects_pods).await.err());
             let hosts = members.as_ref().and_then(Members::addresses);
             faults.extend(host.prepare(hosts).await);
             for Fault { cause, fix, is_fatal, .. } in faults.iter().filter(|fault| !logged.contains(*fault)) {
@@ -78,20 +79,20 @@ pub fn keep(client: kube::Client, mut host: Host, verdict: Verdict) -> BoxFuture
 }
 
 /// The faults that a node would report on this host, without changing the host's settings. Most checks need root.
-pub async fn examine(needs: &Needs) -> Vec<Fault> {
-    let mut faults = needs.examine().await;
-    if needs.connects_pods && nix::unistd::geteuid().is_root() {
+pub async fn examine(requirements: &Requirements) -> Vec<Fault> {
+    let mut faults = requirements.examine().await;
+    if requirements.connects_pods && nix::unistd::geteuid().is_root() {
         let mut firewalld = Firewalld::default();
         let mut in_iptables = None;
-        for firewall in needs.pods.iter().flat_map(Firewall::both) {
+        for firewall in requirements.pods.iter().flat_map(Firewall::both) {
             match firewall.examine().await {
-                Ok(Found::Firewalld(rules)) => in_iptables = Some(rules),
+                Ok(FilterPolicy::Firewalld(rules)) => in_iptables = Some(rules),
                 Ok(_) => {}
                 Err(fault) => faults.push(fault),
             }
         }
         faults.extend(firewalld.examine(in_iptables).await.err());
-        faults.extend(ruleset::others(&needs.pods).await);
+        faults.extend(ruleset::others(&requirements.pods).await);
     }
     faults
 }
@@ -106,14 +107,14 @@ pub(crate) async fn restore() -> io::Result<()> {
 
 impl Host {
     /// Changes nothing yet.
-    pub fn new(needs: Needs, bridge: Option<Bridge>) -> Self {
+    pub fn new(requirements: Requirements, bridge: Option<Bridge>) -> Self {
         Self {
-            firewalls: needs.pods.iter().flat_map(Firewall::both).collect(),
+            firewalls: requirements.pods.iter().flat_map(Firewall::both).collect(),
             rulesets: Ruleset::all(),
             firewalld: Firewalld::default(),
             has_firewall: false,
             is_fit: false,
-            needs,
+            requirements,
             bridge,
         }
     }
@@ -123,28 +124,30 @@ impl Host {
     pub async fn prepare(&mut self, hosts: Option<BTreeSet<IpAddr>>) -> Vec<Fault> {
         let mut faults = Vec::new();
         if !self.is_fit {
-            self.needs.load_modules().await;
-            faults = self.needs.missing(needs::has_bridge_filter()).await;
+            self.requirements.load_modules().await;
+            faults = self.requirements.missing(requirements::has_bridge_filter()).await;
             self.is_fit = faults.is_empty();
         }
-        for family in self.needs.pods.iter().copied().map(Range::family) {
-            let filtered = needs::has_bridge_filter().then(|| settings::filter_bridge(family));
+        for family in self.requirements.pods.iter().copied().map(Range::family) {
+            let filtered = requirements::has_bridge_filter().then(|| settings::filter_bridge(family));
             let errors = filtered.into_iter().chain([settings::forward(family)]).filter_map(Result::err);
-            faults.extend(errors.map(|error| self.needs.unchangeable(&error)));
+            faults.extend(errors.map(|error| self.requirements.unchangeable(&error)));
         }
-        if self.needs.connects_pods {
-            faults.extend(self.open_firewalls(&Allowed { pods: self.needs.pods.clone(), hosts }).await);
+        if self.requirements.connects_pods {
+            faults.extend(
+                self.open_firewalls(&AllowedSources { pods: self.requirements.pods.clone(), hosts }).await,
+            );
         }
-        faults.extend(self.bridge.as_ref().and_then(|bridge| bridge.repair(&self.needs.pods).err()));
+        faults.extend(self.bridge.as_ref().and_then(|bridge| bridge.repair(&self.requirements.pods).err()));
         faults
     }
 
-    async fn open_firewalls(&mut self, allowed: &Allowed) -> Vec<Fault> {
+    async fn open_firewalls(&mut self, allowed: &AllowedSources) -> Vec<Fault> {
         let (mut results, mut in_iptables) = (Vec::new(), None);
         for firewall in &mut self.firewalls {
             results.push(firewall.open(allowed).await.map(|found| match found {
-                Found::Firewalld(rules) => in_iptables.replace(rules).is_some(),
-                found => found == Found::Closed,
+                FilterPolicy::Firewalld(rules) => in_iptables.replace(rules).is_some(),
+                found => found == FilterPolicy::Closed,
             }));
         }
         for ruleset in &mut self.rulesets {

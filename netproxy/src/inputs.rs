@@ -1,4 +1,6 @@
 //! What the watched objects contribute: the model's Services and backends, and the records of the DNS zone.
+//!
+//! Upstream: `pkg/proxy`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Communicates with the kernel.
+//! The interfaces of the kernel: netlink for addresses, IPVS, set elements and connection tracking, the program `nft` for rules,
+//! and /proc/sys for settings. These modules make no decisions.
 
 pub(crate) mod addresses;
 mod flows;

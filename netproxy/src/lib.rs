@@ -1,13 +1,26 @@
-//! Implements Services and the cluster DNS on a node. The proxy is an ordinary client of the Kubernetes API: it watches
-//! Services and EndpointSlices and programs the kernel.
+//! The network of a node: Services, cluster DNS, routes between pods, NetworkPolicies and load balancers. Each component is an
+//! ordinary client of the Kubernetes API that watches objects and programs the kernel.
 //!
-//! `watches` is the table of watched resources, and `inputs` collects their contents. `model` computes the frontends and
-//! backends of each Service, `diff` the Services that changed, and `compile` the objects that the kernel needs for them.
-//! `plane` applies them, and only `kernel` communicates with the kernel. `dns` answers queries for the names of Services.
-//! `routes` connects the pods of different nodes, and `host` lets their packets pass. `vip` assigns an address that moves between hosts. `policy` enforces
-//! NetworkPolicies, `balancer` gives addresses to Services of type LoadBalancer, and `health` answers health checks.
+//! A change of a Service passes through these modules:
+//!
+//! 1. `watches` follows the API, and `inputs` collects the objects.
+//! 2. `model` computes the frontends and backends of each Service, and `diff` finds the Services that changed.
+//! 3. `compile` translates them into IPVS or nftables objects.
+//! 4. `plane` sends the difference through `kernel`.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `dns` | answers queries for the names of Services |
+//! | `routes` | connects the pods of different nodes |
+//! | `host` | prepares the kernel and the firewall, and decides whether a fault makes the node NotReady |
+//! | `policy` | enforces NetworkPolicies |
+//! | `balancer` | gives addresses to Services of type LoadBalancer |
+//! | `vip` | holds an address that moves between hosts |
+//! | `health` | answers health checks |
 //!
 //! *Invariant:* `model` and `diff` do not depend on how the kernel is programmed; `compile`, `model` and `diff` are pure.
+//!
+//! Upstream: `pkg/proxy`.
 
 pub mod balancer;
 pub mod compile;

@@ -1,4 +1,6 @@
 //! The metrics of the service proxy, with upstream's names.
+//!
+//! Upstream: `pkg/proxy/metrics`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};

@@ -1,4 +1,6 @@
 //! Selects how Services are implemented on this node.
+//!
+//! Upstream: `cmd/kube-proxy/app`.
 
 use std::fmt;
 use std::io;

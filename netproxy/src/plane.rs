@@ -1,6 +1,8 @@
 //! The ways to implement Services in the kernel. A plane records what the kernel has and turns changes into commands.
 //!
 //! A plane makes no decisions: `compile` computes what the kernel must have, and `kernel` communicates with it.
+//!
+//! Upstream: `pkg/proxy/ipvs`, `pkg/proxy/nftables`.
 
 mod ipvs;
 mod nftables;

@@ -2,6 +2,8 @@
 //!
 //! `input` reads the objects, `state` finds what a change affects, and `rules` compiles that; these three are pure. `run` follows
 //! the API and commits the result. `gate` lets the node agent wait for the rules of a pod before its first container starts.
+//!
+//! Upstream: `k8s.io/api/networking/v1`.
 
 mod gate;
 mod input;

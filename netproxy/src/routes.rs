@@ -38,7 +38,7 @@ use crate::model::{Family, Range};
 pub(crate) use masquerade::TABLE as MASQUERADE_TABLE;
 use overlay::{Entry, Overlay};
 pub(crate) use reach::NETWORKS;
-use reach::{Reach, Route, View, Way};
+use reach::{NodeRouting, Route, Transport, View};
 use table::{Devices, Table};
 use underlay::Underlay;
 use wireguard::WireGuard;
@@ -121,7 +121,7 @@ pub struct Routes {
     /// The addresses of all pods.
     ranges: Vec<Range>,
     /// What each Node object asks for.
-    nodes: BTreeMap<String, Reach>,
+    nodes: BTreeMap<String, NodeRouting>,
     /// The nodes that get no routes, each with the node that has its range or its key.
     losers: BTreeMap<String, String>,
     /// The nodes that the last list lacks because they cannot be decoded. They keep their routes.
@@ -245,10 +245,16 @@ impl Routes {
             self.reached().flat_map(|reach| reach.routes.iter().copied()).collect();
         if self.encrypts {
             // Packets are never sent in plain text: not for nodes without a key, and not while the device is missing.
-            let route =
-                |range: &Range, way| Route { to: range.first(), prefix: range.bits(), via: None, way };
-            let ways = [Way::WireGuard, Way::Nowhere];
-            wanted.extend(self.ranges.iter().flat_map(|range| ways.map(|way| route(range, way))));
+            let route = |range: &Range, transport| Route {
+                to: range.first(),
+                prefix: range.bits(),
+                via: None,
+                transport,
+            };
+            let transports = [Transport::WireGuard, Transport::Nowhere];
+            wanted.extend(
+                self.ranges.iter().flat_map(|range| transports.map(|transport| route(range, transport))),
+            );
         }
         wanted
     }
@@ -282,8 +288,9 @@ impl Routes {
             None => self.nodes.remove(&name),
         };
         let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
-        let conflicts =
-            |(other, reach): (&String, &Reach)| *other != name && reach.claim.conflicts_with(&after.claim);
+        let conflicts = |(other, reach): (&String, &NodeRouting)| {
+            *other != name && reach.claim.conflicts_with(&after.claim)
+        };
         let is_contested =
             before.claim != after.claim && (!self.losers.is_empty() || self.nodes.iter().any(conflicts));
         let has_other_losers = is_contested && self.settle_claims();
@@ -335,7 +342,7 @@ impl Routes {
     }
 
     /// The nodes that get routes.
-    fn reached(&self) -> impl Iterator<Item = &Reach> + Clone {
+    fn reached(&self) -> impl Iterator<Item = &NodeRouting> + Clone {
         self.nodes.iter().filter(|(name, _)| !self.losers.contains_key(*name)).map(|(_, reach)| reach)
     }
 
@@ -353,7 +360,7 @@ impl Routes {
         View { own, pods: &self.ranges, underlay: &self.underlay, encrypts: self.encrypts }
     }
 
-    fn reach(&self, node: &Node) -> (String, Reach) {
+    fn reach(&self, node: &Node) -> (String, NodeRouting) {
         (name_of(node), self.view().reach(node))
     }
 
@@ -437,7 +444,7 @@ impl Routes {
         })
     }
 
-    async fn change(&mut self, before: &Reach, after: &Reach) -> io::Result<()> {
+    async fn change(&mut self, before: &NodeRouting, after: &NodeRouting) -> io::Result<()> {
         self.is_applied = false;
         let mut rejected = None;
         // A server may have been a node too.
@@ -450,7 +457,7 @@ impl Routes {
         {
             rejected = tolerated(overlay.change(&stale, &missing))?;
         }
-        let only = |one: &Reach, other: &Reach| -> Vec<Route> {
+        let only = |one: &NodeRouting, other: &NodeRouting| -> Vec<Route> {
             one.routes.iter().filter(|route| !other.routes.contains(route)).copied().collect()
         };
         let changed = Table::open(self.devices)?.change(&only(before, after), &only(after, before));

@@ -1,4 +1,6 @@
 //! Removes from the kernel what the proxy leaves there when it stops.
+//!
+//! Upstream: `cmd/kube-proxy/app`.
 
 use std::io;
 

@@ -1,4 +1,6 @@
 //! The table of resources that the proxy watches, and the loop that follows one of them.
+//!
+//! Upstream: `pkg/proxy/config`.
 
 use std::collections::BTreeSet;
 

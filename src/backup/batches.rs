@@ -25,7 +25,7 @@ const FIRST: [&str; 7] =
     [NAMESPACES, "serviceaccounts", CLAIMS, VOLUMES, "secrets", "configmaps", "services"];
 
 /// The objects that a restore has written so far.
-pub(super) type Written = BTreeSet<Key>;
+pub(super) type WrittenKeys = BTreeSet<Key>;
 
 /// The operations on one object, with their conditions.
 struct Item<'a> {
@@ -39,7 +39,7 @@ pub(super) async fn write(
     store: &Store,
     whole: Transaction,
     states: States<'_>,
-    written: &mut Written,
+    written: &mut WrittenKeys,
 ) -> Result<bool, ProposeError> {
     if whole.operations.is_empty() {
         return Ok(true);
@@ -58,7 +58,7 @@ pub(super) async fn write(
     Ok(true)
 }
 
-async fn propose(store: &Store, part: Transaction, written: &mut Written) -> Result<bool, ProposeError> {
+async fn propose(store: &Store, part: Transaction, written: &mut WrittenKeys) -> Result<bool, ProposeError> {
     let keys: Vec<Key> = part.operations.iter().map(|operation| operation.key().clone()).collect();
     let is_applied = matches!(store.propose(part).await?, Outcome::Applied { .. });
     if is_applied {
@@ -67,7 +67,7 @@ async fn propose(store: &Store, part: Transaction, written: &mut Written) -> Res
     Ok(is_applied)
 }
 
-fn split(whole: Transaction, states: States<'_>, written: &Written) -> Vec<Transaction> {
+fn split(whole: Transaction, states: States<'_>, written: &WrittenKeys) -> Vec<Transaction> {
     let origin = whole.origin.clone();
     let (mut items, shared) = itemized(whole, states);
     items.retain(|item| !written.contains(&item.object.key));

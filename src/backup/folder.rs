@@ -51,9 +51,9 @@ pub struct Lineage {
     pub follows: BTreeMap<String, u64>,
 }
 
-/// Where an archive leads on the way to a moment.
+/// The last state that a backup and its archive contain at or before a moment.
 #[derive(Clone, Debug, Default)]
-pub struct Reach {
+pub struct ArchivePosition {
     pub time: Timestamp,
     pub revision: u64,
     pub(super) hash: String,
@@ -65,7 +65,7 @@ pub struct Reach {
     pub(super) damage: Option<Failure>,
 }
 
-impl Reach {
+impl ArchivePosition {
     /// Fails if damage has ended the archive.
     pub fn whole(self) -> Result<Self, Failure> {
         self.damage.clone().map_or(Ok(self), Err)
@@ -73,7 +73,7 @@ impl Reach {
 }
 
 /// A state, and when it was recorded.
-pub struct Loaded {
+pub struct LoadedState {
     pub state: Frozen,
     pub time: Timestamp,
 }
@@ -146,7 +146,12 @@ pub(super) fn existing(dir: &Path, cluster: &str) -> Result<Vec<Backup>, Failure
 
 impl Backup {
     /// Writes the snapshot of a state that was seen at a time. It is a backup once [`Self::save`] has described it.
-    pub(super) fn begin(dir: &Path, seen: &Loaded, server: &str, history: Lineage) -> Result<Self, Failure> {
+    pub(super) fn begin(
+        dir: &Path,
+        seen: &LoadedState,
+        server: &str,
+        history: Lineage,
+    ) -> Result<Self, Failure> {
         let (time, view) = (seen.time, seen.state.view());
         let name = format!("{}-{server}", time.strftime("%Y%m%d-%H%M%S-%3f"));
         let path = dir.join(&name).with_extension("json");
@@ -193,9 +198,13 @@ impl Backup {
     }
 
     /// Visits the frames of the archive that lead to a moment. Without a visitor, it may skip frames.
-    fn frames(&self, at: Moment, mut visit: Option<Visitor<'_>>) -> Result<Reach, Failure> {
-        let mut reach =
-            Reach { time: self.time, revision: self.revision, hash: self.hash.clone(), ..Reach::default() };
+    fn frames(&self, at: Moment, mut visit: Option<Visitor<'_>>) -> Result<ArchivePosition, Failure> {
+        let mut reach = ArchivePosition {
+            time: self.time,
+            revision: self.revision,
+            hash: self.hash.clone(),
+            ..ArchivePosition::default()
+        };
         if !self.scheduled {
             return Ok(reach);
         }
@@ -225,16 +234,16 @@ impl Backup {
             "use another copy, name the backup of another server with --from DIR/NAME.json, or restore what precedes the error with --at rev:{}",
             reach.revision
         );
-        Ok(Reach { damage: Some(failure.fix(fix)), ..reach })
+        Ok(ArchivePosition { damage: Some(failure.fix(fix)), ..reach })
     }
 
     /// Where this backup leads on the way to a moment. The states on the way are not checked.
-    pub fn reach(&self, at: Moment) -> Result<Reach, Failure> {
+    pub fn reach(&self, at: Moment) -> Result<ArchivePosition, Failure> {
         self.frames(at, None)
     }
 
     /// Reads and verifies the snapshot, and the archive up to a moment.
-    pub fn load(&self, at: Moment) -> Result<Loaded, Failure> {
+    pub fn load(&self, at: Moment) -> Result<LoadedState, Failure> {
         let path = self.path.with_extension("snapshot");
         let mut state = files::open(&path)
             .and_then(|mut file| Frozen::read(&mut file))
@@ -251,6 +260,6 @@ impl Backup {
         if let Moment::Revision(revision) = at {
             state = state.rewound(Revision(revision)).expect("the last frame contains the revision");
         }
-        Ok(Loaded { state, time: reach.time })
+        Ok(LoadedState { state, time: reach.time })
     }
 }

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use raft_store::{Revision, Store};
 
-use super::folder::{self, Backup, Lineage, Loaded, Reach};
+use super::folder::{self, ArchivePosition, Backup, Lineage, LoadedState};
 use super::moment::Moment;
 use crate::failure::{Code, Failure};
 
@@ -23,8 +23,8 @@ const GAP: u64 = 1_000_000_000;
 /// Backups that name no history are taken to be of the same one if their revisions are closer than this.
 const NEAR: u64 = GAP / 2;
 
-/// Reads where a backup leads.
-pub(super) type Read<'a> = &'a dyn Fn(&Backup, Moment) -> Result<Reach, Failure>;
+/// Reads the last state that a backup contains at or before a moment.
+pub(super) type ReadPosition<'a> = &'a dyn Fn(&Backup, Moment) -> Result<ArchivePosition, Failure>;
 
 /// A running server.
 pub struct Member {
@@ -40,8 +40,8 @@ pub(super) struct History<'a> {
     pub(super) backups: Vec<&'a Backup>,
 }
 
-/// A backup, and where it leads.
-type Found<'a> = (&'a Backup, Reach);
+/// A backup, and its last state at or before the requested moment.
+type Candidate<'a> = (&'a Backup, ArchivePosition);
 
 impl Member {
     pub fn of(store: &Store) -> Self {
@@ -57,7 +57,7 @@ impl Member {
 
 /// Loads a state for a running server, or for a new cluster. `from` is a directory, or the description of one backup. Also
 /// returns the highest revision at which a backup in the directory begins.
-pub fn load(from: &Path, member: Option<&Member>, at: Moment) -> Result<(Loaded, Revision), Failure> {
+pub fn load(from: &Path, member: Option<&Member>, at: Moment) -> Result<(LoadedState, Revision), Failure> {
     let is_one = from.extension().is_some_and(|end| end == "json")
         && !crate::machine::path(from).is_ok_and(|from| from.is_dir());
     let dir = from.parent().filter(|_| is_one).unwrap_or(from);
@@ -92,8 +92,8 @@ pub fn newest<'a>(backups: &'a [Backup], member: Option<&Member>) -> Option<&'a 
 pub(super) fn lineage(
     backups: &[Backup],
     member: &Member,
-    is_lost: &dyn Fn(&Reach) -> bool,
-    read: Read<'_>,
+    is_lost: &dyn Fn(&ArchivePosition) -> bool,
+    read: ReadPosition<'_>,
 ) -> Result<Lineage, Failure> {
     let histories = History::all(backups);
     let (mut own, mut rewinds) = (History::own(&histories, member), 0);
@@ -118,8 +118,8 @@ fn find<'a>(
     backups: &'a [Backup],
     member: Option<&Member>,
     at: Moment,
-    read: Read<'_>,
-) -> Result<Option<Found<'a>>, Failure> {
+    read: ReadPosition<'_>,
+) -> Result<Option<Candidate<'a>>, Failure> {
     let histories = History::all(backups);
     let mut candidates = Vec::new();
     for history in histories.iter().filter(|history| history.last_ones(at).next().is_some()) {
@@ -153,7 +153,7 @@ fn find<'a>(
 /// The histories after whose end no other one began; all of them if there is no such one.
 fn not_followed<'h, 'a>(
     histories: Vec<&'h History<'a>>,
-    read: Read<'_>,
+    read: ReadPosition<'_>,
 ) -> Result<Vec<&'h History<'a>>, Failure> {
     let mut present = Vec::new();
     for old in &histories {
@@ -178,8 +178,8 @@ fn out_of_order(backups: &[Backup], at: Moment) -> Option<&Backup> {
     })
 }
 
-fn ambiguous(found: &[Found<'_>]) -> Failure {
-    let described = |(backup, reach): &Found<'_>| {
+fn ambiguous(found: &[Candidate<'_>]) -> Failure {
+    let described = |(backup, reach): &Candidate<'_>| {
         format!("{} leads to revision {} of {:.0}", backup.path.display(), reach.revision, reach.time)
     };
     Failure::new(
@@ -248,7 +248,7 @@ impl<'a> History<'a> {
     }
 
     /// The highest revision that can be restored.
-    pub(super) fn end(&self, read: Read<'_>) -> Result<u64, Failure> {
+    pub(super) fn end(&self, read: ReadPosition<'_>) -> Result<u64, Failure> {
         self.last_ones(Moment::Latest)
             .try_fold(0, |end, last| Ok(read(last, Moment::Latest)?.revision.max(end)))
     }
@@ -278,7 +278,7 @@ impl<'a> History<'a> {
         last.into_values()
     }
 
-    fn find(&self, at: Moment, read: Read<'_>) -> Result<Option<Found<'a>>, Failure> {
+    fn find(&self, at: Moment, read: ReadPosition<'_>) -> Result<Option<Candidate<'a>>, Failure> {
         let mut found = Vec::new();
         for backup in self.last_ones(at) {
             found.push((backup, read(backup, at)?));
@@ -299,8 +299,8 @@ impl<'a> History<'a> {
 
     /// By its own clock, each server had at least one revision at the time, and at most the next one that it recorded. If all
     /// clocks are right, the highest of the former fits all servers. Otherwise most servers decide, and then the earlier state.
-    fn translated(&self, found: Vec<Found<'a>>) -> Option<Found<'a>> {
-        let range = |(backup, reach): &Found<'a>| {
+    fn translated(&self, found: Vec<Candidate<'a>>) -> Option<Candidate<'a>> {
+        let range = |(backup, reach): &Candidate<'a>| {
             let is_next = |next: &&&Backup| {
                 (&next.server, next.scheduled) == (&backup.server, backup.scheduled)
                     && next.revision > reach.revision
@@ -317,7 +317,7 @@ impl<'a> History<'a> {
 }
 
 /// Of the backups that lead furthest, the one with the shortest archive.
-fn latest(found: Vec<Found<'_>>) -> Option<Found<'_>> {
+fn latest(found: Vec<Candidate<'_>>) -> Option<Candidate<'_>> {
     found.into_iter().max_by_key(|(backup, reach)| (reach.revision, backup.revision))
 }
 

@@ -6,7 +6,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use super::folder::Backup;
-use super::history::{History, Read};
+use super::history::{History, ReadPosition};
 use super::moment::Moment;
 use crate::failure::Failure;
 
@@ -16,8 +16,8 @@ pub(super) struct Retention {
     pub(super) keep: SignedDuration,
 }
 
-/// A directory as one server sees it.
-pub(super) struct Place<'h, 'a> {
+/// The backups in a directory, from the point of view of the server that prunes them.
+pub(super) struct ServerBackups<'h, 'a> {
     pub(super) histories: &'h [History<'a>],
     pub(super) own: &'h History<'a>,
     pub(super) server: &'h str,
@@ -25,13 +25,13 @@ pub(super) struct Place<'h, 'a> {
     pub(super) servers: &'h [String],
 }
 
-impl<'a> Place<'_, 'a> {
+impl<'a> ServerBackups<'_, 'a> {
     /// The backups to remove before the next one is written.
     pub(super) fn expired(
         &self,
         Retention { every, keep }: Retention,
         now: Timestamp,
-        read: Read<'_>,
+        read: ReadPosition<'_>,
     ) -> Result<Vec<&'a Backup>, Failure> {
         let (own, is_old) = (self.own.scheduled_by(self.server), |time| now.duration_since(time) > keep);
         // A clock that jumps ahead makes every backup seem old, so the number that the kept time needs stays in any case.
@@ -71,7 +71,8 @@ mod tests {
         let folder = Folder::of(backups);
         let histories = History::all(&folder.backups);
         let own = History::own(&histories, &member("b", 0)).unwrap();
-        let place = Place { histories: &histories, own, server: "1", servers: &["1".into(), "2".into()] };
+        let place =
+            ServerBackups { histories: &histories, own, server: "1", servers: &["1".into(), "2".into()] };
         let retention =
             Retention { every: SignedDuration::from_secs(10), keep: SignedDuration::from_secs(20) };
         let expired = place.expired(retention, time(now), &|backup, at| folder.read(backup, at)).unwrap();

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use access::seal::{Bond, Keyring};
+use access::seal::{AssociatedData, Keyring};
 use jiff::Timestamp;
 use raft_store::{Key, Object, Store, View};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::batches::{self, Written};
-use super::folder::{self, Backup, Loaded};
+use super::batches::{self, WrittenKeys};
+use super::folder::{self, Backup, LoadedState};
 use super::history::{self, Member};
 use super::moment::Moment;
 use super::schedule::{Backups, Schedule, Step};
@@ -32,7 +32,7 @@ pub enum Request {
     Report,
     /// Answers with the [`Backup`].
     Create(PathBuf),
-    /// Answers with [`Restored`].
+    /// Answers with [`RestoreReport`].
     Restore { from: Option<PathBuf>, at: Moment, selection: Selection, dry_run: bool },
 }
 
@@ -53,7 +53,7 @@ pub struct Report {
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Restored {
+pub struct RestoreReport {
     /// The revision of the restored state, and when it was recorded.
     pub revision: u64,
     pub time: Timestamp,
@@ -69,7 +69,9 @@ pub fn open(object: &Object, keyring: Option<&Keyring>) -> Option<Value> {
     match object.sealing {
         None => serde_json::from_slice(&object.bytes).ok(),
         Some(_) => serde_json::from_slice(
-            &keyring?.open(Bond { resource, namespace, name, uid: &object.uid }, &object.bytes).ok()?,
+            &keyring?
+                .open(AssociatedData { resource, namespace, name, uid: &object.uid }, &object.bytes)
+                .ok()?,
         )
         .ok(),
     }
@@ -116,7 +118,7 @@ impl Request {
             Self::Report => Ok(json!(Report::of(backups, data))),
             Self::Create(dir) => {
                 current(store)?;
-                let seen = Loaded { state: store.frozen(), time: Timestamp::now() };
+                let seen = LoadedState { state: store.frozen(), time: Timestamp::now() };
                 let existing = folder::existing(&dir, &folder::cluster_of(seen.state.view()))?;
                 let lineage = writer::lineage(store, &existing)?;
                 let backup = Backup::begin(&dir, &seen, &Member::of(store).server, lineage)?;
@@ -134,7 +136,7 @@ impl Request {
                         .fix("name a directory with --from")
                 })?;
                 let (loaded, _) = history::load(&from, Some(&Member::of(store)), at)?;
-                let (keyring, mut written) = (KeyFile::read(data)?.keyring, Written::default());
+                let (keyring, mut written) = (KeyFile::read(data)?.keyring, WrittenKeys::default());
                 match restore(store, (&loaded, &keyring), &selection, dry_run, &mut written) {
                     Ok(restored) => Ok(json!(restored)),
                     Err(failure) if written.is_empty() => Err(failure),
@@ -152,12 +154,12 @@ fn current(store: &Store) -> Result<View, Failure> {
 /// Plans and writes until all objects are restored. A later plan leaves alone what an earlier one has written.
 fn restore(
     store: &Store,
-    (loaded, keyring): (&Loaded, &Keyring),
+    (loaded, keyring): (&LoadedState, &Keyring),
     selection: &Selection,
     dry_run: bool,
-    written: &mut Written,
-) -> Result<Restored, Failure> {
-    let (then, mut first, mut attempts) = (loaded.state.view(), None::<Restored>, 0);
+    written: &mut WrittenKeys,
+) -> Result<RestoreReport, Failure> {
+    let (then, mut first, mut attempts) = (loaded.state.view(), None::<RestoreReport>, 0);
     let revision = then.revision().0;
     while attempts < ATTEMPTS_MAX {
         let now = current(store)?;
@@ -165,8 +167,10 @@ fn restore(
         let plan = selection.plan(states)?;
         let (objects, warnings, before) = (plan.effects, plan.warnings, written.len());
         let restored = match first.take().filter(|_| before > 0) {
-            Some(first) => Restored { objects: objects.into_iter().chain(first.objects).collect(), ..first },
-            None => Restored {
+            Some(first) => {
+                RestoreReport { objects: objects.into_iter().chain(first.objects).collect(), ..first }
+            }
+            None => RestoreReport {
                 revision,
                 time: loaded.time,
                 previous_revision: now.revision().0,

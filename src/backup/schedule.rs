@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::files::is_url;
-use super::folder::Loaded;
+use super::folder::LoadedState;
 use super::pruning::Retention;
 use super::writer::{RETRY, Writer};
 use crate::failure::{Code, Failure};
@@ -56,7 +56,7 @@ pub struct Step {
 
 /// The question to the quorum whether this server is up to date. It yields when it was asked, and the state after the answer.
 #[derive(Default)]
-struct Confirmation(Option<JoinHandle<Option<(Timestamp, Loaded)>>>);
+struct Confirmation(Option<JoinHandle<Option<(Timestamp, LoadedState)>>>);
 
 impl Schedule {
     /// Reads the schedule of a cluster.
@@ -125,7 +125,7 @@ impl Backups {
         &self,
         Schedule { directory, every, keep }: Schedule,
         writer: &mut Option<Writer>,
-        confirmed: Option<(Timestamp, Loaded)>,
+        confirmed: Option<(Timestamp, LoadedState)>,
         is_last: bool,
     ) -> (Step, Duration) {
         let ((asked, confirmed), before) = (confirmed.unzip(), self.last_step().archived_until);
@@ -166,13 +166,13 @@ impl Backups {
 
 impl Confirmation {
     /// The answer, if it is there soon.
-    async fn take(&mut self, store: &Store) -> Option<(Timestamp, Loaded)> {
+    async fn take(&mut self, store: &Store) -> Option<(Timestamp, LoadedState)> {
         let store = store.clone();
         let asking = self.0.get_or_insert_with(|| {
             tokio::spawn(async move {
                 let asked = Timestamp::now();
                 store.linearizable().await.ok()?;
-                Some((asked, Loaded { state: store.frozen(), time: Timestamp::now() }))
+                Some((asked, LoadedState { state: store.frozen(), time: Timestamp::now() }))
             })
         });
         let answer = tokio::time::timeout(CONFIRMATION_WAIT, asking).await.ok()?;

@@ -12,7 +12,7 @@ use raft_store::backup::Frozen;
 use raft_store::{Revision, StateHash, Store};
 
 use super::files::{Archive, is_url};
-use super::folder::{self, Backup, Lineage, Loaded, Reach, failed};
+use super::folder::{self, ArchivePosition, Backup, Lineage, LoadedState, failed};
 use super::history::{self, History, Member};
 use super::moment::Moment;
 use super::pruning::{self, Retention};
@@ -23,14 +23,14 @@ pub(super) const RETRY: Duration = Duration::from_secs(5);
 /// With this many bytes of frames for a new backup, the archive waits for the snapshot.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// The state to which frames lead.
-type End = (Revision, StateHash);
+/// Identifies the state after a sequence of frames.
+type StateId = (Revision, StateHash);
 
 pub(super) struct Writer {
     store: Store,
     pub(super) directory: PathBuf,
-    open: Option<Open>,
-    next: Option<Next>,
+    open: Option<OpenArchive>,
+    next: Option<PendingBackup>,
     /// Why and when the last new backup has failed.
     failed: Option<(Failure, Instant)>,
     /// Why the archive has stopped, until one has all changes again.
@@ -38,19 +38,19 @@ pub(super) struct Writer {
 }
 
 /// The archive that is being written.
-struct Open {
+struct OpenArchive {
     backup: Backup,
     archive: Archive,
-    end: End,
+    end: StateId,
     /// A frame whose upload has failed.
-    unsent: Option<(Vec<u8>, End)>,
+    unsent: Option<(Vec<u8>, StateId)>,
 }
 
 /// A backup whose snapshot is being written, and the frames since.
-struct Next {
+struct PendingBackup {
     snapshot: JoinHandle<Result<Backup, Failure>>,
     frames: Vec<u8>,
-    end: End,
+    end: StateId,
 }
 
 impl Writer {
@@ -68,7 +68,7 @@ impl Writer {
     pub(super) fn step(
         &mut self,
         retention: Retention,
-        confirmed: Option<Loaded>,
+        confirmed: Option<LoadedState>,
         is_last: bool,
     ) -> Result<bool, Failure> {
         let may_begin =
@@ -78,16 +78,19 @@ impl Writer {
             self.open = self.resumed();
             self.failed.take_if(|_| self.open.is_some());
         }
-        let present = Loaded { state: self.store.frozen(), time: Timestamp::now() };
+        let present = LoadedState { state: self.store.frozen(), time: Timestamp::now() };
         let mut archived = self.append(&present);
-        let is_due = |open: &Open| present.time.duration_since(open.backup.time).abs() >= retention.every;
+        let is_due =
+            |open: &OpenArchive| present.time.duration_since(open.backup.time).abs() >= retention.every;
         if let Some(confirmed) = confirmed.filter(|_| self.open.as_ref().is_none_or(is_due)) {
-            self.next = Some(Next::begin(self.store.clone(), self.directory.clone(), retention, confirmed)?);
+            self.next =
+                Some(PendingBackup::begin(self.store.clone(), self.directory.clone(), retention, confirmed)?);
         }
         self.next.iter_mut().for_each(|next| next.follow(&present));
-        let is_ready =
-            |next: &mut Next| next.snapshot.is_finished() || is_last || next.frames.len() > WAITING_BYTES_MAX;
-        match self.next.take_if(is_ready).map(Next::finish) {
+        let is_ready = |next: &mut PendingBackup| {
+            next.snapshot.is_finished() || is_last || next.frames.len() > WAITING_BYTES_MAX
+        };
+        match self.next.take_if(is_ready).map(PendingBackup::finish) {
             Some(Ok(open)) => {
                 archived = Ok(open.end == end_of(&present.state));
                 (self.open, self.failed) = (Some(open), None);
@@ -103,7 +106,7 @@ impl Writer {
         archived
     }
 
-    fn append(&mut self, present: &Loaded) -> Result<bool, Failure> {
+    fn append(&mut self, present: &LoadedState) -> Result<bool, Failure> {
         let appended = self.open.as_mut().map_or(Ok(false), |open| open.append(present));
         // A file may now end inside a frame, which `resumed` cuts off.
         if !appended.as_ref().copied().unwrap_or_else(|_| is_url(&self.directory)) {
@@ -113,31 +116,31 @@ impl Writer {
     }
 
     /// Continues this server's last archive after its last whole frame.
-    fn resumed(&self) -> Option<Open> {
+    fn resumed(&self) -> Option<OpenArchive> {
         let member = Member::of(&self.store);
         let backups = folder::existing(&self.directory, &member.cluster).ok()?;
         let histories = History::all(&backups);
         let backup = *History::own(&histories, &member)?.scheduled_by(&member.server).last()?;
-        let reach = backup.reach(Moment::Latest).and_then(Reach::whole).ok()?;
+        let reach = backup.reach(Moment::Latest).and_then(ArchivePosition::whole).ok()?;
         let revision = Revision(reach.revision);
         let hash = self.store.frozen().hash_at(revision).filter(|hash| hash.to_string() == reach.hash)?;
         let archive = Archive::resume(&backup.archive(), reach.bytes).ok()?;
-        Some(Open { backup: backup.clone(), archive, end: (revision, hash), unsent: None })
+        Some(OpenArchive { backup: backup.clone(), archive, end: (revision, hash), unsent: None })
     }
 }
 
 impl Drop for Writer {
     /// Removes a snapshot that will get no description.
     fn drop(&mut self) {
-        if let Some(Next { snapshot, .. }) = self.next.take() {
+        if let Some(PendingBackup { snapshot, .. }) = self.next.take() {
             std::thread::spawn(move || snapshot.join().ok()?.ok()?.remove().ok());
         }
     }
 }
 
-impl Open {
+impl OpenArchive {
     /// Returns false if the history does not lead from the end of the archive to this state.
-    fn append(&mut self, present: &Loaded) -> Result<bool, Failure> {
+    fn append(&mut self, present: &LoadedState) -> Result<bool, Failure> {
         self.send()?;
         if self.end != end_of(&present.state) {
             let Some(frame) = frame(present, self.end) else { return Ok(false) };
@@ -156,8 +159,13 @@ impl Open {
     }
 }
 
-impl Next {
-    fn begin(store: Store, directory: PathBuf, retention: Retention, seen: Loaded) -> Result<Self, Failure> {
+impl PendingBackup {
+    fn begin(
+        store: Store,
+        directory: PathBuf,
+        retention: Retention,
+        seen: LoadedState,
+    ) -> Result<Self, Failure> {
         let end = end_of(&seen.state);
         let writing = move || snapshot(&store, &directory, retention, &seen);
         let snapshot =
@@ -165,7 +173,7 @@ impl Next {
         Ok(Self { snapshot, frames: Vec::new(), end })
     }
 
-    fn follow(&mut self, present: &Loaded) {
+    fn follow(&mut self, present: &LoadedState) {
         if self.end != end_of(&present.state)
             && let Some(frame) = frame(present, self.end)
         {
@@ -174,7 +182,7 @@ impl Next {
         }
     }
 
-    fn finish(self) -> Result<Open, Failure> {
+    fn finish(self) -> Result<OpenArchive, Failure> {
         let backup =
             self.snapshot.join().map_err(|_| Failure::new(Code::Other, "the backup was interrupted"))??;
         let backup = Backup { scheduled: true, ..backup };
@@ -190,12 +198,17 @@ impl Next {
             bytes = backup.bytes,
             "wrote a backup"
         );
-        Ok(Open { backup, archive, end: self.end, unsent: None })
+        Ok(OpenArchive { backup, archive, end: self.end, unsent: None })
     }
 }
 
 /// Makes room, and writes the snapshot of a scheduled backup.
-fn snapshot(store: &Store, directory: &Path, retention: Retention, seen: &Loaded) -> Result<Backup, Failure> {
+fn snapshot(
+    store: &Store,
+    directory: &Path,
+    retention: Retention,
+    seen: &LoadedState,
+) -> Result<Backup, Failure> {
     let member = Member::of(store);
     let backups = folder::existing(directory, &member.cluster)?;
     let (lineage, histories) = (lineage(store, &backups)?, History::all(&backups));
@@ -203,7 +216,8 @@ fn snapshot(store: &Store, directory: &Path, retention: Retention, seen: &Loaded
     // A history that begins with this backup has nothing to replace the others with.
     let is_continued = |own: &&History<'_>| own.rewinds() == lineage.rewinds;
     if let Some(own) = History::own(&histories, &member).filter(is_continued) {
-        let place = pruning::Place { histories: &histories, own, server: &member.server, servers: &servers };
+        let place =
+            pruning::ServerBackups { histories: &histories, own, server: &member.server, servers: &servers };
         let expired = place.expired(retention, seen.time, &Backup::reach);
         if let Err(failure) = expired.and_then(|expired| expired.into_iter().try_for_each(Backup::remove)) {
             tracing::warn!(%failure, "cannot remove an old backup");
@@ -215,7 +229,7 @@ fn snapshot(store: &Store, directory: &Path, retention: Retention, seen: &Loaded
 /// The history of a new backup of this server, which a quorum has confirmed since its start.
 pub(super) fn lineage(store: &Store, existing: &[Backup]) -> Result<Lineage, Failure> {
     // The state is read after the archive, which may still grow.
-    let is_lost = |reach: &Reach| {
+    let is_lost = |reach: &ArchivePosition| {
         let (state, revision) = (store.frozen(), Revision(reach.revision));
         revision > state.view().revision()
             || state.hash_at(revision).is_some_and(|hash| hash.to_string() != reach.hash)
@@ -224,12 +238,12 @@ pub(super) fn lineage(store: &Store, existing: &[Backup]) -> Result<Lineage, Fai
     history::lineage(existing, &Member::of(store), &|reach| is_alone && is_lost(reach), &Backup::reach)
 }
 
-fn end_of(state: &Frozen) -> End {
+fn end_of(state: &Frozen) -> StateId {
     (state.view().revision(), state.view().hash())
 }
 
 /// The time is rounded up, so that no change seems earlier than it was.
-fn frame(present: &Loaded, after: End) -> Option<Vec<u8>> {
+fn frame(present: &LoadedState, after: StateId) -> Option<Vec<u8>> {
     present.state.frame(after, present.time.as_millisecond() + 1).map(|frame| frame.encode())
 }
 
@@ -264,7 +278,7 @@ mod tests {
     /// Each backup seems to be from 1970, so the next one is due at once.
     fn step(writer: &mut Writer, has_quorum: bool, is_last: bool) -> Result<bool, Failure> {
         let time = Timestamp::from_second(writer.store.revision().0 as i64).unwrap();
-        let confirmed = has_quorum.then(|| Loaded { state: writer.store.frozen(), time });
+        let confirmed = has_quorum.then(|| LoadedState { state: writer.store.frozen(), time });
         writer.step(
             Retention { every: SignedDuration::from_secs(10), keep: SignedDuration::MAX },
             confirmed,

@@ -23,7 +23,7 @@ pub enum Verdict {
 }
 
 #[derive(Debug, Serialize)]
-pub struct Answer {
+pub struct ControlResult {
     pub control: &'static str,
     pub result: Verdict,
     /// What is required, or what the operator can do.
@@ -45,11 +45,11 @@ pub struct Subject<'a> {
 }
 
 /// The result of one way to answer, with the problem.
-type Found = (Verdict, Option<String>);
+type Assessment = (Verdict, Option<String>);
 
 impl Subject<'_> {
     /// The answers in the order of the benchmark.
-    pub fn answers(&self) -> Vec<Answer> {
+    pub fn answers(&self) -> Vec<ControlResult> {
         let mut answers = Vec::new();
         for line in CONTROLS.lines().filter(|line| !line.starts_with('#')) {
             let [controls, how, text] = line.split('\t').collect::<Vec<_>>()[..] else {
@@ -59,7 +59,7 @@ impl Subject<'_> {
             let applies = |control: &&str| {
                 if control.starts_with("4.") { self.has_node } else { self.role == Role::Server }
             };
-            answers.extend(controls.split(' ').filter(applies).map(|control| Answer {
+            answers.extend(controls.split(' ').filter(applies).map(|control| ControlResult {
                 control,
                 result,
                 text,
@@ -72,7 +72,7 @@ impl Subject<'_> {
         answers
     }
 
-    fn answer(&self, how: &str) -> Found {
+    fn answer(&self, how: &str) -> Assessment {
         match how.split_once(' ').unwrap_or((how, "")) {
             ("built", _) => (Verdict::Pass, None),
             ("absent", _) => (Verdict::NotApplicable, None),
@@ -108,7 +108,7 @@ impl Subject<'_> {
         }
     }
 
-    fn test(&self, name: &str) -> Found {
+    fn test(&self, name: &str) -> Assessment {
         let at_least = |setting, least| {
             self.value(setting).is_none_or(|value| value.parse::<u64>().is_ok_and(|value| value >= least))
         };
@@ -141,7 +141,7 @@ impl Subject<'_> {
 }
 
 /// Checks the owner or the mode of the files that exist.
-fn files(paths: &[PathBuf], wanted: &str) -> Found {
+fn files(paths: &[PathBuf], wanted: &str) -> Assessment {
     let mut verdict = Verdict::NotApplicable;
     for path in paths {
         let problem =

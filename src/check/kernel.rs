@@ -4,10 +4,10 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use netproxy::host::{self, Fault, Needs, Verdict};
+use netproxy::host::{self, Fault, Requirements, Verdict};
 use netproxy::model::Range;
 
-use super::{Finding, Wanted};
+use super::{Finding, IntendedUse};
 use crate::compose::run;
 use crate::failure::{Failure, Step};
 use crate::local::shell;
@@ -31,7 +31,7 @@ pub(super) enum Repair {
     Sysctl(&'static str, u64),
 }
 
-pub(super) fn check(wanted: &Wanted) -> Vec<Finding> {
+pub(super) fn check(wanted: &IntendedUse) -> Vec<Finding> {
     [cgroups(), overlay()].into_iter().chain(network(wanted)).chain([swap(), inotify()]).collect()
 }
 
@@ -71,7 +71,7 @@ fn overlay() -> Finding {
 }
 
 /// The faults with which the node would not be Ready. It loads modules and changes sysctls itself.
-fn network(wanted: &Wanted) -> Vec<Finding> {
+fn network(wanted: &IntendedUse) -> Vec<Finding> {
     let faults = run(async { Ok(host::examine(&wanted.network).await) }).unwrap_or_default();
     let is_inherited =
         Verdict::is_inherited(&nodeagent::Options::new("", Ipv4Addr::LOCALHOST.into()).state_dir());
@@ -93,9 +93,9 @@ fn network(wanted: &Wanted) -> Vec<Finding> {
 }
 
 /// What a node with these settings needs; `value` returns the one of a flag.
-pub(super) fn needs(value: &impl Fn(&str) -> Option<String>) -> Needs {
+pub(super) fn needs(value: &impl Fn(&str) -> Option<String>) -> Requirements {
     let (cni, pods) = (value("cni"), value("cluster-cidr").unwrap_or_else(|| "10.244.0.0/16".to_owned()));
-    Needs {
+    Requirements {
         pods: pods.split(',').filter_map(Range::parse).collect(),
         connects_pods: cni.as_deref() != Some("none"),
         always_tunnels: cni.as_deref() == Some("vxlan"),

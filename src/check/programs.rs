@@ -1,6 +1,6 @@
 //! The programs that a worker node starts.
 
-use super::{Finding, Wanted};
+use super::{Finding, IntendedUse};
 use crate::containerd;
 use crate::local::shell;
 
@@ -8,7 +8,7 @@ use crate::local::shell;
 const PROGRAMS: [(&str, &str, &str); 2] =
     [("nft", "nftables", "Services"), ("iptables", "iptables", "the network of pods")];
 
-pub(super) fn check(wanted: &Wanted) -> Finding {
+pub(super) fn check(wanted: &IntendedUse) -> Finding {
     let mut missing: Vec<(&str, &str, &str)> =
         PROGRAMS.into_iter().filter(|(program, _, _)| shell::find(program).is_none()).collect();
     // Another runtime says itself where it looks for them.

@@ -6,7 +6,7 @@ use std::path::Path;
 use nodeagent::runtime::report::{self, NETWORKS_DIR, Problem, Report};
 use nodeagent::selinux;
 
-use super::{Finding, Wanted};
+use super::{Finding, IntendedUse};
 use crate::compose::run;
 use crate::containerd;
 use crate::install::Role;
@@ -18,7 +18,7 @@ const PROGRAMS: [&str; 4] = ["containerd", "containerd-shim-runc-v2", "ctr", "ru
 /// The first version of containerd with version 1 of CRI.
 const VERSION_MIN: (u32, u32) = (1, 6);
 
-pub(super) fn check(wanted: &Wanted) -> Vec<Finding> {
+pub(super) fn check(wanted: &IntendedUse) -> Vec<Finding> {
     let mut findings = if wanted.has_own_runtime { vec![own(wanted)] } else { foreign(wanted) };
     findings.extend(earlier_network().filter(|_| wanted.has_own_network));
     if !wanted.has_own_runtime {
@@ -36,7 +36,7 @@ pub(super) fn check(wanted: &Wanted) -> Vec<Finding> {
     findings
 }
 
-fn own(wanted: &Wanted) -> Finding {
+fn own(wanted: &IntendedUse) -> Finding {
     let missing: Vec<&str> =
         PROGRAMS.into_iter().filter(|name| containerd::program(name).is_none()).collect();
     if !missing.is_empty() {
@@ -65,7 +65,7 @@ fn own(wanted: &Wanted) -> Finding {
     }
 }
 
-fn foreign(wanted: &Wanted) -> Vec<Finding> {
+fn foreign(wanted: &IntendedUse) -> Vec<Finding> {
     let socket = &wanted.runtime_endpoint;
     let (name, report) = match run(async { Ok(report::ask(socket).await) }) {
         Ok(Ok(answer)) => answer,
@@ -121,7 +121,7 @@ fn answers(name: &str, socket: &Path) -> Finding {
     Finding::ok(NAME, format!("{name} answers at {}", socket.display()))
 }
 
-fn absent(wanted: &Wanted, text: String, fix: &str) -> Finding {
+fn absent(wanted: &IntendedUse, text: String, fix: &str) -> Finding {
     match wanted.role {
         Role::Agent => Finding::fail(NAME, text, fix),
         // The API is served without a runtime, and the node joins when the runtime answers.

@@ -1,4 +1,6 @@
 //! Flags for authentication and authorization. Their names and file formats are those of kube-apiserver.
+//!
+//! Upstream: `pkg/kubeapiserver/options`.
 
 use std::path::PathBuf;
 use std::sync::Arc;

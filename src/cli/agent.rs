@@ -11,9 +11,9 @@ use super::node::{NodeFlags, node_name};
 use super::separate::KubeletFlags;
 use super::server::{listen, with_fix};
 use super::token::TokenFlags;
-use crate::compose::{AGENT_PORT, Agent as Running, AgentConfig, Target, TunnelMode, run};
+use crate::compose::{AGENT_PORT, Agent as Running, AgentConfig, JoinTarget, TunnelMode, run};
 use crate::config::address::Host;
-use crate::config::cluster::{Wanted, Wishes};
+use crate::config::cluster::{ClusterFlags, RequestedSettings};
 use crate::config::files::Settings;
 use crate::failure::{Code, Failure};
 use crate::install::runtime;
@@ -56,7 +56,7 @@ pub(super) struct Agent {
     #[command(flatten)]
     kubelet: KubeletFlags,
     #[command(flatten)]
-    cluster: Wanted,
+    cluster: ClusterFlags,
 }
 
 impl Agent {
@@ -72,7 +72,7 @@ impl Agent {
                 .fix("run it with sudo; for tests: kontiki dev"));
         }
         let join = match &self.join {
-            Some(url) => Some(Target::new(url, &self.token.read("agent-token")?)?),
+            Some(url) => Some(JoinTarget::new(url, &self.token.read("agent-token")?)?),
             None => None,
         };
         let address = Host::read().node_address(self.node_ip)?;
@@ -82,7 +82,8 @@ impl Agent {
         let mut node = self.worker.node(name, address, &self.runtime_endpoint, self.proxy_mode);
         runtime::refresh(&node.runtime_endpoint, node.cni_conf_dir.is_some());
         node.profile.addressing.tunnel = self.tunnel;
-        let cluster = Wishes { flags: self.cluster, file: Settings::read(self.config.as_deref())?.cluster };
+        let cluster =
+            RequestedSettings { flags: self.cluster, file: Settings::read(self.config.as_deref())?.cluster };
         if let Some(kubeconfig) = &self.kubelet.kubeconfig {
             return self.kubelet.run(kubeconfig, node, &cluster);
         }

@@ -11,7 +11,7 @@ use super::table::safe;
 use crate::compose::run;
 use crate::failure::{Code, Failure, Step};
 use crate::kubeconfig::{ANSWER_MAX, Overrides, Remote};
-use crate::local::{Found, quoted};
+use crate::local::{ExistingCluster, quoted};
 
 pub(super) const JSON: &str = "application/json";
 /// The kubeconfig of an installed server.
@@ -43,7 +43,7 @@ pub(super) struct Resource {
 
 /// The objects that the words of a command name.
 #[derive(Debug, Args)]
-pub(super) struct Named {
+pub(super) struct ObjectArgs {
     /// Resource, such as deployment or deploy; or RESOURCE/NAME.
     pub(super) resource: String,
     /// Name of the object.
@@ -54,7 +54,7 @@ pub(super) struct Named {
 }
 
 /// A resource with a namespace, which is empty for all or none, and a name, which is empty for a list.
-pub(super) struct Target {
+pub(super) struct ObjectRef {
     pub(super) resource: Resource,
     pub(super) namespace: String,
     pub(super) name: String,
@@ -69,7 +69,7 @@ impl ApiFlags {
     pub(super) fn remote(&self, server: Option<&str>) -> Result<Remote, Failure> {
         let mut files = self.files();
         if files.is_empty() {
-            files.push(Found::usual().map(|local| local.kubeconfig()).ok_or_else(|| {
+            files.push(ExistingCluster::usual().map(|local| local.kubeconfig()).ok_or_else(|| {
                 Failure::new(Code::Usage, "cannot use the kubeconfig")
                     .why(format!(
                         "KUBECONFIG is not set, and neither ~/.kube/config nor {INSTALLED} can be read"
@@ -299,9 +299,9 @@ impl Resource {
     }
 }
 
-impl Named {
+impl ObjectArgs {
     /// Finds the resource on a server that keeps a history.
-    pub(super) async fn find(&self, api: &Api) -> Result<Target, Failure> {
+    pub(super) async fn find(&self, api: &Api) -> Result<ObjectRef, Failure> {
         let (word, name) = match (self.resource.split_once('/'), &self.name) {
             (Some(both), None) => both,
             (_, name) => (&*self.resource, name.as_deref().unwrap_or_default()),
@@ -319,11 +319,11 @@ impl Named {
         })?;
         let namespace =
             if resource.namespaced { self.namespace.as_deref().unwrap_or(api.namespace()) } else { "" };
-        Ok(Target { resource, namespace: namespace.to_owned(), name: name.to_owned() })
+        Ok(ObjectRef { resource, namespace: namespace.to_owned(), name: name.to_owned() })
     }
 
     /// As [`Self::find`], for a command that needs a name.
-    pub(super) async fn find_one(&self, api: &Api) -> Result<Target, Failure> {
+    pub(super) async fn find_one(&self, api: &Api) -> Result<ObjectRef, Failure> {
         let missing = || {
             Failure::new(Code::Usage, "the name of the object is missing")
                 .fix("write RESOURCE NAME, such as: deployment web")
@@ -332,7 +332,7 @@ impl Named {
     }
 }
 
-impl Target {
+impl ObjectRef {
     pub(super) fn path(&self) -> String {
         format!("{}/{}", self.resource.path(&self.namespace), self.name).trim_end_matches('/').to_owned()
     }

@@ -6,7 +6,7 @@ use clap::Args;
 use netproxy::views::items;
 use serde_json::{Value, json};
 
-use super::api::{ApiFlags, Named};
+use super::api::{ApiFlags, ObjectArgs};
 use super::member::Output;
 use super::table::cell;
 use crate::backup::moment::Moment;
@@ -132,8 +132,8 @@ pub(super) fn is_manifest(path: &Path) -> bool {
 impl Undelete {
     pub(super) fn run(self) -> Result<(), Failure> {
         let object = match self.resource {
-            Some(resource) => Named { resource, name: self.name, namespace: self.namespace },
-            None => Named { resource: "namespaces".to_owned(), name: self.namespace, namespace: None },
+            Some(resource) => ObjectArgs { resource, name: self.name, namespace: self.namespace },
+            None => ObjectArgs { resource: "namespaces".to_owned(), name: self.namespace, namespace: None },
         };
         self.commit.api.run(async |api| {
             let (target, at) =

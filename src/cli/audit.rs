@@ -1,4 +1,6 @@
 //! Flags of the audit log. They have the names that kube-apiserver uses.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/server/options`.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::keys::Keys;
 use super::member::{Connection, Output};
 use crate::backup::boot::boot;
-use crate::backup::folder::{self, Reach};
+use crate::backup::folder::{self, ArchivePosition};
 use crate::backup::history;
 use crate::backup::moment::Moment;
 use crate::backup::request::{Report, Request};
@@ -65,11 +65,11 @@ enum Verb {
         dir: PathBuf,
     },
     /// Count the objects of each resource at the end of a backup.
-    Inspect(One),
+    Inspect(BackupArgs),
     /// Check the hashes of a backup and of its archive.
     Verify {
         #[command(flatten)]
-        backup: One,
+        backup: BackupArgs,
         /// Also start an API server from it, in a temporary directory, and list every kind.
         #[arg(long)]
         boot: bool,
@@ -87,7 +87,7 @@ enum Verb {
 }
 
 #[derive(Debug, Args)]
-struct One {
+struct BackupArgs {
     /// Directory or URL with backups.
     #[arg(value_parser = directory)]
     dir: PathBuf,
@@ -96,7 +96,7 @@ struct One {
 }
 
 /// The result of a verb as JSON and as text.
-pub(super) type Shown = Result<(Value, String), Failure>;
+pub(super) type CommandOutput = Result<(Value, String), Failure>;
 
 pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
     if text.contains("://") {
@@ -150,7 +150,7 @@ impl Backup {
 }
 
 /// Stores the schedule, and waits for the first backup of the asked server.
-async fn schedule(connection: &Connection, schedule: Schedule) -> Shown {
+async fn schedule(connection: &Connection, schedule: Schedule) -> CommandOutput {
     /// A failure of the previous schedule can be reported for five seconds.
     const POLLS_BEFORE_FAILURE: u32 = 24;
     const POLLS_MAX: u32 = 1200;
@@ -183,7 +183,7 @@ async fn schedule(connection: &Connection, schedule: Schedule) -> Shown {
     Err(Failure::new(Code::TimedOut, "the first backup is not complete yet").fix("see `kontiki status`"))
 }
 
-async fn unschedule(connection: &Connection) -> Shown {
+async fn unschedule(connection: &Connection) -> CommandOutput {
     let deleted =
         connection.client()?.delete(&CONFIG_MAPS, "kube-system", CONFIG_MAP, &DeleteOptions::default()).await;
     deleted
@@ -192,16 +192,16 @@ async fn unschedule(connection: &Connection) -> Shown {
     Ok((Value::Null, "no backups are scheduled; existing ones stay".to_owned()))
 }
 
-fn list(dir: &Path) -> Shown {
+fn list(dir: &Path) -> CommandOutput {
     let (backups, mut listed) = (folder::list(dir)?, Vec::new());
     let width = backups.iter().map(|backup| backup.name.len()).max().unwrap_or(0);
     let mut text = format!("{:width$}  {:20}  {:20}  VERIFIED  VERSION  REVISIONS", "NAME", "FROM", "UNTIL");
     for backup in backups {
         let reach = backup
             .reach(Moment::Latest)
-            .and_then(Reach::whole)
+            .and_then(ArchivePosition::whole)
             .ok()
-            .map(|Reach { time, revision, .. }| (time, revision));
+            .map(|ArchivePosition { time, revision, .. }| (time, revision));
         let mut entry = json!(backup);
         entry["until"] = json!(reach.map(|(time, revision)| json!({"time": time, "revision": revision})));
         let (until, last) = reach
@@ -216,7 +216,7 @@ fn list(dir: &Path) -> Shown {
     Ok((listed.into(), text))
 }
 
-impl One {
+impl BackupArgs {
     fn find(&self) -> Result<folder::Backup, Failure> {
         let mut backups = folder::list(&self.dir)?;
         // The revisions of different clusters cannot be compared.
@@ -233,7 +233,7 @@ impl One {
         })
     }
 
-    fn inspect(&self) -> Shown {
+    fn inspect(&self) -> CommandOutput {
         let backup = self.find()?;
         let loaded = backup.load(Moment::Latest)?;
         let view = loaded.state.view();
@@ -248,7 +248,7 @@ impl One {
         ))
     }
 
-    fn verify(&self, boots: bool, keys: Option<&Path>) -> Shown {
+    fn verify(&self, boots: bool, keys: Option<&Path>) -> CommandOutput {
         let (mut backup, keys) = (self.find()?, keys.map(Keys::read).transpose()?);
         let checked = backup.load(Moment::Latest).and_then(|loaded| {
             keys.as_ref().map(|keys| keys.check(loaded.state.view())).transpose()?;

@@ -11,8 +11,8 @@ use super::answer;
 use super::api::Api;
 use super::member::Output;
 use super::table::{cell, table};
-use crate::check::cis::{Answer, Subject, Verdict};
-use crate::check::{Finding, Wanted, check, refusal, repair};
+use crate::check::cis::{ControlResult, Subject, Verdict};
+use crate::check::{Finding, IntendedUse, check, refusal, repair};
 use crate::compose::run;
 use crate::config::files::Settings;
 use crate::failure::{Code, Failure, Step};
@@ -24,7 +24,7 @@ use crate::progress::Progress;
 #[command(disable_help_subcommand = true)]
 pub(super) struct Check {
     #[command(subcommand)]
-    other: Option<Other>,
+    other: Option<CheckVerb>,
     /// What the host is to run; by default what is installed, or a server.
     #[arg(value_enum)]
     role: Option<Role>,
@@ -55,14 +55,14 @@ pub(super) struct Check {
 }
 
 #[derive(Debug, Subcommand)]
-enum Other {
+enum CheckVerb {
     /// Check that pods on all nodes start, resolve names, and reach each other and their Services.
     Cluster(cluster::Cluster),
 }
 
 impl Check {
     pub(super) fn run(&self, progress: &Progress) -> Result<(), Failure> {
-        if let Some(Other::Cluster(cluster)) = &self.other {
+        if let Some(CheckVerb::Cluster(cluster)) = &self.other {
             let given =
                 [self.role.is_some(), self.join.is_some(), self.port.is_some(), self.data_dir.is_some()];
             if self.fix || self.cis || given.contains(&true) {
@@ -99,8 +99,8 @@ impl Check {
         refusal(&findings, role).map_or(Ok(()), Err)
     }
 
-    fn benchmark(&self, wanted: &Wanted) -> Result<(), Failure> {
-        let (Wanted { role, has_node, data_dir, .. }, settings) = (wanted, self.settings(wanted.role)?);
+    fn benchmark(&self, wanted: &IntendedUse) -> Result<(), Failure> {
+        let (IntendedUse { role, has_node, data_dir, .. }, settings) = (wanted, self.settings(wanted.role)?);
         let own = data_dir.join(role.to_string());
         if let Err(error) = std::fs::read_dir(&own) {
             let code =
@@ -117,7 +117,7 @@ impl Check {
         let answers =
             Subject { role: *role, has_node: *has_node, data_dir, settings: &settings, extends_tokens }
                 .answers();
-        let row = |answer: &Answer| {
+        let row = |answer: &ControlResult| {
             let problem = answer.problem.iter().map(|problem| format!(": {problem}")).collect::<String>();
             vec![answer.control.to_owned(), cell(&json!(answer.result)), format!("{}{problem}", answer.text)]
         };
@@ -146,9 +146,9 @@ impl Check {
         )
     }
 
-    fn wanted(&self, role: Role) -> Result<Wanted, Failure> {
+    fn wanted(&self, role: Role) -> Result<IntendedUse, Failure> {
         let settings = self.settings(role)?;
-        Wanted::new(role, |name| {
+        IntendedUse::new(role, |name| {
             let given = match name {
                 "join" => self.join.clone(),
                 "runtime-endpoint" => self.runtime_endpoint.clone(),

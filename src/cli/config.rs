@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::answer;
 use super::member::Output;
-use crate::config::cluster::{ClusterSettings, Wanted, Wishes};
+use crate::config::cluster::{ClusterFlags, ClusterSettings, RequestedSettings};
 use crate::config::files::{Settings, is_setting};
 use crate::failure::{Code, Failure, Step};
 use crate::install::Role;
@@ -72,10 +72,10 @@ impl Show {
         let arguments = words.into_iter().chain(settings.arguments(&root, command, None)?);
         let matches = root.clone().try_get_matches_from(arguments).step("cannot use the settings")?;
         // Only a server has flags for the settings of the cluster.
-        let flags = matches.subcommand_matches("server").map(Wanted::from_arg_matches);
+        let flags = matches.subcommand_matches("server").map(ClusterFlags::from_arg_matches);
         let flags = flags.transpose().step("cannot use the settings")?.unwrap_or_default();
         let mut lines = node_lines(command, &settings);
-        lines.extend(cluster_lines(&lines, &role, &Wishes { flags, file: settings.cluster })?);
+        lines.extend(cluster_lines(&lines, &role, &RequestedSettings { flags, file: settings.cluster })?);
         if let Some(unknown) = self.settings.iter().find(|name| lines.iter().all(|line| line.name != **name))
         {
             return Err(Failure::new(Code::NotFound, format!("there is no setting {unknown}"))
@@ -117,7 +117,7 @@ fn node_lines(command: &Command, settings: &Settings) -> Vec<Line> {
 }
 
 /// The settings of the cluster: those that it has, or before the first start those that it will get.
-fn cluster_lines(node: &[Line], role: &str, wishes: &Wishes) -> Result<Vec<Line>, Failure> {
+fn cluster_lines(node: &[Line], role: &str, wishes: &RequestedSettings) -> Result<Vec<Line>, Failure> {
     let data =
         node.iter().find(|line| line.name == "data-dir").map(|line| PathBuf::from(OsStr::new(&line.value)));
     let present = ClusterSettings::read(&data.unwrap_or_default().join(role))?;

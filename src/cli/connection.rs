@@ -12,7 +12,7 @@ use crate::compose::{Administration, Members, Tokens, server_of};
 use crate::config::own_url;
 use crate::failure::{Code, Failure};
 use crate::kubeconfig::{COMMAND, Overrides, Remote};
-use crate::local::Found;
+use crate::local::ExistingCluster;
 
 /// The cluster to ask, and the credentials for it.
 #[derive(Debug, Args)]
@@ -35,20 +35,20 @@ pub(super) struct Connection {
     #[arg(long, hide = true)]
     find_cluster: bool,
     #[arg(skip)]
-    place: OnceLock<Box<Place>>,
+    location: OnceLock<Box<ClusterLocation>>,
 }
 
 /// Where the cluster is. Without a kubeconfig, it is that of the server on this host.
 #[derive(Default)]
-struct Place {
+struct ClusterLocation {
     /// The files of a local cluster can be used also if its kubeconfig cannot.
     remote: Option<Result<Remote, Failure>>,
-    local: Option<Found>,
+    local: Option<ExistingCluster>,
     /// Whether the user of a kubeconfig was asked for, in whose place no token of a server may act.
     is_of_user: bool,
 }
 
-impl std::fmt::Debug for Place {
+impl std::fmt::Debug for ClusterLocation {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "{:?} {:?}", self.remote.iter().flatten().next().map(Remote::server), self.local)
     }
@@ -83,7 +83,7 @@ impl Connection {
             return Members::at(&self.url(), &token);
         };
         // Servers of earlier versions accept only the token, which only root can read.
-        let local = self.local()?.filter(|_| self.place().is_ok_and(|place| !place.is_of_user));
+        let local = self.local()?.filter(|_| self.location().is_ok_and(|location| !location.is_of_user));
         let by_token =
             local.map(|local| Members::at(remote.server(), &local.server_dir().join("server/join-token")));
         Ok(by_token.and_then(Result::ok).unwrap_or_else(|| Members::through(remote.clone())))
@@ -102,9 +102,9 @@ impl Connection {
 
     /// The data directory of a server on this machine, for a command that needs its files.
     pub(super) fn server_dir(&self) -> Result<PathBuf, Failure> {
-        match self.place()? {
-            Place { local: Some(local), .. } => Ok(local.server_dir()),
-            Place { remote: Some(Ok(remote)), .. } => Err(needs_files(remote)),
+        match self.location()? {
+            ClusterLocation { local: Some(local), .. } => Ok(local.server_dir()),
+            ClusterLocation { remote: Some(Ok(remote)), .. } => Err(needs_files(remote)),
             _ => Ok(self.data_dir.clone()),
         }
     }
@@ -124,7 +124,7 @@ impl Connection {
         if is_worker || self.is_on_server()? {
             return Ok(Some(vec![(String::new(), self.data_dir.clone())]));
         }
-        Ok(self.local()?.map(Found::host_dirs))
+        Ok(self.local()?.map(ExistingCluster::host_dirs))
     }
 
     /// Tells the user of a kubeconfig that a directory is not that of this machine.
@@ -136,13 +136,13 @@ impl Connection {
     }
 
     /// The local cluster, if the command is for one.
-    pub(super) fn local(&self) -> Result<Option<&Found>, Failure> {
-        Ok(self.place()?.local.as_ref())
+    pub(super) fn local(&self) -> Result<Option<&ExistingCluster>, Failure> {
+        Ok(self.location()?.local.as_ref())
     }
 
     /// Whether the command acts with the files in the data directory on this host.
     pub(super) fn is_on_server(&self) -> Result<bool, Failure> {
-        Ok(self.place()?.remote.is_none())
+        Ok(self.location()?.remote.is_none())
     }
 
     /// The flags with which a further command for operators finds the same cluster, each after a space.
@@ -162,7 +162,12 @@ impl Connection {
 
     /// The same for kubectl and the commands that only know kubeconfigs.
     pub(super) fn kubectl_flags(&self) -> String {
-        match self.place().ok().filter(|place| !place.is_of_user).and_then(|place| place.local.as_ref()) {
+        match self
+            .location()
+            .ok()
+            .filter(|location| !location.is_of_user)
+            .and_then(|location| location.local.as_ref())
+        {
             Some(local) => {
                 super::api::words([("kubeconfig", Some(local.kubeconfig().display().to_string()))])
             }
@@ -172,9 +177,9 @@ impl Connection {
 
     /// The server of the kubeconfig, unless the command is for that on this host.
     fn remote(&self) -> Result<Option<&Remote>, Failure> {
-        let place = self.place()?;
-        place.local.as_ref().map(Found::need_running).transpose()?;
-        place.remote.as_ref().map(|remote| remote.as_ref().map_err(Failure::clone)).transpose()
+        let location = self.location()?;
+        location.local.as_ref().map(ExistingCluster::need_running).transpose()?;
+        location.remote.as_ref().map(|remote| remote.as_ref().map_err(Failure::clone)).transpose()
     }
 
     fn url(&self) -> String {
@@ -184,33 +189,40 @@ impl Connection {
     }
 
     /// It is found once, because a plugin may ask the user for a password.
-    fn place(&self) -> Result<&Place, Failure> {
-        match self.place.get() {
-            Some(place) => Ok(place),
-            None => self.find().map(|place| &**self.place.get_or_init(|| Box::new(place))),
+    fn location(&self) -> Result<&ClusterLocation, Failure> {
+        match self.location.get() {
+            Some(location) => Ok(location),
+            None => self.find().map(|location| &**self.location.get_or_init(|| Box::new(location))),
         }
     }
 
-    fn find(&self) -> Result<Place, Failure> {
-        let of_local = |local: Found| Place {
+    fn find(&self) -> Result<ClusterLocation, Failure> {
+        let of_local = |local: ExistingCluster| ClusterLocation {
             remote: Some(Remote::read(&[local.kubeconfig()], Overrides::default())),
             local: Some(local),
             is_of_user: false,
         };
         if let Some(name) = &self.local {
-            return Found::named(name).map(of_local);
+            return ExistingCluster::named(name).map(of_local);
         }
         let has_server = || std::fs::read_dir(self.data_dir.join("server")).is_ok();
         if !self.api.is_given() && (!self.find_cluster || has_server()) {
-            return Ok(Place::default());
+            return Ok(ClusterLocation::default());
         }
         if !self.api.is_given() && self.api.files().is_empty() {
-            return Ok(Found::usual().filter(|_| self.server.is_none()).map(of_local).unwrap_or_default());
+            return Ok(ExistingCluster::usual()
+                .filter(|_| self.server.is_none())
+                .map(of_local)
+                .unwrap_or_default());
         }
         let server =
             self.server.as_deref().map(server_of).transpose()?.map(|server| format!("https://{server}"));
         let remote = self.api.remote(server.as_deref())?;
-        Ok(Place { local: Found::behind(&remote), remote: Some(Ok(remote)), is_of_user: true })
+        Ok(ClusterLocation {
+            local: ExistingCluster::behind(&remote),
+            remote: Some(Ok(remote)),
+            is_of_user: true,
+        })
     }
 }
 

@@ -15,7 +15,7 @@ use super::access::AccessFlags;
 use super::answer;
 use super::audit::AuditFlags;
 use crate::compose::{Access, Administrator, Audit, Server, ServerConfig, run, signals};
-use crate::config::cluster::Wishes;
+use crate::config::cluster::RequestedSettings;
 use crate::failure::{Code, Failure, Step};
 
 pub use assets::named as test_program;
@@ -106,7 +106,7 @@ impl Dev {
             context: "kontiki-dev".to_owned(),
             audit: Audit::default(),
             node: None,
-            cluster: Wishes::default(),
+            cluster: RequestedSettings::default(),
             extra_names: Vec::new(),
             accept_unreadable_secrets: false,
             extras: Default::default(),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::compose::{Extras, Given, Holder};
+use crate::compose::{Extras, FlagSettings, KmsEndpoint};
 use crate::failure::with_causes;
 
 const NODE_PORTS: &str = "service-node-port-range";
@@ -16,7 +16,7 @@ const KEYS: &str = "service-account-jwks-uri";
 pub(super) struct ExtraFlags {
     /// Socket of a KMS v2 provider that wraps the encryption keys, as unix:///PATH. It stays in effect until the value is none.
     #[arg(long, value_name = "URL")]
-    kms_endpoint: Option<Holder>,
+    kms_endpoint: Option<KmsEndpoint>,
     /// Collector of OpenTelemetry (OTLP over HTTP) for the traces that clients ask for with the header traceparent.
     #[arg(long, value_name = "URL")]
     tracing_endpoint: Option<apiserver::Collector>,
@@ -55,7 +55,7 @@ fn admission(path: &str) -> Result<PathBuf, String> {
 }
 
 impl ExtraFlags {
-    fn given(&self) -> Given {
+    fn given(&self) -> FlagSettings {
         let all = [
             (NODE_PORTS, self.service_node_port_range.as_slice()),
             (ISSUER, &self.service_account_issuer[..]),
@@ -63,7 +63,7 @@ impl ExtraFlags {
             (KEYS, self.service_account_jwks_uri.as_slice()),
         ];
         let given = all.into_iter().filter(|(_, values)| !values.is_empty());
-        Given {
+        FlagSettings {
             values: given.map(|(name, values)| (name.to_owned(), values.join(","))).collect(),
             admission: self.admission_control_config_file.clone(),
         }

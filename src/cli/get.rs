@@ -5,7 +5,7 @@ use netproxy::views::items;
 use serde_json::Value;
 
 use super::answer;
-use super::api::{ApiFlags, JSON, Named, parse};
+use super::api::{ApiFlags, JSON, ObjectArgs, parse};
 use super::table::{cell, table};
 use crate::backup::moment::Moment;
 use crate::failure::Failure;
@@ -15,7 +15,7 @@ const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
 #[derive(Debug, Args)]
 pub(super) struct Get {
     #[command(flatten)]
-    objects: Named,
+    objects: ObjectArgs,
     /// A time, "10m ago", rev:NUMBER or latest.
     #[arg(long, value_name = "WHEN", default_value = "latest")]
     at: Moment,

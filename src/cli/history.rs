@@ -6,7 +6,7 @@ use clap::Args;
 use netproxy::views::items;
 use serde_json::{Value, json};
 
-use super::api::{Api, ApiFlags, Named};
+use super::api::{Api, ApiFlags, ObjectArgs};
 use super::member::Output;
 use super::table::{cell, safe, table, time};
 use crate::backup::moment::Moment;
@@ -21,7 +21,7 @@ const CHANGES_MAX: usize = 50_000;
 #[derive(Debug, Args)]
 pub(super) struct History {
     #[command(flatten)]
-    object: Named,
+    object: ObjectArgs,
     /// Number of changes to show, the newest first.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
     limit: u16,
@@ -35,7 +35,7 @@ pub(super) struct History {
 #[derive(Debug, Args)]
 pub(super) struct Blame {
     #[command(flatten)]
-    object: Named,
+    object: ObjectArgs,
     /// Show only the fields that begin with this, such as spec.replicas.
     #[arg(long, default_value = "", hide_default_value = true)]
     path: String,
@@ -131,7 +131,7 @@ impl Diff {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.api.run(async |api| {
             let Some(resource) = self.resource.clone() else { return self.all(api).await };
-            let object = Named { resource, name: self.name.clone(), namespace: self.namespace.clone() };
+            let object = ObjectArgs { resource, name: self.name.clone(), namespace: self.namespace.clone() };
             let query = [("history", "diff"), ("from", &self.from.to_string()), ("to", &self.to.to_string())];
             let report = api.get(&object.find_one(api).await?.path(), &query).await?;
             let side = |side: &Value| {

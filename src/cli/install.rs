@@ -26,7 +26,7 @@ pub(super) enum Install {
 #[derive(Debug, Args)]
 pub(super) struct InstallServer {
     #[command(flatten)]
-    how: How,
+    how: InstallFlags,
     #[command(flatten)]
     server: server::Server,
 }
@@ -34,14 +34,14 @@ pub(super) struct InstallServer {
 #[derive(Debug, Args)]
 pub(super) struct InstallAgent {
     #[command(flatten)]
-    how: How,
+    how: InstallFlags,
     #[command(flatten)]
     agent: agent::Agent,
 }
 
 /// How to install.
 #[derive(Debug, Args)]
-struct How {
+struct InstallFlags {
     /// Print the files that would be written, and change nothing.
     #[arg(long)]
     dry_run: bool,

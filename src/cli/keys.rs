@@ -7,10 +7,10 @@ use access::seal::Keyring;
 use raft_store::View;
 
 use crate::backup::request::open;
-use crate::compose::write_private;
 use crate::config::cluster::{self, ClusterSettings};
 use crate::failure::{Code, Failure, Step, with_causes};
 use crate::keys::file::KeyFile;
+use crate::private_file::write_private;
 
 /// The authority of the peers is not among them, so that servers of the old cluster cannot talk to a restored one.
 const FILES: [&str; 6] =

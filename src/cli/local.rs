@@ -29,15 +29,15 @@ pub(super) enum Local {
         verb: Node,
     },
     /// Kill the kontiki process of a host, to test failover; its containers keep running.
-    Kill(local::Extent),
+    Kill(local::FaultScope),
     /// Let the kontiki process of a host hang until `resume`, to test failover.
-    Pause(local::Extent),
+    Pause(local::FaultScope),
     /// Let a paused host go on.
     Resume(local::OneHost),
     /// Stop the kontiki process of a host, and start it again. Also starts a host that was killed.
     Restart {
         #[command(flatten)]
-        host: local::Extent,
+        host: local::FaultScope,
         /// Seconds to wait until the node is Ready.
         #[arg(long, default_value_t = 60)]
         timeout: u64,

@@ -7,7 +7,7 @@ use clap::{Subcommand, ValueEnum};
 
 use super::answer;
 pub(super) use super::connection::Connection;
-use crate::compose::{Listed, Members, Membership, Role, run};
+use crate::compose::{ListedMember, Members, Membership, Role, run};
 use crate::failure::{Code, Failure, Step};
 
 #[derive(Debug, Subcommand)]
@@ -105,7 +105,7 @@ async fn transfer_leader(connection: &Connection) -> Result<bool, Failure> {
     Ok(false)
 }
 
-fn known(membership: &Membership, name: &str) -> Result<Listed, Failure> {
+fn known(membership: &Membership, name: &str) -> Result<ListedMember, Failure> {
     membership.find_one(name)?.cloned().ok_or_else(|| {
         Failure::new(Code::NotFound, format!("no such server in this cluster: {name}"))
             .fix("list the servers with: kontiki member list")
@@ -122,7 +122,7 @@ async fn list(members: &Members, output: Output) -> Result<(), Failure> {
     }
 }
 
-async fn remove(members: &Members, leaving: &Listed) -> Result<(), Failure> {
+async fn remove(members: &Members, leaving: &ListedMember) -> Result<(), Failure> {
     let before = members.with_quorum(Code::Conflict).await?;
     members.remove(leaving).await?;
     // The asked server may be the one that has left.
@@ -137,7 +137,7 @@ async fn remove(members: &Members, leaving: &Listed) -> Result<(), Failure> {
 }
 
 pub(super) fn table(membership: &Membership) -> String {
-    let row = |member: &Listed| {
+    let row = |member: &ListedMember| {
         let role = match member.role {
             Role::Leader => "leader",
             Role::Voter => "voter",
@@ -153,7 +153,7 @@ pub(super) fn table(membership: &Membership) -> String {
         let name = member.name.clone().unwrap_or("-".to_owned());
         vec![member.id.clone(), member.address.clone(), role.to_owned(), state, behind, name]
     };
-    let mut members: Vec<&Listed> = membership.members.iter().collect();
+    let mut members: Vec<&ListedMember> = membership.members.iter().collect();
     // Numbers are random. Addresses are also compared as text, because a host name is not a socket address.
     members.sort_by_key(|member| (member.address.parse::<SocketAddr>().ok(), &member.address));
     super::table::table(&["ID", "ADDRESS", "ROLE", "STATE", "BEHIND", "NAME"], members.into_iter().map(row))
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn servers_are_shown_in_columns() {
-        let listed = |id: &str, host: u8, role, silent_seconds, behind: Option<u64>| Listed {
+        let listed = |id: &str, host: u8, role, silent_seconds, behind: Option<u64>| ListedMember {
             id: id.into(),
             name: (host < 13).then(|| format!("host-{host}")),
             address: format!("10.0.0.{host}:6444"),

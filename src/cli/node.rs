@@ -1,4 +1,6 @@
 //! Flags of `kontiki server` and `kontiki agent` for the worker node. Their names and formats are those of the kubelet.
+//!
+//! Upstream: `cmd/kubelet/app/options`.
 
 pub(super) mod addressing;
 

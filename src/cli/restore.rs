@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args};
 use serde_json::json;
 
-use super::backup::{Shown, directory};
+use super::backup::{CommandOutput, directory};
 use super::keys::Keys;
 use super::member::{Connection, Output};
 use super::table::safe;
-use crate::backup::folder::Loaded;
+use crate::backup::folder::LoadedState;
 use crate::backup::history;
 use crate::backup::moment::Moment;
-use crate::backup::request::{Request, Restored};
+use crate::backup::request::{Request, RestoreReport};
 use crate::backup::selection::{Effect, Selection};
 use crate::compose::{FOUNDER, data_dir, run};
 use crate::failure::{Code, Failure};
@@ -71,19 +71,19 @@ impl Restore {
         )
     }
 
-    fn part(&self) -> Shown {
+    fn part(&self) -> CommandOutput {
         let selection = Selection {
             namespace: self.namespace.clone().unwrap_or_else(|| "default".to_owned()),
             object: self.object.clone(),
         };
         let request =
             Request::Restore { from: self.from.clone(), at: self.at, selection, dry_run: self.dry_run };
-        let restored: Restored = run(self.connection.members()?.backups(&request))?;
+        let restored: RestoreReport = run(self.connection.members()?.backups(&request))?;
         Ok((json!(restored), report(&restored)))
     }
 
     /// The directory gets its name only when it is complete.
-    fn whole(&self, from: &Path, keys: &Keys) -> Shown {
+    fn whole(&self, from: &Path, keys: &Keys) -> CommandOutput {
         let parent = &self.connection.new_server_dir()?;
         let (dir, unfinished) = (parent.join("server"), parent.join("server.restoring"));
         if dir.exists() && !self.dry_run {
@@ -93,7 +93,7 @@ impl Restore {
                 .why("a restore never replaces the data of a server")
                 .fix(fix));
         }
-        let (Loaded { state, time }, highest) = history::load(from, None, self.at)?;
+        let (LoadedState { state, time }, highest) = history::load(from, None, self.at)?;
         keys.check(state.view())?;
         let (revision, objects) = (state.view().revision().0, state.view().len());
         let mut text = format!("revision {revision} of {time:.0} has {objects} objects");
@@ -121,8 +121,8 @@ impl Restore {
 }
 
 /// Names and warnings contain what users wrote.
-fn report(restored: &Restored) -> String {
-    let Restored { revision, time, previous_revision, objects, warnings } = restored;
+fn report(restored: &RestoreReport) -> String {
+    let RestoreReport { revision, time, previous_revision, objects, warnings } = restored;
     let mut lines =
         vec![format!("revision {revision} of {time:.0}, compared with revision {previous_revision}:")];
     let mut counts = Vec::new();
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn names_and_warnings_are_shown_as_text() {
-        let restored = Restored {
+        let restored = RestoreReport {
             revision: 1,
             time: jiff::Timestamp::UNIX_EPOCH,
             previous_revision: 2,

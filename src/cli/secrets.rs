@@ -7,7 +7,7 @@ use super::member::{Connection, Output};
 use super::table::table;
 use crate::compose::run;
 use crate::failure::{Code, Failure, Step};
-use crate::keys::rotation::{Pruned, Request};
+use crate::keys::rotation::{PruneReport, Request};
 
 #[derive(Debug, Args)]
 pub(super) struct Secrets {
@@ -98,7 +98,7 @@ impl Prune {
     }
 }
 
-fn pruned_table(pruned: &Pruned) -> String {
+fn pruned_table(pruned: &PruneReport) -> String {
     let row = |id: &str, state: &str, need: &str| [id, state, need].map(str::to_owned).to_vec();
     let mut rows: Vec<Vec<String>> = pruned.removed.iter().map(|id| row(id, "removed", "")).collect();
     for (id, needs) in &pruned.kept {

@@ -1,10 +1,12 @@
 //! `kontiki controllers`, `scheduler`, `proxy` and `agent --kubeconfig`: one component in the place of upstream's. The flags have
 //! upstream's names.
+//!
+//! Upstream: `cmd/kube-controller-manager/app/options`, `cmd/kube-scheduler/app/options`, `cmd/kube-proxy/app`.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
-use access::pki::{Authority, Issued};
+use access::pki::{Authority, IssuedCertificate};
 use clap::{ArgAction, Args};
 use netproxy::ProxyMode;
 
@@ -12,7 +14,7 @@ use super::node::node_name;
 use crate::compose::separate::{self, Connection};
 use crate::compose::{Node, run};
 use crate::config::address::Host;
-use crate::config::cluster::{ClusterSettings, Wanted, Wishes};
+use crate::config::cluster::{ClusterFlags, ClusterSettings, RequestedSettings};
 use crate::config::ranges::Ranges;
 use crate::failure::{Code, Failure, with_causes};
 
@@ -78,7 +80,7 @@ pub(super) struct Proxy {
     #[command(flatten)]
     ports: super::node::addressing::PortFlags,
     #[command(flatten)]
-    cluster: Wanted,
+    cluster: ClusterFlags,
 }
 
 /// The flags of `kontiki agent` in the place of a kubelet.
@@ -148,7 +150,10 @@ impl Proxy {
             addressing: self.ports.addressing(),
             mode: self.proxy_mode,
             has_dns: self.dns,
-            cluster: ClusterSettings::new(&Wishes { flags: self.cluster, file: Wanted::default() })?,
+            cluster: ClusterSettings::new(&RequestedSettings {
+                flags: self.cluster,
+                file: ClusterFlags::default(),
+            })?,
         };
         run(separate::proxy(api, wanted))
     }
@@ -167,7 +172,12 @@ impl KubeletFlags {
         Ok(())
     }
 
-    pub(super) fn run(&self, kubeconfig: &Path, node: Node, cluster: &Wishes) -> Result<(), Failure> {
+    pub(super) fn run(
+        &self,
+        kubeconfig: &Path,
+        node: Node,
+        cluster: &RequestedSettings,
+    ) -> Result<(), Failure> {
         let api = connect(kubeconfig)?;
         let clients = authorities(self.client_ca_file.as_deref(), &api, "--client-ca-file")?;
         let serving = self.tls_cert_file.as_deref().zip(self.tls_private_key_file.as_deref());
@@ -194,8 +204,8 @@ fn authorities(file: Option<&Path>, api: &Connection, flag: &str) -> Result<Stri
     })
 }
 
-fn issued((certificate, key): (&Path, &Path)) -> Result<Issued, Failure> {
-    Issued::from_pem(read(certificate)?.as_bytes(), read(key)?.as_bytes()).ok_or_else(|| {
+fn issued((certificate, key): (&Path, &Path)) -> Result<IssuedCertificate, Failure> {
+    IssuedCertificate::from_pem(read(certificate)?.as_bytes(), read(key)?.as_bytes()).ok_or_else(|| {
         Failure::new(Code::Usage, format!("cannot use {} and {}", certificate.display(), key.display()))
             .why("they must contain a certificate and an unencrypted private key in PEM")
     })

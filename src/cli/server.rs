@@ -15,8 +15,8 @@ use super::token::TokenFlags;
 use crate::compose::{
     Administrator, Extras, Join, Node, PeersConfig, Server as Running, ServerConfig, data_dir, run, signals,
 };
-use crate::config::address::{self, Addresses, Bound};
-use crate::config::cluster::{Wanted, Wishes};
+use crate::config::address::{self, Addresses, ListenScope};
+use crate::config::cluster::{ClusterFlags, RequestedSettings};
 use crate::config::files::Settings;
 use crate::failure::{Code, Failure, Step};
 use crate::install::runtime;
@@ -93,7 +93,7 @@ pub(super) struct Server {
     #[command(flatten)]
     worker: NodeFlags,
     #[command(flatten)]
-    cluster: Wanted,
+    cluster: ClusterFlags,
 }
 
 impl Server {
@@ -111,7 +111,7 @@ impl Server {
         let listener = listen(self.bind, self.port, Some("--port"))?;
         let peer_listener = listen(self.bind, self.peer_port, Some("--peer-port"))?;
         let host = address::Host::read();
-        let bound = Bound::of(&listener)?;
+        let bound = ListenScope::of(&listener)?;
         let addresses = Addresses::choose(bound, self.advertise_address, self.node_ip, &host)?;
         let vip = self.vip.map(|vip| prepare_vip(vip, bound, &addresses)).transpose()?;
         let port = bound_port(&listener)?;
@@ -139,7 +139,7 @@ impl Server {
             audit: self.audit.options(),
             node,
             listeners: vec![listener],
-            cluster: Wishes {
+            cluster: RequestedSettings {
                 flags: self.cluster.clone(),
                 file: Settings::read(self.config.as_deref())?.cluster,
             },
@@ -219,7 +219,7 @@ pub(super) fn with_fix(failure: Failure) -> Failure {
 }
 
 /// Checks whether this server can hold the address of `--vip`.
-fn prepare_vip(vip: IpAddr, bound: Bound, addresses: &Addresses) -> Result<Vip, Failure> {
+fn prepare_vip(vip: IpAddr, bound: ListenScope, addresses: &Addresses) -> Result<Vip, Failure> {
     let failed = |code| Failure::new(code, format!("this server cannot hold {vip}, the address of --vip"));
     if !bound.accepts_later(vip) {
         let all = if vip.is_ipv4() { "0.0.0.0" } else { "::" };

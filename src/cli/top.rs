@@ -12,7 +12,7 @@ use crate::failure::Failure;
 #[derive(Debug, Args)]
 pub(super) struct Top {
     #[arg(value_enum)]
-    what: What,
+    what: TopSubject,
     /// Number of rows of each table.
     #[arg(long, default_value_t = 10)]
     limit: usize,
@@ -24,7 +24,7 @@ pub(super) struct Top {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum What {
+enum TopSubject {
     /// The size of the objects by resource, namespace and writer.
     Objects,
     /// The clients of the server, by the time of their requests since its start.
@@ -63,7 +63,11 @@ impl Top {
         self.api.run(async |api| {
             let report = api
                 .get(
-                    if self.what == What::Objects { "/kontiki/v1/usage" } else { "/kontiki/v1/clients" },
+                    if self.what == TopSubject::Objects {
+                        "/kontiki/v1/usage"
+                    } else {
+                        "/kontiki/v1/clients"
+                    },
                     &[],
                 )
                 .await?;
@@ -78,7 +82,7 @@ impl Top {
                 list(name, &[(head, "name", cell), ("OBJECTS", "objects", cell), ("SIZE", "bytes", size)])
             };
             let text = match self.what {
-                What::Objects => {
+                TopSubject::Objects => {
                     let sum = format!(
                         "{} objects take {} of {}",
                         report["objects"],
@@ -93,9 +97,9 @@ impl Top {
                     ]
                     .join("\n\n")
                 }
-                What::Clients => list("clients", &CLIENTS),
-                What::Watches => list("watches", &WATCHES),
-                What::Writes => list("writes", &WRITES),
+                TopSubject::Clients => list("clients", &CLIENTS),
+                TopSubject::Watches => list("watches", &WATCHES),
+                TopSubject::Writes => list("writes", &WRITES),
             };
             self.output.print(&report, &text)
         })

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::pki::{Issued, Renewable, Roots, certificates};
+use access::pki::{IssuedCertificate, RenewableCertificate, Roots, certificates};
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
@@ -21,7 +21,7 @@ pub struct Administration {
     tls: ClientConfig,
     servers: Arc<Servers>,
     roots: Roots,
-    identity: Renewable,
+    identity: RenewableCertificate,
     /// The certificate in `identity`.
     certificate: watch::Sender<CertificateDer<'static>>,
 }
@@ -42,7 +42,7 @@ impl Administration {
     pub fn read(dir: &Path, servers: Vec<String>) -> Result<Self, Failure> {
         const WHAT: &str = "cannot use the keys of the administrator";
         let (admin, authorities) = keys(dir)?;
-        let (roots, identity) = (Roots::new(&authorities), Renewable::of(&admin).step(WHAT)?);
+        let (roots, identity) = (Roots::new(&authorities), RenewableCertificate::of(&admin).step(WHAT)?);
         let (tls, certificate) = (roots.client(&identity).step(WHAT)?, watch::Sender::new(admin.certificate));
         Ok(Self { servers: Servers::new(servers, tls.clone()), tls, roots, identity, certificate })
     }
@@ -92,9 +92,9 @@ impl Administration {
 }
 
 /// The certificate of the administrator and the authority, from the data directory of a server.
-fn keys(dir: &Path) -> Result<(Issued, Vec<CertificateDer<'static>>), Failure> {
+fn keys(dir: &Path) -> Result<(IssuedCertificate, Vec<CertificateDer<'static>>), Failure> {
     let read = |name: &str| read_key(dir, name);
-    let admin = Issued::from_pem(&read("pki/admin.crt")?, &read("pki/admin.key")?)
+    let admin = IssuedCertificate::from_pem(&read("pki/admin.crt")?, &read("pki/admin.key")?)
         .ok_or("the certificate in pki/admin.crt is not valid PEM")
         .step("cannot use the keys of the administrator")?;
     let authorities = certificates(&String::from_utf8_lossy(&read("pki/ca.crt")?));

@@ -5,6 +5,8 @@
 //! the same time before it leaves out any member.
 //!
 //! Every server also publishes its names, see [`servers`].
+//!
+//! Upstream: `pkg/controlplane/reconcilers`.
 
 mod authority;
 mod moved;

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::pki::{Authority, Issued};
+use access::pki::{Authority, IssuedCertificate};
 use apiserver::signing::HOST_KEY;
 use futures::FutureExt as _;
 use jiff::Timestamp;
@@ -34,16 +34,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::metrics::Metrics;
 use super::node::{self, Node};
-use super::{STOP_MAX, annotation, signalled, write_private};
-use crate::config::cluster::{ClusterSettings, Wishes};
+use super::{STOP_MAX, annotation, signalled};
+use crate::config::cluster::{ClusterSettings, RequestedSettings};
 use crate::failure::{Code, Failure, Step};
+use crate::private_file::write_private;
 use authorities::Authorities;
 use certificates::{Certificate, Purpose};
 use servers::Servers;
 use tunnel::Tunnel;
 
 pub use certificates::{SERVING_SIGNER, renewal as agent_renewal};
-pub use join::Target;
+pub use join::JoinTarget;
 
 /// The file with the addresses of all servers, one per line.
 const SERVERS: &str = "servers";
@@ -58,10 +59,10 @@ pub struct AgentConfig {
     /// The directory for certificates and what the node knows about its cluster.
     pub data_dir: PathBuf,
     /// The cluster to join. A node that has joined needs none.
-    pub join: Option<Target>,
+    pub join: Option<JoinTarget>,
     pub node: Node,
     /// Settings of the cluster in the configuration of this node. They are only compared.
-    pub cluster: Wishes,
+    pub cluster: RequestedSettings,
 }
 
 /// A running worker node.
@@ -75,8 +76,8 @@ pub struct Agent {
     failed: mpsc::Receiver<Failure>,
 }
 
-/// What a node knows about its cluster.
-struct Known {
+/// The authorities and settings of the cluster that this node has joined, from its data directory.
+struct JoinedCluster {
     dir: PathBuf,
     authorities: Authorities,
     cluster: ClusterSettings,
@@ -90,7 +91,7 @@ impl Agent {
     pub async fn start(config: AgentConfig) -> Result<Self, Failure> {
         let (dir, node) = (config.data_dir, config.node);
         files::check(&dir, config.join.is_some())?;
-        let known = Known::obtain(&dir, config.join.as_ref(), (&node.name, node.address)).await?;
+        let known = JoinedCluster::obtain(&dir, config.join.as_ref(), (&node.name, node.address)).await?;
         known.cluster.compare(&config.cluster)?;
         let now = Timestamp::now();
         let certificate = Certificate::load(&dir, Purpose::Client, now).ok_or_else(|| expired(&dir))?;
@@ -195,9 +196,9 @@ impl Agent {
     }
 }
 
-impl Known {
+impl JoinedCluster {
     /// Reads what the node knows. A node that has not joined yet does so first.
-    async fn obtain(dir: &Path, join: Option<&Target>, own: (&str, IpAddr)) -> Result<Self, Failure> {
+    async fn obtain(dir: &Path, join: Option<&JoinTarget>, own: (&str, IpAddr)) -> Result<Self, Failure> {
         let authority = dir.join(join::AUTHORITY);
         let now = Timestamp::now();
         let certificate = Certificate::load(dir, Purpose::Client, now).filter(|_| authority.exists());
@@ -249,7 +250,7 @@ impl Known {
         )))
     }
 
-    fn tls(&self, client: &Issued) -> Result<rustls::ClientConfig, Failure> {
+    fn tls(&self, client: &IssuedCertificate) -> Result<rustls::ClientConfig, Failure> {
         self.authorities.tls(client)
     }
 
@@ -272,7 +273,7 @@ impl Known {
         Ok(watch::channel(self.server_tls(&issued)))
     }
 
-    fn server_tls(&self, issued: &Issued) -> nodeagent::ServerTls {
+    fn server_tls(&self, issued: &IssuedCertificate) -> nodeagent::ServerTls {
         nodeagent::ServerTls {
             certificate_pem: issued.certificate_pem(),
             key_pem: issued.key_pem(),
@@ -419,7 +420,7 @@ impl Known {
 /// # Errors
 /// The node has not joined yet, no server answers, or the node is not Ready.
 pub async fn ready_node(dir: &Path) -> Result<String, Failure> {
-    let known = Known::read(dir)?;
+    let known = JoinedCluster::read(dir)?;
     let certificate =
         Certificate::load(dir, Purpose::Client, Timestamp::now()).ok_or_else(|| expired(dir))?;
     let name = certificate.issued.common_name().unwrap_or_default();

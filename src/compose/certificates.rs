@@ -1,11 +1,13 @@
 //! Signs certificates and tokens for the controllers, which decide what is signed.
+//!
+//! Upstream: `pkg/controller/certificates/signer`.
 
 use std::fmt;
 use std::sync::Arc;
 
 use access::pki::Authority;
 use access::tokens::Reference;
-use access::tokens::kept::SecretClaims;
+use access::tokens::legacy::SecretClaims;
 use apiserver::signing;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,5 +1,7 @@
 //! What a server offers to worker nodes that join: their permissions, the settings of the cluster, the token, and the
 //! approval of their serving certificates. [`super::agent`] is the other side.
+//!
+//! Upstream: `cmd/kubeadm/app/phases/bootstraptoken/node`.
 
 pub(super) mod counted;
 pub(super) mod servers;
@@ -18,9 +20,9 @@ use runtime::{Event, Resource, Source, Watch};
 use serde_json::{Value, json};
 
 use super::agent::SERVING_SIGNER;
-use super::write_private;
 use crate::config::cluster::{self, ClusterSettings};
 use crate::failure::{Failure, Step};
+use crate::private_file::write_private;
 use serving::Owners;
 
 /// The ConfigMap in kube-system from which joining nodes read the settings and the authority of the cluster.

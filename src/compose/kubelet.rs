@@ -1,4 +1,6 @@
 //! Applies the fields of a KubeletConfiguration that also have a flag, or that concern more than the node agent.
+//!
+//! Upstream: `pkg/kubelet/apis/config`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;

@@ -1,5 +1,7 @@
 //! Runs the controllers and the scheduler while this member leads. Their writes carry the term, so that the store
 //! refuses them in any other term.
+//!
+//! Upstream: `cmd/kube-controller-manager/app`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +27,7 @@ const PAUSED_WARNING_EVERY: Duration = Duration::from_secs(60);
 
 /// What the controllers need: the keys that sign certificates and tokens, their metrics, and the settings of the cluster.
 #[derive(Clone)]
-pub(super) struct Parts {
+pub(super) struct ControllerInputs {
     pub(super) issuer: watch::Receiver<Issuer>,
     pub(super) tokens: access::tokens::Signer,
     pub(super) metrics: controllers::Metrics,
@@ -49,7 +51,7 @@ pub(super) fn spawn(
     tasks: &mut JoinSet<()>,
     api: &ApiServer,
     store: &Store,
-    parts: &Parts,
+    parts: &ControllerInputs,
     stop: &CancellationToken,
 ) {
     let (api, store, stop, parts) = (api.clone(), store.clone(), stop.clone(), parts.clone());
@@ -87,7 +89,7 @@ pub(super) fn spawn(
     });
 }
 
-async fn lead(api: ApiServer, term: u64, parts: Parts, until: CancellationToken) {
+async fn lead(api: ApiServer, term: u64, parts: ControllerInputs, until: CancellationToken) {
     if parts.is_paused {
         until.run_until_cancelled(warn_paused()).await;
         return;

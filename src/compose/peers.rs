@@ -5,7 +5,6 @@
 //! to admit it. After a restart it continues as the same member.
 
 mod contacts;
-mod door;
 mod events;
 mod join;
 mod members;
@@ -13,6 +12,7 @@ mod moving;
 mod pages;
 mod report;
 mod requests;
+mod token_client;
 mod upgrade;
 
 use std::net::SocketAddr;
@@ -31,11 +31,12 @@ use tokio_util::sync::CancellationToken;
 use super::server_token::{self, Accepted};
 use crate::backup::schedule::Backups;
 use crate::failure::{Code, Failure, Step};
+use crate::private_file::write_private;
 
 use contacts::Contacts;
-pub use door::server_of;
 pub use join::Join;
-pub use members::{Listed, Members, Membership, Role};
+pub use members::{ListedMember, Members, Membership, Role};
+pub use token_client::server_of;
 
 /// The file that contains this server's number.
 pub(super) const MEMBER: &str = "member";
@@ -123,7 +124,7 @@ impl Peers {
         if path.exists() {
             return Ok(());
         }
-        super::write_private(&path, &format!("{}\n", self.member))
+        write_private(&path, &format!("{}\n", self.member))
     }
 
     /// The configuration of the store for the communication with other members.
@@ -189,17 +190,17 @@ impl Peers {
         while tokio::time::Instant::now() < deadline {
             for index in 0..known.len() {
                 match self.ask(&known[index]).await {
-                    Asked::Admitted => return Ok(()),
-                    Asked::Never(why) => {
+                    AdmissionResult::Admitted => return Ok(()),
+                    AdmissionResult::Never(why) => {
                         return Err(not_admitted(Code::Conflict, &why).fix(self.advice(&known)));
                     }
-                    Asked::Elsewhere(leader) => {
+                    AdmissionResult::Elsewhere(leader) => {
                         if !known.iter().any(|member| member.address == leader.address) {
                             known.push(leader);
                         }
                         "the cluster has no leader yet".clone_into(&mut reason);
                     }
-                    Asked::Unanswered(why) => reason = why,
+                    AdmissionResult::Unanswered(why) => reason = why,
                 }
             }
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -266,21 +267,23 @@ impl Peers {
             ))
     }
 
-    async fn ask(&self, member: &Member) -> Asked {
+    async fn ask(&self, member: &Member) -> AdmissionResult {
         let envelope = Envelope { cluster: self.material.cluster(), from: self.member.0, to: member.id };
         let newcomer = Member { id: self.member.0, address: self.config.address.to_string() };
         let request = AdmitRequest { envelope: Some(envelope), member: Some(newcomer) };
         let calling = self.transport.call(MemberId(member.id), &member.address, PeerRequest::Admit(request));
         match tokio::time::timeout(ATTEMPT_MAX, calling).await {
-            Ok(Ok(PeerReply::Admit(reply))) if reply.admitted => Asked::Admitted,
-            Ok(Ok(PeerReply::Admit(reply))) if !reply.refused.is_empty() => Asked::Never(reply.refused),
+            Ok(Ok(PeerReply::Admit(reply))) if reply.admitted => AdmissionResult::Admitted,
+            Ok(Ok(PeerReply::Admit(reply))) if !reply.refused.is_empty() => {
+                AdmissionResult::Never(reply.refused)
+            }
             Ok(Ok(PeerReply::Admit(reply))) => match reply.leader {
-                Some(leader) => Asked::Elsewhere(leader),
-                None => Asked::Unanswered("the cluster has no leader".into()),
+                Some(leader) => AdmissionResult::Elsewhere(leader),
+                None => AdmissionResult::Unanswered("the cluster has no leader".into()),
             },
-            Ok(Ok(_)) => Asked::Unanswered("the reply is of another type than the request".into()),
-            Ok(Err(error)) => Asked::Unanswered(error.to_string()),
-            Err(_) => Asked::Unanswered(format!("no answer within {ATTEMPT_MAX:?}")),
+            Ok(Ok(_)) => AdmissionResult::Unanswered("the reply is of another type than the request".into()),
+            Ok(Err(error)) => AdmissionResult::Unanswered(error.to_string()),
+            Err(_) => AdmissionResult::Unanswered(format!("no answer within {ATTEMPT_MAX:?}")),
         }
     }
 
@@ -308,7 +311,7 @@ impl Peers {
 }
 
 /// The result of a request for admission.
-enum Asked {
+enum AdmissionResult {
     Admitted,
     /// The cluster refuses this server.
     Never(String),

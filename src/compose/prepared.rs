@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use access::pki::{Identity, Material, Renewable, client_config, serving_names};
+use access::pki::{Identity, Material, RenewableCertificate, client_config, serving_names};
 use access::seal::{Keyring, SystemRandom};
 use access::tokens::Signer;
 use apiserver::signing::ServerNames;
@@ -276,16 +276,18 @@ fn api_config(
     let mut api = Config::new(signer);
     // The authority is part of the chain because a joining server knows only its hash.
     let chain = [vec![material.serving.certificate.clone()], lineage.server_issuers()].concat();
-    let serving = Renewable::new(chain, material.serving.key()).step("cannot use the serving certificate")?;
+    let serving = RenewableCertificate::new(chain, material.serving.key())
+        .step("cannot use the serving certificate")?;
     let mut tls = Tls { certificate: serving, client_roots: lineage.roots() };
     if let Some(test) = &config.test {
-        tls.certificate = Renewable::of(&test.serving).step("cannot use the serving certificate")?;
+        tls.certificate =
+            RenewableCertificate::of(&test.serving).step("cannot use the serving certificate")?;
         tls.client_roots.extend(test.client_authorities.iter().cloned());
         api.pods_need_accounts = test.needs_accounts;
     }
     api.tls = Some(tls);
     let chain = [vec![material.kubelet_client.certificate.clone()], lineage.client_issuers()].concat();
-    let client = Renewable::new(chain, material.kubelet_client.key())
+    let client = RenewableCertificate::new(chain, material.kubelet_client.key())
         .step("cannot use the certificate for node agents")?;
     api.kubelet = Some(Kubelet { certificate: client, roots: lineage.roots() });
     api.keyring = Some(keyring);

@@ -8,15 +8,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::pki::{Identity, Kubeconfig, Material, PeerMaterial, Renewable, any_rotated, kubeconfig};
+use access::pki::{
+    Identity, Kubeconfig, Material, PeerMaterial, RenewableCertificate, any_rotated, kubeconfig,
+};
 use jiff::Timestamp;
 use raft_store::peers::grpc::PEER_NAME;
 use tokio::sync::{mpsc, watch};
 
-use super::succession::Users;
-use super::{ServerConfig, write_private};
+use super::ServerConfig;
+use super::succession::KeyConsumers;
 use crate::failure::{Code, Failure, Step};
 use crate::keys::signing::Adoption;
+use crate::private_file::write_private;
 
 /// Interval between two checks. Sleeping until the next renewal would miss changes of the clock.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
@@ -26,8 +29,8 @@ pub(super) struct Renewal {
     /// The folder with the certificates. Certificates without one, and those of a server for tests, are not renewed.
     dir: Option<PathBuf>,
     identity: Identity,
-    serving: Option<Renewable>,
-    kubelet_client: Option<Renewable>,
+    serving: Option<RenewableCertificate>,
+    kubelet_client: Option<RenewableCertificate>,
     peers: Option<Arc<PeerMaterial>>,
     node: Option<NodeServing>,
     pub(super) kubeconfig: AdminKubeconfig,
@@ -105,7 +108,7 @@ impl Renewal {
 
     /// Renews certificates for as long as it is polled. It also takes the steps of rotations, so that no renewal reads half
     /// of one.
-    pub(super) async fn run(mut self, users: Users, mut adoptions: mpsc::Receiver<Adoption>) {
+    pub(super) async fn run(mut self, users: KeyConsumers, mut adoptions: mpsc::Receiver<Adoption>) {
         let Some(dir) = self.dir.clone() else { return };
         let mut attempts = runtime::panics::Attempts::of("certificate-renewal");
         let mut checked = Timestamp::now();
@@ -172,7 +175,10 @@ impl Renewal {
 }
 
 /// The TLS settings of the node agent in the process of the server.
-pub(super) fn server_tls(issued: &access::pki::Issued, material: &Material) -> nodeagent::ServerTls {
+pub(super) fn server_tls(
+    issued: &access::pki::IssuedCertificate,
+    material: &Material,
+) -> nodeagent::ServerTls {
     nodeagent::ServerTls {
         certificate_pem: issued.certificate_pem(),
         key_pem: issued.key_pem(),

@@ -15,9 +15,9 @@ use crate::keys::rotation::Keys;
 
 /// The value of `--kms-endpoint`: a provider, or none any more.
 #[derive(Clone, Debug)]
-pub struct Holder(Option<Kms>);
+pub struct KmsEndpoint(Option<Kms>);
 
-impl std::str::FromStr for Holder {
+impl std::str::FromStr for KmsEndpoint {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -36,7 +36,7 @@ const ACCEPT: &str = "--accept-unreadable-secrets";
 pub(super) fn keys(
     dir: &Path,
     store: &Store,
-    holder: Option<&Holder>,
+    holder: Option<&KmsEndpoint>,
     accepts_lost: bool,
 ) -> Result<Keys, Failure> {
     let path = dir.join(FILE);
@@ -70,7 +70,7 @@ pub(super) fn keys(
 }
 
 /// The file is written again if another provider is to hold the keys.
-fn load_or_create(dir: &Path, holder: Option<&Holder>) -> Result<Keyring, Failure> {
+fn load_or_create(dir: &Path, holder: Option<&KmsEndpoint>) -> Result<Keyring, Failure> {
     let wanted = holder.map(|holder| holder.0.clone());
     let present = match std::fs::read_to_string(dir.join(FILE)) {
         Ok(text) => Some(KeyFile::unlock(&text, wanted.iter().flatten().next())?),

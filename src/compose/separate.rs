@@ -6,7 +6,7 @@ mod accounts;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use access::pki::{Authority, Issued};
+use access::pki::{Authority, IssuedCertificate};
 use controllers::Election;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -107,7 +107,7 @@ async fn elected(client: kube::Client, lease: &'static str, work: Work<'_>) -> R
 pub async fn agent(
     api: Connection,
     (node, cluster): (Node, ClusterSettings),
-    serving: Option<Issued>,
+    serving: Option<IssuedCertificate>,
     client_ca_pem: String,
 ) -> Result<(), Failure> {
     let (now, names) = (jiff::Timestamp::now(), [node.name.clone(), node.address.to_string()]);

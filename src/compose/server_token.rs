@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock, RwLock};
 
 use access::pki::{AgentToken, JoinToken};
-use access::seal::{Bond, Keyring, SystemRandom};
+use access::seal::{AssociatedData, Keyring, SystemRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k8s::k8s_openapi::api::core::v1::Secret;
@@ -16,16 +16,18 @@ use runtime::{DeleteOptions, Event, PatchKind, Resource, Source, Watch};
 use serde_json::{Value, json};
 
 use super::invitation::{Issuer, Redeemed};
-use super::{joining, write_private};
+use super::joining;
 use crate::failure::{Failure, Step};
 use crate::keys::file::KeyFile;
+use crate::private_file::write_private;
 
 /// The file with the token in the data directory of a server.
 pub(super) const FILE: &str = "join-token";
 pub(super) const NAMESPACE: &str = "kube-system";
 pub(super) const NAME: &str = "kontiki-server-token";
 const KEY: &str = "token";
-const BOND: Bond<'_> = Bond { resource: "join-token", namespace: NAMESPACE, name: NAME, uid: "" };
+const BOND: AssociatedData<'_> =
+    AssociatedData { resource: "join-token", namespace: NAMESPACE, name: NAME, uid: "" };
 
 /// The token that a server accepts. Clones share it.
 #[derive(Clone)]

@@ -7,9 +7,9 @@ use crate::failure::{Code, Failure};
 /// How many minor versions a node may be behind the servers.
 const NODE_BEHIND_MAX: u32 = 3;
 
-/// Who joins.
+/// The role of the host that joins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Joining {
+pub(super) enum JoiningRole {
     Server,
     Node,
 }
@@ -18,7 +18,7 @@ pub(super) enum Joining {
 ///
 /// # Errors
 /// This program is too new or too old.
-pub(super) fn check(joining: Joining, server: &str, version: &str) -> Result<(), Failure> {
+pub(super) fn check(joining: JoiningRole, server: &str, version: &str) -> Result<(), Failure> {
     fits(joining, VERSION, version).map_err(|(state, fix)| {
         Failure::new(
             Code::Skew,
@@ -32,18 +32,18 @@ pub(super) fn check(joining: Joining, server: &str, version: &str) -> Result<(),
 /// Whether this version can be that of the servers, beside a server or a node with another one.
 pub fn can_follow(version: &str, is_node: bool) -> bool {
     if is_node {
-        fits(Joining::Node, version, VERSION).is_ok()
+        fits(JoiningRole::Node, version, VERSION).is_ok()
     } else {
-        fits(Joining::Server, VERSION, version).is_ok()
+        fits(JoiningRole::Server, VERSION, version).is_ok()
     }
 }
 
 /// Says why two versions do not fit, and what to do. A version that cannot be read is accepted.
-fn fits(joining: Joining, own: &str, theirs: &str) -> Result<(), (&'static str, String)> {
+fn fits(joining: JoiningRole, own: &str, theirs: &str) -> Result<(), (&'static str, String)> {
     let (Some(own), Some(server)) = (minor(own), minor(theirs)) else { return Ok(()) };
     let install = format!("install the version of the servers on this host: {theirs}");
-    let newer_max = if joining == Joining::Server { 1 } else { 0 };
-    let older_max = if joining == Joining::Server { 1 } else { NODE_BEHIND_MAX };
+    let newer_max = if joining == JoiningRole::Server { 1 } else { 0 };
+    let older_max = if joining == JoiningRole::Server { 1 } else { NODE_BEHIND_MAX };
     if own > server + newer_max {
         return Err(("new", format!("upgrade the servers first, or {install}")));
     }
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn versions_fit_as_in_upstream() {
-        use Joining::{Node, Server};
+        use JoiningRole::{Node, Server};
         for (joining, own, server, refused) in [
             (Node, "v1.36.1+kontiki.0.1.0", "v1.36.0", None),
             (Node, "v1.36.1", "v1.39.0", None),

@@ -1,4 +1,5 @@
-//! Lets the components of a server use a step of a rotation. `keys::signing` decides about the steps.
+//! Applies each step of a rotation of the authorities or of the token key to the components of a server. `keys::signing` decides
+//! when a step is taken.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use crate::failure::{Code, Failure, Step};
 use crate::keys::signing::State;
 
 /// The components that use the authorities and the key that signs tokens, apart from those of `renewal`.
-pub(super) struct Users {
+pub(super) struct KeyConsumers {
     api: ApiServer,
     tokens: access::tokens::Signer,
     controllers: watch::Sender<Issuer>,
@@ -36,7 +37,7 @@ impl Issuer {
     }
 }
 
-impl Users {
+impl KeyConsumers {
     /// Applies the last step in the data directory of a server, before its API answers.
     pub(super) fn new(
         dir: Option<&Path>,

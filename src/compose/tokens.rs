@@ -1,11 +1,13 @@
 //! The tokens with which worker nodes join, as the administrator of a server manages them. Each is a bootstrap token in a
 //! Secret. Those for servers are invitations.
+//!
+//! Upstream: `k8s.io/cluster-bootstrap/token/api`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use access::pki::{AgentToken, Authority, Issued, JoinToken};
+use access::pki::{AgentToken, Authority, IssuedCertificate, JoinToken};
 use apiserver::signing::{SERVERS, ServerNames};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -239,7 +241,7 @@ impl Tokens {
             let path = dir.join("pki").join(name);
             std::fs::read(&path).step(&format!("cannot read {}", path.display()))
         };
-        let authority = Issued::from_pem(&read("ca.crt")?, &read("ca.key")?)
+        let authority = IssuedCertificate::from_pem(&read("ca.crt")?, &read("ca.key")?)
             .and_then(|issued| Authority::from_issued(issued).ok());
         let authority =
             authority.ok_or("its files are damaged").step("cannot use the authority of the cluster")?;

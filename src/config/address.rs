@@ -28,7 +28,7 @@ pub struct Addresses {
 
 /// The addresses that a socket accepts connections on.
 #[derive(Clone, Copy, Debug)]
-pub struct Bound {
+pub struct ListenScope {
     address: IpAddr,
     /// Whether the wildcard address of IPv6 includes IPv4.
     is_dual: bool,
@@ -43,7 +43,7 @@ pub struct Host {
     all: Vec<IpAddr>,
 }
 
-impl Bound {
+impl ListenScope {
     /// The addresses of a listening socket.
     ///
     /// # Errors
@@ -134,7 +134,7 @@ impl Addresses {
     /// # Errors
     /// The given address cannot be an address of a host, or the host has none that others can reach.
     pub fn choose(
-        bound: Bound,
+        bound: ListenScope,
         given: Option<IpAddr>,
         node: Option<IpAddr>,
         host: &Host,
@@ -191,7 +191,7 @@ mod tests {
         let (bind, advertise) = given.split_once(' ').expect("two addresses");
         let (advertise, node) =
             advertise.split_once(' ').map_or((advertise, None), |(first, node)| (first, Some(ip(node))));
-        let bound = Bound { address: ip(bind.trim_end_matches('+')), is_dual: bind.ends_with('+') };
+        let bound = ListenScope { address: ip(bind.trim_end_matches('+')), is_dual: bind.ends_with('+') };
         let advertise = (advertise != "-").then(|| ip(advertise));
         let chosen = match Addresses::choose(bound, advertise, node, host) {
             Ok(Addresses { advertise, public, node, inner: None }) => format!("{advertise} {public} {node}"),

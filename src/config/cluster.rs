@@ -2,8 +2,6 @@
 //!
 //! Certificates, Services and running pods contain them, so they are chosen at the first start of the first server and
 //! never change. The file `cluster.json` in the data directory keeps them, and joining servers receive it with the keys.
-//!
-//! Import circle with `compose`: settings are saved with the function that writes every file of the data directory.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -14,8 +12,8 @@ use netproxy::model::Family;
 use serde::{Deserialize, Serialize};
 
 use super::ranges::Ranges;
-use crate::compose::write_private;
 use crate::failure::{Code, Failure, Step};
+use crate::private_file::write_private;
 
 /// The file in a server's data directory. Clusters without it have the default settings.
 pub const FILE: &str = "cluster.json";
@@ -46,7 +44,7 @@ pub struct ClusterSettings {
 #[derive(Args, Clone, Debug, Default, Deserialize)]
 #[command(next_help_heading = "Cluster settings, fixed at the first start of the first server")]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
-pub struct Wanted {
+pub struct ClusterFlags {
     /// Range of the pods' addresses: IPv4, IPv6, or both with a comma; 10.244.0.0/16 if not given.
     #[arg(long, env = "KONTIKI_CLUSTER_CIDR", value_name = "CIDR")]
     cluster_cidr: Option<Ranges>,
@@ -65,16 +63,16 @@ pub struct Wanted {
     pod_encryption: Option<bool>,
 }
 
-/// What users ask for, and with which right.
+/// The requested settings of a cluster. Their source decides how a difference from the existing settings is treated.
 #[derive(Clone, Debug, Default)]
-pub struct Wishes {
+pub struct RequestedSettings {
     /// From the command line or the environment. A server refuses to start if its cluster has other settings.
-    pub flags: Wanted,
+    pub flags: ClusterFlags,
     /// From the `cluster` block of a configuration file. Differences are logged.
-    pub file: Wanted,
+    pub file: ClusterFlags,
 }
 
-impl Wanted {
+impl ClusterFlags {
     /// The default ranges of these address families.
     pub fn of_families(families: &[Family]) -> Self {
         Self { cluster_cidr: Some(Ranges::selected(PODS, families)), ..Self::default() }
@@ -94,7 +92,7 @@ impl Wanted {
 
 impl Default for ClusterSettings {
     fn default() -> Self {
-        Self::new(&Wishes::default()).expect("valid defaults")
+        Self::new(&RequestedSettings::default()).expect("valid defaults")
     }
 }
 
@@ -103,7 +101,7 @@ impl ClusterSettings {
     ///
     /// # Errors
     /// The wanted settings are invalid, or the flags ask for others than the cluster has.
-    pub fn establish(dir: Option<&Path>, wishes: &Wishes) -> Result<Self, Failure> {
+    pub fn establish(dir: Option<&Path>, wishes: &RequestedSettings) -> Result<Self, Failure> {
         let Some(dir) = dir else { return Self::new(wishes) };
         if let Some(settings) = Self::read(dir)? {
             settings.compare(wishes)?;
@@ -144,7 +142,7 @@ impl ClusterSettings {
     ///
     /// # Errors
     /// The wanted settings are invalid.
-    pub fn new(wishes: &Wishes) -> Result<Self, Failure> {
+    pub fn new(wishes: &RequestedSettings) -> Result<Self, Failure> {
         let wanted = wishes.flags.clone().over(wishes.file.clone());
         let families = wanted.cluster_cidr.or(wanted.service_cidr).map_or(vec![Family::V4], Ranges::families);
         let service_cidr = wanted.service_cidr.unwrap_or(Ranges::selected(SERVICES, &families));
@@ -213,7 +211,7 @@ impl ClusterSettings {
     ///
     /// # Errors
     /// A flag asks for another setting.
-    pub fn compare(&self, wishes: &Wishes) -> Result<(), Failure> {
+    pub fn compare(&self, wishes: &RequestedSettings) -> Result<(), Failure> {
         if let Some((name, wanted, present)) = self.differences(&wishes.flags).first() {
             return Err(Failure::new(Code::Conflict, format!("this cluster has another {name}"))
                 .why(format!(
@@ -230,7 +228,7 @@ impl ClusterSettings {
         Ok(())
     }
 
-    fn differences(&self, wanted: &Wanted) -> Vec<(&'static str, String, String)> {
+    fn differences(&self, wanted: &ClusterFlags) -> Vec<(&'static str, String, String)> {
         let wanted = [
             wanted.cluster_cidr.map(|range| range.to_string()),
             wanted.service_cidr.map(|range| range.to_string()),
@@ -255,7 +253,7 @@ fn domain(text: &str) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    fn wanted(json: serde_json::Value) -> Wanted {
+    fn wanted(json: serde_json::Value) -> ClusterFlags {
         serde_json::from_value(json).expect("valid settings")
     }
 
@@ -294,7 +292,7 @@ mod tests {
             (serde_json::json!({"cluster-dns": "10.96.0.1"}), "cluster-dns"),
             (serde_json::json!({"cluster-domain": "Corp.example"}), "lower case"),
         ] {
-            let wishes = Wishes { file: wanted(given.clone()), ..Wishes::default() };
+            let wishes = RequestedSettings { file: wanted(given.clone()), ..RequestedSettings::default() };
             let refused = ClusterSettings::new(&wishes).expect_err("invalid").to_string();
             assert!(refused.contains(part), "{given}: {refused}");
         }
@@ -306,14 +304,17 @@ mod tests {
         let file =
             wanted(serde_json::json!({"service-cidr": "10.20.0.0/16", "cluster-domain": "corp.example"}));
         let flags = wanted(serde_json::json!({"service-cidr": "10.30.0.0/16"}));
-        let first = ClusterSettings::establish(Some(&dir), &Wishes { flags, file: file.clone() });
+        let first = ClusterSettings::establish(Some(&dir), &RequestedSettings { flags, file: file.clone() });
         let first = first.expect("valid settings");
         assert_eq!(first.cluster_dns, IpAddr::from([10, 30, 0, 10]), "flags precede the file");
         assert_eq!(first.cluster_domain, "corp.example");
         // A file that differs is logged.
-        let wishes = Wishes { file: file.clone(), ..Wishes::default() };
+        let wishes = RequestedSettings { file: file.clone(), ..RequestedSettings::default() };
         assert_eq!(ClusterSettings::establish(Some(&dir), &wishes).ok(), Some(first));
-        let refused = ClusterSettings::establish(Some(&dir), &Wishes { flags: file, ..Wishes::default() });
+        let refused = ClusterSettings::establish(
+            Some(&dir),
+            &RequestedSettings { flags: file, ..RequestedSettings::default() },
+        );
         let refused = refused.expect_err("another range");
         assert!(refused.to_string().contains("10.20.0.0/16, and the cluster has 10.30.0.0/16"), "{refused}");
         // A cluster from before the file has the defaults.

@@ -13,7 +13,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use serde_json::Value;
 
-use super::cluster::Wanted;
+use super::cluster::ClusterFlags;
 use crate::failure::{Code, Failure, Step, with_causes};
 
 /// The directory of the files that are read without `--config`: config.yaml, then config.d/*.yaml in alphabetical order.
@@ -37,7 +37,7 @@ pub struct Setting {
 pub struct Settings {
     pub node: BTreeMap<String, Setting>,
     /// The `cluster` blocks of the files.
-    pub cluster: Wanted,
+    pub cluster: ClusterFlags,
     /// The wrong keys that are not in `node`, each with its file. They are reported together with those.
     pub wrong: Vec<(String, String)>,
     /// The keys whose values no flag can have, each with its file.
@@ -84,7 +84,7 @@ impl Settings {
                 if let Some(keys) = value.as_object_mut() {
                     keys.retain(|key, _| CLUSTER_KEYS.split(' ').any(|known| known == key));
                 }
-                let wanted: Wanted =
+                let wanted: ClusterFlags =
                     serde_json::from_value(value).map_err(|error| refused(format!("{CLUSTER}: {error}")))?;
                 self.cluster = wanted.over(std::mem::take(&mut self.cluster));
                 continue;

@@ -1,4 +1,6 @@
 //! Reads the file of `--scheduler-config`, and connects to the extenders that it names.
+//!
+//! Upstream: `pkg/scheduler/apis/config`, `k8s.io/kube-scheduler/extender/v1`.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -40,7 +40,7 @@ const CAP_SYS_RESOURCE: u32 = 24;
 
 /// The runtime of an installation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Choice {
+pub enum RuntimeChoice {
     /// The host runs no pods.
     NoNode,
     /// The service of this module.
@@ -51,21 +51,21 @@ pub enum Choice {
 
 /// What earlier installations and nodes have left on a host.
 #[derive(Clone, Copy, Debug)]
-struct Past {
+struct EarlierRuntimes {
     has_own: bool,
     has_foreign: bool,
 }
 
-impl Choice {
+impl RuntimeChoice {
     /// Decides for this host. `endpoint` is the setting `runtime-endpoint`.
     pub fn of_host(has_node: bool, endpoint: Option<&str>) -> Self {
         let unit = std::fs::read_to_string(NODE_UNIT).unwrap_or_default();
         let node = nodeagent::Options::new("", std::net::Ipv4Addr::LOCALHOST.into());
         let has_foreign = unit.contains(" containerd.service") || leftovers::has_run(&node);
-        Self::of(has_node, endpoint, Past { has_own: is_installed(), has_foreign })
+        Self::of(has_node, endpoint, EarlierRuntimes { has_own: is_installed(), has_foreign })
     }
 
-    fn of(has_node: bool, endpoint: Option<&str>, past: Past) -> Self {
+    fn of(has_node: bool, endpoint: Option<&str>, past: EarlierRuntimes) -> Self {
         match endpoint {
             _ if !has_node => Self::NoNode,
             Some(endpoint) if is_own(Path::new(endpoint)) => Self::Own,
@@ -304,19 +304,19 @@ mod tests {
 
     #[test]
     fn only_a_host_without_a_past_gets_the_service_by_default() {
-        let past = |has_own, has_foreign| Past { has_own, has_foreign };
+        let past = |has_own, has_foreign| EarlierRuntimes { has_own, has_foreign };
         let url = format!("unix://{SOCKET}");
         for (endpoint, past, expected) in [
-            (None, past(false, false), Choice::Own),
-            (None, past(true, true), Choice::Own),
-            (None, past(false, true), Choice::Foreign),
-            (Some(HOST_SOCKET), past(false, false), Choice::Foreign),
-            (Some("/run/crio/crio.sock"), past(true, true), Choice::Foreign),
-            (Some(SOCKET), past(false, true), Choice::Own),
-            (Some(&*url), past(false, true), Choice::Own),
+            (None, past(false, false), RuntimeChoice::Own),
+            (None, past(true, true), RuntimeChoice::Own),
+            (None, past(false, true), RuntimeChoice::Foreign),
+            (Some(HOST_SOCKET), past(false, false), RuntimeChoice::Foreign),
+            (Some("/run/crio/crio.sock"), past(true, true), RuntimeChoice::Foreign),
+            (Some(SOCKET), past(false, true), RuntimeChoice::Own),
+            (Some(&*url), past(false, true), RuntimeChoice::Own),
         ] {
-            assert_eq!(Choice::of(true, endpoint, past), expected, "{endpoint:?} {past:?}");
-            assert_eq!(Choice::of(false, endpoint, past), Choice::NoNode);
+            assert_eq!(RuntimeChoice::of(true, endpoint, past), expected, "{endpoint:?} {past:?}");
+            assert_eq!(RuntimeChoice::of(false, endpoint, past), RuntimeChoice::NoNode);
         }
     }
 

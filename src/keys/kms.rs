@@ -1,5 +1,7 @@
 //! A client of a provider for version 2 of the Kubernetes KMS interface. The provider wraps the keys of the cluster, which
 //! encrypt the objects, so it is asked only when a server starts and when a key is added.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/storage/value/encrypt/envelope/kmsv2`, `k8s.io/kms/apis/v2`.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use access::seal::{Bond, Keyring, SystemRandom};
+use access::seal::{AssociatedData, Keyring, SystemRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::stream::FuturesUnordered;
@@ -30,12 +30,13 @@ use super::file::KeyFile;
 use super::signing::{Action, Rotation, Signing, Subject};
 use crate::backup::schedule::Backups;
 use crate::failure::{Code, Failure, Step};
-pub use removal::Pruned;
+pub use removal::PruneReport;
 
 const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kontiki-encryption";
-const BOND: Bond<'_> = Bond { resource: "encryption-key", namespace: NAMESPACE, name: NAME, uid: "" };
+const BOND: AssociatedData<'_> =
+    AssociatedData { resource: "encryption-key", namespace: NAMESPACE, name: NAME, uid: "" };
 const CONFIRMED_MAX: Duration = Duration::from_secs(20);
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(5);
@@ -68,7 +69,7 @@ pub struct Report {
     pub written: usize,
     /// The answer to [`Request::Prune`].
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub pruned: Option<Pruned>,
+    pub pruned: Option<PruneReport>,
     /// The answer to [`Request::Signing`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Rotation>,

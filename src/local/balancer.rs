@@ -5,7 +5,7 @@
 //! The process listens in the machine's network namespace, and connects from that of the cluster's switch.
 
 mod backends;
-mod opening;
+mod replay;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -33,7 +33,7 @@ use crate::compose::{self, Administration, Health};
 use crate::failure::{Code, Failure, Step};
 
 pub use backends::Backends;
-use opening::{Opened, Opening};
+use replay::{ReplayBuffer, ReplayOutcome};
 
 /// Number of further ports that are tried if the requested one is in use.
 const PORTS_TRIED: u16 = 20;
@@ -201,7 +201,7 @@ async fn serve_api(listener: tokio::net::TcpListener, backends: Arc<Backends>) {
 /// Forwards a connection to the first server that answers on it. If the server hangs while another one works, the
 /// connection is closed, so that the client tries again.
 async fn forward_api(mut client: Socket, backends: Arc<Backends>) {
-    let mut opening = Opening::default();
+    let mut opening = ReplayBuffer::default();
     for (host, given_up) in backends.servers() {
         let connecting = TcpStream::connect((host.address(), API_PORT));
         let Ok(Ok(mut server)) = tokio::time::timeout(CONNECT_MAX, connecting).await else {
@@ -211,10 +211,10 @@ async fn forward_api(mut client: Socket, backends: Arc<Backends>) {
         };
         let _ = server.set_nodelay(true);
         match given_up.run_until_cancelled(opening.play(&mut client, &mut server)).await {
-            Some(Opened::Answered) => {}
+            Some(ReplayOutcome::Answered) => {}
             // It accepted the connection and is stopping.
-            Some(Opened::Refused) | None => continue,
-            Some(Opened::Left) => return,
+            Some(ReplayOutcome::Refused) | None => continue,
+            Some(ReplayOutcome::Left) => return,
         }
         // An error ends the connection, which both sides notice.
         let _ = given_up.run_until_cancelled(copy(client, server)).await;

@@ -1,4 +1,6 @@
 //! Moves the pods of a host to others before its containers stop, as `kubectl drain` does, so that Services lose no request.
+//!
+//! Upstream: `k8s.io/kubectl/pkg/drain`.
 
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ use super::layout::{Cluster, Host, Role};
 use super::settings::{Cni, Settings};
 use super::{containerd, existing, hosts, names, plugin, processes, running};
 use crate::compose::{self, Node};
-use crate::config::cluster::{Wanted, Wishes};
+use crate::config::cluster::{ClusterFlags, RequestedSettings};
 use crate::config::features::{Feature, Features};
 use crate::config::ranges::Ranges;
 use crate::config::scheduler;
@@ -55,7 +55,7 @@ pub struct HostProcess {
     #[arg(long, env = "KONTIKI_INGRESS_ACCESS_LOG")]
     ingress_access_log: bool,
     #[arg(long, env = "KONTIKI_KMS_ENDPOINT")]
-    kms_endpoint: Option<compose::Holder>,
+    kms_endpoint: Option<compose::KmsEndpoint>,
     #[arg(long, env = "KONTIKI_NO_CONTROLLERS")]
     no_controllers: bool,
     /// Another address that the host has, for tests of a server whose address changes.
@@ -142,7 +142,10 @@ impl HostProcess {
             context: format!("kontiki-{}", cluster.name),
             node: Some(Node { address, ..node(host, &settings, self.kubelet()?, self.features(&settings)) }),
             features: Some(self.features(&settings)),
-            cluster: Wishes { file: Wanted::of_families(settings.ip_family.families()), ..Wishes::default() },
+            cluster: RequestedSettings {
+                file: ClusterFlags::of_families(settings.ip_family.families()),
+                ..RequestedSettings::default()
+            },
             extra_names: Vec::from_iter(address.is_ipv6().then(|| host.address().to_string())),
             access: compose::Access::default(),
             administrator: compose::Administrator::Privileged,
@@ -183,9 +186,9 @@ impl HostProcess {
         let (server, token) = admitting(host, "agent-token")?;
         let config = compose::AgentConfig {
             data_dir: host.dir().join("agent"),
-            join: Some(compose::Target::new(&server, &token)?),
+            join: Some(compose::JoinTarget::new(&server, &token)?),
             node: node(host, &settings, self.kubelet()?, self.features(&settings)),
-            cluster: Wishes::default(),
+            cluster: RequestedSettings::default(),
         };
         compose::run(async {
             let agent = compose::Agent::start(config).await?;

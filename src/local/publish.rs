@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::balancer::Backends;
 use super::layout::Cluster;
-use super::published::{Published, Target};
+use super::published::{PortTarget, Published};
 use crate::failure::{Code, Failure, Step};
 
 /// Maximum number of connections per published port. Each holds two sockets and 16 KiB of buffers.
@@ -39,7 +39,7 @@ const ADDRESS_AGE_MAX: Duration = Duration::from_secs(1);
 const ANSWER_MAX: Duration = Duration::from_millis(300);
 
 /// The published ports of a cluster before a server runs.
-pub struct Bound {
+pub struct BoundPorts {
     ports: Vec<(TcpListener, Published)>,
     requests: UnixListener,
     /// The machine's network namespace, for ports that are published later.
@@ -48,12 +48,12 @@ pub struct Bound {
 
 /// A port that cannot be opened.
 #[derive(Debug, Serialize, Deserialize)]
-struct Refused {
+struct PortError {
     port: u16,
     why: String,
 }
 
-impl Refused {
+impl PortError {
     fn failure(self, cluster: &Cluster) -> Failure {
         let forget = super::about(&format!("port remove {}", self.port), &cluster.name);
         Failure::new(Code::Conflict, format!("cannot listen on port {} of 127.0.0.1", self.port))
@@ -70,22 +70,22 @@ impl Refused {
 ///
 /// # Errors
 /// A port is in use.
-pub fn bind(ports: &[Published], cluster: &Cluster) -> Result<Bound, Failure> {
+pub fn bind(ports: &[Published], cluster: &Cluster) -> Result<BoundPorts, Failure> {
     let bound = ports.iter().map(|to| Ok((listen(to.port)?, to.clone())));
-    let bound = bound.collect::<Result<_, Refused>>().map_err(|refused| refused.failure(cluster))?;
+    let bound = bound.collect::<Result<_, PortError>>().map_err(|refused| refused.failure(cluster))?;
     let socket = cluster.ports_socket();
     // The socket of an earlier process.
     let _ = std::fs::remove_file(&socket);
     let requests = UnixListener::bind(&socket).step("cannot create the socket for published ports")?;
     requests.set_nonblocking(true).step("cannot prepare a socket")?;
     let machine = File::open("/proc/self/ns/net").step("cannot open the network namespace")?;
-    Ok(Bound { ports: bound, requests, machine })
+    Ok(BoundPorts { ports: bound, requests, machine })
 }
 
-fn listen(port: u16) -> Result<TcpListener, Refused> {
+fn listen(port: u16) -> Result<TcpListener, PortError> {
     let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, port));
     let listener = bound.and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
-    listener.map_err(|error| Refused { port, why: error.to_string() })
+    listener.map_err(|error| PortError { port, why: error.to_string() })
 }
 
 /// Changes the published ports of a running cluster to `ports`.
@@ -94,7 +94,7 @@ fn listen(port: u16) -> Result<TcpListener, Refused> {
 /// A port is in use; then the published ports remain as they are. Or the load balancer does not respond.
 pub fn change(cluster: &Cluster, ports: &[Published]) -> Result<(), Failure> {
     use std::io::{Read, Write};
-    let asked = || -> std::io::Result<Option<Refused>> {
+    let asked = || -> std::io::Result<Option<PortError>> {
         let mut stream = UnixStream::connect(cluster.ports_socket())?;
         stream.set_read_timeout(Some(REQUEST_MAX))?;
         stream.write_all(&serde_json::to_vec(ports)?)?;
@@ -119,15 +119,15 @@ struct Ports {
     /// The task of a port ends when its sender is dropped.
     open: HashMap<u16, watch::Sender<Published>>,
     machine: File,
-    inside: Arc<Inside>,
+    inside: Arc<ServiceResolver>,
 }
 
-/// The way to the Services.
-struct Inside {
+/// Finds the address of a published Service, and the hosts through which it is reached.
+struct ServiceResolver {
     backends: Arc<Backends>,
     client: Client,
     /// The last known address of each target, with the time when it was read.
-    known: Mutex<HashMap<Target, (Instant, Address)>>,
+    known: Mutex<HashMap<PortTarget, (Instant, Address)>>,
 }
 
 /// What a published port leads to in the network of the cluster.
@@ -138,7 +138,7 @@ enum Address {
     Node(u16),
 }
 
-impl Bound {
+impl BoundPorts {
     /// Forwards connections, and changes the ports on request, until `stop`.
     ///
     /// # Errors
@@ -149,7 +149,7 @@ impl Bound {
         client: Client,
         stop: CancellationToken,
     ) -> Result<(), Failure> {
-        let inside = Arc::new(Inside { backends, client, known: Mutex::default() });
+        let inside = Arc::new(ServiceResolver { backends, client, known: Mutex::default() });
         let mut ports = Ports { open: HashMap::new(), machine: self.machine, inside };
         for (listener, to) in self.ports {
             ports.serve(listener, to).step("cannot listen on a published port")?;
@@ -185,7 +185,7 @@ impl Ports {
     }
 
     /// Opens and closes ports until they are those of `wanted`. Changes nothing if one of them cannot be opened.
-    fn change(&mut self, wanted: Vec<Published>) -> Result<(), Refused> {
+    fn change(&mut self, wanted: Vec<Published>) -> Result<(), PortError> {
         let mut opened = Vec::new();
         for to in wanted.iter().filter(|to| !self.open.contains_key(&to.port)) {
             opened.push((self.listen_on_machine(to.port)?, to.clone()));
@@ -198,16 +198,16 @@ impl Ports {
         }
         for (listener, to) in opened {
             let port = to.port;
-            self.serve(listener, to).map_err(|error| Refused { port, why: error.to_string() })?;
+            self.serve(listener, to).map_err(|error| PortError { port, why: error.to_string() })?;
         }
         Ok(())
     }
 
     /// Creates a socket in the machine's network namespace, in a thread that exists only for that.
-    fn listen_on_machine(&self, port: u16) -> Result<TcpListener, Refused> {
+    fn listen_on_machine(&self, port: u16) -> Result<TcpListener, PortError> {
         let bind = || {
             setns(&self.machine, CloneFlags::CLONE_NEWNET)
-                .map_err(|error| Refused { port, why: error.to_string() })?;
+                .map_err(|error| PortError { port, why: error.to_string() })?;
             listen(port)
         };
         std::thread::scope(|scope| scope.spawn(bind).join()).expect("the thread does not panic")
@@ -224,7 +224,11 @@ impl Ports {
 }
 
 /// Forwards the connections of one published port until the sender of `to` is dropped.
-async fn serve(listener: tokio::net::TcpListener, mut to: watch::Receiver<Published>, inside: Arc<Inside>) {
+async fn serve(
+    listener: tokio::net::TcpListener,
+    mut to: watch::Receiver<Published>,
+    inside: Arc<ServiceResolver>,
+) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let accepted = tokio::select! {
@@ -254,8 +258,8 @@ async fn serve(listener: tokio::net::TcpListener, mut to: watch::Receiver<Publis
     }
 }
 
-impl Inside {
-    async fn forward(&self, mut inbound: TcpStream, to: &Target) -> anyhow::Result<()> {
+impl ServiceResolver {
+    async fn forward(&self, mut inbound: TcpStream, to: &PortTarget) -> anyhow::Result<()> {
         let address = self.address(to).await?;
         let seen_from = |host: &super::layout::Host| match address {
             Address::Service(address) => address,
@@ -267,7 +271,7 @@ impl Inside {
     }
 
     /// The address of a target. While no server answers, it is the last known one.
-    async fn address(&self, to: &Target) -> anyhow::Result<Address> {
+    async fn address(&self, to: &PortTarget) -> anyhow::Result<Address> {
         let known = self.known.lock().expect("no panic while the lock is held").get(to).copied();
         let reading = read_address(to, self.client.clone());
         let read = match known {
@@ -294,10 +298,10 @@ fn is_answer(error: &anyhow::Error) -> bool {
     }
 }
 
-async fn read_address(to: &Target, client: Client) -> anyhow::Result<Address> {
+async fn read_address(to: &PortTarget, client: Client) -> anyhow::Result<Address> {
     let (namespace, name, port) = match to {
-        Target::NodePort(port) => return Ok(Address::Node(*port)),
-        Target::Service { namespace, name, port } => (namespace, name, port),
+        PortTarget::NodePort(port) => return Ok(Address::Node(*port)),
+        PortTarget::Service { namespace, name, port } => (namespace, name, port),
     };
     let service: Service =
         runtime::Client::new(client).get(&runtime::Resource::of::<Service>(), namespace, name).await?;

@@ -14,12 +14,12 @@ const NODE_PORTS: std::ops::RangeInclusive<u16> = 30000..=32767;
 pub struct Published {
     /// Port on 127.0.0.1.
     pub port: u16,
-    pub to: Target,
+    pub to: PortTarget,
 }
 
 /// Where the connections of a published port go.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Target {
+pub enum PortTarget {
     /// `[NAMESPACE/]SERVICE[:PORT]`. The port is a name or a number; without one it is the Service's first port.
     Service { namespace: String, name: String, port: Option<String> },
     /// The port that a Service has on every node.
@@ -42,7 +42,7 @@ impl FromStr for Published {
         if target.is_empty() {
             return Err(format!("the Service is missing, for example {port}:web"));
         }
-        Ok(Self { port, to: Target::of(port, target)? })
+        Ok(Self { port, to: PortTarget::of(port, target)? })
     }
 }
 
@@ -58,7 +58,7 @@ fn on_loopback(text: &str) -> Result<&str, String> {
     }
 }
 
-impl Target {
+impl PortTarget {
     fn of(host_port: u16, text: &str) -> Result<Self, String> {
         // Docker names the protocol after the port.
         let number = text.strip_suffix("/tcp").or(text.strip_suffix("/udp")).unwrap_or(text);
@@ -111,7 +111,7 @@ impl fmt::Display for Published {
     }
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for PortTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NodePort(port) => write!(f, "{port}"),

@@ -84,7 +84,7 @@ pub struct Mount {
 
 /// Flags that set the values. A value that is not given remains as it is.
 #[derive(Debug, Default, Args)]
-pub struct Given {
+pub struct SettingsFlags {
     /// Publish a Service on 127.0.0.1, for example 8080:web. May be given more than once.
     #[arg(short = 'p', long = "port", value_name = "HOST_PORT:[NAMESPACE/]SERVICE[:PORT]")]
     ports: Vec<Published>,
@@ -161,7 +161,7 @@ impl Settings {
     }
 
     /// These settings, changed to the values that were given.
-    pub fn with(mut self, given: &Given) -> Self {
+    pub fn with(mut self, given: &SettingsFlags) -> Self {
         self.publish(&given.ports);
         for mount in &given.mounts {
             match self.mounts.iter_mut().find(|known| known.target == mount.target) {
@@ -297,10 +297,10 @@ mod tests {
     #[derive(Parser)]
     struct Line {
         #[command(flatten)]
-        given: Given,
+        given: SettingsFlags,
     }
 
-    fn given(line: &str) -> Given {
+    fn given(line: &str) -> SettingsFlags {
         Line::try_parse_from(std::iter::once("create").chain(line.split_whitespace()))
             .unwrap_or_else(|error| panic!("{line}: {error}"))
             .given

@@ -31,7 +31,7 @@ pub struct OneHost {
 
 /// The processes of a host that a command concerns.
 #[derive(Debug, Args)]
-pub struct Extent {
+pub struct FaultScope {
     #[command(flatten)]
     host: OneHost,
     /// Include the container runtime and all containers, as if the machine failed.
@@ -61,7 +61,7 @@ impl OneHost {
     }
 }
 
-impl Extent {
+impl FaultScope {
     /// Kills the kontiki process of a host with SIGKILL.
     ///
     /// # Errors

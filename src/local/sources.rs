@@ -6,7 +6,7 @@ use nodeagent::ImageFiles;
 
 use super::layout::Host;
 use super::settings::Settings;
-use crate::config::cluster::{ClusterSettings, Wanted, Wishes};
+use crate::config::cluster::{ClusterFlags, ClusterSettings, RequestedSettings};
 use crate::config::proxy;
 
 /// Reads the variables that stand for the flags of `kontiki server`.
@@ -27,7 +27,8 @@ pub(super) fn files(host: &Host) -> ImageFiles {
 pub(super) fn proxy_exceptions(host: &Host) -> Option<(&'static str, String)> {
     let settings = Settings::read(host.cluster()).ok().filter(|_| proxy::is_set())?;
     let families = settings.ip_family.families();
-    let wishes = Wishes { flags: Wanted::of_families(families), ..Wishes::default() };
+    let wishes =
+        RequestedSettings { flags: ClusterFlags::of_families(families), ..RequestedSettings::default() };
     let cluster = ClusterSettings::new(&wishes).ok()?;
     Some(("NO_PROXY", proxy::exceptions_of_runtime(&cluster, &host.name, host.address_in(families[0]))))
 }

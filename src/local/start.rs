@@ -10,7 +10,7 @@ use clap::Args;
 use super::host::Milestone;
 use super::init::Init;
 use super::layout::{AGENTS_MAX, Cluster, Host, Role, SERVERS_MAX};
-use super::settings::{Given, Settings};
+use super::settings::{Settings, SettingsFlags};
 use super::{DEFAULT_NAME, about, caller, cgroup, cluster, containerd, existing, hosts, load, need_root};
 use super::{balancer, network, outside, publish_ports, restart, running, usage};
 use crate::failure::{Code, Failure, Step};
@@ -37,7 +37,7 @@ pub struct Start {
     #[arg(default_value = DEFAULT_NAME)]
     name: String,
     #[command(flatten)]
-    given: Given,
+    given: SettingsFlags,
     /// Seconds to wait until the nodes are Ready.
     #[arg(long, default_value_t = 60)]
     timeout: u64,
@@ -83,7 +83,7 @@ impl Create {
 }
 
 /// The process of a host that has been started, with the progress that it reports.
-struct Starting<'a> {
+struct StartingHost<'a> {
     host: &'a Host,
     init: Init,
     lines: Lines<BufReader<ChildStdout>>,
@@ -92,7 +92,7 @@ struct Starting<'a> {
 impl Start {
     /// Starts hosts of an existing cluster with the settings that it has.
     pub fn again(name: &str, timeout: u64) -> Self {
-        Self { name: name.to_owned(), given: Given::default(), timeout }
+        Self { name: name.to_owned(), given: SettingsFlags::default(), timeout }
     }
 
     /// Starts a stopped cluster with the settings that it had, and with those that are given.
@@ -162,9 +162,9 @@ impl Start {
                     false => outside::connect(cluster, host)?,
                 }
             }
-            Ok(Starting { host, init, lines: self.spawn(host, init)? })
+            Ok(StartingHost { host, init, lines: self.spawn(host, init)? })
         };
-        let starting: Vec<Result<Starting<'_>, Failure>> = std::thread::scope(|scope| {
+        let starting: Vec<Result<StartingHost<'_>, Failure>> = std::thread::scope(|scope| {
             let threads: Vec<_> = hosts.iter().map(|host| scope.spawn(|| prepare(*host))).collect();
             threads.into_iter().map(|thread| thread.join().expect("the thread does not panic")).collect()
         });
@@ -200,7 +200,7 @@ impl Start {
 }
 
 /// Shows the progress of a host until its node is Ready.
-fn followed(starting: Starting<'_>, progress: &Progress) -> Result<(), Failure> {
+fn followed(starting: StartingHost<'_>, progress: &Progress) -> Result<(), Failure> {
     let host = starting.host;
     if starting.init == Init::Machine && host.has_own_root() {
         let fix = about(&format!("restart --containers {}", host.name), &host.cluster().name);
@@ -217,7 +217,7 @@ fn followed(starting: Starting<'_>, progress: &Progress) -> Result<(), Failure> 
     })
 }
 
-impl Starting<'_> {
+impl StartingHost<'_> {
     /// Prints the progress that the host's process reports, until its node is Ready or it fails. Of hosts other than the first
     /// server, only the result is shown.
     fn follow(mut self, progress: &Progress) -> Result<(), Failure> {

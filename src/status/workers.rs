@@ -5,7 +5,7 @@ use runtime::{Client, Resource};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Troubled, Workers};
+use super::{UnhealthyObject, Workers};
 
 const PODS: Resource = Resource::namespaced("", "v1", "pods", "Pod");
 /// The pods that are started and have not ended. No selector knows the state of containers.
@@ -47,13 +47,13 @@ pub(super) async fn workers(client: &Client) -> Result<Workers, kube::Error> {
 }
 
 /// The pods with a container that keeps failing. It reads all pods, one page at a time.
-pub async fn failing_pods(client: &Client) -> Result<Vec<Troubled>, kube::Error> {
+pub async fn failing_pods(client: &Client) -> Result<Vec<UnhealthyObject>, kube::Error> {
     let (mut found, mut path) = (Vec::new(), STARTED.to_owned());
     loop {
         let page: Page = client.get_path(&path).await?;
         found.extend(page.items.into_iter().filter_map(|Pod { metadata, status }| {
             let reason = failure(&status).filter(|_| metadata.deletion_timestamp.is_none())?;
-            Some(Troubled { namespace: metadata.namespace, name: metadata.name, reason })
+            Some(UnhealthyObject { namespace: metadata.namespace, name: metadata.name, reason })
         }));
         let resume = text(&page.metadata["continue"]);
         if resume.is_empty() {
@@ -92,7 +92,7 @@ fn failure(status: &Value) -> Option<String> {
 }
 
 /// The reason is that of a condition that is not true, or else that of a waiting container.
-fn troubled(Object { metadata, status, .. }: &Object, kind: &str) -> Troubled {
+fn troubled(Object { metadata, status, .. }: &Object, kind: &str) -> UnhealthyObject {
     let conditions = items(&status["conditions"])
         .iter()
         .filter(|found| found["type"] == kind && found["status"] != "True");
@@ -102,7 +102,11 @@ fn troubled(Object { metadata, status, .. }: &Object, kind: &str) -> Troubled {
     let reason = said
         .find_map(|found| found["message"].as_str().or(found["reason"].as_str()))
         .unwrap_or("no reason is reported yet");
-    Troubled { namespace: metadata.namespace.clone(), name: metadata.name.clone(), reason: reason.to_owned() }
+    UnhealthyObject {
+        namespace: metadata.namespace.clone(),
+        name: metadata.name.clone(),
+        reason: reason.to_owned(),
+    }
 }
 
 #[cfg(test)]

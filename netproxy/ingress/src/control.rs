@@ -1,15 +1,17 @@
-//! The controller. `ingresses`, `gateways` and `routes` compute a `plan` for one object from the `world`, and `write` carries it
-//! out. `planner` selects the plans that a change concerns. A key of the queue has the kind as its namespace, and the key of the object as its name.
+//! The ingress controller. `ingresses`, `gateways` and `routes` compute a `plan` for one object from the cached objects in a
+//! `context`, and `write` executes it. `planner` selects the plans that a change affects.
+//!
+//! A key of the work queue has the object's kind as its namespace, and the object's key as its name.
 
 mod attach;
 mod budget;
 mod claims;
+mod context;
 mod gateways;
 mod ingresses;
 mod plan;
 mod planner;
 mod routes;
-mod world;
 mod write;
 
 use std::sync::Arc;
@@ -26,10 +28,10 @@ use runtime::{
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use context::GATEWAY_GROUP;
+pub(crate) use context::{CachedObject, Kind};
 use plan::{CLASS, CONTROLLER};
-pub(crate) use planner::{Planned, Planner};
-use world::GATEWAY_GROUP;
-pub(crate) use world::{Found, Kind};
+pub(crate) use planner::{ObjectPlan, Planner};
 use write::Writer;
 
 const DEFINITIONS: Resource =
@@ -111,9 +113,10 @@ impl Reconcile for Controller {
     }
 
     async fn reconcile(&self, queued: &Key) -> Result<Next, kube::Error> {
-        let is_filled = |(kind, cache): (&Kind, &Cache<Found>)| cache.synced().now_or_never().map(|()| *kind);
+        let is_filled =
+            |(kind, cache): (&Kind, &Cache<CachedObject>)| cache.synced().now_or_never().map(|()| *kind);
         let filled: Vec<Kind> = self.planner.caches.iter().filter_map(is_filled).collect();
-        let Some(Planned { kind, name, plan, present, is_complete }) = self.planner.plan(queued, &filled)
+        let Some(ObjectPlan { kind, name, plan, present, is_complete }) = self.planner.plan(queued, &filled)
         else {
             return Ok(Next::Change);
         };
@@ -121,10 +124,10 @@ impl Reconcile for Controller {
             return Ok(Next::Retry);
         }
         let (source, resource) = (queued.to_string(), kind.resource());
-        let [object, entrance, part] =
+        let [object, entrance, config] =
             present.each_ref().map(|found| found.as_deref().map(std::ops::Deref::deref));
         let writer = Writer { client: &self.client, name: &name, source: &source };
-        let written = writer.entrance(&plan, entrance).await.and(writer.part(&plan, part).await);
+        let written = writer.entrance(&plan, entrance).await.and(writer.config(&plan, config).await);
         if let Some(object) = object {
             // The namespace is missing until the first entrance is created.
             let refused = written.as_ref().err().filter(|error| !failure::is_not_found(error));

@@ -1,15 +1,17 @@
 //! Serves Ingresses and the Gateway API.
 //!
-//! `control` runs on the leader. It resolves the references of each object, writes its status, and compiles it to a `part`, which
-//! it stores as a Secret in one namespace. It also creates an *entrance* there for each Gateway, and one for all Ingresses: a
-//! Service of type LoadBalancer. `proxy` runs on every node, listens on the node ports of the entrances, and routes requests as the
-//! parts say.
+//! `control` runs on the leader. It resolves the references of each object, writes its status, and compiles it to a
+//! `config::CompiledConfig`, which it stores as a Secret in one namespace. It also creates an *entrance* there for each Gateway,
+//! and one for all Ingresses: a Service of type LoadBalancer. `proxy` runs on every node, listens on the node ports of the
+//! entrances, and routes requests by the compiled configurations.
 //!
 //! *Invariant:* for this purpose, a node reads no Secret outside that namespace.
+//!
+//! Upstream: `k8s.io/api/networking/v1`, `sigs.k8s.io/gateway-api/apis/v1`.
 
+mod config;
 mod control;
 mod offline;
-mod part;
 mod proxy;
 
 pub use control::{control, ingress_class, remove};

@@ -8,14 +8,14 @@ use netproxy::views::{Object, text};
 use runtime::{Key, Metadata, Queue};
 use serde_json::Value;
 
-use crate::control::{Found, Kind, Planned, Planner};
-use crate::part::{BYTES_MAX, INGRESS, KEY, Part};
+use crate::config::{BYTES_MAX, CompiledConfig, INGRESS, KEY};
+use crate::control::{CachedObject, Kind, ObjectPlan, Planner};
 use crate::proxy::table::Table;
 
 #[cfg(test)]
 mod tests;
 
-/// Objects, the parts that they compile to, and a table with these.
+/// Objects, the configurations that they compile to, and a table with these.
 pub struct Offline {
     planner: Planner,
     queue: Queue,
@@ -68,25 +68,25 @@ impl Offline {
     /// Executes plans until none is due.
     ///
     /// # Panics
-    /// A part is too large for a Secret, or cannot be read back, or the table lacks something of it.
+    /// A configuration is too large for a Secret, or cannot be read back, or the table lacks something of it.
     pub fn settle(&mut self) {
         let filled: Vec<Kind> = self.planner.caches.keys().copied().collect();
         while self.queue.depth() > 0 {
             let key = self.queue.next().now_or_never().expect("a key is due");
-            let Planned { name, plan, present: [.., old], .. } =
+            let ObjectPlan { name, plan, present: [.., old], .. } =
                 self.planner.plan(&key, &filled).expect("a kind with plans");
-            if !plan.keeps_part {
-                self.store(&name, old.as_deref(), plan.part.as_ref());
+            if !plan.keeps_config {
+                self.store(&name, old.as_deref(), plan.config.as_ref());
             }
             self.outcomes.insert(key.to_string(), Outcome { status: plan.status, warnings: plan.warnings });
             self.plans += 1;
             self.queue.done(&key);
         }
-        let sizes = self.planner.caches[&Kind::Part].all().into_iter().map(|secret| {
-            let part = Part::decode(&secret).expect("it was read before");
+        let sizes = self.planner.caches[&Kind::CompiledConfig].all().into_iter().map(|secret| {
+            let config = CompiledConfig::decode(&secret).expect("it was read before");
             (
-                part.matches(),
-                part.certificates.iter().map(|certificate| certificate.hosts.len()).sum::<usize>(),
+                config.matches(),
+                config.certificates.iter().map(|certificate| certificate.hosts.len()).sum::<usize>(),
             )
         });
         assert_eq!(self.table.size(), sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1)));
@@ -105,29 +105,29 @@ impl Offline {
         self.planner.caches[&kind].insert(object.into());
     }
 
-    /// Writes a part as the controller does, and reads it as a proxy does.
-    fn store(&mut self, name: &str, old: Option<&Found>, new: Option<&Part>) {
-        let encoded = new.map(Part::encode);
+    /// Writes a configuration as the controller does, and reads it as a proxy does.
+    fn store(&mut self, name: &str, old: Option<&CachedObject>, new: Option<&CompiledConfig>) {
+        let encoded = new.map(CompiledConfig::encode);
         if encoded.as_ref() == old.and_then(|secret| secret.data.get(KEY)) {
             return;
         }
-        let old = old.and_then(|secret| Part::decode(secret)).unwrap_or_default();
+        let old = old.and_then(|secret| CompiledConfig::decode(secret)).unwrap_or_default();
         let metadata = Metadata {
             namespace: INGRESS_NAMESPACE.to_owned(),
             name: name.to_owned(),
             ..Metadata::default()
         };
         let Some(encoded) = encoded else {
-            self.table.replace(name, &old, Part::default());
-            return self.planner.caches[&Kind::Part].remove(&metadata.key());
+            self.table.replace(name, &old, CompiledConfig::default());
+            return self.planner.caches[&Kind::CompiledConfig].remove(&metadata.key());
         };
         assert!(encoded.trim_end_matches('=').len() * 3 / 4 <= BYTES_MAX, "a part fits into a Secret");
         let secret =
             Object { metadata, data: BTreeMap::from([(KEY.to_owned(), encoded)]), ..Object::default() };
-        let read = Part::decode(&secret).expect("a part can be read back");
+        let read = CompiledConfig::decode(&secret).expect("a part can be read back");
         assert!(read.encode() == secret.data[KEY], "a part is read as it was written");
         self.table.replace(name, &old, read);
-        self.insert(Kind::Part, secret);
+        self.insert(Kind::CompiledConfig, secret);
     }
 }
 

@@ -1,5 +1,5 @@
-//! The HTTP proxy of a node. This file follows the API. `accept` serves connections, `table` finds the rule of a request,
-//! `relay` applies it with the help of `edit`, and `pool` sends the request to one of the `endpoints`.
+//! The HTTP proxy of a node. This file watches the API. `accept` serves connections, `table` finds the rule of a request,
+//! `relay` applies the rule with the help of `edit`, and `pool` sends the request to one of the `endpoints`.
 //!
 //! It uses hyper without axum: its routes are data, and it passes bodies on unread.
 
@@ -24,7 +24,7 @@ use netproxy::views::{Caches, Object, SERVICES, SLICES, Slice, items, port};
 use runtime::{Client, Source};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::part::{Door, Part, SECRETS};
+use crate::config::{CompiledConfig, ListenerAddress, SECRETS};
 use relay::Proxy;
 
 /// The configuration of the proxy.
@@ -47,14 +47,14 @@ pub fn serve(client: Client, options: Options) -> BoxFuture<'static, ()> {
 async fn run(client: Client, options: Options) {
     let mut caches = Caches::new(client);
     let entrances = caches.follow::<Object>(Source::all(&SERVICES).namespace(INGRESS_NAMESPACE), |_| true);
-    // Before the first entrance, nodes may not read parts.
+    // Before the first entrance, nodes may not read configurations.
     caches.changed().await;
     let proxy = Arc::new(Proxy::new(options.logs_requests));
     let (counted, configured, located) = (proxy.clone(), proxy.clone(), proxy.clone());
     options.metrics.include(Box::new(move |out| counted.counts.write(out)));
     caches.follow::<Object>(Source::all(&SECRETS).namespace(INGRESS_NAMESPACE), move |change| {
         let [old, new] = [change.old, change.new]
-            .map(|secret| secret.and_then(|secret| Part::decode(secret)).unwrap_or_default());
+            .map(|secret| secret.and_then(|secret| CompiledConfig::decode(secret)).unwrap_or_default());
         configured.table.replace(&change.latest().metadata.name, &old, new);
         false
     });
@@ -69,14 +69,14 @@ async fn run(client: Client, options: Options) {
     caches.listed().await;
     let (mut open, mut sweeps) = (BTreeMap::new(), tokio::time::interval(pool::IDLE_MAX));
     loop {
-        let wanted: BTreeSet<(u16, Door)> =
-            entrances.all().iter().flat_map(|service| doors(service)).collect();
-        open.retain(|door, _| wanted.contains(door));
-        for (node_port, door) in wanted {
-            let (proxy, entry) = (proxy.clone(), open.entry((node_port, door.clone())));
+        let wanted: BTreeSet<(u16, ListenerAddress)> =
+            entrances.all().iter().flat_map(|service| listener_addresses(service)).collect();
+        open.retain(|address, _| wanted.contains(address));
+        for (node_port, address) in wanted {
+            let (proxy, entry) = (proxy.clone(), open.entry((node_port, address.clone())));
             let ranges = options.node_ports.clone();
             let serving = async move {
-                accept::serve(netproxy::listen::on(node_port, true, "ingress").await, ranges, proxy, door)
+                accept::serve(netproxy::listen::on(node_port, true, "ingress").await, ranges, proxy, address)
                     .await
             };
             entry.or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(serving)));
@@ -92,7 +92,7 @@ async fn run(client: Client, options: Options) {
 }
 
 /// The ports of an entrance with their node ports.
-fn doors(service: &Object) -> Vec<(u16, Door)> {
+fn listener_addresses(service: &Object) -> Vec<(u16, ListenerAddress)> {
     let ports = items(&service.spec["ports"]).iter().filter(|_| service.spec["selector"].is_null());
     ports
         .filter_map(|entry| {

@@ -58,7 +58,7 @@ pub async fn announce(client: Client, name: String, own: IpAddr, mode: ProxyMode
         let mut announcer = Announcer {
             name: &name,
             own,
-            duties: BTreeMap::new(),
+            candidacies: BTreeMap::new(),
             heard: BTreeMap::new(),
             successors: BTreeSet::new(),
         };
@@ -72,13 +72,13 @@ struct Announcer<'a> {
     name: &'a str,
     own: IpAddr,
     /// The addresses for which this node is a candidate.
-    duties: BTreeMap<IpAddr, Duty>,
+    candidacies: BTreeMap<IpAddr, Candidacy>,
     /// The last heartbeat of each node that precedes this one for some address.
     heard: BTreeMap<IpAddr, Instant>,
     successors: BTreeSet<IpAddr>,
 }
 
-struct Duty {
+struct Candidacy {
     vip: Vip,
     predecessors: Vec<IpAddr>,
     /// For how many heartbeats this node has held the address.
@@ -102,12 +102,12 @@ impl Announcer<'_> {
         loop {
             tokio::select! {
                 () = caches.changed() => is_stale = true,
-                error = table.lost(), if self.duties.keys().any(|held| Family::of(*held) == family) => return Err(error),
+                error = table.lost(), if self.candidacies.keys().any(|held| Family::of(*held) == family) => return Err(error),
                 _ = exposed.changed() => is_stale = true,
                 Ok((_, from)) = socket.recv_from(&mut packet) => {
                     self.heard.entry(from.ip()).and_modify(|heard| *heard = Instant::now());
                 }
-                _ = ticks.tick(), if is_stale || !self.duties.is_empty() => {
+                _ = ticks.tick(), if is_stale || !self.candidacies.is_empty() => {
                     if std::mem::take(&mut is_stale) {
                         let rules = self.plan(&exposed.borrow(), &nodes.all())?;
                         if !rules.is_empty() {
@@ -124,9 +124,9 @@ impl Announcer<'_> {
         }
     }
 
-    /// Computes the duties of this node. Returns the rules that have to be in place before it holds new addresses.
+    /// Computes the addresses for which this node is a candidate. Returns the rules that have to be in place before it holds new addresses.
     fn plan(&mut self, exposed: &BTreeMap<ServiceId, Exposure>, nodes: &[Arc<Node>]) -> io::Result<String> {
-        let (mut former, heard) = (std::mem::take(&mut self.duties), std::mem::take(&mut self.heard));
+        let (mut former, heard) = (std::mem::take(&mut self.candidacies), std::mem::take(&mut self.heard));
         let before: BTreeSet<IpAddr> = former.keys().copied().collect();
         self.successors.clear();
         for exposure in exposed.values() {
@@ -135,47 +135,50 @@ impl Announcer<'_> {
                 let Some(place) = candidates.iter().position(|node| node.metadata.name == self.name) else {
                     continue;
                 };
-                let mut duty = match former.remove(address) {
-                    Some(duty) => duty,
-                    None => {
-                        Duty { vip: Vip::prepare(*address, self.own)?, predecessors: Vec::new(), held: 0 }
-                    }
+                let mut candidacy = match former.remove(address) {
+                    Some(candidacy) => candidacy,
+                    None => Candidacy {
+                        vip: Vip::prepare(*address, self.own)?,
+                        predecessors: Vec::new(),
+                        held: 0,
+                    },
                 };
-                duty.predecessors = candidates[..place].iter().map(|node| node.addresses[0]).collect();
+                candidacy.predecessors = candidates[..place].iter().map(|node| node.addresses[0]).collect();
                 self.heard.extend(
-                    duty.predecessors
+                    candidacy
+                        .predecessors
                         .iter()
                         .map(|node| (*node, heard.get(node).copied().unwrap_or_else(Instant::now))),
                 );
                 self.successors.extend(candidates[place + 1..].iter().map(|node| node.addresses[0]));
-                self.duties.insert(*address, duty);
+                self.candidacies.insert(*address, candidacy);
             }
         }
-        former.values().try_for_each(|duty| duty.vip.release())?;
-        let after = self.duties.keys().copied().collect();
+        former.values().try_for_each(|candidacy| candidacy.vip.release())?;
+        let after = self.candidacies.keys().copied().collect();
         let families: BTreeSet<Family> =
             before.symmetric_difference(&after).copied().map(Family::of).collect();
         Ok(families.into_iter().map(|family| rules(family, &after)).collect())
     }
 
     fn hold(&mut self) -> io::Result<()> {
-        for (address, duty) in &mut self.duties {
-            if duty.predecessors.iter().any(|node| self.heard[node].elapsed() < SILENCE_MAX) {
-                if std::mem::take(&mut duty.held) > 0 {
-                    duty.vip.release()?;
+        for (address, candidacy) in &mut self.candidacies {
+            if candidacy.predecessors.iter().any(|node| self.heard[node].elapsed() < SILENCE_MAX) {
+                if std::mem::take(&mut candidacy.held) > 0 {
+                    candidacy.vip.release()?;
                 }
                 continue;
             }
-            duty.vip.hold()?;
-            if duty.held == 0 {
+            candidacy.vip.hold()?;
+            if candidacy.held == 0 {
                 tracing::info!(%address, "holding the address of a load balancer");
             }
-            if (duty.held < ANNOUNCEMENTS || duty.held.is_multiple_of(ANNOUNCEMENTS))
-                && let Err(error) = duty.vip.announce()
+            if (candidacy.held < ANNOUNCEMENTS || candidacy.held.is_multiple_of(ANNOUNCEMENTS))
+                && let Err(error) = candidacy.vip.announce()
             {
                 tracing::debug!(%address, %error, "failed to announce the address of a load balancer");
             }
-            duty.held += 1;
+            candidacy.held += 1;
         }
         Ok(())
     }

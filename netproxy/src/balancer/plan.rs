@@ -67,7 +67,7 @@ pub fn plan(services: &[Arc<Object>], inputs: &Inputs<'_>) -> BTreeMap<Key, Outc
         .nodes
         .iter()
         .flat_map(|node| node.addresses.iter().map(|address| (*address, node.metadata.key())));
-    let mut taken = Taken { inputs, addresses: of_nodes.collect(), ports: BTreeMap::new() };
+    let mut taken = Allocations { inputs, addresses: of_nodes.collect(), ports: BTreeMap::new() };
     for service in &services {
         for address in present(service) {
             taken.addresses.entry(address).or_insert_with(|| service.metadata.key());
@@ -80,13 +80,13 @@ pub fn plan(services: &[Arc<Object>], inputs: &Inputs<'_>) -> BTreeMap<Key, Outc
         .collect()
 }
 
-struct Taken<'a> {
+struct Allocations<'a> {
     inputs: &'a Inputs<'a>,
     addresses: BTreeMap<IpAddr, Key>,
     ports: BTreeMap<(Family, String, u16), Key>,
 }
 
-impl Taken<'_> {
+impl Allocations<'_> {
     fn assign(&mut self, service: &Object) -> Outcome {
         let mut all = Vec::new();
         for family in items(&service.spec["ipFamilies"]) {

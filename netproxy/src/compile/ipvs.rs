@@ -14,6 +14,8 @@
 //! IPVS cannot give clients inside the cluster other backends than clients outside, which `externalTrafficPolicy:
 //! Local` requires at external addresses and node ports. nftables rules for the Service redirect such packets before
 //! IPVS handles them. Source ranges of load balancers are rules of the Service too.
+//!
+//! Upstream: `pkg/proxy/ipvs`.
 
 mod base;
 mod element;

@@ -1,4 +1,6 @@
 //! Keeps the replies of other resolvers, also those that deny a name (RFC 2308).
+//!
+//! Upstream: `github.com/coredns/coredns/plugin/cache`.
 
 use std::collections::HashMap;
 

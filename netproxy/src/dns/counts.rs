@@ -1,4 +1,6 @@
 //! The metrics of the resolver, with the names and labels of CoreDNS.
+//!
+//! Upstream: `github.com/coredns/coredns/plugin/metrics`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

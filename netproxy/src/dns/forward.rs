@@ -1,4 +1,6 @@
 //! Sends queries to other resolvers, which it selects by domain.
+//!
+//! Upstream: `github.com/coredns/coredns/plugin/forward`.
 
 use std::collections::BTreeMap;
 use std::io;

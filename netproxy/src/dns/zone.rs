@@ -295,7 +295,12 @@ impl Zone {
 
     /// Returns the addresses of a Service: its cluster IPs, or the endpoints of a headless Service. If a port is
     /// `wanted` by name and protocol, only addresses with this port are returned.
-    fn targets(&self, id: &ServiceId, records: &ServiceRecords, wanted: Option<(&str, &str)>) -> Vec<Target> {
+    fn targets(
+        &self,
+        id: &ServiceId,
+        records: &ServiceRecords,
+        wanted: Option<(&str, &str)>,
+    ) -> Vec<ServiceAddress> {
         if records.addresses.is_empty() {
             let endpoints = self.published(id, records);
             return endpoints.flat_map(|endpoint| self.targets_of(id, endpoint, wanted)).collect();
@@ -305,7 +310,12 @@ impl Zone {
         addresses.flat_map(|address| targets(&name, *address, &records.ports, wanted)).collect()
     }
 
-    fn endpoints_named(&self, id: &ServiceId, records: &ServiceRecords, hostname: &str) -> Vec<Target> {
+    fn endpoints_named(
+        &self,
+        id: &ServiceId,
+        records: &ServiceRecords,
+        hostname: &str,
+    ) -> Vec<ServiceAddress> {
         let named = self.published(id, records).filter(|endpoint| endpoint.hostname == hostname);
         named.flat_map(|endpoint| self.targets_of(id, endpoint, None)).collect()
     }
@@ -315,7 +325,7 @@ impl Zone {
         id: &ServiceId,
         endpoint: &EndpointRecord,
         wanted: Option<(&str, &str)>,
-    ) -> Vec<Target> {
+    ) -> Vec<ServiceAddress> {
         let name = format!("{}.{}", endpoint.hostname, self.name_of(id));
         targets(&name, endpoint.address, &endpoint.ports, wanted)
     }
@@ -363,7 +373,7 @@ impl Zone {
 
 /// One address and port of a Service or endpoint.
 #[derive(Debug)]
-struct Target {
+struct ServiceAddress {
     name: String,
     address: IpAddr,
     /// `None` if the Service or endpoint has no ports.
@@ -376,8 +386,8 @@ fn targets(
     address: IpAddr,
     ports: &[(String, Protocol, u16)],
     wanted: Option<(&str, &str)>,
-) -> Vec<Target> {
-    let target = |port| Target { name: name.to_owned(), address, port };
+) -> Vec<ServiceAddress> {
+    let target = |port| ServiceAddress { name: name.to_owned(), address, port };
     let fits = |port: &&(String, Protocol, u16)| match wanted {
         Some((name, protocol)) => port.0 == name && port.1.name() == protocol,
         None => true,
@@ -389,7 +399,7 @@ fn targets(
 }
 
 /// Returns one SRV record for each name and port.
-fn services(targets: Vec<Target>) -> Vec<Data> {
+fn services(targets: Vec<ServiceAddress>) -> Vec<Data> {
     let weight = u16::try_from(WEIGHT_SUM / targets.len().max(1)).unwrap_or(1).max(1);
     let mut addresses: BTreeMap<(String, u16), BTreeSet<IpAddr>> = BTreeMap::new();
     for target in targets {

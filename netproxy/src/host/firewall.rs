@@ -4,7 +4,7 @@
 use std::io;
 
 use super::fault::Fault;
-use super::members::Allowed;
+use super::members::AllowedSources;
 use super::{rules, ruleset};
 use crate::compile::nftables::syntax;
 use crate::kernel::{feed, generation_with, tool};
@@ -22,7 +22,7 @@ struct Table(Backend, Family);
 
 /// What a table does with packets that no rule selects.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum FilterPolicy {
     Open,
     Closed,
     /// firewalld writes the table, which has these rules.
@@ -34,7 +34,7 @@ pub(super) struct Firewall {
     table: Table,
     pods: Range,
     /// The generation of nftables in which the table was found to be right.
-    checked: Option<(u32, Allowed, Found)>,
+    checked: Option<(u32, AllowedSources, FilterPolicy)>,
 }
 
 impl Firewall {
@@ -43,8 +43,8 @@ impl Firewall {
         [Backend::Nft, Backend::Legacy].map(of)
     }
 
-    pub(super) async fn open(&mut self, allowed: &Allowed) -> Result<Found, Fault> {
-        let Some(generation) = self.table.generation() else { return Ok(Found::Open) };
+    pub(super) async fn open(&mut self, allowed: &AllowedSources) -> Result<FilterPolicy, Fault> {
+        let Some(generation) = self.table.generation() else { return Ok(FilterPolicy::Open) };
         if let Some((checked, with, found)) = &self.checked
             && Some(*checked) == generation
             && with == allowed
@@ -55,12 +55,12 @@ impl Firewall {
         let found = found(&listed);
         let script = match found {
             // During its reload, firewalld's table looks like any other that drops packets.
-            Found::Firewalld(_) => rules::closing(&listed),
+            FilterPolicy::Firewalld(_) => rules::closing(&listed),
             _ => rules::opening(&listed, &self.pods, allowed.hosts_in(self.pods.family()).as_ref()),
         };
         if let Some(script) = script {
             let is_open = rules::opening(&listed, &self.pods, None).is_none();
-            let refused = |error| self.fault(&error).fatal_if(found == Found::Closed && !is_open);
+            let refused = |error| self.fault(&error).fatal_if(found == FilterPolicy::Closed && !is_open);
             self.table.change(&script).await.map_err(refused)?;
             tracing::info!(program = self.table.program(), pods = %self.pods, "changed the firewall for the cluster");
         }
@@ -68,9 +68,9 @@ impl Firewall {
         Ok(found)
     }
 
-    pub(super) async fn examine(&self) -> Result<Found, Fault> {
+    pub(super) async fn examine(&self) -> Result<FilterPolicy, Fault> {
         if self.table.generation().is_none() {
-            return Ok(Found::Open);
+            return Ok(FilterPolicy::Open);
         }
         Ok(found(&self.list().await?))
     }
@@ -97,13 +97,13 @@ impl Firewall {
     }
 }
 
-fn found(listed: &str) -> Found {
+fn found(listed: &str) -> FilterPolicy {
     if rules::is_of_firewalld(listed) {
-        Found::Firewalld(listed.to_owned())
+        FilterPolicy::Firewalld(listed.to_owned())
     } else if rules::is_closed(listed) {
-        Found::Closed
+        FilterPolicy::Closed
     } else {
-        Found::Open
+        FilterPolicy::Open
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use super::fault::Fault;
 use super::files;
-use super::members::Allowed;
+use super::members::AllowedSources;
 use crate::kernel::{feed, generation_with, tool};
 use policies::{POLICIES, Rule};
 
@@ -29,7 +29,7 @@ pub(super) struct Firewalld {
     /// The rules in its table of nftables, and the generation in which they were read.
     table: Option<(u32, String)>,
     /// The rules of the kernel with which the policies were found to be right.
-    checked: Option<(String, Allowed)>,
+    checked: Option<(String, AllowedSources)>,
     /// The rules of the kernel with which a reload was refused.
     refused: Option<(String, Instant, Fault)>,
 }
@@ -39,7 +39,7 @@ impl Firewalld {
     pub(super) async fn open(
         &mut self,
         in_iptables: Option<String>,
-        allowed: &Allowed,
+        allowed: &AllowedSources,
     ) -> Result<bool, Fault> {
         let Some(kernel) = self.rules(in_iptables).await else { return Ok(false) };
         let failed = |error| fault(&error).fatal_if(!has_policies(&kernel));

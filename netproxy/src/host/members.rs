@@ -16,13 +16,13 @@ const ENDPOINTS: Resource = Resource::namespaced("", "v1", "endpoints", "Endpoin
 pub(super) const PORTS: [(&str, u16); 4] = [("tcp", 10_250), ("udp", 8472), ("udp", 10_256), ("udp", 51_820)];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Allowed {
+pub(super) struct AllowedSources {
     pub(super) pods: Vec<Range>,
     /// `None` until a server has answered.
     pub(super) hosts: Option<BTreeSet<IpAddr>>,
 }
 
-impl Allowed {
+impl AllowedSources {
     pub(super) fn hosts_in(&self, family: Family) -> Option<BTreeSet<IpAddr>> {
         Some(self.hosts.as_ref()?.iter().copied().filter(|host| Family::of(*host) == family).collect())
     }

@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
 
 use super::fault::Fault;
-use super::members::{Allowed, PORTS};
+use super::members::{AllowedSources, PORTS};
 use crate::compile::nftables::{MASQUERADE_MARK, syntax};
 use crate::kernel::{Nft, feed, generation_with, tool};
 use crate::model::Range;
@@ -22,7 +22,7 @@ pub(super) struct Ruleset {
     family: &'static str,
     table: &'static str,
     /// The generation of nftables in which the table was found to be right, and whether it refuses packets.
-    checked: Option<(u32, Allowed, bool)>,
+    checked: Option<(u32, AllowedSources, bool)>,
 }
 
 /// A chain at the hook input or forward.
@@ -43,7 +43,7 @@ impl Ruleset {
     }
 
     /// Returns whether the table refuses packets that no rule selects.
-    pub(super) async fn open(&mut self, allowed: &Allowed) -> Result<bool, Fault> {
+    pub(super) async fn open(&mut self, allowed: &AllowedSources) -> Result<bool, Fault> {
         let Some(generation) = generation_with(self.family, self.table) else { return Ok(false) };
         if let Some((checked, with, is_closed)) = &self.checked
             && (*checked, with) == (generation, allowed)
@@ -154,7 +154,7 @@ impl Chain<'_> {
         !self.table.starts_with("inet ") && matches!(self.name, "INPUT" | "FORWARD")
     }
 
-    fn accepted(&self, allowed: &Allowed) -> Vec<String> {
+    fn accepted(&self, allowed: &AllowedSources) -> Vec<String> {
         let (family, mut matches) = (self.table.split(' ').next().unwrap_or_default(), Vec::new());
         for pods in allowed.pods.iter().filter(|pods| [syntax(pods.family()).ip, "inet"].contains(&family)) {
             let ip = syntax(pods.family()).ip;
@@ -180,7 +180,7 @@ impl Chain<'_> {
     }
 
     /// The commands that let the packets of the cluster pass; none if they do.
-    fn opening(&self, allowed: &Allowed) -> String {
+    fn opening(&self, allowed: &AllowedSources) -> String {
         let (Self { table, name, rules, .. }, wanted, mut hash) =
             (self, self.accepted(allowed), DefaultHasher::new());
         wanted.hash(&mut hash);

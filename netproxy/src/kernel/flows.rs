@@ -1,5 +1,7 @@
 //! Deletes UDP flows from the kernel's connection tracking table. Listing flows scans the whole table, so it is done once for
 //! all changes of a batch.
+//!
+//! Upstream: `pkg/proxy/conntrack`.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,5 +1,7 @@
 //! Programs IPVS over netlink: virtual servers over generic netlink, addresses over rtnetlink and set elements over
 //! nfnetlink. Everything else of nftables is done with the `nft` program.
+//!
+//! Upstream: `pkg/proxy/ipvs/util`.
 
 mod audit;
 mod servers;
@@ -37,7 +39,7 @@ pub struct Ipvs {
     tables: Tables,
     family: IpvsFamily,
     device: Device,
-    expected: audit::Expected,
+    expected: audit::ExpectedObjects,
 }
 
 impl Ipvs {
@@ -64,7 +66,7 @@ impl Ipvs {
             tables: Tables::open()?,
             family,
             device,
-            expected: audit::Expected::default(),
+            expected: audit::ExpectedObjects::default(),
         })
     }
 
@@ -126,7 +128,7 @@ impl Ipvs {
             }
             found.servers.insert(key, (server, draining));
         }
-        self.expected = audit::Expected::of(&found);
+        self.expected = audit::ExpectedObjects::of(&found);
         Ok(found)
     }
 

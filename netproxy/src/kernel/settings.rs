@@ -1,5 +1,7 @@
 //! Kernel settings for forwarding, bridges, connection tracking and IPVS. The last two have the values of upstream's service
 //! proxy; if the machine does not allow to change them, that is reported and otherwise ignored: Services work without them.
+//!
+//! Upstream: `pkg/proxy/conntrack`, `pkg/proxy/ipvs`.
 
 use std::path::Path;
 use std::{fs, io};

@@ -1,4 +1,6 @@
 //! Converts the API's Services and EndpointSlices to the fields that the proxy uses.
+//!
+//! Upstream: `pkg/proxy`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

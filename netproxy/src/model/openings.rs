@@ -1,4 +1,6 @@
 //! The addresses of its host at which a node opens node ports and the ports of load balancers.
+//!
+//! Upstream: `pkg/proxy/util`.
 
 use std::net::IpAddr;
 

@@ -51,12 +51,12 @@ async fn remove_tables() {
 }
 
 /// A cache, and the keys of its changed objects.
-struct Followed<T> {
+struct TrackedCache<T> {
     cache: Cache<T>,
     changed: Arc<Mutex<BTreeSet<Key>>>,
 }
 
-impl<T: View> Followed<T> {
+impl<T: View> TrackedCache<T> {
     fn new(caches: &mut Caches, source: Source, is_like: fn(&T, &T) -> bool) -> Self {
         let changed = Arc::new(Mutex::new(BTreeSet::new()));
         let keys = changed.clone();
@@ -85,7 +85,7 @@ impl Enforcer {
     /// Returns after the last policy was deleted.
     async fn run(&mut self) -> io::Result<()> {
         let mut caches = Caches::new(self.client.clone());
-        let policies = Followed::<Policy>::new(&mut caches, Source::all(&POLICIES), |_, _| false);
+        let policies = TrackedCache::<Policy>::new(&mut caches, Source::all(&POLICIES), |_, _| false);
         caches.listed().await;
         if policies.cache.count() == 0 {
             remove_tables().await;
@@ -100,8 +100,9 @@ impl Enforcer {
                     .filter(|arrival| arrival.position <= position && policies.cache.count() == 0),
             );
         }
-        let pods = Followed::new(&mut caches, Source::all(&PODS), Pod::is_like);
-        let namespaces = Followed::<Object>::new(&mut caches, Source::metadata(&NAMESPACES), |_, _| false);
+        let pods = TrackedCache::new(&mut caches, Source::all(&PODS), Pod::is_like);
+        let namespaces =
+            TrackedCache::<Object>::new(&mut caches, Source::metadata(&NAMESPACES), |_, _| false);
         caches.listed().await;
         let (mut tables, mut transaction) = (Tables::open()?, self.prepare().await);
         let mut states: Vec<State> =

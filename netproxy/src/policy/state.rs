@@ -29,7 +29,7 @@ pub struct State {
     changed_policies: BTreeSet<Key>,
     /// The pods of this node, with the policies that select them.
     local: BTreeMap<IpAddr, (BTreeSet<Key>, TableObjects)>,
-    active: BTreeMap<Key, Active>,
+    active: BTreeMap<Key, InstalledPolicy>,
     sets: BTreeMap<Group, Set>,
 }
 
@@ -44,7 +44,7 @@ struct Cluster {
 
 /// A policy that the kernel has.
 #[derive(Debug, Default)]
-struct Active {
+struct InstalledPolicy {
     pods: usize,
     groups: Vec<Group>,
     objects: TableObjects,
@@ -244,6 +244,6 @@ impl State {
             set.name.clone()
         });
         new.merge(objects.clone());
-        self.active.insert(key, Active { pods, groups, objects });
+        self.active.insert(key, InstalledPolicy { pods, groups, objects });
     }
 }

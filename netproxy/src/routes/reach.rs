@@ -22,7 +22,7 @@ const ADDRESSES_MAX: usize = 16;
 
 /// How packets for the pods of a node leave this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Way {
+pub(super) enum Transport {
     /// Unchanged, to a node in the same network.
     Direct,
     /// In packets of the VXLAN device.
@@ -40,12 +40,12 @@ pub(super) struct Route {
     pub(super) prefix: u8,
     /// The gateway. The WireGuard device needs none.
     pub(super) via: Option<IpAddr>,
-    pub(super) way: Way,
+    pub(super) transport: Transport,
 }
 
-/// What this host has to know about a node.
+/// The routes, tunnel entries and WireGuard peer that this host needs for one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Reach {
+pub(super) struct NodeRouting {
     /// The addresses of the node that pods reach with their own addresses.
     pub(super) addresses: BTreeSet<IpAddr>,
     pub(super) routes: Vec<Route>,
@@ -80,7 +80,7 @@ pub(super) struct View<'a> {
 impl View<'_> {
     /// This node's own pods need no route. A range that is not part of the pod network gets none either, because a node
     /// could otherwise redirect any packets to itself.
-    pub(super) fn reach(&self, node: &Node) -> Reach {
+    pub(super) fn reach(&self, node: &Node) -> NodeRouting {
         let ranges = self.ranges(node);
         let annotation = |name: &str| node.metadata.annotations.as_ref().and_then(|all| all.get(name));
         let addresses = addresses(node);
@@ -100,19 +100,22 @@ impl View<'_> {
                 published: published.collect(),
             };
             let addresses = addresses.into_iter().filter(is_used).collect();
-            return Reach { addresses, own: Some(own), claim, ..Reach::default() };
+            return NodeRouting { addresses, own: Some(own), claim, ..NodeRouting::default() };
         }
         // A server without a node can share its host with a kubelet. The route would take the place of that to the pods.
         if self.underlay.interface.iter().any(|(own, _)| addresses.contains(own)) {
-            return Reach { claim, ..Reach::default() };
+            return NodeRouting { claim, ..NodeRouting::default() };
         }
         let networks: Option<Vec<Range>> =
             annotation(NETWORKS).map(|text| text.split(',').filter_map(Range::parse).collect());
         let is_near = |address: &&IpAddr| self.shares_network(**address, networks.as_deref());
         let near: Vec<IpAddr> = addresses.iter().filter(is_near).copied().collect();
         let far = addresses.iter().find(|address| address.is_ipv4() == self.underlay.address.is_ipv4());
-        let mut reach =
-            Reach { addresses: near.iter().copied().filter(is_used).collect(), claim, ..Reach::default() };
+        let mut reach = NodeRouting {
+            addresses: near.iter().copied().filter(is_used).collect(),
+            claim,
+            ..NodeRouting::default()
+        };
         if self.encrypts {
             // `wg` refuses a peer with an empty list of ranges.
             let key = key.filter(|_| !ranges.is_empty());
@@ -123,10 +126,10 @@ impl View<'_> {
         for range in ranges {
             let (to, prefix) = (range.first(), range.bits());
             if let Some(via) = near.iter().find(|address| address.is_ipv4() == to.is_ipv4()) {
-                reach.routes.push(Route { to, prefix, via: Some(*via), way: Way::Direct });
+                reach.routes.push(Route { to, prefix, via: Some(*via), transport: Transport::Direct });
             } else if let Some(remote) = far {
                 // The first address of the range belongs to the VXLAN device of the node.
-                reach.routes.push(Route { to, prefix, via: Some(to), way: Way::Vxlan });
+                reach.routes.push(Route { to, prefix, via: Some(to), transport: Transport::Vxlan });
                 reach.entries.extend(Entry::of_tunnel(to, *remote));
             }
         }
@@ -222,8 +225,8 @@ mod tests {
             assert!(reach.entries.contains(&forwarding));
             addresses[0]
         };
-        let show = |route: &Route| match route.way {
-            Way::Vxlan => format!("{}/{} [{}]", route.to, route.prefix, remote(route.to)),
+        let show = |route: &Route| match route.transport {
+            Transport::Vxlan => format!("{}/{} [{}]", route.to, route.prefix, remote(route.to)),
             _ => format!("{}/{} via {}", route.to, route.prefix, route.via.expect("a gateway")),
         };
         let routes: Vec<String> = reach.routes.iter().map(show).collect();

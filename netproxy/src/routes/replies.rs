@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use netlink_sys::protocols::NETLINK_ROUTE;
 
-use super::reach::{Route, Way};
+use super::reach::{Route, Transport};
 use super::table::{Devices, REPLIES, Table};
 use crate::kernel::netlink::{Body, Netlink, Request};
 
@@ -36,7 +36,7 @@ const AF_INET6: u8 = 10;
 pub(super) fn route_to(devices: Devices, servers: &BTreeSet<IpAddr>) -> io::Result<()> {
     let route = |server: &IpAddr| {
         let prefix = if server.is_ipv4() { 32 } else { 128 };
-        Route { to: *server, prefix, via: None, way: Way::Vxlan }
+        Route { to: *server, prefix, via: None, transport: Transport::Vxlan }
     };
     let wanted: Vec<Route> = servers.iter().map(route).collect();
     let mut table = Table::open_as(REPLIES, devices)?;

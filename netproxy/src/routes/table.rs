@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use netlink_sys::protocols::NETLINK_ROUTE;
 
-use super::reach::{Route, Way};
+use super::reach::{Route, Transport};
 use crate::kernel::netlink::{Body, Netlink, Request, attribute, number};
 
 const NEW_ROUTE: u16 = 24;
@@ -48,11 +48,11 @@ pub(super) struct Devices {
 }
 
 impl Devices {
-    fn of(self, way: Way) -> Option<u32> {
-        match way {
-            Way::Direct | Way::Nowhere => None,
-            Way::Vxlan => self.vxlan,
-            Way::WireGuard => self.wireguard,
+    fn of(self, transport: Transport) -> Option<u32> {
+        match transport {
+            Transport::Direct | Transport::Nowhere => None,
+            Transport::Vxlan => self.vxlan,
+            Transport::WireGuard => self.wireguard,
         }
     }
 }
@@ -94,8 +94,8 @@ impl Table {
                 // The interface was removed, and its routes with it.
                 Err(error) if is_removed && error.raw_os_error() == Some(nix::libc::ESRCH) => {}
                 Err(error) => {
-                    let Route { to, prefix, way, via } = route;
-                    let via = via.map_or_else(|| format!("{way:?}"), |via| via.to_string());
+                    let Route { to, prefix, transport, via } = route;
+                    let via = via.map_or_else(|| format!("{transport:?}"), |via| via.to_string());
                     return Err(io::Error::new(
                         error.kind(),
                         format!("route to {to}/{prefix} via {via}: {error}"),
@@ -113,10 +113,10 @@ fn request(kind: u16, flags: u16, route: &Route, (table, devices): (u8, Devices)
     let mut header = [0; HEADER];
     (header[0], header[1]) = (family, route.prefix);
     (header[4], header[5], header[7]) = (table, PROTOCOL, UNICAST);
-    if route.way == Way::Nowhere {
+    if route.transport == Transport::Nowhere {
         header[7] = UNREACHABLE;
     }
-    let device = devices.of(route.way);
+    let device = devices.of(route.transport);
     if device.is_some() && route.via.is_some() {
         header[8..12].copy_from_slice(&ON_LINK.to_ne_bytes());
     }
@@ -127,7 +127,7 @@ fn request(kind: u16, flags: u16, route: &Route, (table, devices): (u8, Devices)
     if let Some(device) = device {
         body = body.number(DEVICE, device);
     }
-    if route.way == Way::Nowhere {
+    if route.transport == Transport::Nowhere {
         body = body.number(PRIORITY, LAST);
     }
     Request { kind, flags, body: body.0 }
@@ -150,12 +150,14 @@ fn decode(message: &[u8], table: u8, devices: Devices) -> Option<Route> {
         bytes => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?)),
     };
     let device = number(attributes, DEVICE);
-    let is_through = |way: &Way| device.is_some() && device == devices.of(*way);
-    let way = match header[7] {
-        UNREACHABLE => Way::Nowhere,
-        _ => [Way::Vxlan, Way::WireGuard].into_iter().find(is_through).unwrap_or(Way::Direct),
+    let is_through = |transport: &Transport| device.is_some() && device == devices.of(*transport);
+    let transport = match header[7] {
+        UNREACHABLE => Transport::Nowhere,
+        _ => {
+            [Transport::Vxlan, Transport::WireGuard].into_iter().find(is_through).unwrap_or(Transport::Direct)
+        }
     };
-    Some(Route { to: address(TO)?, prefix: header[1], via: address(GATEWAY), way })
+    Some(Route { to: address(TO)?, prefix: header[1], via: address(GATEWAY), transport })
 }
 
 #[cfg(test)]
@@ -165,15 +167,15 @@ mod tests {
     #[test]
     fn routes_are_decoded_as_they_were_encoded() {
         let devices = Devices { vxlan: Some(7), wireguard: Some(8) };
-        for (to, via, way) in [
-            ("10.244.1.0", Some("10.0.0.2"), Way::Direct),
-            ("fd00:1::", Some("fd00::2"), Way::Direct),
-            ("10.244.1.0", Some("10.244.1.0"), Way::Vxlan),
-            ("10.244.0.0", None, Way::WireGuard),
-            ("10.244.0.0", None, Way::Nowhere),
+        for (to, via, transport) in [
+            ("10.244.1.0", Some("10.0.0.2"), Transport::Direct),
+            ("fd00:1::", Some("fd00::2"), Transport::Direct),
+            ("10.244.1.0", Some("10.244.1.0"), Transport::Vxlan),
+            ("10.244.0.0", None, Transport::WireGuard),
+            ("10.244.0.0", None, Transport::Nowhere),
         ] {
             let via = via.map(|via| via.parse().expect("valid"));
-            let route = Route { to: to.parse().expect("valid"), prefix: 24, via, way };
+            let route = Route { to: to.parse().expect("valid"), prefix: 24, via, transport };
             let mut body = request(NEW_ROUTE, 0, &route, (MAIN, devices)).body;
             assert_eq!(decode(&body, MAIN, devices), Some(route));
             assert_eq!(decode(&body, REPLIES, devices), None, "a route of another table");

@@ -31,7 +31,7 @@ pub(super) struct Underlay {
     pub(super) mtu: u32,
 }
 
-struct Assigned {
+struct DeviceAddress {
     device: u32,
     address: IpAddr,
     prefix: u8,
@@ -46,7 +46,7 @@ impl Underlay {
     pub(super) fn read(address: IpAddr) -> io::Result<Self> {
         let mut route = Netlink::open(NETLINK_ROUTE)?;
         let request = Request { kind: GET_ADDRESS, flags: 0, body: vec![0; ADDRESS_HEADER] };
-        let all: Vec<Assigned> =
+        let all: Vec<DeviceAddress> =
             route.query(&request, true)?.iter().filter_map(|answer| decode(answer)).collect();
         let device = all.iter().find(|assigned| assigned.address == address).map(|assigned| assigned.device);
         let near = all.iter().filter(|assigned| device.is_none_or(|device| assigned.device == device));
@@ -81,7 +81,7 @@ fn mtu_of(route: &mut Netlink, device: u32) -> io::Result<u32> {
     Ok(attributes.and_then(|attributes| number(attributes, LINK_MTU)).unwrap_or(MTU))
 }
 
-fn decode(message: &[u8]) -> Option<Assigned> {
+fn decode(message: &[u8]) -> Option<DeviceAddress> {
     let (header, attributes) = message.split_at_checked(ADDRESS_HEADER)?;
     if header[3] != GLOBAL {
         return None;
@@ -91,7 +91,7 @@ fn decode(message: &[u8]) -> Option<Assigned> {
         bytes => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
     };
     let device = u32::from_ne_bytes(header[4..8].try_into().ok()?);
-    Some(Assigned { device, address, prefix: header[1] })
+    Some(DeviceAddress { device, address, prefix: header[1] })
 }
 
 #[cfg(test)]

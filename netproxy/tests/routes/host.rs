@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use netproxy::host::{Bridge, Host, Needs};
+use netproxy::host::{Bridge, Host, Requirements};
 use netproxy::model::Range;
 use serde_json::json;
 
@@ -13,7 +13,7 @@ use crate::start;
 
 fn host(bridge: Option<Bridge>) -> Host {
     let pods = POD_CIDRS.iter().filter_map(|range| Range::parse(range)).collect();
-    Host::new(Needs { pods, connects_pods: true, ..Needs::default() }, bridge)
+    Host::new(Requirements { pods, connects_pods: true, ..Requirements::default() }, bridge)
 }
 
 /// Prepares the host `one` for a cluster with these other hosts.

@@ -144,7 +144,7 @@ fn a_distant_server_without_a_node_reaches_pods() {
     };
     learn(&[net.address("far", true), net.address("two", true)]);
     let answer = net.ask("far", net.address("pod-one", true)).expect("an answer from another network");
-    assert_eq!(answer, net::Answer { source: net.address("far", true), segment: segment(1450, true) });
+    assert_eq!(answer, net::PodReply { source: net.address("far", true), segment: segment(1450, true) });
     learn(&[net.address("two", true)]);
     assert!(!devices(&net, "one").contains("kontiki-vxlan"), "the server has gone");
     assert_eq!(net.run("one", "ip", "rule show fwmark 0x20000/0x20000"), "");
@@ -161,7 +161,7 @@ fn neighbours_can_use_a_tunnel() {
     let route = net.run("one", "ip", "route get 10.244.2.5");
     assert!(route.contains("dev kontiki-vxlan"), "{route}");
     let answer = net.ask("pod-one", net.address("pod-two", true)).expect("an answer");
-    assert_eq!(answer, net::Answer { source: net.address("pod-one", true), segment: segment(1450, true) });
+    assert_eq!(answer, net::PodReply { source: net.address("pod-one", true), segment: segment(1450, true) });
     // A server without a node learns from the annotations that it cannot reach its neighbours directly.
     net.inside("two", || local_runtime().block_on(netproxy::uninstall())).expect("everything can be removed");
     let mut server = net.routes("two", false);

@@ -70,7 +70,7 @@ pub struct Net {
 
 /// What a pod received: the source address, and the largest segment of the connection.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct PodReply {
     pub source: IpAddr,
     pub segment: u32,
 }
@@ -218,7 +218,7 @@ impl Net {
     }
 
     /// Sends a request from a host to a node or pod. `None` if there is no answer.
-    pub fn ask(&self, from: &str, to: IpAddr) -> Option<Answer> {
+    pub fn ask(&self, from: &str, to: IpAddr) -> Option<PodReply> {
         self.inside(from, || {
             let address = SocketAddr::new(to, PORT);
             let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2)).ok()?;
@@ -228,7 +228,7 @@ impl Net {
             let mut text = String::new();
             stream.read_to_string(&mut text).ok()?;
             let segment = getsockopt(&stream, sockopt::TcpMaxSeg).ok()?;
-            Some(Answer { source: text.parse().ok()?, segment })
+            Some(PodReply { source: text.parse().ok()?, segment })
         })
     }
 

@@ -48,8 +48,11 @@ async fn store_with(objects: &[Object]) -> Store {
 /// The names in each part.
 async fn parts(objects: &[Object]) -> Vec<String> {
     let then = store_with(objects).await.view();
-    let parts =
-        split(creation(objects), States { now: &View::default(), then: &then, open: &open }, &Written::new());
+    let parts = split(
+        creation(objects),
+        States { now: &View::default(), then: &then, open: &open },
+        &WrittenKeys::new(),
+    );
     let names =
         |part: &Transaction| part.operations.iter().map(|one| &*one.key().name).collect::<Vec<_>>().join(" ");
     parts.iter().map(names).collect()
@@ -93,7 +96,8 @@ async fn a_refused_part_keeps_the_earlier_ones_which_the_next_plan_leaves_alone(
     objects.extend(["a", "b", "c"].map(|name| object("configmaps", name, None, 6)));
     let (then, store) =
         (store_with(&objects).await.view(), store_with(&[object("configmaps", "c", None, 0)]).await);
-    let (states, mut written) = (States { now: &View::default(), then: &then, open: &open }, Written::new());
+    let (states, mut written) =
+        (States { now: &View::default(), then: &then, open: &open }, WrittenKeys::new());
     assert_eq!(write(&store, creation(&objects), states, &mut written).await, Ok(false));
     assert_eq!(written.iter().map(|key| &*key.name).collect::<Vec<_>>(), ["a", "b", "shop"]);
 

@@ -59,16 +59,20 @@ impl Folder {
         Self { backups, frames }
     }
 
-    pub(in crate::backup) fn read(&self, backup: &Backup, at: Moment) -> Result<Reach, Failure> {
-        let mut reach = Reach { time: backup.time, revision: backup.revision, ..Reach::default() };
+    pub(in crate::backup) fn read(&self, backup: &Backup, at: Moment) -> Result<ArchivePosition, Failure> {
+        let mut reach =
+            ArchivePosition { time: backup.time, revision: backup.revision, ..ArchivePosition::default() };
         for frame in &self.frames[backup.name.parse::<usize>().unwrap()] {
             match (*frame, at) {
                 (_, Moment::Revision(wanted)) if reach.revision >= wanted => break,
                 (None, _) => {
-                    return Ok(Reach { damage: Some(Failure::new(Code::Damaged, "damaged")), ..reach });
+                    return Ok(ArchivePosition {
+                        damage: Some(Failure::new(Code::Damaged, "damaged")),
+                        ..reach
+                    });
                 }
                 (Some((next, time)), Moment::Time(wanted)) if time > wanted => {
-                    return Ok(Reach { next: Some(next), ..reach });
+                    return Ok(ArchivePosition { next: Some(next), ..reach });
                 }
                 (Some(state), _) => (reach.revision, reach.time) = state,
             }
@@ -79,7 +83,7 @@ impl Folder {
     /// The revision that is found, `none`, or the exit code.
     fn found(&self, member: Option<&Member>, at: Moment) -> String {
         match find(&self.backups, member, at, &|backup, at| self.read(backup, at)) {
-            Ok(Some((_, Reach { revision, .. }))) if revision >= GAP => {
+            Ok(Some((_, ArchivePosition { revision, .. }))) if revision >= GAP => {
                 format!("{}G{}", revision / GAP, revision % GAP)
             }
             Ok(Some((_, reach))) => reach.revision.to_string(),

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use nodeagent::directories::{self, Data, HOSTNAME, PROVISIONED_BY, ROOT, USED};
+use api_objects::directories::{self, Data, HOSTNAME, PROVISIONED_BY, ROOT, USED};
 use raft_store::{Entry, Key, Operation, Precondition, View};
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ const VOLUMES: &str = "persistentvolumes";
 const ANEW: &str = "delete the claim and its pods, and create it again; a StatefulSet does that by itself";
 
 /// What a restored claim needs.
-enum Need {
+enum ClaimRepair {
     /// Its volume refers to it.
     Binding,
     /// The same, but the controller is about to delete the volume. A write makes it decide again.
@@ -104,11 +104,11 @@ impl Plan {
         let [present, earlier]: [Option<&Entry>; 2] =
             [now, then].map(|view| view.entry(&volume).map(AsRef::as_ref));
         match (need, present) {
-            (Need::Rescue, Some(entry)) => {
+            (ClaimRepair::Rescue, Some(entry)) => {
                 self.transaction.preconditions.push(Precondition::AtRevision(volume, entry.revision));
                 self.transaction.operations.push(Operation::Put(entry.object.clone()));
             }
-            (Need::Volume, _) => {
+            (ClaimRepair::Volume, _) => {
                 self.effects.insert(shown(&volume), present.map_or(Effect::Returns, |_| Effect::Changes));
                 self.write(&volume, present, earlier);
             }
@@ -118,9 +118,9 @@ impl Plan {
     }
 }
 
-fn of_present(was: &Value, present: &Value) -> (Option<Need>, Option<String>) {
+fn of_present(was: &Value, present: &Value) -> (Option<ClaimRepair>, Option<String>) {
     if present["spec"]["claimRef"].is_null() {
-        return (Some(Need::Binding), None);
+        return (Some(ClaimRepair::Binding), None);
     }
     if directories::owner(present) != directories::owner(was) {
         return (None, Some(format!("has been given to another claim; {ANEW}")));
@@ -129,15 +129,15 @@ fn of_present(was: &Value, present: &Value) -> (Option<Need>, Option<String>) {
     let warning = is_going
         .then(|| format!("may be deleted by its driver at any moment; if the claim becomes Lost, {ANEW}"));
     let need = match directories::claim_uid(present) == directories::claim_uid(was) {
-        true if directories::goes_with_claim(present) => Need::Rescue,
-        true => Need::Binding,
+        true if directories::goes_with_claim(present) => ClaimRepair::Rescue,
+        true => ClaimRepair::Binding,
         // The claim was undeleted, and deleted again.
-        false => Need::Volume,
+        false => ClaimRepair::Volume,
     };
     (Some(need), warning)
 }
 
-fn of_deleted(was: &Value, is_at_home: bool, states: States<'_>) -> (Option<Need>, Option<String>) {
+fn of_deleted(was: &Value, is_at_home: bool, states: States<'_>) -> (Option<ClaimRepair>, Option<String>) {
     let lost =
         |why: &str| (None, Some(format!("was deleted, {why}, and backups do not contain its data; {ANEW}")));
     let Some(name) = directories::directory(was) else {
@@ -154,10 +154,10 @@ fn of_deleted(was: &Value, is_at_home: bool, states: States<'_>) -> (Option<Need
     let Some(node) = node.and_then(|node| (states.open)(&node.object)) else {
         let text =
             format!("is on the node {host}, which is not in the cluster; let that node join, or {ANEW}");
-        return (Some(Need::Volume), Some(text));
+        return (Some(ClaimRepair::Volume), Some(text));
     };
     let doubt = match directories::data(&node, was) {
-        Data::Kept => return (Some(Need::Volume), None),
+        Data::Kept => return (Some(ClaimRepair::Volume), None),
         Data::OfAnother => return lost("another claim had it last"),
         Data::Gone if !is_at_home => return lost("its node no longer keeps it"),
         Data::Gone if directories::goes_with_claim(was) => "no longer has",
@@ -170,7 +170,7 @@ fn of_deleted(was: &Value, is_at_home: bool, states: States<'_>) -> (Option<Need
         None => "Its pods then get an empty directory; fill it from your own copy of the files".to_owned(),
     };
     (
-        Some(Need::Volume),
+        Some(ClaimRepair::Volume),
         Some(format!("{doubt} its data on the node {host}, and backups do not contain it. {step}")),
     )
 }

@@ -7,7 +7,7 @@
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use ::access::pki::Issued;
+use ::access::pki::IssuedCertificate;
 use clap::{Args, Command, FromArgMatches as _};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -16,7 +16,7 @@ use super::super::access::AccessFlags;
 use super::super::audit::AuditFlags;
 use super::etcd;
 use crate::compose::{Administrator, Server, ServerConfig, TestServer, run as run_server};
-use crate::config::cluster::{Wanted, Wishes};
+use crate::config::cluster::{ClusterFlags, RequestedSettings};
 use crate::failure::{Code, Failure, Step};
 
 /// The plugin that tests disable, because no controller creates service accounts for them.
@@ -158,7 +158,10 @@ impl Flags {
             test: Some(self.test()?),
             audit: self.audit.options(),
             node: None,
-            cluster: Wishes { flags: wanted(&self.service_cluster_ip_range)?, ..Wishes::default() },
+            cluster: RequestedSettings {
+                flags: wanted(&self.service_cluster_ip_range)?,
+                ..RequestedSettings::default()
+            },
             extra_names: Vec::new(),
             accept_unreadable_secrets: false,
             extras: Default::default(),
@@ -174,7 +177,7 @@ impl Flags {
         let in_dir = |name: &str| self.cert_dir.join(name);
         let certificate = self.tls_cert_file.clone().unwrap_or_else(|| in_dir("apiserver.crt"));
         let key = self.tls_private_key_file.clone().unwrap_or_else(|| in_dir("apiserver.key"));
-        let serving = Issued::from_pem(&read(&certificate)?, &read(&key)?).ok_or_else(|| {
+        let serving = IssuedCertificate::from_pem(&read(&certificate)?, &read(&key)?).ok_or_else(|| {
             Failure::new(Code::Usage, format!("cannot use {}", certificate.display()))
                 .why("it is not a certificate in PEM format with its private key")
         })?;
@@ -196,7 +199,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 /// The settings of a new cluster with this range of Services.
-fn wanted(range: &str) -> Result<Wanted, Failure> {
+fn wanted(range: &str) -> Result<ClusterFlags, Failure> {
     let first = range.split(',').next().unwrap_or_default();
     serde_json::from_value(serde_json::json!({"service-cidr": first}))
         .map_err(|error| Failure::new(Code::Usage, format!("cannot use the range {range}")).why(error))

@@ -1,5 +1,7 @@
 //! Programs in the place of those that the package envtest of controller-runtime starts: `etcd`, `kube-apiserver` and
 //! `kubectl`. They are links to `kontiki`, which acts by the name that it is called with.
+//!
+//! Upstream: `sigs.k8s.io/controller-runtime/pkg/envtest`.
 
 use std::ffi::{OsStr, OsString};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

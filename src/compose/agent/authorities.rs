@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use access::pki::{Issued, certificates, is_endorsed, is_signed_by, subject_name, trusting};
+use access::pki::{IssuedCertificate, certificates, is_endorsed, is_signed_by, subject_name, trusting};
 use jiff::Timestamp;
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Node};
 use runtime::{Client, Event, PatchKind, Resource, Source, Watch};
@@ -12,9 +12,10 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use super::certificates::{Certificate, Purpose};
-use crate::compose::{joining, write_private};
+use crate::compose::joining;
 use crate::failure::{Failure, Step};
 use crate::keys::signing::{LINKS, NODE_AUTHORITY};
+use crate::private_file::write_private;
 
 /// Pause before a step is repeated.
 const RETRY: Duration = Duration::from_secs(3);
@@ -38,7 +39,7 @@ impl Authorities {
     }
 
     /// The TLS settings of the node as a client.
-    pub(super) fn tls(&self, client: &Issued) -> Result<rustls::ClientConfig, Failure> {
+    pub(super) fn tls(&self, client: &IssuedCertificate) -> Result<rustls::ClientConfig, Failure> {
         let identity = (vec![client.certificate.clone()], client.key());
         trusting(certificates(&self.pem()), Some(identity)).step("cannot use the certificate of this node")
     }

@@ -1,11 +1,13 @@
 //! The certificates of a worker node: requested through the API, stored in the data directory, and renewed while the node
 //! runs. The private keys never leave the node.
+//!
+//! Upstream: `pkg/kubelet/certificate`, `k8s.io/client-go/util/certificate`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use access::groups;
-use access::pki::{CertificateRequest, Issued, RequestKey, is_rotated};
+use access::pki::{CertificateRequest, IssuedCertificate, RequestKey, is_rotated};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -13,8 +15,8 @@ use k8s::k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use runtime::Resource;
 use serde_json::{Value, json};
 
-use crate::compose::write_private;
 use crate::failure::Failure;
+use crate::private_file::write_private;
 
 /// The signer of serving certificates for node agents.
 pub const SERVING_SIGNER: &str = "kubernetes.io/kubelet-serving";
@@ -38,7 +40,7 @@ pub(super) enum Purpose {
 
 /// A stored certificate.
 pub(super) struct Certificate {
-    pub(super) issued: Issued,
+    pub(super) issued: IssuedCertificate,
     path: PathBuf,
 }
 
@@ -56,7 +58,7 @@ impl Certificate {
     pub(super) fn load(dir: &Path, purpose: Purpose, now: Timestamp) -> Option<Self> {
         let path = dir.join(purpose.file());
         let pem = std::fs::read(&path).ok()?;
-        let issued = Issued::from_pem(&pem, &pem)?;
+        let issued = IssuedCertificate::from_pem(&pem, &pem)?;
         let (_, until) = issued.validity()?;
         (until > now).then_some(Self { issued, path })
     }
@@ -88,7 +90,7 @@ impl Certificate {
         let signing = signed(client, purpose, &request.request_pem);
         let certificate =
             tokio::time::timeout(SIGNED_MAX, signing).await.map_err(|_| RequestError::TimedOut)??;
-        let issued = Issued::from_pem(certificate.as_bytes(), request.key_pem.as_bytes())
+        let issued = IssuedCertificate::from_pem(certificate.as_bytes(), request.key_pem.as_bytes())
             .ok_or_else(|| RequestError::Refused("the signed certificate cannot be read".to_owned()))?;
         let path = dir.join(purpose.file());
         // One file for both, so that a crash cannot separate them.

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use access::pki::RequestKey;
 
-use crate::compose::write_private;
 use crate::failure::{Code, Failure, Step};
+use crate::private_file::write_private;
 
 const FILE: &str = "host.key";
 /// An empty file which says that this host has had a key.

@@ -1,4 +1,6 @@
 //! The first start of a worker node: it reads the settings of the cluster and gets its client certificate with the token.
+//!
+//! Upstream: `cmd/kubeadm/app/discovery/token`, `pkg/kubelet/certificate/bootstrap`.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -15,10 +17,11 @@ use rustls::{CertificateError, Error as TlsError};
 use super::certificates::{Certificate, Purpose, RequestError};
 use super::servers::Servers;
 use super::{host_key, transport};
-use crate::compose::skew::{self, Joining};
-use crate::compose::{clock, joining, node_name, write_private};
+use crate::compose::skew::{self, JoiningRole};
+use crate::compose::{clock, joining, node_name};
 use crate::config::cluster;
 use crate::failure::{Code, Failure, Step};
+use crate::private_file::write_private;
 
 /// The certificate of the cluster's authority in the data directory. It is written last, so that its presence means that the
 /// node has joined.
@@ -35,13 +38,13 @@ const NEW_TOKEN: &str = "copy the file agent-token from the data directory of a 
                          kontiki token create";
 
 /// The cluster to join.
-pub struct Target {
+pub struct JoinTarget {
     /// `HOST:PORT` of a server.
     server: String,
     token: AgentToken,
 }
 
-impl Target {
+impl JoinTarget {
     /// Parses the URL of a server and a token.
     ///
     /// # Errors
@@ -77,7 +80,7 @@ impl Target {
         let api = transport::client(&servers, "kontiki-agent", Some(self.token.bootstrap_token()));
         // A server that has just started may refuse the token, which is reported later.
         if let Ok(version) = api.apiserver_version().await {
-            skew::check(Joining::Node, &self.server, &version.git_version)?;
+            skew::check(JoiningRole::Node, &self.server, &version.git_version)?;
         }
         let api = runtime::Client::new(api);
         let settings = self.settings(&api).await?;

@@ -36,7 +36,7 @@ pub(super) struct Tunnel {
     is_needed: watch::Sender<Option<bool>>,
 }
 
-enum Answer {
+enum TunnelResponse {
     Opened(Upgraded),
     /// The server sees the address that this host sends from. The token is that of [`Servers::steady`].
     Needless(CancellationToken),
@@ -66,7 +66,7 @@ impl Tunnel {
         let (mut pause, mut was_refused) = (PAUSE_MIN, false);
         loop {
             match self.ask(servers).await {
-                Ok(Answer::Opened(tunnel)) => {
+                Ok(TunnelResponse::Opened(tunnel)) => {
                     self.set_needed(true);
                     tracing::info!("opened a tunnel, through which the servers reach the agent of this node");
                     let error = apiserver::tunnel::serve(tunnel, self.agent).await.err();
@@ -76,11 +76,11 @@ impl Tunnel {
                     );
                     pause = PAUSE_MIN;
                 }
-                Ok(Answer::Needless(left)) => {
+                Ok(TunnelResponse::Needless(left)) => {
                     self.set_needed(false);
                     left.cancelled().await;
                 }
-                Ok(Answer::Refused(status, left)) => {
+                Ok(TunnelResponse::Refused(status, left)) => {
                     if !std::mem::replace(&mut was_refused, true) {
                         tracing::info!(%status, "the server accepts no tunnel; a node behind NAT needs upgraded servers");
                     }
@@ -93,7 +93,7 @@ impl Tunnel {
         }
     }
 
-    async fn ask(&self, servers: &Servers) -> anyhow::Result<Answer> {
+    async fn ask(&self, servers: &Servers) -> anyhow::Result<TunnelResponse> {
         let stream = servers.connect().await?;
         let (source, left) = (stream.source()?, servers.steady());
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -106,9 +106,9 @@ impl Tunnel {
         let asking = sender.send_request(request.body(Empty::<Bytes>::new())?);
         let answer = tokio::time::timeout(ANSWER_MAX, asking).await??;
         Ok(match answer.status() {
-            StatusCode::SWITCHING_PROTOCOLS => Answer::Opened(hyper::upgrade::on(answer).await?),
-            StatusCode::NO_CONTENT => Answer::Needless(left),
-            status => Answer::Refused(status, left),
+            StatusCode::SWITCHING_PROTOCOLS => TunnelResponse::Opened(hyper::upgrade::on(answer).await?),
+            StatusCode::NO_CONTENT => TunnelResponse::Needless(left),
+            status => TunnelResponse::Refused(status, left),
         })
     }
 

@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use access::pki::Described;
+use access::pki::CertificateSummary;
 use access::tokens::Signer;
 use raft_store::{Damage, MemberId, Store, Survivor};
 use serde::{Deserialize, Serialize};
@@ -287,7 +287,7 @@ impl Inventory {
 pub fn last_node(dir: &Path) -> Option<String> {
     // An earlier version may have run since the identity was recorded.
     let certificate =
-        std::fs::read(dir.join("pki/kubelet.crt")).ok().and_then(|pem| Described::from_pem(&pem));
+        std::fs::read(dir.join("pki/kubelet.crt")).ok().and_then(|pem| CertificateSummary::from_pem(&pem));
     let name =
         certificate.and_then(|certificate| Some(certificate.name.strip_prefix("system:node:")?.to_owned()));
     name.or_else(|| read_identity(dir)?.node)

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use access::pki::{Described, Issued, JoinToken, Renewable, RequestKey};
+use access::pki::{CertificateSummary, IssuedCertificate, JoinToken, RenewableCertificate, RequestKey};
 use access::seal::Keyring;
 
 use crate::failure::{Code, Failure, Step};
@@ -83,10 +83,11 @@ impl Needed {
         const NO_KEY: &str = "it contains no complete private key";
         let (is_whole, damage) = match (self, before) {
             (Self::Authority | Self::PeerAuthority, [certificate]) => {
-                let Some(issued) = Issued::from_pem(certificate.as_bytes(), text.as_bytes()) else {
+                let Some(issued) = IssuedCertificate::from_pem(certificate.as_bytes(), text.as_bytes())
+                else {
                     return Some(NO_KEY);
                 };
-                (Renewable::of(&issued).is_ok(), "it is not the key of the certificate beside it")
+                (RenewableCertificate::of(&issued).is_ok(), "it is not the key of the certificate beside it")
             }
             (Self::Authority | Self::PeerAuthority, _) => {
                 (are_certificates(text), "it contains no complete certificate")
@@ -192,6 +193,6 @@ fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
 
 /// Whether a text contains certificates, of which the last one is complete too.
 pub(in crate::compose) fn are_certificates(text: &str) -> bool {
-    Described::from_pem(text.as_bytes()).is_some()
+    CertificateSummary::from_pem(text.as_bytes()).is_some()
         && text.matches("-----BEGIN").count() == text.matches("-----END").count()
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use netproxy::ProxyMode;
-use netproxy::host::{Bridge, Host, Needs, Verdict};
+use netproxy::host::{Bridge, Host, Requirements, Verdict};
 use netproxy::model::Range;
 use runtime::panics::retrying;
 use tokio::task::JoinSet;
@@ -33,7 +33,7 @@ pub(super) fn spawn(
     let has_services = !clients.is_separate && node.features.has(Feature::Proxy);
     let bridge =
         folder.map(|folder| Bridge { configuration: folder.join(CNI_FILE), results: CNI_RESULTS.into() });
-    let needs = Needs {
+    let requirements = Requirements {
         pods: cluster.cluster_cidr.texts().iter().filter_map(|range| Range::parse(range)).collect(),
         connects_pods: bridge.is_some(),
         always_tunnels: node.always_tunnels,
@@ -44,7 +44,7 @@ pub(super) fn spawn(
     let (client, asked) = (clients.proxy.clone(), verdict.clone());
     options.host_check = Some(nodeagent::HostCheck(Arc::new(move |is_ready| asked.complaint(is_ready))));
     let keep = move || {
-        netproxy::host::keep(client.clone(), Host::new(needs.clone(), bridge.clone()), verdict.clone())
+        netproxy::host::keep(client.clone(), Host::new(requirements.clone(), bridge.clone()), verdict.clone())
     };
     tasks.spawn(stop.clone().run_until_cancelled_owned(retrying("host-network", keep)).map(drop));
 }

@@ -11,26 +11,26 @@ use raft_store::{MemberId, MemberLevel, Store};
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// A server with the time since it last answered.
-pub(super) type Answer = (MemberLevel, Option<Duration>);
+pub(super) type LastContact = (MemberLevel, Option<Duration>);
 
 #[derive(Default)]
 pub(super) struct Contacts {
     /// The time of the last answer of each server.
     times: Mutex<BTreeMap<MemberId, Instant>>,
-    last: Mutex<Vec<Answer>>,
+    last: Mutex<Vec<LastContact>>,
 }
 
 impl Contacts {
     /// Asks all servers of the cluster now. Returns their answers, each with the time since the server last answered;
     /// `None` if it has not answered since this process started.
-    pub(super) async fn ask(&self, store: &Store) -> Vec<Answer> {
+    pub(super) async fn ask(&self, store: &Store) -> Vec<LastContact> {
         let answers = store.member_levels().await;
         let now = Instant::now();
         let mut last = self.times.lock().expect("no panic while the lock is held");
         last.retain(|id, _| answers.iter().any(|answer| answer.member.id == *id));
         let answered = answers.iter().filter(|answer| answer.supported.is_ok());
         last.extend(answered.map(|answer| (answer.member.id, now)));
-        let answers: Vec<Answer> = answers
+        let answers: Vec<LastContact> = answers
             .into_iter()
             .map(|answer| {
                 let since = last.get(&answer.member.id).map(|last| now.duration_since(*last));
@@ -42,7 +42,7 @@ impl Contacts {
     }
 
     /// The result of the last [`Self::ask`].
-    pub(super) fn last(&self) -> Vec<Answer> {
+    pub(super) fn last(&self) -> Vec<LastContact> {
         self.last.lock().expect("no panic while the lock is held").clone()
     }
 

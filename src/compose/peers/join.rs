@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use access::pki::{Authority, Issued, JoinToken, Succession, cluster_id};
+use access::pki::{Authority, IssuedCertificate, JoinToken, Succession, cluster_id};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
@@ -12,10 +12,11 @@ use raft_store::Store;
 use raft_store::peers::Member;
 use serde::{Deserialize, Serialize};
 
-use super::door::Door;
-use crate::compose::skew::{self, Joining};
+use super::token_client::TokenClient;
+use crate::compose::skew::{self, JoiningRole};
 use crate::compose::{VERSION, clock};
 use crate::failure::{Code, Failure, Step};
+use crate::private_file::write_private;
 
 pub(super) const PATH: &str = "/kontiki/v1/join";
 /// The certificate that identifies the cluster to its servers.
@@ -39,7 +40,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 /// The cluster to join.
 pub struct Join {
-    door: Door,
+    client: TokenClient,
 }
 
 /// The data that a joining server receives.
@@ -47,14 +48,14 @@ pub struct Join {
 struct Bundle {
     /// The shared files by path, in base64.
     files: BTreeMap<String, String>,
-    members: Vec<Known>,
+    members: Vec<KnownMember>,
     /// The version of the server. Servers older than this field do not send it.
     #[serde(default)]
     version: String,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Known {
+struct KnownMember {
     id: u64,
     address: String,
 }
@@ -65,12 +66,12 @@ impl Join {
     /// # Errors
     /// The URL or the token is invalid.
     pub fn new(url: &str, token: &str) -> Result<Self, Failure> {
-        Ok(Self { door: Door::new(url, token)? })
+        Ok(Self { client: TokenClient::new(url, token)? })
     }
 
     /// `HOST:PORT` of the server to join.
     pub(in crate::compose) fn server(&self) -> &str {
-        self.door.server()
+        self.client.server()
     }
 
     /// Writes the shared files into an empty data directory. A directory that contains them already must belong to this
@@ -79,9 +80,9 @@ impl Join {
         if dir.join("pki/ca.crt").exists() {
             return self.check_belongs(dir);
         }
-        let bundle = fetch(&self.door).await?;
+        let bundle = fetch(&self.client).await?;
         clock::check(self.server()).await?;
-        skew::check(Joining::Server, self.server(), &bundle.version)?;
+        skew::check(JoiningRole::Server, self.server(), &bundle.version)?;
         let optional = [SETTINGS].into_iter().chain(ROTATED).filter(|name| bundle.files.contains_key(*name));
         for name in optional.chain(SHARED) {
             let content = bundle.files.get(name).and_then(|text| STANDARD.decode(text).ok());
@@ -92,12 +93,12 @@ impl Join {
             })?;
             // The authority's certificate is written last. Its presence means that the other files are complete.
             if name != SHARED[0] {
-                crate::compose::write_private(&dir.join(name), &text)?;
+                write_private(&dir.join(name), &text)?;
             }
         }
         let authority =
             bundle.files.get(SHARED[0]).and_then(|text| STANDARD.decode(text).ok()).unwrap_or_default();
-        crate::compose::write_private(&dir.join(SHARED[0]), &String::from_utf8_lossy(&authority))?;
+        write_private(&dir.join(SHARED[0]), &String::from_utf8_lossy(&authority))?;
         // The server may have taken a step of a rotation while it read the files.
         crate::compose::succession::settle(dir)
     }
@@ -126,11 +127,11 @@ impl Join {
 
     fn check_belongs(&self, dir: &Path) -> Result<(), Failure> {
         let read = |name: &str| std::fs::read(dir.join(name)).step("cannot read the cluster's authority");
-        let issued = Issued::from_pem(&read(SHARED[0])?, &read(SHARED[1])?);
+        let issued = IssuedCertificate::from_pem(&read(SHARED[0])?, &read(SHARED[1])?);
         let authority = issued.and_then(|issued| Authority::from_issued(issued).ok());
-        let ours = authority.is_some_and(|authority| self.door.token().is_for(&authority));
+        let ours = authority.is_some_and(|authority| self.client.token().is_for(&authority));
         // The token in the configuration may be from before a rotation.
-        let (token, rotated) = (self.door.token(), Succession::read(&dir.join("pki")).ok().flatten());
+        let (token, rotated) = (self.client.token(), Succession::read(&dir.join("pki")).ok().flatten());
         let is_earlier = rotated.is_some_and(|rotated| token.is_for_any(&rotated.cluster))
             || read("join-token").is_ok_and(|own| token.is(&String::from_utf8_lossy(&own)));
         if ours || is_earlier {
@@ -146,18 +147,18 @@ impl Join {
     async fn fetch_again(&self, dir: &Path) -> Result<Bundle, Failure> {
         let own =
             std::fs::read_to_string(dir.join("join-token")).ok().and_then(|text| JoinToken::parse(&text));
-        if let Some(own) = own.filter(|own| own != self.door.token()) {
-            match fetch(&self.door.with(own)).await {
+        if let Some(own) = own.filter(|own| own != self.client.token()) {
+            match fetch(&self.client.with(own)).await {
                 Err(failure) if failure.code() == Code::Permission as u8 => {}
                 answer => return answer,
             }
         }
-        fetch(&self.door).await
+        fetch(&self.client).await
     }
 }
 
-async fn fetch(door: &Door) -> Result<Bundle, Failure> {
-    let body = door.ask(&Method::POST, PATH, ANSWER_MAX).await?;
+async fn fetch(client: &TokenClient) -> Result<Bundle, Failure> {
+    let body = client.ask(&Method::POST, PATH, ANSWER_MAX).await?;
     serde_json::from_slice(&body).step("cannot read the answer of the server")
 }
 
@@ -187,11 +188,13 @@ fn bundle(dir: &Path, store: &Store) -> std::io::Result<Bundle> {
         .into_iter()
         .map(|member| own.clone().filter(|own| own.id == member.id).unwrap_or(member));
     let members = members.filter(|member| member.is_voter && !member.address.is_empty());
-    let mut members: Vec<Known> =
-        members.map(|member| Known { id: member.id.0, address: member.address }).collect();
+    let mut members: Vec<KnownMember> =
+        members.map(|member| KnownMember { id: member.id.0, address: member.address }).collect();
     if members.is_empty() {
         // The membership of a server that was alone so far does not contain its address.
-        members.extend(store.own_member().map(|member| Known { id: member.id.0, address: member.address }));
+        members.extend(
+            store.own_member().map(|member| KnownMember { id: member.id.0, address: member.address }),
+        );
     }
     Ok(Bundle { files, members, version: VERSION.to_owned() })
 }

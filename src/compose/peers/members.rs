@@ -1,6 +1,6 @@
 //! The list of a cluster's servers: the page on which a server shows it, and the client of the administrator.
 
-mod way;
+mod client;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,11 +14,11 @@ use raft_store::Store;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::contacts::{Answer, Contacts};
-use super::door::Door;
+use super::contacts::{Contacts, LastContact};
+use super::token_client::TokenClient;
 use crate::failure::{Code, Failure, Step, with_causes};
 use crate::kubeconfig::Remote;
-use way::Way;
+use client::PageClient;
 
 pub(super) const PATH: &str = "/kontiki/v1/members";
 pub(super) const TRANSFER_PATH: &str = "/kontiki/v1/transfer-leader";
@@ -45,7 +45,7 @@ pub enum Role {
 /// A server of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Listed {
+pub struct ListedMember {
     /// The server's number, as text because some JSON readers lose digits of large numbers.
     pub id: String,
     /// The name of its node or its host, once it has published one.
@@ -71,10 +71,10 @@ pub struct Listed {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     /// The servers, sorted by number.
-    pub members: Vec<Listed>,
+    pub members: Vec<ListedMember>,
 }
 
-impl Listed {
+impl ListedMember {
     /// The server in a sentence: its name with its address, or its address.
     pub fn label(&self) -> String {
         self.name.as_ref().map_or_else(|| self.address.clone(), |name| format!("{name} ({})", self.address))
@@ -83,15 +83,15 @@ impl Listed {
 
 impl Membership {
     /// Finds servers by their number, address, name or host. Several servers may run on one host, and have its name.
-    pub fn find(&self, name: &str) -> Vec<&Listed> {
+    pub fn find(&self, name: &str) -> Vec<&ListedMember> {
         let host = |address: &str| {
             address.rsplit_once(':').map(|(host, _)| host.trim_matches(['[', ']']).to_owned())
         };
-        let is_exact = |member: &&Listed| member.id == name || member.address == name;
+        let is_exact = |member: &&ListedMember| member.id == name || member.address == name;
         if let Some(exact) = self.members.iter().find(is_exact) {
             return vec![exact];
         }
-        let is_called = |member: &&Listed| {
+        let is_called = |member: &&ListedMember| {
             [member.name.clone(), host(&member.address)].iter().flatten().any(|own| own == name)
         };
         self.members.iter().filter(is_called).collect()
@@ -101,7 +101,7 @@ impl Membership {
     ///
     /// # Errors
     /// Several servers run on the host.
-    pub fn find_one(&self, name: &str) -> Result<Option<&Listed>, Failure> {
+    pub fn find_one(&self, name: &str) -> Result<Option<&ListedMember>, Failure> {
         let found = self.find(name);
         if found.len() > 1 {
             let ids: Vec<&str> = found.iter().map(|member| &*member.id).collect();
@@ -113,7 +113,7 @@ impl Membership {
     }
 
     /// The word that selects a server in a command: its name, or its number if it has no name of its own.
-    pub fn handle<'a>(&self, member: &'a Listed) -> &'a str {
+    pub fn handle<'a>(&self, member: &'a ListedMember) -> &'a str {
         let is_own = |name: &&str| matches!(self.find(name)[..], [only] if only.id == member.id);
         member.name.as_deref().filter(is_own).unwrap_or(&member.id)
     }
@@ -149,11 +149,11 @@ pub(super) async fn page(store: &Store, contacts: &Contacts) -> (u16, String) {
     (200, serde_json::to_string(&membership(store, contacts.ask(store).await)).expect("texts and numbers"))
 }
 
-pub(super) fn membership(store: &Store, asked: Vec<Answer>) -> Membership {
+pub(super) fn membership(store: &Store, asked: Vec<LastContact>) -> Membership {
     let (leader, own) = (store.leader(), store.own_member().map(|member| member.id));
     let most = asked.iter().filter_map(|(answer, _)| answer.last_index).max().unwrap_or_default();
     let mut names = names(store);
-    let listed = |(answer, since): Answer| Listed {
+    let listed = |(answer, since): LastContact| ListedMember {
         name: names.remove(&answer.member.id.to_string()),
         role: match answer.member.is_voter {
             _ if leader == Some(answer.member.id) => Role::Leader,
@@ -208,7 +208,7 @@ pub(super) async fn transfer(store: &Store) -> (u16, String) {
 }
 
 /// The administrator's client for the servers of a cluster. It connects to one of them, with the join token or a kubeconfig.
-pub struct Members(Way);
+pub struct Members(PageClient);
 
 impl Members {
     /// Creates a client from the URL of a server and a file that contains the join token.
@@ -230,20 +230,20 @@ impl Members {
                 .why(with_causes(&error))
                 .fix("run this command as root on a server, or select a cluster with --kubeconfig FILE, --name LOCAL or --token-file FILE")
         })?;
-        Ok(Self(Way::Token(Door::new(url, &token)?)))
+        Ok(Self(PageClient::Token(TokenClient::new(url, &token)?)))
     }
 
     /// Creates a client that acts as the user of a kubeconfig.
     pub fn through(remote: Remote) -> Self {
-        Self(Way::User(Box::new(remote)))
+        Self(PageClient::User(Box::new(remote)))
     }
 
-    pub(super) fn door(&self) -> &Way {
+    pub(super) fn client(&self) -> &PageClient {
         &self.0
     }
 
     pub(super) fn has_token(&self) -> bool {
-        matches!(self.0, Way::Token(_))
+        matches!(self.0, PageClient::Token(_))
     }
 
     /// A new token for worker nodes that is not stored yet, and the id of the one that belongs to the join token.
@@ -289,7 +289,7 @@ impl Members {
             }
             if tokio::time::Instant::now() >= deadline {
                 let silent = membership.members.iter().filter(|member| member.reachable == Some(false));
-                let silent: Vec<String> = silent.map(Listed::label).collect();
+                let silent: Vec<String> = silent.map(ListedMember::label).collect();
                 return Err(Failure::new(code, "the cluster has no quorum, and this command needs one")
                     .why(format!("the asked server does not reach {}", silent.join(", ")))
                     .fix("start or connect them, or ask one of them with --server; only if their data is lost: kontiki recover"));
@@ -302,7 +302,7 @@ impl Members {
     ///
     /// # Errors
     /// The cluster refuses, or does not answer.
-    pub async fn remove(&self, member: &Listed) -> Result<(), Failure> {
+    pub async fn remove(&self, member: &ListedMember) -> Result<(), Failure> {
         let path = format!("{PATH}/{}", member.id);
         self.0.ask(&Method::DELETE, &path, ANSWER_MAX).await.map(drop)
     }
@@ -320,7 +320,7 @@ impl Members {
     ///
     /// # Errors
     /// It is not a voter within that time.
-    pub async fn joined(&self, name: &str, within: Duration) -> Result<Listed, Failure> {
+    pub async fn joined(&self, name: &str, within: Duration) -> Result<ListedMember, Failure> {
         let deadline = tokio::time::Instant::now() + within;
         loop {
             let membership = self.list().await?;
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn a_member_is_found_by_number_address_or_host() {
-        let listed = |id: &str, address: &str, role| Listed {
+        let listed = |id: &str, address: &str, role| ListedMember {
             id: id.into(),
             name: Some(if id < "20" { format!("n{id}") } else { "same".to_owned() }),
             address: address.into(),

@@ -15,7 +15,7 @@ use super::members::{Role, membership};
 use crate::backup::request::Report;
 use crate::backup::schedule::Backups;
 use crate::certificates;
-use crate::status::{Facts, Troubled, failing_pods};
+use crate::status::{Facts, UnhealthyObject, failing_pods};
 
 /// Backups are listed again after this time. An object store charges for it.
 const LISTED_AGE_MAX: Duration = Duration::from_secs(60);
@@ -27,7 +27,7 @@ const LISTING_MAX: Duration = Duration::from_secs(1);
 const SEARCH_PAUSE_FACTOR: u32 = 20;
 
 /// The failing pods of the last search, and until when they are reported.
-type Searched = (Option<Vec<Troubled>>, Option<Instant>);
+type FailingPodsCache = (Option<Vec<UnhealthyObject>>, Option<Instant>);
 
 #[derive(Clone)]
 pub(super) struct Reporter {
@@ -36,7 +36,7 @@ pub(super) struct Reporter {
     contacts: Arc<Contacts>,
     /// The last list of backups, and when the last one was asked for.
     listed: Arc<Mutex<(Report, Option<Instant>)>>,
-    searched: Arc<Mutex<Searched>>,
+    searched: Arc<Mutex<FailingPodsCache>>,
 }
 
 impl Reporter {
@@ -44,7 +44,7 @@ impl Reporter {
         Self { dir, backups, contacts, listed: Arc::default(), searched: Arc::default() }
     }
 
-    async fn failing_pods(&self, client: &runtime::Client) -> Option<Vec<Troubled>> {
+    async fn failing_pods(&self, client: &runtime::Client) -> Option<Vec<UnhealthyObject>> {
         let began = Instant::now();
         let (last, until) = self.searched.lock().expect("no holder panics").clone();
         if until.is_some_and(|until| began < until) {
@@ -109,7 +109,7 @@ impl apiserver::Host for Reporter {
         out.family("kontiki_build_info", "gauge", "Version of this server.");
         out.sample("kontiki_build_info", &label("version", env!("CARGO_PKG_VERSION")), 1);
         out.family("kontiki_members", "gauge", "Number of servers, as this one reaches them.");
-        let state = |member: &super::Listed| match member.role {
+        let state = |member: &super::ListedMember| match member.role {
             _ if member.reachable == Some(false) => "unreachable",
             Role::Learner => "learner",
             Role::Leader | Role::Voter => "voter",

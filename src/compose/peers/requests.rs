@@ -56,7 +56,7 @@ impl Members {
 
     async fn request<T: DeserializeOwned>(&self, path: &str, request: &impl Serialize) -> Result<T, Failure> {
         let query = URL_SAFE_NO_PAD.encode(serde_json::to_vec(request).step("cannot encode the request")?);
-        let body = self.door().ask_once(&format!("{path}?{query}")).await?;
+        let body = self.client().ask_once(&format!("{path}?{query}")).await?;
         serde_json::from_slice::<Result<T, Failure>>(&body).step("cannot read the answer of the server")?
     }
 }

@@ -124,7 +124,7 @@ impl Members {
     async fn ask_level(&self, method: &Method) -> Result<FeatureLevels, Failure> {
         // Every version answers this page, so a refusal of the next one is not caused by the token.
         let servers = self.list().await?;
-        let body = self.door().ask(method, PATH, ANSWER_MAX).await.map_err(|failure| {
+        let body = self.client().ask(method, PATH, ANSWER_MAX).await.map_err(|failure| {
             if failure.code() == Code::Permission as u8 && self.has_token() {
                 return Failure::new(Code::Conflict, "the server runs a version without feature levels")
                     .fix("upgrade and start it again, or name an upgraded server with --server");

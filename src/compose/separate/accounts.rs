@@ -1,5 +1,7 @@
 //! Gives each controller the identity of its service account in kube-system. Upstream's role for the controller manager
 //! allows little more than to read, and to create these accounts and their tokens.
+//!
+//! Upstream: `k8s.io/controller-manager/pkg/clientbuilder`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -9,7 +9,7 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::time::Duration;
 
-use access::seal::{Bond, Keyring, SystemRandom};
+use access::seal::{AssociatedData, Keyring, SystemRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -26,21 +26,22 @@ use crate::failure::{Code, Failure, Step};
 use crate::keys::file::KeyFile;
 
 const NAME: &str = "kontiki-encryption-removal";
-const BOND: Bond<'_> = Bond { resource: "encryption-key-removal", namespace: NAMESPACE, name: NAME, uid: "" };
+const BOND: AssociatedData<'_> =
+    AssociatedData { resource: "encryption-key-removal", namespace: NAMESPACE, name: NAME, uid: "" };
 /// How long a running server may take to begin with an order, and to read its history and its backups.
 const BEGUN_MAX: Duration = Duration::from_secs(10);
 const ANSWERED_MAX: Duration = Duration::from_secs(1800);
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// For each old key, what needs it.
-pub type Needs = BTreeMap<String, Vec<String>>;
+pub type KeyUses = BTreeMap<String, Vec<String>>;
 
 /// The result of `kontiki secrets prune-keys`.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Pruned {
+pub struct PruneReport {
     pub removed: Vec<String>,
     /// The old keys that remain. Nothing needs those with an empty list.
-    pub kept: Needs,
+    pub kept: KeyUses,
 }
 
 /// The entry `order`. It is encrypted, so that only a server of this cluster can give it.
@@ -52,11 +53,11 @@ struct Order {
 
 /// The entry `server-ID`.
 #[derive(Serialize, Deserialize)]
-struct Answer {
+struct ServerReport {
     /// The entry `order` that is answered.
     order: String,
     /// `None` while the server looks.
-    needs: Option<Needs>,
+    needs: Option<KeyUses>,
 }
 
 impl Keys {
@@ -66,27 +67,27 @@ impl Keys {
         client: &Client,
         removes: bool,
         ignores_backups: bool,
-    ) -> Result<Pruned, Failure> {
+    ) -> Result<PruneReport, Failure> {
         let before = self.order(client, &Order { remove: Vec::new(), ignores_backups }).await?;
         let unused = before.iter().filter(|(_, needs)| needs.is_empty());
         let mut remove: Vec<String> = unused.map(|(id, _)| id.clone()).collect();
         if !removes || remove.is_empty() {
-            return Ok(Pruned { removed: Vec::new(), kept: before });
+            return Ok(PruneReport { removed: Vec::new(), kept: before });
         }
         let kept = self.order(client, &Order { remove: remove.clone(), ignores_backups }).await?;
         remove.retain(|id| !kept.contains_key(id));
-        Ok(Pruned { removed: remove, kept })
+        Ok(PruneReport { removed: remove, kept })
     }
 
     /// Gives an order, and merges the answers of all servers.
-    async fn order(&self, client: &Client, order: &Order) -> Result<Needs, Failure> {
+    async fn order(&self, client: &Client, order: &Order) -> Result<KeyUses, Failure> {
         let sealed = carrier(&self.dir)?.seal(BOND, json!(order).to_string().as_bytes(), &mut SystemRandom);
         let (order, began) = (STANDARD.encode(sealed), Instant::now());
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": {"order": order}});
         client.apply(&CONFIG_MAPS, (NAMESPACE, NAME), "kontiki", &object).await.map_err(unavailable)?;
         loop {
             let data = read(client).await?;
-            let (mut merged, mut late, mut is_whole) = (Needs::new(), Vec::new(), true);
+            let (mut merged, mut late, mut is_whole) = (KeyUses::new(), Vec::new(), true);
             for member in self.store.members() {
                 match answer(&data, member.id)
                     .filter(|answer| answer.order == order)
@@ -144,9 +145,9 @@ impl Keys {
             return Ok(());
         };
         match answer(&data, own.id).filter(|answer| answer.order == text) {
-            Some(Answer { needs: Some(_), .. }) => return Ok(()),
+            Some(ServerReport { needs: Some(_), .. }) => return Ok(()),
             Some(_) => {}
-            None => reply(client, own.id, Answer { order: text.to_owned(), needs: None }).await?,
+            None => reply(client, own.id, ServerReport { order: text.to_owned(), needs: None }).await?,
         }
         if !order.remove.is_empty() {
             // The next start begins with this snapshot, and needs the keys of its objects.
@@ -159,12 +160,12 @@ impl Keys {
             keys.remove_unused(&order.remove, directory.as_deref())
         });
         let needs = carrying.await.step("the search was interrupted")??;
-        reply(client, own.id, Answer { order: text.to_owned(), needs: Some(needs) }).await
+        reply(client, own.id, ServerReport { order: text.to_owned(), needs: Some(needs) }).await
     }
 
     /// Removes those of the keys `wanted` that this server does not need, and returns what needs its other old keys. It blocks.
-    fn remove_unused(&self, wanted: &[String], backups: Option<&Path>) -> Result<Needs, Failure> {
-        let mut needs: Needs = self.keyring.ids().into_iter().skip(1).map(|id| (id, Vec::new())).collect();
+    fn remove_unused(&self, wanted: &[String], backups: Option<&Path>) -> Result<KeyUses, Failure> {
+        let mut needs: KeyUses = self.keyring.ids().into_iter().skip(1).map(|id| (id, Vec::new())).collect();
         let (ids, address) =
             (Vec::from_iter(needs.keys().cloned()), self.store.own_member().map(|own| own.address));
         let server = format!("server {}", address.unwrap_or_default());
@@ -192,9 +193,9 @@ impl Keys {
     }
 }
 
-fn in_objects(view: &View) -> Needs {
+fn in_objects(view: &View) -> KeyUses {
     let objects = |count| vec![format!("{count} objects; run `kontiki secrets reencrypt`")];
-    let mut needs: Needs = view.sealings().map(|(id, count)| (id.to_string(), objects(count))).collect();
+    let mut needs: KeyUses = view.sealings().map(|(id, count)| (id.to_string(), objects(count))).collect();
     if let Some((offer, _)) = Offer::of(view) {
         needs
             .entry(offer.id)
@@ -204,7 +205,7 @@ fn in_objects(view: &View) -> Needs {
     needs
 }
 
-fn in_history(store: &Store, server: &str) -> io::Result<Needs> {
+fn in_history(store: &Store, server: &str) -> io::Result<KeyUses> {
     let mut replaced = BTreeMap::new();
     store.past().reader().changes(store.revision(), &mut |record| {
         if let Some(id) = record.previous()?.and_then(|entry| entry.object.sealing.clone()) {
@@ -226,9 +227,9 @@ fn in_history(store: &Store, server: &str) -> io::Result<Needs> {
 }
 
 /// A backup that cannot be read may need every key.
-fn in_backups(dir: &Path, view: &View, ids: &[String], server: &str) -> Needs {
-    let searched = || -> Result<Needs, Failure> {
-        let (cluster, mut names) = (folder::cluster_of(view), Needs::new());
+fn in_backups(dir: &Path, view: &View, ids: &[String], server: &str) -> KeyUses {
+    let searched = || -> Result<KeyUses, Failure> {
+        let (cluster, mut names) = (folder::cluster_of(view), KeyUses::new());
         for backup in folder::list(dir)?.into_iter().filter(|backup| backup.cluster == cluster) {
             let archive = backup.archive();
             let search = || {
@@ -246,12 +247,12 @@ fn in_backups(dir: &Path, view: &View, ids: &[String], server: &str) -> Needs {
     };
     let (dir, need) = (dir.display(), |id, text| (id, vec![text]));
     match searched() {
-        Ok(names) => Needs::from_iter(names.into_iter().map(|(id, names)| {
+        Ok(names) => KeyUses::from_iter(names.into_iter().map(|(id, names)| {
             let (count, last) = (names.len(), names.last().cloned().unwrap_or_default());
             need(id, format!("{count} backups in {dir} of {server}, up to {last}"))
         })),
         Err(failure) => {
-            Needs::from_iter(ids.iter().map(|id| {
+            KeyUses::from_iter(ids.iter().map(|id| {
                 need(id.clone(), format!("perhaps the backups of {server}: {}", failure.summary()))
             }))
         }
@@ -274,7 +275,7 @@ fn marked(mut file: impl Read, ids: &[String]) -> io::Result<Vec<String>> {
     Ok(ids.iter().zip(is_found).filter(|(_, is_found)| *is_found).map(|(id, _)| id.clone()).collect())
 }
 
-fn merge(all: &mut Needs, more: impl IntoIterator<Item = (String, Vec<String>)>) {
+fn merge(all: &mut KeyUses, more: impl IntoIterator<Item = (String, Vec<String>)>) {
     for (id, needs) in more {
         let known = all.entry(id).or_default();
         for need in needs {
@@ -285,7 +286,7 @@ fn merge(all: &mut Needs, more: impl IntoIterator<Item = (String, Vec<String>)>)
     }
 }
 
-fn answer(data: &Value, server: MemberId) -> Option<Answer> {
+fn answer(data: &Value, server: MemberId) -> Option<ServerReport> {
     serde_json::from_str(data[format!("server-{server}")].as_str()?).ok()
 }
 
@@ -294,7 +295,7 @@ async fn read(client: &Client) -> Result<Value, Failure> {
     Ok(object["data"].take())
 }
 
-async fn reply(client: &Client, server: MemberId, answer: Answer) -> Result<(), Failure> {
+async fn reply(client: &Client, server: MemberId, answer: ServerReport) -> Result<(), Failure> {
     let patch = json!({"data": {format!("server-{server}"): json!(answer).to_string()}});
     client
         .patch(&CONFIG_MAPS, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch)

@@ -13,8 +13,8 @@
 use std::collections::BTreeMap;
 
 use access::pki::{Generation, Lineage, Phase, Succession};
-use access::seal::{Bond, Keyring, SystemRandom};
-use access::sightings::{Noted, Sighting};
+use access::seal::{AssociatedData, Keyring, SystemRandom};
+use access::sightings::{Sighting, TimedSighting};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use jiff::Timestamp;
@@ -32,7 +32,8 @@ pub(super) const NAMESPACE: &str = "kube-system";
 pub(super) const NAME: &str = "kontiki-signing-keys";
 const STATE: &str = "state";
 const SEALED_WITH: &str = "sealed-with";
-const BOND: Bond<'_> = Bond { resource: "signing-keys", namespace: NAMESPACE, name: NAME, uid: "" };
+const BOND: AssociatedData<'_> =
+    AssociatedData { resource: "signing-keys", namespace: NAMESPACE, name: NAME, uid: "" };
 /// Number of clients of one rotation in the ConfigMap, which may have 1 MiB. Others follow as these switch.
 const CLIENTS_MAX: usize = 400;
 /// Length of the part of an entry's name that names its client. A name may have 253 characters.
@@ -160,7 +161,7 @@ impl Record {
         self.noted(subject).map(|noted| noted.sighting).collect()
     }
 
-    fn noted(&self, subject: Subject) -> impl Iterator<Item = Noted> {
+    fn noted(&self, subject: Subject) -> impl Iterator<Item = TimedSighting> {
         let entries = self.data.iter().filter(move |(name, _)| name.starts_with(prefix(subject)));
         entries.filter_map(|(_, text)| serde_json::from_str(text).ok())
     }
@@ -170,7 +171,7 @@ impl Record {
         &self,
         client: &Client,
         rotation: (Subject, &Lineage),
-        sightings: &[Noted],
+        sightings: &[TimedSighting],
     ) -> Result<(), Failure> {
         let changes = self.changes(rotation, sightings, Timestamp::now());
         if changes.is_empty() { Ok(()) } else { patch(client, json!(changes)).await }
@@ -179,12 +180,12 @@ impl Record {
     fn changes(
         &self,
         (subject, lineage): (Subject, &Lineage),
-        sightings: &[Noted],
+        sightings: &[TimedSighting],
         now: Timestamp,
     ) -> BTreeMap<String, Option<String>> {
         let (new, former) =
             (lineage.signing.name(), Vec::from_iter(lineage.former().iter().map(Generation::name)));
-        let entry = |noted: &Noted| {
+        let entry = |noted: &TimedSighting| {
             let name: String =
                 URL_SAFE_NO_PAD.encode(&noted.sighting.client).chars().take(CLIENT_NAME_MAX).collect();
             format!("{}{name}", prefix(subject))
@@ -195,7 +196,7 @@ impl Record {
         let valid = sightings.iter().filter(|noted| now < noted.sighting.expires);
         let (switched, old): (Vec<_>, Vec<_>) = valid.partition(|noted| noted.sighting.signer == new);
         for noted in old.into_iter().filter(|noted| !former.contains(&noted.sighting.signer)) {
-            let (name, mut noted) = (entry(noted), Noted { used: None, ..noted.clone() });
+            let (name, mut noted) = (entry(noted), TimedSighting { used: None, ..noted.clone() });
             if let Some(known) = after.get(&name) {
                 noted.shown = noted.shown.max(known.shown);
                 noted.sighting.expires = noted.sighting.expires.max(known.sighting.expires);
@@ -293,7 +294,7 @@ mod tests {
     /// Records sightings, each with its client, its signer and its second. The signer `connected` is the new one, without a use.
     fn see(record: &mut Record, lineage: &Lineage, seen: &[(&str, &str, i64)], now: i64) -> Vec<String> {
         let at = |second| Timestamp::from_second(second).unwrap();
-        let noted = |(client, signer, second): &(&str, &str, i64)| Noted {
+        let noted = |(client, signer, second): &(&str, &str, i64)| TimedSighting {
             sighting: Sighting {
                 client: (*client).to_owned(),
                 signer: signer.replace("connected", "new"),
@@ -303,7 +304,7 @@ mod tests {
             shown: at(*second),
             used: (*signer != "connected").then(|| at(*second)),
         };
-        let sightings: Vec<Noted> = seen.iter().map(noted).collect();
+        let sightings: Vec<TimedSighting> = seen.iter().map(noted).collect();
         for (name, text) in record.changes((Subject::Authority, lineage), &sightings, at(now)) {
             record.data.remove(&name);
             record.data.extend(text.map(|text| (name, text)));

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use access::pki::{Generation, Issued, Lineage, PeerMaterial, Phase, Succession};
+use access::pki::{Generation, IssuedCertificate, Lineage, PeerMaterial, Phase, Succession};
 use access::tokens::Key;
 use jiff::Timestamp;
 use k8s::k8s_openapi::api::core::v1::Secret;
@@ -183,7 +183,7 @@ impl Signing {
         let front_proxy = secret
             .ok()
             .and_then(|secret| secret.data)
-            .and_then(|data| Issued::from_pem(&data.get("tls.crt")?.0, &data.get("tls.key")?.0));
+            .and_then(|data| IssuedCertificate::from_pem(&data.get("tls.crt")?.0, &data.get("tls.key")?.0));
         let front_proxy = front_proxy.ok_or_else(|| {
             Failure::new(Code::Conflict, format!("cannot use the Secret {NAMESPACE}/{FRONT_PROXY}"))
                 .fix(format!("bring it back: kontiki undelete secret {FRONT_PROXY} -n {NAMESPACE}"))

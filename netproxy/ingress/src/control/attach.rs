@@ -5,14 +5,14 @@ use runtime::{Key, LabelSelector};
 use serde::Deserialize as _;
 use serde_json::Value;
 
+use super::context::{GATEWAY_GROUP, Kind, PlanContext};
 use super::plan::{self, CONTROLLER, Problem};
-use super::world::{GATEWAY_GROUP, Kind, World};
-use crate::part::Listener;
+use crate::config::Listener;
 
 pub const ROUTES: [Kind; 2] = [Kind::HttpRoute, Kind::GrpcRoute];
 
-pub fn is_ours(world: &World<'_>, gateway: &Object) -> bool {
-    let class = world.get(Kind::GatewayClass, &Key::new("", text(&gateway.spec["gatewayClassName"])));
+pub fn is_ours(context: &PlanContext<'_>, gateway: &Object) -> bool {
+    let class = context.get(Kind::GatewayClass, &Key::new("", text(&gateway.spec["gatewayClassName"])));
     class.is_some_and(|class| class.spec["controllerName"] == CONTROLLER)
 }
 
@@ -28,9 +28,13 @@ pub fn is_http(listener: &Value) -> bool {
 }
 
 pub fn compiled(gateway: &Object, listener: &Value) -> Listener {
-    let door =
+    let address =
         (plan::name_of(Kind::Gateway, &gateway.metadata.key()), port(&listener["port"]).unwrap_or_default());
-    Listener { door, host: text(&listener["hostname"]).to_owned(), is_tls: listener["protocol"] == "HTTPS" }
+    Listener {
+        address,
+        host: text(&listener["hostname"]).to_owned(),
+        is_tls: listener["protocol"] == "HTTPS",
+    }
 }
 
 /// The kinds of routes that a listener takes.
@@ -46,7 +50,7 @@ pub fn kinds(listener: &Value) -> Vec<Kind> {
 
 /// Returns the listeners that one reference of a route selects, and that have one of its hosts.
 pub fn attach<'a>(
-    world: &World<'_>,
+    context: &PlanContext<'_>,
     gateway: &'a Object,
     (kind, route): (Kind, &Object),
     parent: &Value,
@@ -60,10 +64,11 @@ pub fn attach<'a>(
     if listeners.is_empty() {
         return Err(("NoMatchingParent", "the Gateway has no listener with this name and port".to_owned()));
     }
-    let mut known = world.admitted.borrow_mut();
+    let mut known = context.admitted.borrow_mut();
     let admitted = known.entry((gateway.metadata.key(), namespace.clone()));
-    let admitted = admitted
-        .or_insert_with(|| all.iter().map(|listener| admits(world, gateway, listener, namespace)).collect());
+    let admitted = admitted.or_insert_with(|| {
+        all.iter().map(|listener| admits(context, gateway, listener, namespace)).collect()
+    });
     listeners.retain(|(at, listener)| admitted[*at] && kinds(listener).contains(&kind));
     if listeners.is_empty() {
         return Err((
@@ -93,14 +98,14 @@ pub fn hosts<'a>(route: &'a Object, listener: &'a Value) -> impl Iterator<Item =
     shared.map(move |host| if host.is_empty() { own } else { host })
 }
 
-fn admits(world: &World<'_>, gateway: &Object, listener: &Value, namespace: &str) -> bool {
+fn admits(context: &PlanContext<'_>, gateway: &Object, listener: &Value, namespace: &str) -> bool {
     let allowed = &listener["allowedRoutes"]["namespaces"];
     match text(&allowed["from"]) {
         "All" => true,
         "Selector" => {
             let both = LabelSelector::deserialize(&allowed["selector"])
                 .ok()
-                .zip(world.get(Kind::Namespace, &Key::new("", namespace)));
+                .zip(context.get(Kind::Namespace, &Key::new("", namespace)));
             both.is_some_and(|(selector, namespace)| selector.matches(&namespace.metadata.labels))
         }
         "" | "Same" => namespace == gateway.metadata.namespace,

@@ -1,16 +1,17 @@
-//! Limits a part while it is built. Its lists are products of the lists in objects, so a small object can ask for a large part.
+//! Limits the size of a configuration while it is built. Its lists are products of the lists in objects, so a small object can
+//! compile to a large configuration.
 
 use std::io;
 
 use serde::Serialize;
 
 use super::plan::Problem;
-use crate::part::{BYTES_MAX, MATCHES_MAX, Part};
+use crate::config::{BYTES_MAX, CompiledConfig, MATCHES_MAX};
 
 /// The reason of the event about an object that is too large.
 pub const TOO_LARGE: &str = "SyncFailed";
 
-/// The bytes that a part can still take.
+/// The bytes that a configuration can still take.
 pub struct Budget(usize);
 
 impl Default for Budget {
@@ -20,7 +21,7 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// Counts a piece before it is added to the part. After one piece was too large, all are.
+    /// Counts a piece before it is added to the configuration. After one piece was too large, all are.
     pub fn take<T: Serialize>(&mut self, piece: T) -> Result<T, Problem> {
         let why = "the compiled rules and certificates exceed the limit of 1 MiB; divide them among several objects";
         serde_json::to_writer(self, &piece).map(|()| piece).map_err(|_| (TOO_LARGE, why.to_owned()))
@@ -39,14 +40,14 @@ impl io::Write for Budget {
     }
 }
 
-/// Checks a finished part, which also has the punctuation between its pieces.
-pub fn checked(part: Part) -> Result<Part, Problem> {
-    let matches = part.matches();
+/// Checks a finished configuration, which also has the punctuation between its pieces.
+pub fn checked(config: CompiledConfig) -> Result<CompiledConfig, Problem> {
+    let matches = config.matches();
     if matches > MATCHES_MAX {
         let why = format!(
             "listeners times hosts times matches are {matches}, and the limit is {MATCHES_MAX}; name fewer listeners with sectionName, or fewer hosts"
         );
         return Err((TOO_LARGE, why));
     }
-    Budget::default().take(part)
+    Budget::default().take(config)
 }

@@ -1,13 +1,13 @@
 //! Which namespace has which host of the Ingresses.
 //!
-//! The parts record it, so it outlasts the leader. An Ingress gets a host that no other namespace has, and keeps it while it
+//! The configurations record it, so it outlasts the leader. An Ingress gets a host that no other namespace has, and keeps it while it
 //! names it. Its age decides only if two have the same host, after a race or an upgrade: otherwise an old Ingress could take a
 //! host by adding it. A wildcard and the names that it matches count as the same host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::part::Part;
+use crate::config::CompiledConfig;
 
 /// The Ingress behind a claim. The oldest is the lowest.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,8 +27,8 @@ pub struct Claim {
 pub struct Claims {
     /// By the topics of [`filed_under`].
     of_topic: BTreeMap<String, BTreeSet<Claim>>,
-    /// By the name of the part, then by host.
-    of_part: BTreeMap<String, BTreeMap<String, Claim>>,
+    /// By the name of the configuration, then by host.
+    of_config: BTreeMap<String, BTreeMap<String, Claim>>,
 }
 
 /// The wildcard that matches a name.
@@ -48,13 +48,13 @@ pub fn overlapping(host: &str) -> [String; 2] {
     [format!("host={host}"), other]
 }
 
-fn claims_of(part: &Part) -> BTreeMap<String, Claim> {
-    let by = Arc::new(Claimant { age: part.age.clone(), namespace: part.namespace().to_owned() });
-    let routed = part.routes.iter().flat_map(|route| &route.places).map(|(_, host)| host);
-    let served = routed.chain(part.certificates.iter().flat_map(|certificate| &certificate.hosts));
+fn claims_of(config: &CompiledConfig) -> BTreeMap<String, Claim> {
+    let by = Arc::new(Claimant { age: config.age.clone(), namespace: config.namespace().to_owned() });
+    let routed = config.routes.iter().flat_map(|route| &route.places).map(|(_, host)| host);
+    let served = routed.chain(config.certificates.iter().flat_map(|certificate| &certificate.hosts));
     let mut claims = BTreeMap::new();
     for (host, is_contested) in
-        served.map(|host| (host, false)).chain(part.contested.iter().map(|host| (host, true)))
+        served.map(|host| (host, false)).chain(config.contested.iter().map(|host| (host, true)))
     {
         claims.insert(host.clone(), Claim { is_contested, by: Arc::clone(&by) });
     }
@@ -62,11 +62,11 @@ fn claims_of(part: &Part) -> BTreeMap<String, Claim> {
 }
 
 impl Claims {
-    /// Replaces the claims of a part. Returns the topics in which the first rival of a namespace has changed: only these concern
+    /// Replaces the claims of a configuration. Returns the topics in which the first rival of a namespace has changed: only these concern
     /// other plans, however many Ingresses share a host.
-    pub fn set(&mut self, name: &str, part: Option<&Part>) -> Vec<String> {
+    pub fn set(&mut self, name: &str, config: Option<&CompiledConfig>) -> Vec<String> {
         let (old, new) =
-            (self.of_part.remove(name).unwrap_or_default(), part.map(claims_of).unwrap_or_default());
+            (self.of_config.remove(name).unwrap_or_default(), config.map(claims_of).unwrap_or_default());
         let topics: BTreeSet<String> =
             old.keys().chain(new.keys()).flat_map(|host| filed_under(host)).collect();
         let before: Vec<_> = topics.iter().map(|topic| self.leading(topic)).collect();
@@ -82,7 +82,7 @@ impl Claims {
         {
             self.of_topic.entry(topic).or_default().insert(claim.clone());
         }
-        self.of_part.extend((!new.is_empty()).then(|| (name.to_owned(), new)));
+        self.of_config.extend((!new.is_empty()).then(|| (name.to_owned(), new)));
         topics
             .into_iter()
             .zip(before)
@@ -102,9 +102,9 @@ impl Claims {
         self.of_topic.get(topic)?.iter().find(|claim| claim.by.namespace != namespace)
     }
 
-    /// Whether a rival has a host instead of the part with this name.
+    /// Whether a rival has a host instead of the configuration with this name.
     pub fn yields(&self, name: &str, host: &str, rival: &Claim) -> bool {
-        let own = self.of_part.get(name).and_then(|claims| claims.get(host));
+        let own = self.of_config.get(name).and_then(|claims| claims.get(host));
         !rival.is_contested && own.is_none_or(|own| rival < own)
     }
 }

@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 
 use super::attach::{self, ROUTES};
 use super::budget::Budget;
+use super::context::{CachedObject, GATEWAY_GROUP, Kind, PlanContext, target};
 use super::plan::{self, CONTROLLER, Plan, Problem, condition, stated};
-use super::world::{Found, GATEWAY_GROUP, Kind, World, target};
-use crate::part::{Certificate, Listener, Part};
+use crate::config::{Certificate, CompiledConfig, Listener};
 
-pub fn class(world: &World<'_>, class: &Object) -> Plan {
+pub fn class(context: &PlanContext<'_>, class: &Object) -> Plan {
     if class.spec["controllerName"] != CONTROLLER {
         return Plan::default();
     }
-    let accepted = condition(world, (class, &class.status), "Accepted", parameters(&class.spec).as_ref());
+    let accepted = condition(context, (class, &class.status), "Accepted", parameters(&class.spec).as_ref());
     Plan { status: json!({"conditions": [accepted]}), ..Plan::default() }
 }
 
@@ -41,37 +41,37 @@ fn refusal(gateway: &Object) -> Option<Problem> {
     parameters(&gateway.spec["infrastructure"])
 }
 
-pub fn gateway(world: &World<'_>, gateway: &Object) -> Plan {
-    if !attach::is_ours(world, gateway) {
+pub fn gateway(context: &PlanContext<'_>, gateway: &Object) -> Plan {
+    if !attach::is_ours(context, gateway) {
         return Plan::default();
     }
-    let (refusal, counts) = (refusal(gateway), attached(world, gateway));
-    let mut built = (Part::of(gateway), Budget::default());
+    let (refusal, counts) = (refusal(gateway), attached(context, gateway));
+    let mut built = (CompiledConfig::of(gateway), Budget::default());
     // The fields around the lists.
     let _ = built.1.take(&built.0);
     let mut listeners = Vec::new();
     for given in items(&gateway.spec["listeners"]) {
-        let mut status = listener(world, gateway, given, refusal.is_none().then_some(&mut built));
+        let mut status = listener(context, gateway, given, refusal.is_none().then_some(&mut built));
         status["attachedRoutes"] = counts.get(text(&given["name"])).copied().unwrap_or(0).into();
         listeners.push(status);
     }
-    let (part, _) = built;
+    let (config, _) = built;
     let (address, own) = (gateway.spec["addresses"][0]["value"].clone(), (gateway, &gateway.status));
-    let entries = plan::addresses(world, &plan::name_of(Kind::Gateway, &gateway.metadata.key()));
+    let entries = plan::addresses(context, &plan::name_of(Kind::Gateway, &gateway.metadata.key()));
     let accepted = match (
         &refusal,
         listeners.iter().filter(|status| status["conditions"][0]["status"] == "True").count(),
     ) {
         (None, count) if count < listeners.len() => stated(
-            world,
+            context,
             own,
             "Accepted",
             (count > 0, "ListenersNotValid", "see the conditions of the listeners"),
         ),
-        _ => condition(world, own, "Accepted", refusal.as_ref()),
+        _ => condition(context, own, "Accepted", refusal.as_ref()),
     };
     let unprogrammed = match &entries {
-        _ if part.listeners.is_empty() => Some(("Invalid", "no listener is valid".to_owned())),
+        _ if config.listeners.is_empty() => Some(("Invalid", "no listener is valid".to_owned())),
         Err(why) => Some((
             "AddressNotAssigned",
             why.clone().unwrap_or_else(|| "waiting for a load balancer".to_owned()),
@@ -87,10 +87,10 @@ pub fn gateway(world: &World<'_>, gateway: &Object) -> Plan {
     };
     // The API allows 16 addresses.
     let addresses: Vec<Value> = entries.iter().flatten().take(16).map(shown).collect();
-    let conditions = [accepted, condition(world, own, "Programmed", unprogrammed.as_ref())];
+    let conditions = [accepted, condition(context, own, "Programmed", unprogrammed.as_ref())];
     Plan {
-        ports: part.listeners.iter().map(|listener| listener.door.1).collect(),
-        part: (!part.listeners.is_empty()).then_some(part),
+        ports: config.listeners.iter().map(|listener| listener.address.1).collect(),
+        config: (!config.listeners.is_empty()).then_some(config),
         address,
         status: json!({"addresses": addresses, "listeners": listeners, "conditions": conditions}),
         ..Plan::default()
@@ -98,13 +98,13 @@ pub fn gateway(world: &World<'_>, gateway: &Object) -> Plan {
 }
 
 /// The number of routes of each listener.
-fn attached<'a>(world: &World<'_>, gateway: &'a Object) -> BTreeMap<&'a str, usize> {
+fn attached<'a>(context: &PlanContext<'_>, gateway: &'a Object) -> BTreeMap<&'a str, usize> {
     let (key, mut counts) = (gateway.metadata.key(), BTreeMap::new());
     for kind in ROUTES {
-        for route in world.group(kind, &format!("parent={key}")) {
+        for route in context.group(kind, &format!("parent={key}")) {
             let parents = attach::parents(&route).filter(|parent| target(parent, &route) == key);
             let places = parents.flat_map(|parent| {
-                attach::attach(world, gateway, (kind, &route), parent).unwrap_or_default()
+                attach::attach(context, gateway, (kind, &route), parent).unwrap_or_default()
             });
             for name in places.map(|listener| text(&listener["name"])).collect::<BTreeSet<_>>() {
                 *counts.entry(name).or_default() += 1;
@@ -114,8 +114,13 @@ fn attached<'a>(world: &World<'_>, gateway: &'a Object) -> BTreeMap<&'a str, usi
     counts
 }
 
-/// Adds a valid listener to the part, and returns its status.
-fn listener(world: &World<'_>, gateway: &Object, given: &Value, part: Option<&mut (Part, Budget)>) -> Value {
+/// Adds a valid listener to the configuration, and returns its status.
+fn listener(
+    context: &PlanContext<'_>,
+    gateway: &Object,
+    given: &Value,
+    config: Option<&mut (CompiledConfig, Budget)>,
+) -> Value {
     let (compiled, kinds) = (attach::compiled(gateway, given), attach::kinds(given));
     let mut others = items(&gateway.spec["listeners"])
         .iter()
@@ -126,16 +131,18 @@ fn listener(world: &World<'_>, gateway: &Object, given: &Value, part: Option<&mu
         true => conflicts.then(|| ("ProtocolConflict", "HTTP and HTTPS cannot share a port".to_owned())),
         false => Some(("UnsupportedProtocol", "only HTTP and HTTPS are supported".to_owned())),
     };
-    let secret =
-        compiled.is_tls.then(|| certificate(world, gateway, &given["tls"]["certificateRefs"][0])).transpose();
+    let secret = compiled
+        .is_tls
+        .then(|| certificate(context, gateway, &given["tls"]["certificateRefs"][0]))
+        .transpose();
     let has_other_kinds = items(&given["allowedRoutes"]["kinds"]).len() > kinds.len();
     let unresolved = secret.clone().err().or_else(|| {
         has_other_kinds
             .then(|| ("InvalidRouteKinds", "only HTTPRoute and GRPCRoute are supported".to_owned()))
     });
     let mut unprogrammed = Some(("Invalid", "see the other conditions".to_owned()));
-    if let (Some(part), None, Ok(secret), false) = (part, &refusal, secret, kinds.is_empty()) {
-        unprogrammed = add(part, compiled, secret.as_deref()).err().map(|(_, why)| ("Invalid", why));
+    if let (Some(config), None, Ok(secret), false) = (config, &refusal, secret, kinds.is_empty()) {
+        unprogrammed = add(config, compiled, secret.as_deref()).err().map(|(_, why)| ("Invalid", why));
     }
     let own = (
         gateway,
@@ -145,11 +152,11 @@ fn listener(world: &World<'_>, gateway: &Object, given: &Value, part: Option<&mu
             .unwrap_or(&Value::Null),
     );
     let conditions = [
-        condition(world, own, "Accepted", refusal.as_ref()),
-        condition(world, own, "ResolvedRefs", unresolved.as_ref()),
-        condition(world, own, "Programmed", unprogrammed.as_ref()),
+        condition(context, own, "Accepted", refusal.as_ref()),
+        condition(context, own, "ResolvedRefs", unresolved.as_ref()),
+        condition(context, own, "Programmed", unprogrammed.as_ref()),
         stated(
-            world,
+            context,
             own,
             "Conflicted",
             (conflicts, if conflicts { "ProtocolConflict" } else { "NoConflicts" }, ""),
@@ -160,36 +167,42 @@ fn listener(world: &World<'_>, gateway: &Object, given: &Value, part: Option<&mu
     json!({"name": given["name"], "supportedKinds": kinds, "conditions": conditions})
 }
 
-/// Adds a listener with its certificate, unless the part would be too large. Listeners of one port share a copy of a certificate.
+/// Adds a listener with its certificate, unless the configuration would be too large. Listeners of one port share a copy of a certificate.
 fn add(
-    (part, budget): &mut (Part, Budget),
+    (config, budget): &mut (CompiledConfig, Budget),
     listener: Listener,
-    secret: Option<&Found>,
+    secret: Option<&CachedObject>,
 ) -> Result<(), Problem> {
-    let (door, host) = (listener.door.clone(), listener.host.clone());
-    let pair = secret.map(Found::pair);
-    let known = part
+    let (address, host) = (listener.address.clone(), listener.host.clone());
+    let pair = secret.map(CachedObject::pair);
+    let known = config
         .certificates
         .iter()
-        .position(|known| known.door == door && pair.is_some_and(|pair| known.pair == pair));
+        .position(|known| known.address == address && pair.is_some_and(|pair| known.pair == pair));
     // The second listener stands for the other fields of a certificate, which are shorter.
     budget.take((&listener, &listener, pair.filter(|_| known.is_none())))?;
     match (known, pair) {
-        (Some(at), _) => part.certificates[at].hosts.push(host),
-        (None, Some(pair)) => {
-            part.certificates.push(Certificate { door, hosts: vec![host], pair: pair.map(str::to_owned) })
-        }
+        (Some(at), _) => config.certificates[at].hosts.push(host),
+        (None, Some(pair)) => config.certificates.push(Certificate {
+            address,
+            hosts: vec![host],
+            pair: pair.map(str::to_owned),
+        }),
         (None, None) => {}
     }
-    part.listeners.push(listener);
+    config.listeners.push(listener);
     Ok(())
 }
 
-fn certificate(world: &World<'_>, gateway: &Object, reference: &Value) -> Result<Arc<Found>, Problem> {
+fn certificate(
+    context: &PlanContext<'_>,
+    gateway: &Object,
+    reference: &Value,
+) -> Result<Arc<CachedObject>, Problem> {
     if reference["group"] != "" || reference["kind"] != "Secret" {
         return Err(("InvalidCertificateRef", "certificateRefs must name a Secret".to_owned()));
     }
     let key = target(reference, gateway);
-    plan::permitted(world, (Kind::Gateway, gateway), ("Secret", &key))?;
-    plan::certificate(world, &key)
+    plan::permitted(context, (Kind::Gateway, gateway), ("Secret", &key))?;
+    plan::certificate(context, &key)
 }

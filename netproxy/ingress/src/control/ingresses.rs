@@ -7,9 +7,9 @@ use runtime::Key;
 use serde_json::{Value, json};
 
 use super::budget::{self, Budget};
+use super::context::{Kind, PlanContext, SETTINGS};
 use super::plan::{self, CONTROLLER, Plan, Problem};
-use super::world::{Kind, SETTINGS, World};
-use crate::part::{Backend, Certificate, INGRESS, Listener, Match, Part, PathKind, Route, Rule};
+use crate::config::{Backend, Certificate, CompiledConfig, INGRESS, Listener, Match, PathKind, Route, Rule};
 
 /// The annotation with the seconds that a backend may take to begin its response.
 const TIMEOUT: &str = "kontiki.local/timeout-seconds";
@@ -20,43 +20,47 @@ const WARNINGS_MAX: usize = 16;
 
 fn listeners() -> [Listener; 2] {
     [(80, false), (443, true)].map(|(port, is_tls)| Listener {
-        door: (INGRESS.to_owned(), port),
+        address: (INGRESS.to_owned(), port),
         host: String::new(),
         is_tls,
     })
 }
 
 /// An Ingress without a class is ours while the cluster has no other controller.
-fn is_ours(world: &World<'_>, ingress: &Object) -> bool {
+fn is_ours(context: &PlanContext<'_>, ingress: &Object) -> bool {
     let annotated = ingress.metadata.annotations.get("kubernetes.io/ingress.class").map(String::as_str);
     match ingress.spec["ingressClassName"].as_str().or(annotated) {
-        Some(name) => world
+        Some(name) => context
             .get(Kind::IngressClass, &Key::new("", name))
             .is_some_and(|class| class.spec["controller"] == CONTROLLER),
-        None => world.all(Kind::IngressClass).iter().all(|class| class.spec["controller"] == CONTROLLER),
+        None => context.all(Kind::IngressClass).iter().all(|class| class.spec["controller"] == CONTROLLER),
     }
 }
 
 /// The ports 80 and 443 are taken only while an Ingress needs them.
-pub fn entrance(world: &World<'_>) -> Plan {
-    if !world.all(Kind::Ingress).iter().any(|ingress| is_ours(world, ingress)) {
+pub fn entrance(context: &PlanContext<'_>) -> Plan {
+    if !context.all(Kind::Ingress).iter().any(|ingress| is_ours(context, ingress)) {
         return Plan::default();
     }
-    let part = Part { listeners: listeners().into(), ..Part::default() };
-    Plan { part: Some(part), ports: listeners().map(|listener| listener.door.1).into(), ..Plan::default() }
+    let config = CompiledConfig { listeners: listeners().into(), ..CompiledConfig::default() };
+    Plan {
+        config: Some(config),
+        ports: listeners().map(|listener| listener.address.1).into(),
+        ..Plan::default()
+    }
 }
 
-pub fn ingress(world: &World<'_>, ingress: &Object) -> Plan {
-    if !is_ours(world, ingress) {
+pub fn ingress(context: &PlanContext<'_>, ingress: &Object) -> Plan {
+    if !is_ours(context, ingress) {
         return Plan::default();
     }
-    let mut compiler = Compiler::new(world, ingress);
-    let part = compiler.part();
+    let mut compiler = Compiler::new(context, ingress);
+    let config = compiler.config();
     // An Ingress that has grown too large keeps its earlier rules, unless these may be for a host of another namespace.
-    let keeps_part = part.is_err() && compiler.refused.is_empty();
+    let keeps_config = config.is_err() && compiler.refused.is_empty();
     let mut warnings = compiler.warnings;
-    warnings.splice(..0, part.as_ref().err().cloned());
-    let balancer = match plan::addresses(world, INGRESS) {
+    warnings.splice(..0, config.as_ref().err().cloned());
+    let balancer = match plan::addresses(context, INGRESS) {
         Ok(entries) => {
             let shown = |entry: &Value| {
                 if entry["ip"].is_string() {
@@ -73,8 +77,8 @@ pub fn ingress(world: &World<'_>, ingress: &Object) -> Plan {
         }
     };
     Plan {
-        part: part.ok(),
-        keeps_part,
+        config: config.ok(),
+        keeps_config,
         status: json!({"loadBalancer": balancer}),
         warnings,
         ..Plan::default()
@@ -83,7 +87,7 @@ pub fn ingress(world: &World<'_>, ingress: &Object) -> Plan {
 
 /// Compiles one Ingress.
 struct Compiler<'a> {
-    world: &'a World<'a>,
+    context: &'a PlanContext<'a>,
     ingress: &'a Object,
     budget: Budget,
     timeout_ms: Option<u64>,
@@ -93,13 +97,13 @@ struct Compiler<'a> {
 }
 
 impl<'a> Compiler<'a> {
-    fn new(world: &'a World<'a>, ingress: &'a Object) -> Self {
+    fn new(context: &'a PlanContext<'a>, ingress: &'a Object) -> Self {
         let timeout = ingress.metadata.annotations.get(TIMEOUT).map(|text| text.parse::<u32>()).transpose();
         let invalid =
             timeout.is_err().then(|| ("InvalidAnnotation", format!("{TIMEOUT} must be a number of seconds")));
         let timeout_ms = timeout.unwrap_or_default().map(|seconds| u64::from(seconds) * 1000);
         Self {
-            world,
+            context,
             ingress,
             budget: Budget::default(),
             timeout_ms,
@@ -108,13 +112,19 @@ impl<'a> Compiler<'a> {
         }
     }
 
-    fn part(&mut self) -> Result<Part, Problem> {
-        let settings = self.world.get(Kind::Settings, &Key::new("kube-system", SETTINGS));
+    fn config(&mut self) -> Result<CompiledConfig, Problem> {
+        let settings = self.context.get(Kind::Settings, &Key::new("kube-system", SETTINGS));
         let is_exclusive = settings
             .is_some_and(|found| found.data.get(SHARED_HOSTS).is_some_and(|value| value.trim() != "warn"));
         let contested = self.contested(is_exclusive);
         let (routes, certificates) = (self.routes()?, self.certificates()?);
-        budget::checked(Part { routes, certificates, contested, is_exclusive, ..Part::of(self.ingress) })
+        budget::checked(CompiledConfig {
+            routes,
+            certificates,
+            contested,
+            is_exclusive,
+            ..CompiledConfig::of(self.ingress)
+        })
     }
 
     fn warn(&mut self, problem: Problem) {
@@ -125,15 +135,15 @@ impl<'a> Compiler<'a> {
 
     /// Returns the hosts that other namespaces have, and warns about all that they name.
     fn contested(&mut self, refuses: bool) -> Vec<String> {
-        let (world, metadata, spec) = (self.world, &self.ingress.metadata, &self.ingress.spec);
+        let (context, metadata, spec) = (self.context, &self.ingress.metadata, &self.ingress.spec);
         let routed = items(&spec["rules"]).iter().map(|rule| text(&rule["host"]));
         let named = routed
             .chain(secured(self.ingress).flat_map(hosts_of))
             .chain(spec["defaultBackend"].is_object().then_some(""));
         let (name, mut contested) = (plan::name_of(Kind::Ingress, &metadata.key()), Vec::new());
         for host in named.collect::<BTreeSet<_>>() {
-            let Some(rival) = world.rival(host, &metadata.namespace) else { continue };
-            let yields = world.claims.yields(&name, host, rival);
+            let Some(rival) = context.rival(host, &metadata.namespace) else { continue };
+            let yields = context.claims.yields(&name, host, rival);
             contested.extend(yields.then(|| host.to_owned()));
             self.refused.extend((yields && refuses).then_some(host));
             self.warn(conflict(host, &rival.by.namespace, (yields, refuses)));
@@ -172,7 +182,7 @@ impl<'a> Compiler<'a> {
     }
 
     fn rule(&mut self, kind: PathKind, path: &str, given: &Value) -> Result<Rule, Problem> {
-        let backend = backend(self.world, self.ingress, &given["service"]).unwrap_or_else(|problem| {
+        let backend = backend(self.context, self.ingress, &given["service"]).unwrap_or_else(|problem| {
             self.warn(problem);
             Backend { weight: 1, ..Backend::default() }
         });
@@ -190,14 +200,14 @@ impl<'a> Compiler<'a> {
             (Vec::new(), BTreeMap::new(), self.refused.clone());
         for tls in secured(self.ingress) {
             let name = text(&tls["secretName"]);
-            let found = plan::certificate(self.world, &Key::new(&self.ingress.metadata.namespace, name));
+            let found = plan::certificate(self.context, &Key::new(&self.ingress.metadata.namespace, name));
             let Ok(secret) = found.map_err(|problem| self.warn(problem)) else { continue };
             for host in hosts_of(tls).filter(|host| taken.insert(host)) {
                 let at = *positions.entry(name).or_insert(certificates.len());
                 if at == certificates.len() {
                     let pair = self.budget.take(secret.pair())?.map(str::to_owned);
                     certificates.push(Certificate {
-                        door: (INGRESS.to_owned(), 443),
+                        address: (INGRESS.to_owned(), 443),
                         hosts: Vec::new(),
                         pair,
                     });
@@ -247,9 +257,9 @@ fn conflict(host: &str, namespace: &str, (yields, refuses): (bool, bool)) -> Pro
     }
 }
 
-fn backend(world: &World<'_>, ingress: &Object, service: &Value) -> Result<Backend, Problem> {
+fn backend(context: &PlanContext<'_>, ingress: &Object, service: &Value) -> Result<Backend, Problem> {
     let name =
         service["name"].as_str().ok_or(("InvalidKind", "only a Service can be a backend".to_owned()))?;
     let port = service["port"].get("name").unwrap_or(&service["port"]["number"]);
-    plan::backend(world, &Key::new(&ingress.metadata.namespace, name), port)
+    plan::backend(context, &Key::new(&ingress.metadata.namespace, name), port)
 }

@@ -9,8 +9,8 @@ use runtime::Key;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::world::{Found, GATEWAY_GROUP, Kind, World};
-use crate::part::{Backend, INGRESS, Part};
+use super::context::{CachedObject, GATEWAY_GROUP, Kind, PlanContext};
+use crate::config::{Backend, CompiledConfig, INGRESS};
 
 /// The controller in the classes that Kontiki serves.
 pub const CONTROLLER: &str = "kontiki.local/ingress";
@@ -20,9 +20,9 @@ pub const CLASS: &str = "kontiki";
 /// What has to exist for one object.
 #[derive(Default)]
 pub struct Plan {
-    pub part: Option<Part>,
-    /// Whether the stored part stays as it is, because the new one is too large.
-    pub keeps_part: bool,
+    pub config: Option<CompiledConfig>,
+    /// Whether the stored configuration stays as it is, because the new one is too large.
+    pub keeps_config: bool,
     /// The ports of its entrance, if it has one.
     pub ports: BTreeSet<u16>,
     /// The address that its entrance asks for.
@@ -35,7 +35,7 @@ pub struct Plan {
 /// A reason and a message.
 pub type Problem = (&'static str, String);
 
-/// The name of the part and of the entrance of an object.
+/// The name of the configuration and of the entrance of an object.
 pub fn name_of(kind: Kind, key: &Key) -> String {
     if kind == Kind::IngressClass {
         return INGRESS.to_owned();
@@ -45,8 +45,8 @@ pub fn name_of(kind: Kind, key: &Key) -> String {
 }
 
 /// The entries of an entrance's `status.loadBalancer.ingress`, or why it has none.
-pub fn addresses(world: &World<'_>, entrance: &str) -> Result<Vec<Value>, Option<String>> {
-    let service = world.get(Kind::Service, &Key::new(INGRESS_NAMESPACE, entrance)).ok_or(None)?;
+pub fn addresses(context: &PlanContext<'_>, entrance: &str) -> Result<Vec<Value>, Option<String>> {
+    let service = context.get(Kind::Service, &Key::new(INGRESS_NAMESPACE, entrance)).ok_or(None)?;
     match items(&service.status["loadBalancer"]["ingress"]) {
         [] => Err(service.status["conditions"][0]["message"].as_str().map(str::to_owned)),
         entries => Ok(entries.to_vec()),
@@ -54,9 +54,9 @@ pub fn addresses(world: &World<'_>, entrance: &str) -> Result<Vec<Value>, Option
 }
 
 /// Resolves a Service and the name or number of a port.
-pub fn backend(world: &World<'_>, key: &Key, port: &Value) -> Result<Backend, Problem> {
+pub fn backend(context: &PlanContext<'_>, key: &Key, port: &Value) -> Result<Backend, Problem> {
     let missing = |why: &str| ("BackendNotFound", format!("the Service {key} {why}"));
-    let service = world.get(Kind::Service, key).ok_or_else(|| missing("does not exist"))?;
+    let service = context.get(Kind::Service, key).ok_or_else(|| missing("does not exist"))?;
     if service.spec["type"] == "ExternalName" {
         return Err(missing(
             "has the type ExternalName, which is not supported; use a Service with an EndpointSlice",
@@ -75,9 +75,9 @@ pub fn backend(world: &World<'_>, key: &Key, port: &Value) -> Result<Backend, Pr
 }
 
 /// Resolves a Secret with a certificate and its key.
-pub fn certificate(world: &World<'_>, key: &Key) -> Result<Arc<Found>, Problem> {
+pub fn certificate(context: &PlanContext<'_>, key: &Key) -> Result<Arc<CachedObject>, Problem> {
     let invalid = |why: &str| ("InvalidCertificateRef", format!("cannot use the Secret {key}: {why}"));
-    let secret = world
+    let secret = context
         .get(Kind::Certificate, key)
         .ok_or_else(|| invalid("it does not exist with the type kubernetes.io/tls"))?;
     secret.key_problem().map(invalid).map_or(Ok(secret), Err)
@@ -85,7 +85,7 @@ pub fn certificate(world: &World<'_>, key: &Key) -> Result<Arc<Found>, Problem> 
 
 /// Checks that a ReferenceGrant allows a reference to another namespace.
 pub fn permitted(
-    world: &World<'_>,
+    context: &PlanContext<'_>,
     (kind, from): (Kind, &Object),
     (to_kind, to): (&str, &Key),
 ) -> Result<(), Problem> {
@@ -102,7 +102,10 @@ pub fn permitted(
         items(&grant.spec["from"]).iter().any(is_from) && items(&grant.spec["to"]).iter().any(is_to)
     };
     if *namespace == to.namespace
-        || world.group(Kind::Grant, &format!("namespace={}", to.namespace)).iter().any(|grant| allows(grant))
+        || context
+            .group(Kind::Grant, &format!("namespace={}", to.namespace))
+            .iter()
+            .any(|grant| allows(grant))
     {
         return Ok(());
     }
@@ -114,23 +117,23 @@ pub fn permitted(
 
 /// A condition of `object` that is true unless there is a problem. `old` is the status that contains it now.
 pub fn condition(
-    world: &World<'_>,
+    context: &PlanContext<'_>,
     (object, old): (&Object, &Value),
     kind: &str,
     problem: Option<&Problem>,
 ) -> Value {
     let said = problem.map_or((true, kind, ""), |(reason, message)| (false, *reason, message.as_str()));
-    stated(world, (object, old), kind, said)
+    stated(context, (object, old), kind, said)
 }
 
 /// A condition with any status, reason and message.
 pub fn stated(
-    world: &World<'_>,
+    context: &PlanContext<'_>,
     (object, old): (&Object, &Value),
     kind: &str,
     said: (bool, &str, &str),
 ) -> Value {
-    let mut condition = views::condition(&old["conditions"], kind, said, world.now);
+    let mut condition = views::condition(&old["conditions"], kind, said, context.now);
     condition["observedGeneration"] = object.metadata.generation.into();
     condition
 }

@@ -7,14 +7,14 @@ use netproxy::model::INGRESS_NAMESPACE;
 use runtime::{Cache, Change, Key, Queue};
 
 use super::claims::Claims;
+use super::context::{CachedObject, Kind, PlanContext, Readers};
 use super::plan::{self, CLASS, Plan};
-use super::world::{Found, Kind, Readers, World};
 use super::write::SOURCE;
 use super::{gateways, ingresses, routes};
-use crate::part::{INGRESS, Part};
+use crate::config::{CompiledConfig, INGRESS};
 
 pub struct Planner {
-    pub caches: BTreeMap<Kind, Cache<Found>>,
+    pub caches: BTreeMap<Kind, Cache<CachedObject>>,
     indexes: Arc<Mutex<Indexes>>,
 }
 
@@ -25,13 +25,13 @@ struct Indexes {
 }
 
 /// The plan for one key of the queue.
-pub struct Planned {
+pub struct ObjectPlan {
     pub kind: Kind,
-    /// The name of the part and of the entrance.
+    /// The name of the configuration and of the entrance.
     pub name: String,
     pub plan: Plan,
-    /// The object, its entrance and its part.
-    pub present: [Option<Arc<Found>>; 3],
+    /// The object, its entrance and its configuration.
+    pub present: [Option<Arc<CachedObject>>; 3],
     /// Whether the plan relies on no cache that is not filled yet, and on no unreadable object.
     pub is_complete: bool,
 }
@@ -52,7 +52,7 @@ impl Planner {
     }
 
     /// `filled` has the kinds whose first list has been read. Returns `None` for a key that names no kind with plans.
-    pub fn plan(&self, queued: &Key, filled: &[Kind]) -> Option<Planned> {
+    pub fn plan(&self, queued: &Key, filled: &[Kind]) -> Option<ObjectPlan> {
         let kind = Kind::PLANNED.into_iter().find(|kind| kind.resource().kind == queued.namespace)?;
         let (namespace, name) = queued.name.split_once('/').unwrap_or(("", &queued.name));
         let key = Key::new(namespace, name);
@@ -60,21 +60,31 @@ impl Planner {
         // While this lock is held, a change waits to look for its readers, and so finds this plan.
         let Indexes { readers, claims } = &mut *lock(&self.indexes);
         let (read, has_gap, admitted) = Default::default();
-        let world =
-            World { caches: &self.caches, claims, read, has_gap, admitted, now: jiff::Timestamp::now() };
-        let present = [world.get(kind, &key), world.get(Kind::Service, &own), world.get(Kind::Part, &own)];
-        let plan = match (kind, &present[0]) {
-            (Kind::IngressClass, _) => Some(ingresses::entrance(&world)),
-            (_, None) => None,
-            (Kind::Ingress, Some(object)) => Some(ingresses::ingress(&world, object)),
-            (Kind::GatewayClass, Some(object)) => Some(gateways::class(&world, object)),
-            (Kind::Gateway, Some(object)) => Some(gateways::gateway(&world, object)),
-            (_, Some(object)) => Some(routes::route(&world, kind, object)),
+        let context = PlanContext {
+            caches: &self.caches,
+            claims,
+            read,
+            has_gap,
+            admitted,
+            now: jiff::Timestamp::now(),
         };
-        let read = world.read.into_inner();
-        let is_complete = !world.has_gap.get() && read.iter().all(|(kind, _)| filled.contains(kind));
+        let present = [
+            context.get(kind, &key),
+            context.get(Kind::Service, &own),
+            context.get(Kind::CompiledConfig, &own),
+        ];
+        let plan = match (kind, &present[0]) {
+            (Kind::IngressClass, _) => Some(ingresses::entrance(&context)),
+            (_, None) => None,
+            (Kind::Ingress, Some(object)) => Some(ingresses::ingress(&context, object)),
+            (Kind::GatewayClass, Some(object)) => Some(gateways::class(&context, object)),
+            (Kind::Gateway, Some(object)) => Some(gateways::gateway(&context, object)),
+            (_, Some(object)) => Some(routes::route(&context, kind, object)),
+        };
+        let read = context.read.into_inner();
+        let is_complete = !context.has_gap.get() && read.iter().all(|(kind, _)| filled.contains(kind));
         readers.set(queued, if plan.is_some() { read } else { BTreeSet::new() });
-        Some(Planned { kind, name: own.name, plan: plan.unwrap_or_default(), present, is_complete })
+        Some(ObjectPlan { kind, name: own.name, plan: plan.unwrap_or_default(), present, is_complete })
     }
 }
 
@@ -91,13 +101,13 @@ fn queued(kind: Kind, key: &Key) -> Key {
     )
 }
 
-/// Records the claims of a changed part, and returns the plans that a change concerns.
-fn concerned(kind: Kind, change: &Change<'_, Found>, indexes: &Mutex<Indexes>) -> Vec<Key> {
+/// Records the claims of a changed configuration, and returns the plans that a change concerns.
+fn concerned(kind: Kind, change: &Change<'_, CachedObject>, indexes: &Mutex<Indexes>) -> Vec<Key> {
     let (name, mut keys) = (&change.latest().metadata.name, Vec::new());
-    if kind == Kind::Part && name.starts_with(INGRESS) {
-        let part = change.new.and_then(|secret| Part::decode(secret));
+    if kind == Kind::CompiledConfig && name.starts_with(INGRESS) {
+        let config = change.new.and_then(|secret| CompiledConfig::decode(secret));
         let Indexes { readers, claims } = &mut *lock(indexes);
-        keys = readers.of_topics(kind, claims.set(name, part.as_ref()));
+        keys = readers.of_topics(kind, claims.set(name, config.as_ref()));
     }
     for object in change.old.into_iter().chain(change.new) {
         keys.extend(lock(indexes).readers.of(kind, object));

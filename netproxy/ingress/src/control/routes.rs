@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 
 use super::attach;
 use super::budget::{self, Budget};
+use super::context::{Kind, PlanContext, target};
 use super::plan::{self, CONTROLLER, Plan, Problem, condition};
-use super::world::{Kind, World, target};
-use crate::part::{Backend, Match, Pair, Part, PathKind, Route, Rule};
+use crate::config::{Backend, CompiledConfig, Match, Pair, PathKind, Route, Rule};
 
-pub fn route(world: &World<'_>, kind: Kind, route: &Object) -> Plan {
+pub fn route(context: &PlanContext<'_>, kind: Kind, route: &Object) -> Plan {
     let mut unresolved = None;
     let mut resolve = |reference: &Value| {
-        let found = backend(world, (kind, route), reference).unwrap_or_else(|problem| {
+        let found = backend(context, (kind, route), reference).unwrap_or_else(|problem| {
             unresolved.get_or_insert(problem);
             Backend::default()
         });
@@ -26,9 +26,9 @@ pub fn route(world: &World<'_>, kind: Kind, route: &Object) -> Plan {
         items(&route.spec["rules"]).iter().map(|given| budget.take(rule(given, &mut resolve)?)).collect();
     let (mut places, mut parents) = (Ok(Vec::new()), Vec::new());
     for parent in attach::parents(route) {
-        let gateway = world.get(Kind::Gateway, &target(parent, route));
-        let Some(gateway) = gateway.filter(|gateway| attach::is_ours(world, gateway)) else { continue };
-        let attached = attach::attach(world, &gateway, (kind, route), parent);
+        let gateway = context.get(Kind::Gateway, &target(parent, route));
+        let Some(gateway) = gateway.filter(|gateway| attach::is_ours(context, gateway)) else { continue };
+        let attached = attach::attach(context, &gateway, (kind, route), parent);
         for listener in attached.iter().flatten() {
             places = places.and_then(|mut places| {
                 let compiled = attach::compiled(&gateway, listener);
@@ -40,18 +40,25 @@ pub fn route(world: &World<'_>, kind: Kind, route: &Object) -> Plan {
         }
         parents.push((parent, attached.err()));
     }
-    // A route that has become too large loses its part, which may rely on a ReferenceGrant that no longer exists.
-    let part = rules.and_then(|rules| {
-        budget::checked(Part { routes: vec![Route { places: places?, rules }], ..Part::of(route) })
+    // A route that has become too large loses its configuration, which may rely on a ReferenceGrant that no longer exists.
+    let config = rules.and_then(|rules| {
+        budget::checked(CompiledConfig {
+            routes: vec![Route { places: places?, rules }],
+            ..CompiledConfig::of(route)
+        })
     });
-    let refusal = part.as_ref().err().map(|(_, why)| ("UnsupportedValue", why.clone()));
-    let status = status(world, route, parents, [refusal, unresolved]);
-    Plan { part: part.ok().filter(|part| !part.routes[0].places.is_empty()), status, ..Plan::default() }
+    let refusal = config.as_ref().err().map(|(_, why)| ("UnsupportedValue", why.clone()));
+    let status = status(context, route, parents, [refusal, unresolved]);
+    Plan {
+        config: config.ok().filter(|config| !config.routes[0].places.is_empty()),
+        status,
+        ..Plan::default()
+    }
 }
 
 /// The status of a route, or null if it has it already. Each parent comes with the reason why the route is not attached to it.
 fn status(
-    world: &World<'_>,
+    context: &PlanContext<'_>,
     route: &Object,
     parents: Vec<(&Value, Option<Problem>)>,
     [refusal, unresolved]: [Option<Problem>; 2],
@@ -62,8 +69,8 @@ fn status(
             |status: &&Value| status["controllerName"] == CONTROLLER && status["parentRef"] == *parent;
         let before = (route, old.iter().find(is_same).unwrap_or(&Value::Null));
         let conditions = [
-            condition(world, before, "Accepted", detached.as_ref().or(refusal.as_ref())),
-            condition(world, before, "ResolvedRefs", unresolved.as_ref()),
+            condition(context, before, "Accepted", detached.as_ref().or(refusal.as_ref())),
+            condition(context, before, "ResolvedRefs", unresolved.as_ref()),
         ];
         own.push(json!({"parentRef": parent, "controllerName": CONTROLLER, "conditions": conditions}));
     }
@@ -75,13 +82,13 @@ fn status(
     if is_shown { Value::Null } else { json!({"parents": parents}) }
 }
 
-fn backend(world: &World<'_>, from: (Kind, &Object), reference: &Value) -> Result<Backend, Problem> {
+fn backend(context: &PlanContext<'_>, from: (Kind, &Object), reference: &Value) -> Result<Backend, Problem> {
     if reference["group"] != "" || reference["kind"] != "Service" {
         return Err(("InvalidKind", "only a Service can be a backend".to_owned()));
     }
     let key = target(reference, from.1);
-    plan::permitted(world, from, ("Service", &key))?;
-    plan::backend(world, &key, &reference["port"])
+    plan::permitted(context, from, ("Service", &key))?;
+    plan::backend(context, &key, &reference["port"])
 }
 
 fn unsupported(what: impl std::fmt::Display) -> Problem {

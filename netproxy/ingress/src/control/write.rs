@@ -8,24 +8,24 @@ use runtime::{Client, DeleteOptions, PatchKind, Resource, failure};
 use serde_json::{Value, json};
 
 use super::plan::Plan;
-use crate::part::{KEY, Part, SECRETS};
+use crate::config::{CompiledConfig, KEY, SECRETS};
 
-/// The annotation with the object that a part or an entrance was made for.
+/// The annotation with the object that a configuration or an entrance was made for.
 pub const SOURCE: &str = "kontiki.local/source";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
-type Written = Result<(), kube::Error>;
+type WriteResult = Result<(), kube::Error>;
 
 /// Writes the objects of one plan.
 pub struct Writer<'a> {
     pub client: &'a Client,
-    /// The name of the part and of the entrance.
+    /// The name of the configuration and of the entrance.
     pub name: &'a str,
     pub source: &'a str,
 }
 
 impl Writer<'_> {
-    pub async fn entrance(&self, plan: &Plan, present: Option<&Object>) -> Written {
+    pub async fn entrance(&self, plan: &Plan, present: Option<&Object>) -> WriteResult {
         let ports = present
             .iter()
             .flat_map(|service| items(&service.spec["ports"]))
@@ -56,9 +56,9 @@ impl Writer<'_> {
         .await
     }
 
-    pub async fn part(&self, plan: &Plan, present: Option<&Object>) -> Written {
-        match plan.part.as_ref().map(Part::encode) {
-            _ if plan.keeps_part => Ok(()),
+    pub async fn config(&self, plan: &Plan, present: Option<&Object>) -> WriteResult {
+        match plan.config.as_ref().map(CompiledConfig::encode) {
+            _ if plan.keeps_config => Ok(()),
             wanted if wanted.as_ref() == present.and_then(|secret| secret.data.get(KEY)) => Ok(()),
             Some(wanted) => {
                 self.apply(
@@ -77,7 +77,7 @@ impl Writer<'_> {
         plan: &Plan,
         resource: &Resource,
         Object { metadata, status, .. }: &Object,
-    ) -> Written {
+    ) -> WriteResult {
         if plan.status.is_null() || contains(status, &plan.status) {
             return Ok(());
         }
@@ -89,8 +89,8 @@ impl Writer<'_> {
             .map(drop)
     }
 
-    /// Creates the namespace, and lets nodes read the parts in it.
-    async fn namespace(&self) -> Written {
+    /// Creates the namespace, and lets nodes read the configurations in it.
+    async fn namespace(&self) -> WriteResult {
         self.apply(&NAMESPACES, INGRESS_NAMESPACE, json!({})).await?;
         let role =
             json!({"rules": [{"apiGroups": [""], "resources": ["secrets"], "verbs": ["list", "watch"]}]});
@@ -102,7 +102,7 @@ impl Writer<'_> {
         self.apply(&Resource::namespaced(RBAC, "v1", "rolebindings", "RoleBinding"), "proxy", binding).await
     }
 
-    async fn apply(&self, resource: &Resource, name: &str, mut object: Value) -> Written {
+    async fn apply(&self, resource: &Resource, name: &str, mut object: Value) -> WriteResult {
         object["apiVersion"] = resource.api_version().into();
         object["kind"] = resource.kind.clone().into();
         object["metadata"]["name"] = name.into();
@@ -110,7 +110,7 @@ impl Writer<'_> {
     }
 }
 
-pub async fn delete(client: &Client, resource: &Resource, name: &str) -> Written {
+pub async fn delete(client: &Client, resource: &Resource, name: &str) -> WriteResult {
     let deleted = client.delete(resource, INGRESS_NAMESPACE, name, &DeleteOptions::default()).await;
     deleted.or_else(|error| if failure::is_not_found(&error) { Ok(()) } else { Err(error) })
 }

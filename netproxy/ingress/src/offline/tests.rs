@@ -133,14 +133,14 @@ fn the_oldest_claim_keeps_a_host_and_not_the_oldest_ingress() {
     assert_eq!([answers(&cluster, "x.example/login"), reasons(&cluster, "c/2003")], ["b", "HostRefused"]);
 }
 
-/// Parts of an earlier version do not say which namespace has a host.
+/// Configurations of an earlier version do not say which namespace has a host.
 #[test]
 fn of_two_ingresses_that_have_a_host_the_older_keeps_it() {
     let (mut earlier, mut cluster) = (cluster("warn"), cluster("refuse"));
     apply(&mut earlier, "b/2002", "x.example/login");
     apply(&mut cluster, "a/2001", "x.example/");
-    let secret = earlier.planner.caches[&Kind::Part].all().pop().unwrap();
-    cluster.store(&secret.metadata.name, None, Part::decode(&secret).as_ref());
+    let secret = earlier.planner.caches[&Kind::CompiledConfig].all().pop().unwrap();
+    cluster.store(&secret.metadata.name, None, CompiledConfig::decode(&secret).as_ref());
     apply(&mut cluster, "b/2002", "x.example/login");
     assert_eq!([answers(&cluster, "x.example/login"), reasons(&cluster, "b/2002")], ["a", "HostRefused"]);
 }

@@ -17,7 +17,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::relay::{Proxy, Session};
-use crate::part::Door;
+use crate::config::ListenerAddress;
 
 /// Time for the first byte, or for the TLS handshake.
 const OPENING_MAX: Duration = Duration::from_secs(10);
@@ -31,29 +31,29 @@ const LIMITS: Limits = Limits {
 /// A connection without a byte in either direction is closed after this time, or twice this time at the latest.
 const SILENCE_MAX: Duration = Duration::from_secs(600);
 
-/// Serves one door. Its connections outlast it.
+/// Serves one listener address. Its connections outlast it.
 pub async fn serve(
     listener: TcpListener,
     ranges: netproxy::model::OpenRanges,
     proxy: Arc<Proxy>,
-    door: Door,
+    address: ListenerAddress,
 ) {
     let mut config =
         rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("the provider supports the default versions")
             .with_no_client_auth()
-            .with_cert_resolver(Arc::new(Certificates(proxy.clone(), door.clone())));
+            .with_cert_resolver(Arc::new(Certificates(proxy.clone(), address.clone())));
     config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
     let acceptor = TlsAcceptor::from(Arc::new(config));
     loop {
         let (stream, from) = netproxy::listen::accept_within(&listener, &ranges).await;
-        let Some(is_tls) = proxy.table.is_tls(&door) else { continue };
+        let Some(is_tls) = proxy.table.is_tls(&address) else { continue };
         let Some(connection) = proxy.connections.admit(from.ip()) else { continue };
         let client = from.ip().to_canonical().to_string().parse().expect("an address is a valid header");
         let session = Session {
             proxy: proxy.clone(),
-            door: door.clone(),
+            address: address.clone(),
             scheme: if is_tls { "https" } else { "http" },
             client,
         };
@@ -86,13 +86,13 @@ async fn serve_connection(
         async move { session.answer(request).await }
             .map(|response| values::http_date::dated(response, jiff::Timestamp::now()))
     };
-    let stream = Watched { stream, checks, has_moved: false };
+    let stream = IdleTimeoutStream { stream, checks, has_moved: false };
     listener::serve(stream, &connection, LIMITS, &CancellationToken::new(), answer).await;
     Ok(())
 }
 
 /// Each handshake reads the table, so a renewed certificate is used at once.
-struct Certificates(Arc<Proxy>, Door);
+struct Certificates(Arc<Proxy>, ListenerAddress);
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
@@ -110,13 +110,13 @@ trait Stream: AsyncRead + AsyncWrite + Send {}
 impl<T: AsyncRead + AsyncWrite + Send> Stream for T {}
 
 /// A connection that fails when it has been silent for too long, whichever protocol it carries.
-struct Watched {
+struct IdleTimeoutStream {
     stream: Pin<Box<dyn Stream>>,
     checks: Interval,
     has_moved: bool,
 }
 
-impl Watched {
+impl IdleTimeoutStream {
     fn watch<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         self.has_moved |= polled.is_ready();
         while polled.is_pending() && self.checks.poll_tick(context).is_ready() {
@@ -128,7 +128,7 @@ impl Watched {
     }
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for IdleTimeoutStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -139,7 +139,7 @@ impl AsyncRead for Watched {
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for IdleTimeoutStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }

@@ -3,7 +3,7 @@
 use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 
-use crate::part::{Edits, Match, Pair, Target};
+use crate::config::{HeaderEdits, Match, Pair, UrlChange};
 
 /// Removes the headers that concern one connection (RFC 9110, section 7.6.1). gRPC needs `TE: trailers`.
 pub fn remove_hop_headers(headers: &mut HeaderMap) {
@@ -39,7 +39,7 @@ pub fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-pub fn apply(edits: &Edits, headers: &mut HeaderMap) {
+pub fn apply(edits: &HeaderEdits, headers: &mut HeaderMap) {
     let parsed =
         |pair: &Pair| HeaderName::try_from(&pair.name).ok().zip(HeaderValue::try_from(&pair.value).ok());
     for name in &edits.remove {
@@ -99,7 +99,7 @@ fn with_query(path: &str, uri: &Uri) -> String {
 }
 
 /// The path and query after a redirect or a rewrite.
-pub fn replaced(target: &Target, matched: &Match, uri: &Uri) -> String {
+pub fn replaced(target: &UrlChange, matched: &Match, uri: &Uri) -> String {
     let rest = uri.path().strip_prefix(&matched.path).unwrap_or_default();
     let prefixed = target.path["replacePrefixMatch"]
         .as_str()
@@ -108,7 +108,7 @@ pub fn replaced(target: &Target, matched: &Match, uri: &Uri) -> String {
 }
 
 /// The beginning of the URL of a redirect, for a request with this scheme, host and port.
-pub fn origin(target: &Target, (scheme, host, port): (&str, &str, u16)) -> String {
+pub fn origin(target: &UrlChange, (scheme, host, port): (&str, &str, u16)) -> String {
     let (scheme, host) =
         (target.scheme.as_deref().unwrap_or(scheme), target.hostname.as_deref().unwrap_or(host));
     let usual = if scheme == "https" { 443 } else { 80 };

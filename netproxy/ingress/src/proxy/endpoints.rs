@@ -7,7 +7,7 @@ use std::sync::{Arc, RwLock};
 
 use netproxy::views::{Slice, items, port, text};
 
-use crate::part::Backend;
+use crate::config::Backend;
 
 /// Number of addresses with a port that one slice contributes. Its ports times its endpoints can be 20 million.
 const SOCKETS_MAX: usize = 100_000;

@@ -24,9 +24,9 @@ const ATTEMPTS_MAX: usize = 3;
 /// Unused connections, by address and whether they speak HTTP/2. Each carries one request at a time, so that long streams
 /// never make others wait for a backend's limit.
 #[derive(Default, Clone)]
-pub struct Pool(Arc<Mutex<Kept>>);
+pub struct Pool(Arc<Mutex<IdleConnections>>);
 
-type Kept = HashMap<(SocketAddr, bool), Vec<(Sender, Instant)>>;
+type IdleConnections = HashMap<(SocketAddr, bool), Vec<(Sender, Instant)>>;
 
 enum Sender {
     One(http1::SendRequest<Body>),
@@ -34,7 +34,7 @@ enum Sender {
 }
 
 /// A connection in use. It returns to the pool when this is dropped.
-pub struct Lease {
+pub struct PooledConnection {
     pool: Pool,
     address: SocketAddr,
     sender: Option<Sender>,
@@ -68,7 +68,7 @@ impl Sender {
 }
 
 impl Pool {
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn kept(&self) -> MutexGuard<'_, IdleConnections> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -91,7 +91,7 @@ impl Pool {
         addresses: impl Iterator<Item = SocketAddr>,
         is_http2: bool,
         mut request: Request<Body>,
-    ) -> io::Result<(Response<Incoming>, Lease)> {
+    ) -> io::Result<(Response<Incoming>, PooledConnection)> {
         let mut failure = io::ErrorKind::NotConnected.into();
         for address in addresses.take(ATTEMPTS_MAX) {
             let mut sender = match self.take(address, is_http2) {
@@ -113,7 +113,10 @@ impl Pool {
             };
             let mut error = match sent {
                 Ok(response) => {
-                    return Ok((response, Lease { pool: self.clone(), address, sender: Some(sender) }));
+                    return Ok((
+                        response,
+                        PooledConnection { pool: self.clone(), address, sender: Some(sender) },
+                    ));
                 }
                 Err(error) => error,
             };
@@ -126,7 +129,7 @@ impl Pool {
     }
 }
 
-impl Drop for Lease {
+impl Drop for PooledConnection {
     fn drop(&mut self) {
         let (Some(sender), mut kept) = (self.sender.take(), self.pool.kept()) else { return };
         let senders = kept.entry((self.address, matches!(sender, Sender::Two(_)))).or_default();

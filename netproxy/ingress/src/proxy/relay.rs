@@ -20,8 +20,8 @@ use super::counts::Counts;
 use super::edit;
 use super::endpoints::Endpoints;
 use super::pool::Pool;
-use super::table::{Counted, Found, Table};
-use crate::part::{Backend, Door, INGRESS, Rule};
+use super::table::{CountedRule, MatchedRule, Table};
+use crate::config::{Backend, INGRESS, ListenerAddress, Rule};
 
 /// Highest number of connections of clients, and of requests at a time. Each is also limited to a quarter of the open files,
 /// which the proxy shares with the rest of the process.
@@ -67,7 +67,7 @@ impl Proxy {
 /// The connection of a client.
 pub struct Session {
     pub proxy: Arc<Proxy>,
-    pub door: Door,
+    pub address: ListenerAddress,
     pub scheme: &'static str,
     /// The client's address.
     pub client: HeaderValue,
@@ -100,7 +100,7 @@ impl Session {
     }
 
     /// Brings a request into the form of HTTP/1.1, and returns its rule and its host.
-    fn route(&self, head: &mut Parts) -> Result<(Found, String), Refusal> {
+    fn route(&self, head: &mut Parts) -> Result<(MatchedRule, String), Refusal> {
         if head.method == Method::CONNECT || head.headers.get_all(HOST).iter().count() > 1 {
             return Err(INVALID);
         }
@@ -118,19 +118,19 @@ impl Session {
             .trim_end_matches('.')
             .to_ascii_lowercase();
         head.uri = edit::normalized(&head.uri).ok_or(INVALID)?;
-        Ok((self.proxy.table.rule(&self.door, &host, head).ok_or(NO_RULE)?, host))
+        Ok((self.proxy.table.rule(&self.address, &host, head).ok_or(NO_RULE)?, host))
     }
 
     async fn apply(
         &self,
-        (counted, index): &Found,
+        (counted, index): &MatchedRule,
         backend: Option<&Backend>,
         host: &str,
         (mut head, body): (Parts, Incoming),
     ) -> Result<Response<Body>, Refusal> {
         let (rule, matched) = (&counted.0, &counted.0.matches[*index]);
         let mut response = if let Some(target) = &rule.redirect {
-            let location = edit::origin(target, (self.scheme, host, self.door.1))
+            let location = edit::origin(target, (self.scheme, host, self.address.1))
                 + &edit::replaced(target, matched, &head.uri);
             let response =
                 Response::builder().status(target.status_code.unwrap_or(302)).header(LOCATION, location);
@@ -138,7 +138,7 @@ impl Session {
         } else {
             // Ingress controllers answer 503 for a missing Service, and the Gateway API prescribes 500.
             let backend = backend
-                .filter(|backend| !backend.service.is_empty() || self.door.0 == INGRESS)
+                .filter(|backend| !backend.service.is_empty() || self.address.0 == INGRESS)
                 .ok_or(NO_BACKEND)?;
             let upgrade = self.prepare(&mut head);
             if let Some(target) = &rule.rewrite {
@@ -228,7 +228,7 @@ impl Session {
 }
 
 /// Selects a backend by weight. Steps of the golden ratio spread the requests evenly, also over short times.
-fn choose((rule, requests): &Counted) -> Option<&Backend> {
+fn choose((rule, requests): &CountedRule) -> Option<&Backend> {
     let total: u128 = rule.backends.iter().map(|backend| u128::from(backend.weight)).sum();
     let (point, mut sum) =
         ((u128::from(requests.fetch_add(1, Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15)) * total) >> 64, 0);

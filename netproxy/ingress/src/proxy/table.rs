@@ -1,4 +1,5 @@
-//! The listeners, certificates and rules of all parts, by door and host. A changed part costs as much as the hosts that it names.
+//! The listeners, certificates and rules of all configurations, by listener address and host. The cost of a change depends only
+//! on the number of hosts that the changed configuration names.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -10,33 +11,35 @@ use http::request::Parts;
 use rustls::sign::CertifiedKey;
 
 use super::edit;
-use crate::part::{self, Door, INGRESS, MATCHES_MAX, Match, Part, PathKind, Route, Rule};
+use crate::config::{
+    self, CompiledConfig, INGRESS, ListenerAddress, MATCHES_MAX, Match, PathKind, Route, Rule,
+};
 
 /// A rule, and the number of its requests.
-pub type Counted = (Rule, AtomicU64);
+pub type CountedRule = (Rule, AtomicU64);
 
 #[derive(Default)]
-pub struct Table(RwLock<HashMap<Door, Site>>);
+pub struct Table(RwLock<HashMap<ListenerAddress, AddressTable>>);
 
 /// The keys are hosts. That of a wildcard is its domain with the dot, so that a lookup builds no string.
 #[derive(Default)]
-struct Site {
+struct AddressTable {
     /// Whether each listener has TLS.
     listeners: HashMap<String, bool>,
     certificates: HashMap<String, Vec<Entry<Arc<CertifiedKey>>>>,
     /// By listener, then by the host of the route.
-    rules: HashMap<String, HashMap<String, Vec<Entry<Found>>>>,
+    rules: HashMap<String, HashMap<String, Vec<Entry<MatchedRule>>>>,
 }
 
 /// A rule and the index of one of its matches.
-pub type Found = (Arc<Counted>, usize);
+pub type MatchedRule = (Arc<CountedRule>, usize);
 
 struct Entry<T> {
     owner: Arc<Owner>,
     value: T,
 }
 
-/// The part of an entry. The oldest is the lowest.
+/// The configuration of an entry. The oldest is the lowest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Owner {
     age: String,
@@ -50,8 +53,8 @@ fn key(host: &str) -> String {
 }
 
 /// The keys that match a name, the most specific first. The wildcard of an Ingress stands for one label.
-fn keys<'a>(door: &Door, host: &'a str) -> impl Iterator<Item = &'a str> + use<'a> {
-    let domains = host.match_indices('.').map(|(at, _)| &host[at..]).take(if door.0 == INGRESS {
+fn keys<'a>(address: &ListenerAddress, host: &'a str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let domains = host.match_indices('.').map(|(at, _)| &host[at..]).take(if address.0 == INGRESS {
         1
     } else {
         usize::MAX
@@ -72,12 +75,12 @@ fn without<T>(entries: &mut Vec<Entry<T>>, name: &str) -> bool {
 }
 
 impl Table {
-    fn read(&self) -> RwLockReadGuard<'_, HashMap<Door, Site>> {
+    fn read(&self) -> RwLockReadGuard<'_, HashMap<ListenerAddress, AddressTable>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replaces the part with this name. A leader of an earlier version may have written one with too many matches.
-    pub fn replace(&self, name: &str, old: &Part, mut new: Part) {
+    /// Replaces the configuration with this name. A leader of an earlier version may have written one with too many matches.
+    pub fn replace(&self, name: &str, old: &CompiledConfig, mut new: CompiledConfig) {
         if new.matches() > MATCHES_MAX {
             tracing::warn!(
                 part = name,
@@ -95,66 +98,76 @@ impl Table {
         let certified: Vec<_> = new
             .certificates
             .iter()
-            .filter_map(|given| Some((given, part::certified(&given.pair).ok()?)))
+            .filter_map(|given| Some((given, config::certified(&given.pair).ok()?)))
             .collect();
-        let mut sites = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        remove(&mut sites, name, old);
+        let mut tables = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        remove(&mut tables, name, old);
         for listener in new.listeners {
-            sites.entry(listener.door).or_default().listeners.insert(key(&listener.host), listener.is_tls);
+            tables
+                .entry(listener.address)
+                .or_default()
+                .listeners
+                .insert(key(&listener.host), listener.is_tls);
         }
         for (given, value) in certified {
             for host in &given.hosts {
-                let entries =
-                    sites.entry(given.door.clone()).or_default().certificates.entry(key(host)).or_default();
+                let entries = tables
+                    .entry(given.address.clone())
+                    .or_default()
+                    .certificates
+                    .entry(key(host))
+                    .or_default();
                 let at = entries.partition_point(|entry| entry.owner <= owner);
                 entries.insert(at, Entry { owner: owner.clone(), value: value.clone() });
             }
         }
         for route in &mut new.routes {
             let mut found = Vec::new();
-            for rule in route.rules.drain(..).map(|rule| Arc::<Counted>::new((rule, 0.into()))) {
+            for rule in route.rules.drain(..).map(|rule| Arc::<CountedRule>::new((rule, 0.into()))) {
                 found.extend((0..rule.0.matches.len()).map(|index| (rule.clone(), index)));
             }
             for (listener, host) in &route.places {
                 let entries = found.iter().map(|value| Entry { owner: owner.clone(), value: value.clone() });
-                entries_at(&mut sites, (&listener.door, &listener.host, host)).extend(entries);
+                entries_at(&mut tables, (&listener.address, &listener.host, host)).extend(entries);
             }
         }
-        let rank =
-            |Entry { value: (rule, index), .. }: &Entry<Found>| Reverse(precedence(&rule.0.matches[*index]));
+        let rank = |Entry { value: (rule, index), .. }: &Entry<MatchedRule>| {
+            Reverse(precedence(&rule.0.matches[*index]))
+        };
         for place in places(&new.routes) {
-            entries_at(&mut sites, place)
+            entries_at(&mut tables, place)
                 .sort_by(|one, other| rank(one).cmp(&rank(other)).then_with(|| one.owner.cmp(&other.owner)));
         }
     }
 
     /// The number of entries for rules, and for certificates.
     pub fn size(&self) -> (usize, usize) {
-        let sites = self.read();
-        let rules = sites.values().flat_map(|site| site.rules.values()).flat_map(HashMap::values);
+        let tables = self.read();
+        let rules = tables.values().flat_map(|table| table.rules.values()).flat_map(HashMap::values);
         (
             rules.map(Vec::len).sum(),
-            sites.values().flat_map(|site| site.certificates.values()).map(Vec::len).sum(),
+            tables.values().flat_map(|table| table.certificates.values()).map(Vec::len).sum(),
         )
     }
 
-    /// Whether a door has TLS; `None` if it has no listener.
-    pub fn is_tls(&self, door: &Door) -> Option<bool> {
-        self.read().get(door)?.listeners.values().next().copied()
+    /// Whether a listener address has TLS; `None` if it has no listener.
+    pub fn is_tls(&self, address: &ListenerAddress) -> Option<bool> {
+        self.read().get(address)?.listeners.values().next().copied()
     }
 
-    pub fn certificate(&self, door: &Door, host: &str) -> Option<Arc<CertifiedKey>> {
-        let sites = self.read();
-        keys(door, host).find_map(|key| Some(sites.get(door)?.certificates.get(key)?.first()?.value.clone()))
+    pub fn certificate(&self, address: &ListenerAddress, host: &str) -> Option<Arc<CertifiedKey>> {
+        let tables = self.read();
+        keys(address, host)
+            .find_map(|key| Some(tables.get(address)?.certificates.get(key)?.first()?.value.clone()))
     }
 
     /// Finds the rule of a request. Only the routes of the most specific listener count.
-    pub fn rule(&self, door: &Door, host: &str, request: &Parts) -> Option<Found> {
-        let sites = self.read();
-        let site = sites.get(door)?;
-        let hosts = site.rules.get(keys(door, host).find(|key| site.listeners.contains_key(*key))?)?;
+    pub fn rule(&self, address: &ListenerAddress, host: &str, request: &Parts) -> Option<MatchedRule> {
+        let tables = self.read();
+        let table = tables.get(address)?;
+        let hosts = table.rules.get(keys(address, host).find(|key| table.listeners.contains_key(*key))?)?;
         let (mut fallback, mut keeper) = (None, None);
-        for Entry { owner, value } in keys(door, host).filter_map(|key| hosts.get(key)).flatten() {
+        for Entry { owner, value } in keys(address, host).filter_map(|key| hosts.get(key)).flatten() {
             if keeper.is_some_and(|namespace| namespace != &owner.namespace) {
                 continue;
             }
@@ -170,18 +183,18 @@ impl Table {
     }
 }
 
-/// The doors, listeners and hosts of routes. Each comes once, because thousands of routes can have the same.
-fn places(routes: &[Route]) -> BTreeSet<(&Door, &str, &str)> {
+/// The addresses, listeners and hosts of routes. Each comes once, because thousands of routes can have the same.
+fn places(routes: &[Route]) -> BTreeSet<(&ListenerAddress, &str, &str)> {
     let places = routes.iter().flat_map(|route| &route.places);
-    places.map(|(listener, host)| (&listener.door, listener.host.as_str(), host.as_str())).collect()
+    places.map(|(listener, host)| (&listener.address, listener.host.as_str(), host.as_str())).collect()
 }
 
 fn entries_at<'a>(
-    sites: &'a mut HashMap<Door, Site>,
-    (door, listener, host): (&Door, &str, &str),
-) -> &'a mut Vec<Entry<Found>> {
-    sites
-        .entry(door.clone())
+    tables: &'a mut HashMap<ListenerAddress, AddressTable>,
+    (address, listener, host): (&ListenerAddress, &str, &str),
+) -> &'a mut Vec<Entry<MatchedRule>> {
+    tables
+        .entry(address.clone())
         .or_default()
         .rules
         .entry(key(listener))
@@ -190,26 +203,26 @@ fn entries_at<'a>(
         .or_default()
 }
 
-fn remove(sites: &mut HashMap<Door, Site>, name: &str, old: &Part) {
-    let mut change = |door: &Door, change: &dyn Fn(&mut Site)| {
-        prune(sites, door, |site| {
-            change(site);
-            site.listeners.is_empty() && site.certificates.is_empty() && site.rules.is_empty()
+fn remove(tables: &mut HashMap<ListenerAddress, AddressTable>, name: &str, old: &CompiledConfig) {
+    let mut change = |address: &ListenerAddress, change: &dyn Fn(&mut AddressTable)| {
+        prune(tables, address, |table| {
+            change(table);
+            table.listeners.is_empty() && table.certificates.is_empty() && table.rules.is_empty()
         });
     };
     for listener in &old.listeners {
-        change(&listener.door, &|site| site.listeners.clear());
+        change(&listener.address, &|table| table.listeners.clear());
     }
     for certificate in &old.certificates {
         for host in &certificate.hosts {
-            change(&certificate.door, &|site| {
-                prune(&mut site.certificates, &key(host), |entries| without(entries, name))
+            change(&certificate.address, &|table| {
+                prune(&mut table.certificates, &key(host), |entries| without(entries, name))
             });
         }
     }
-    for (door, listener, host) in places(&old.routes) {
-        change(door, &|site| {
-            prune(&mut site.rules, &key(listener), |hosts| {
+    for (address, listener, host) in places(&old.routes) {
+        change(address, &|table| {
+            prune(&mut table.rules, &key(listener), |hosts| {
                 prune(hosts, &key(host), |entries| without(entries, name));
                 hosts.is_empty()
             });

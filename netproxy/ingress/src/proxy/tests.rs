@@ -67,9 +67,9 @@ async fn start() -> SocketAddr {
         ),
     ];
     let (proxy, listener) = (Arc::new(Proxy::new(false)), json!({"door": ["gateway", 80]}));
-    let part =
+    let config =
         json!({"listeners": [listener], "routes": [{"places": [[listener, "*.example"]], "rules": rules}]});
-    proxy.table.replace("part", &Part::default(), serde_json::from_value(part).expect("a part"));
+    proxy.table.replace("part", &CompiledConfig::default(), serde_json::from_value(config).expect("a part"));
     let slice = json!({
         "metadata": {"namespace": "a", "labels": {"kubernetes.io/service-name": "web"}},
         "ports": [{"port": behind.port()}],

@@ -18,14 +18,14 @@ const SERVERS_PER_CHECK: usize = 500;
 
 /// What the kernel has, unless another program has changed it. Backends that are being drained are left out.
 #[derive(Debug, Default)]
-pub(super) struct Expected {
+pub(super) struct ExpectedObjects {
     servers: BTreeMap<ServerKey, Server>,
     addresses: BTreeSet<IpAddr>,
     /// The last virtual server of the last check, if others follow it.
     checked: Option<ServerKey>,
 }
 
-impl Expected {
+impl ExpectedObjects {
     pub(super) fn of(found: &Found) -> Self {
         let servers = found.servers.iter().map(|(key, (server, _))| (*key, server.clone())).collect();
         Self { servers, addresses: found.addresses.clone(), checked: None }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodeagent::directories::{KEPT, PROVISIONER};
+use api_objects::directories::{KEPT, PROVISIONER};
 use raft_store::{Object, Revision};
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! A local cluster as the commands for operators see it: its kubeconfig, and the data directories of its hosts.
+//! Finds an existing local cluster for the commands for operators: its kubeconfig, and the data directories of its hosts.
 
 use std::path::PathBuf;
 
@@ -10,9 +10,9 @@ use crate::kubeconfig::{Overrides, Remote};
 
 /// A cluster that exists on this machine.
 #[derive(Debug)]
-pub struct Found(Cluster);
+pub struct ExistingCluster(Cluster);
 
-impl Found {
+impl ExistingCluster {
     /// The cluster with this name.
     ///
     /// # Errors

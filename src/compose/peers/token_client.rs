@@ -24,14 +24,14 @@ const ANSWER_BYTES_MAX: usize = 32 << 20;
 /// succeeds.
 const NOT_NOW: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
 
-/// The address of a server, and the join token for it.
-pub(super) struct Door {
+/// A client for one server's pages that authenticates with the join token.
+pub(super) struct TokenClient {
     /// `HOST:PORT` of the API.
     server: String,
     token: JoinToken,
 }
 
-impl Door {
+impl TokenClient {
     /// Parses the URL of a server and a join token.
     ///
     /// # Errors
@@ -179,8 +179,9 @@ mod tests {
     #[test]
     fn an_address_has_a_port_or_gets_one() {
         let token = format!("KT1.{}.{}", "ab".repeat(32), "cd".repeat(16));
-        let server =
-            |url: &str| Door::new(url, &token).map(|door| door.server).map_err(|error| error.to_string());
+        let server = |url: &str| {
+            TokenClient::new(url, &token).map(|client| client.server).map_err(|error| error.to_string())
+        };
         for (url, expected) in [
             ("https://10.0.0.11:7443", "10.0.0.11:7443"),
             ("https://10.0.0.11", "10.0.0.11:6443"),
@@ -193,6 +194,6 @@ mod tests {
         for wrong in ["http://10.0.0.11", "10.0.0.11:6443", "https://", "https://host/path"] {
             assert!(server(wrong).is_err(), "{wrong}");
         }
-        assert!(Door::new("https://host", "KT1.ab.cd").is_err());
+        assert!(TokenClient::new("https://host", "KT1.ab.cd").is_err());
     }
 }

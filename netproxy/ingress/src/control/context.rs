@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::claims::{self, Claim, Claims};
-use crate::part::{self, SECRETS};
+use crate::config::{self, SECRETS};
 
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 /// The ConfigMap in kube-system with the settings of the cluster.
@@ -24,7 +24,7 @@ pub enum Kind {
     Namespace,
     Service,
     Certificate,
-    Part,
+    CompiledConfig,
     IngressClass,
     Ingress,
     GatewayClass,
@@ -40,7 +40,7 @@ impl Kind {
         Self::Namespace,
         Self::Service,
         Self::Certificate,
-        Self::Part,
+        Self::CompiledConfig,
         Self::IngressClass,
         Self::Ingress,
     ];
@@ -61,7 +61,7 @@ impl Kind {
             Self::Settings => Resource::namespaced("", "v1", "configmaps", "ConfigMap"),
             Self::Namespace => NAMESPACES,
             Self::Service => SERVICES,
-            Self::Certificate | Self::Part => SECRETS,
+            Self::Certificate | Self::CompiledConfig => SECRETS,
             Self::IngressClass => {
                 Resource::cluster("networking.k8s.io", "v1", "ingressclasses", "IngressClass")
             }
@@ -81,30 +81,30 @@ impl Kind {
         match self {
             Self::Settings => views::settings(SETTINGS),
             Self::Certificate => all.fields("type=kubernetes.io/tls"),
-            Self::Part => all.namespace(INGRESS_NAMESPACE),
+            Self::CompiledConfig => all.namespace(INGRESS_NAMESPACE),
             _ => all,
         }
     }
 }
 
-/// An object that is found by its namespace, and a route also by its Gateways. It keeps what each of thousands of
-/// references to it would compute again.
+/// An object in a cache, indexed by its namespace, and a route also by its Gateways. It memoizes the values that each of
+/// thousands of references to the object would otherwise compute again.
 #[derive(Debug, Deserialize)]
 #[serde(from = "Object")]
-pub struct Found {
+pub struct CachedObject {
     object: Object,
     /// The positions of the TCP ports of a Service, by their names and numbers as JSON.
     ports: OnceLock<BTreeMap<String, usize>>,
     key_problem: OnceLock<Option<String>>,
 }
 
-impl From<Object> for Found {
+impl From<Object> for CachedObject {
     fn from(object: Object) -> Self {
         Self { object, ports: OnceLock::new(), key_problem: OnceLock::new() }
     }
 }
 
-impl Found {
+impl CachedObject {
     /// The TCP port of a Service with this name or number.
     pub fn tcp_port(&self, port: &Value) -> Option<&Value> {
         let all = items(&self.spec["ports"]);
@@ -127,11 +127,11 @@ impl Found {
 
     /// Why the pair of a Secret cannot be used.
     pub fn key_problem(&self) -> Option<&str> {
-        self.key_problem.get_or_init(|| part::certified(&self.pair().map(str::to_owned)).err()).as_deref()
+        self.key_problem.get_or_init(|| config::certified(&self.pair().map(str::to_owned)).err()).as_deref()
     }
 }
 
-impl Deref for Found {
+impl Deref for CachedObject {
     type Target = Object;
 
     fn deref(&self) -> &Object {
@@ -139,7 +139,7 @@ impl Deref for Found {
     }
 }
 
-impl View for Found {
+impl View for CachedObject {
     fn metadata(&self) -> &Metadata {
         &self.object.metadata
     }
@@ -156,13 +156,14 @@ pub fn target(reference: &Value, from: &Object) -> Key {
     Key::new(reference["namespace"].as_str().unwrap_or(&from.metadata.namespace), text(&reference["name"]))
 }
 
-/// What was read of a kind: the key of an object, a group, or everything if the text is empty.
-pub type Topic = (Kind, String);
+/// What a plan has read of a kind: the key of an object, a group, or all objects if the text is empty.
+pub type Dependency = (Kind, String);
 
-pub struct World<'a> {
-    pub caches: &'a BTreeMap<Kind, Cache<Found>>,
+/// Gives one plan access to the caches, and records its dependencies.
+pub struct PlanContext<'a> {
+    pub caches: &'a BTreeMap<Kind, Cache<CachedObject>>,
     pub claims: &'a Claims,
-    pub read: RefCell<BTreeSet<Topic>>,
+    pub read: RefCell<BTreeSet<Dependency>>,
     /// Whether an object was not found because it cannot be decoded.
     pub has_gap: Cell<bool>,
     /// Whether each listener of a Gateway admits the routes of a namespace.
@@ -170,21 +171,21 @@ pub struct World<'a> {
     pub now: jiff::Timestamp,
 }
 
-impl World<'_> {
+impl PlanContext<'_> {
     /// The first claim of another namespace that overlaps a host.
     pub fn rival(&self, host: &str, namespace: &str) -> Option<&Claim> {
         let topics = claims::overlapping(host);
         let rival = topics.iter().filter_map(|topic| self.claims.rival(topic, namespace)).min();
-        self.read.borrow_mut().extend(topics.map(|topic| (Kind::Part, topic)));
+        self.read.borrow_mut().extend(topics.map(|topic| (Kind::CompiledConfig, topic)));
         rival
     }
 
-    fn cache(&self, kind: Kind, topic: String) -> &Cache<Found> {
+    fn cache(&self, kind: Kind, topic: String) -> &Cache<CachedObject> {
         self.read.borrow_mut().insert((kind, topic));
         &self.caches[&kind]
     }
 
-    pub fn get(&self, kind: Kind, key: &Key) -> Option<Arc<Found>> {
+    pub fn get(&self, kind: Kind, key: &Key) -> Option<Arc<CachedObject>> {
         let cache = self.cache(kind, key.to_string());
         let is_unreadable = cache.is_unreadable(key);
         let found = cache.get(key);
@@ -192,11 +193,11 @@ impl World<'_> {
         found
     }
 
-    pub fn group(&self, kind: Kind, group: &str) -> Vec<Arc<Found>> {
+    pub fn group(&self, kind: Kind, group: &str) -> Vec<Arc<CachedObject>> {
         self.cache(kind, group.to_owned()).group(group)
     }
 
-    pub fn all(&self, kind: Kind) -> Vec<Arc<Found>> {
+    pub fn all(&self, kind: Kind) -> Vec<Arc<CachedObject>> {
         self.cache(kind, String::new()).all()
     }
 }
@@ -204,12 +205,12 @@ impl World<'_> {
 /// Which plans have read what.
 #[derive(Default)]
 pub struct Readers {
-    of_topic: BTreeSet<(Topic, Key)>,
-    of_plan: BTreeMap<Key, BTreeSet<Topic>>,
+    of_topic: BTreeSet<(Dependency, Key)>,
+    of_plan: BTreeMap<Key, BTreeSet<Dependency>>,
 }
 
 impl Readers {
-    pub fn set(&mut self, plan: &Key, topics: BTreeSet<Topic>) {
+    pub fn set(&mut self, plan: &Key, topics: BTreeSet<Dependency>) {
         for topic in self.of_plan.remove(plan).unwrap_or_default() {
             self.of_topic.remove(&(topic, plan.clone()));
         }
@@ -218,7 +219,7 @@ impl Readers {
     }
 
     /// The plans that a change of an object concerns.
-    pub fn of(&self, kind: Kind, object: &Found) -> Vec<Key> {
+    pub fn of(&self, kind: Kind, object: &CachedObject) -> Vec<Key> {
         self.of_topics(
             kind,
             object.groups().into_iter().chain([object.metadata.key().to_string(), String::new()]).collect(),

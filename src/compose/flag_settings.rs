@@ -11,8 +11,8 @@ use apiserver::ApiServer;
 use raft_store::Store;
 use serde_json::{Value, json};
 
-use super::write_private;
 use crate::failure::{Code, Failure, Step, with_causes};
+use crate::private_file::write_private;
 
 /// The flags of the last start, in the data directory.
 const FILE: &str = "given-settings.json";
@@ -22,14 +22,14 @@ type Values = BTreeMap<String, String>;
 
 /// The settings of the running cluster that a server has flags for.
 #[derive(Clone, Debug, Default)]
-pub struct Given {
+pub struct FlagSettings {
     /// By the names of the settings.
     pub values: Values,
     /// The file with the setting `pod-security`.
     pub admission: Option<PathBuf>,
 }
 
-impl Given {
+impl FlagSettings {
     /// Waits for the objects of every cluster, and then applies the settings.
     ///
     /// # Errors

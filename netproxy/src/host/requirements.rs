@@ -27,7 +27,7 @@ const CREATE: u16 = 0x400;
 /// What a node uses its host for.
 #[derive(Debug, Clone, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "the settings are independent")]
-pub struct Needs {
+pub struct Requirements {
     /// The ranges of all pods' addresses, one per address family.
     pub pods: Vec<Range>,
     /// Whether the node connects its pods. Otherwise another CNI plugin does, which may need less.
@@ -50,7 +50,7 @@ pub(super) fn has_bridge_filter() -> bool {
     Path::new("/proc/sys/net/bridge").exists()
 }
 
-impl Needs {
+impl Requirements {
     fn modules(&self) -> Vec<&'static str> {
         let mut modules = MODULES.to_vec();
         modules.extend(POD_MODULES.iter().filter(|_| self.connects_pods));
@@ -196,9 +196,14 @@ mod tests {
 
     #[test]
     fn the_settings_select_the_modules() {
-        let all = Needs { connects_pods: true, encrypts: true, prefers_ipvs: true, ..Needs::default() };
+        let all = Requirements {
+            connects_pods: true,
+            encrypts: true,
+            prefers_ipvs: true,
+            ..Requirements::default()
+        };
         assert_eq!(
-            Needs::default().modules().join(" "),
+            Requirements::default().modules().join(" "),
             "overlay br_netfilter nf_conntrack nf_nat nf_tables"
         );
         assert_eq!(all.modules()[5..].join(" "), "bridge veth vxlan ip_vs ip_vs_rr dummy wireguard");

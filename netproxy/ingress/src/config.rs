@@ -1,5 +1,5 @@
-//! What one Ingress, Gateway or route contributes to the configuration of the proxies. Nodes of other versions read this
-//! format, so every field has a default.
+//! The compiled configuration: what one Ingress, Gateway or route contributes to the proxies. Nodes of other versions read this
+//! format, so every field has a default and keeps its serialized name.
 
 use std::sync::Arc;
 
@@ -13,29 +13,30 @@ use rustls::sign::CertifiedKey;
 use serde::{Deserialize, Serialize};
 
 pub const SECRETS: Resource = Resource::namespaced("", "v1", "secrets", "Secret");
-/// The key of a part in its Secret.
+/// The key of a configuration in its Secret.
 pub const KEY: &str = "part.json";
 /// The entrance of all Ingresses.
 pub const INGRESS: &str = "ingress";
 
-/// Bytes of JSON in a part, which is the limit of a Secret.
+/// Bytes of JSON in a configuration, which is the limit of a Secret.
 pub const BYTES_MAX: usize = 1 << 20;
-/// Limit of [`Part::matches`]. Each takes 24 bytes on every node. A route with 16 hosts and 128 matches, the limits of the
+/// Limit of [`CompiledConfig::matches`]. Each takes 24 bytes on every node. A route with 16 hosts and 128 matches, the limits of the
 /// Gateway API, fits on two Gateways with 64 listeners.
 pub const MATCHES_MAX: usize = 1 << 18;
 
 /// The name of an entrance, and one of its ports.
-pub type Door = (String, u16);
+pub type ListenerAddress = (String, u16);
 
+/// The listeners, certificates and routes of one object, with all references resolved.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Part {
-    /// The time of creation and the name of the object. Where parts disagree, the lowest one wins.
+pub struct CompiledConfig {
+    /// The time of creation and the name of the object. Where configurations disagree, the lowest one wins.
     pub age: String,
     pub listeners: Vec<Listener>,
     pub certificates: Vec<Certificate>,
     pub routes: Vec<Route>,
-    /// The hosts that an Ingress names although another namespace has them. It has all other hosts of its part.
+    /// The hosts that an Ingress names although another namespace has them. It has all other hosts of its configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub contested: Vec<String>,
     /// Whether a request for one of its hosts never goes to a rule of another namespace, such as one without a host.
@@ -47,7 +48,8 @@ pub struct Part {
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Listener {
-    pub door: Door,
+    #[serde(rename = "door")]
+    pub address: ListenerAddress,
     pub host: String,
     pub is_tls: bool,
 }
@@ -55,7 +57,8 @@ pub struct Listener {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Certificate {
-    pub door: Door,
+    #[serde(rename = "door")]
+    pub address: ListenerAddress,
     pub hosts: Vec<String>,
     /// Chain and key as in a Secret: PEM in base64.
     pub pair: [String; 2],
@@ -74,10 +77,10 @@ pub struct Route {
 pub struct Rule {
     pub matches: Vec<Match>,
     pub backends: Vec<Backend>,
-    pub request_headers: Edits,
-    pub response_headers: Edits,
-    pub redirect: Option<Target>,
-    pub rewrite: Option<Target>,
+    pub request_headers: HeaderEdits,
+    pub response_headers: HeaderEdits,
+    pub redirect: Option<UrlChange>,
+    pub rewrite: Option<UrlChange>,
     /// How long a backend may take to begin its response; 0 for no limit.
     pub timeout_ms: Option<u64>,
 }
@@ -114,7 +117,7 @@ pub struct Pair {
 /// Changes of headers, as in the Gateway API.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Edits {
+pub struct HeaderEdits {
     pub set: Vec<Pair>,
     pub add: Vec<Pair>,
     pub remove: Vec<String>,
@@ -123,7 +126,7 @@ pub struct Edits {
 /// The replaced parts of a URL, as in the Gateway API.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Target {
+pub struct UrlChange {
     pub scheme: Option<String>,
     pub hostname: Option<String>,
     pub port: Option<u16>,
@@ -142,7 +145,7 @@ pub struct Backend {
     pub is_http2: bool,
 }
 
-impl Part {
+impl CompiledConfig {
     pub fn of(object: &Object) -> Self {
         let age =
             format!("{} {}", object.metadata.creation_timestamp.unwrap_or_default(), object.metadata.key());

@@ -1,4 +1,4 @@
-//! How a command reaches the pages of a server: with the join token, or as the user of a kubeconfig.
+//! The client with which a command requests the pages of a server: with the join token, or as the user of a kubeconfig.
 
 use std::time::Duration;
 
@@ -7,18 +7,18 @@ use hyper::body::Bytes;
 use kube::client::Body;
 use serde_json::Value;
 
-use crate::compose::peers::door::Door;
+use crate::compose::peers::token_client::TokenClient;
 use crate::failure::{Code, Failure, Step};
 use crate::kubeconfig::Remote;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
-pub(in crate::compose) enum Way {
-    Token(Door),
+pub(in crate::compose) enum PageClient {
+    Token(TokenClient),
     User(Box<Remote>),
 }
 
-impl Way {
+impl PageClient {
     /// Requests a page. Repeats the request while the server cannot answer it.
     pub(in crate::compose) async fn ask(
         &self,
@@ -27,7 +27,7 @@ impl Way {
         within: Duration,
     ) -> Result<Bytes, Failure> {
         let remote = match self {
-            Self::Token(door) => return door.ask(method, path, within).await,
+            Self::Token(client) => return client.ask(method, path, within).await,
             Self::User(remote) => remote,
         };
         let deadline = tokio::time::Instant::now() + within;
@@ -43,7 +43,7 @@ impl Way {
     /// Posts a request that may take long, and does not repeat it.
     pub(in crate::compose) async fn ask_once(&self, path: &str) -> Result<Bytes, Failure> {
         match self {
-            Self::Token(door) => door.ask_once(path).await,
+            Self::Token(client) => client.ask_once(path).await,
             Self::User(remote) => {
                 let (status, body) = attempt(remote, &Method::POST, path, None).await?;
                 accepted(remote.server(), status, body)
