@@ -1,11 +1,13 @@
 //! The declared fields of `request` and `namespaceObject`.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/admission/plugin/cel`.
 
 use std::sync::LazyLock;
 
 use serde_json::{Value as Tree, json};
 
-use crate::schema::Schema;
 use crate::types::Type;
+use crate::types::schema::Schema;
 
 /// Returns the types of `request` and `namespaceObject`.
 pub(crate) fn types() -> &'static [Type; 2] {

@@ -1,4 +1,6 @@
 //! The syntax tree.
+//!
+//! Upstream: `github.com/google/cel-go/common/ast`.
 
 /// An expression. Its number identifies it in the results of the type checker.
 #[derive(Debug, Clone)]

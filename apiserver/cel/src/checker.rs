@@ -1,4 +1,6 @@
 //! Determines the types of all parts of an expression. Errors have upstream's texts.
+//!
+//! Upstream: `github.com/google/cel-go/checker`.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,6 @@
 //! The cost of function calls during an evaluation, in upstream's units.
+//!
+//! Upstream: `github.com/google/cel-go/interpreter`, `k8s.io/apiserver/pkg/cel/library`.
 
 use crate::value::Value;
 

@@ -1,4 +1,6 @@
 //! Expressions that select devices for ResourceClaims, and the variable `device` that they read.
+//!
+//! Upstream: `k8s.io/dynamic-resource-allocation/cel`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -7,12 +9,11 @@ use serde_json::{Value as Tree, json};
 use values::quantity::Quantity;
 
 use crate::environment::Environment;
-use crate::library::semver::Semver;
 use crate::limits;
 use crate::program::{Program, Variables};
-use crate::schema::Schema;
 use crate::types::Type;
-use crate::value::{Key, Map, Value};
+use crate::types::schema::Schema;
+use crate::value::{Key, Map, Semver, Value};
 
 /// A compiled selector.
 #[derive(Debug, Clone)]

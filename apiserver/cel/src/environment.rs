@@ -1,20 +1,18 @@
 //! The variables that an expression can use.
 //!
-//! Import circle with `program`: `compile` is a method of the environment, and a program is checked against an
-//! environment.
+//! Upstream: `k8s.io/apiserver/pkg/cel/environment`.
 
 use std::sync::Arc;
 
-use crate::program::{CompileError, Program};
-use crate::schema::Schema;
 use crate::types::Type;
+use crate::types::schema::Schema;
 
 /// The variable that contains the variables of an admission policy.
 const VARIABLES: &str = "variables";
 /// The authorizer, and the first part of the name of the check that belongs to the request.
 const AUTHORIZER: &str = "authorizer";
 
-/// The declared variables and functions. Create it once for all expressions of the same place.
+/// The declared variables and functions. Create it once for all expressions with the same variables.
 #[derive(Debug, Clone, Default)]
 pub struct Environment {
     variables: Vec<(String, Type)>,
@@ -101,11 +99,6 @@ impl Environment {
         self
     }
 
-    /// Parses and checks an expression.
-    pub fn compile(&self, expression: &str) -> Result<Program, CompileError> {
-        Program::compile(expression, self)
-    }
-
     pub(crate) fn is_mutation(&self) -> bool {
         self.mutation
     }
@@ -114,7 +107,7 @@ impl Environment {
         self.sizes.as_deref()
     }
 
-    /// The place of a variable in the order of declaration.
+    /// The index of a variable in the order of declaration.
     pub(crate) fn position(&self, name: &str) -> Option<usize> {
         self.variables.iter().position(|(known, _)| known == name)
     }

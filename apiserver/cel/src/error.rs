@@ -1,47 +1,74 @@
 //! Errors of an evaluation.
 
 use std::borrow::Cow;
+use std::fmt;
 
 /// Why an evaluation has no result. The texts are upstream's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
     message: Cow<'static, str>,
-    /// Whether the evaluation must end. Other errors can be irrelevant: `failed || true` is true.
-    is_final: bool,
+    kind: ErrorKind,
+}
+
+/// The causes that the evaluation and its callers tell apart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ErrorKind {
+    NoOverload,
+    CostExceeded,
+    TooLarge,
+    Other,
 }
 
 impl Error {
-    pub(crate) const NO_OVERLOAD: Self = Self::new_const("no such overload");
+    pub(crate) const NO_OVERLOAD: Self = Self::fixed(ErrorKind::NoOverload, "no such overload");
     pub(crate) const COST: Self =
-        Self { message: Cow::Borrowed("operation cancelled: actual cost limit exceeded"), is_final: true };
+        Self::fixed(ErrorKind::CostExceeded, "operation cancelled: actual cost limit exceeded");
     /// Some functions create large values at a low cost.
-    pub(crate) const MEMORY: Self = Self {
-        message: Cow::Borrowed("operation cancelled: the expression creates values that are too large"),
-        is_final: true,
-    };
+    pub(crate) const MEMORY: Self = Self::fixed(
+        ErrorKind::TooLarge,
+        "operation cancelled: the expression creates values that are too large",
+    );
 
     /// Creates an error. Functions that the caller provides, see [`crate::Fields`], fail with it.
     pub fn new(message: impl Into<Cow<'static, str>>) -> Self {
-        Self { message: message.into(), is_final: false }
+        Self { message: message.into(), kind: ErrorKind::Other }
     }
 
     pub(crate) const fn new_const(message: &'static str) -> Self {
-        Self { message: Cow::Borrowed(message), is_final: false }
+        Self::fixed(ErrorKind::Other, message)
+    }
+
+    const fn fixed(kind: ErrorKind, message: &'static str) -> Self {
+        Self { message: Cow::Borrowed(message), kind }
+    }
+
+    /// Like [`Self::NO_OVERLOAD`], with the call in the message.
+    pub(crate) fn no_overload(call: impl fmt::Display) -> Self {
+        Self { message: format!("no such overload: {call}").into(), kind: ErrorKind::NoOverload }
+    }
+
+    /// Whether a function or operator has no overload for the types of its arguments.
+    pub fn is_no_overload(&self) -> bool {
+        self.kind == ErrorKind::NoOverload
     }
 
     /// Whether the evaluation exceeded its cost limit.
     pub fn is_cost_exceeded(&self) -> bool {
-        *self == Self::COST
+        self.kind == ErrorKind::CostExceeded
     }
 
+    /// Whether the evaluation must end. Other errors can be irrelevant: `failed || true` is true.
     pub(crate) fn is_final(&self) -> bool {
-        self.is_final
+        matches!(self.kind, ErrorKind::CostExceeded | ErrorKind::TooLarge)
     }
 }
 
 impl From<values::budget::Excess> for Error {
     fn from(excess: values::budget::Excess) -> Self {
-        Self { message: format!("operation cancelled: the value has {excess}").into(), is_final: true }
+        Self {
+            message: format!("operation cancelled: the value has {excess}").into(),
+            kind: ErrorKind::TooLarge,
+        }
     }
 }

@@ -2,19 +2,21 @@
 //!
 //! Upstream refuses a definition whose rules can be too expensive. The numbers must therefore equal upstream's, including where
 //! its estimate is rough.
+//!
+//! Upstream: `github.com/google/cel-go/checker`, `k8s.io/apiserver/pkg/cel/library`.
 
 use std::collections::HashMap;
 
 use crate::ast::{Expr, Fold, Kind, Literal, operators};
 use crate::checker::Checked;
 use crate::cost::{CHARACTER, LIST, MAP, PATTERN, REFERENCE, STRUCT};
-use crate::schema::Schema;
 use crate::types::Type;
+use crate::types::schema::Schema;
 
 mod calls;
 mod size;
 
-use size::{Elements, Estimate, Part, Size};
+use size::{Elements, Estimate, Operand, Size};
 
 /// Estimates the highest cost of an expression.
 pub(crate) fn cost_max(checked: &Checked, sizes: Option<&Schema>) -> u64 {
@@ -172,12 +174,17 @@ impl<'c> Estimator<'c> {
         self.elements.get(&expr.id).copied().or_else(of_local)
     }
 
-    fn part(&mut self, expr: &Expr) -> Part {
+    fn part(&mut self, expr: &Expr) -> Operand {
         let integer = match &expr.kind {
             Kind::Literal(Literal::Int(value)) => Some(*value),
             _ => None,
         };
-        Part { path: self.path(expr), of: self.checked.type_of(expr).clone(), size: self.size(expr), integer }
+        Operand {
+            path: self.path(expr),
+            of: self.checked.type_of(expr).clone(),
+            size: self.size(expr),
+            integer,
+        }
     }
 
     fn cost_of_call(&mut self, expr: &'c Expr) -> u64 {
@@ -246,11 +253,11 @@ impl<'c> Estimator<'c> {
         &mut self,
         expr: &Expr,
         overload: &str,
-        target: Option<&Part>,
+        target: Option<&Operand>,
         arguments: &[Expr],
-        parts: &[Part],
+        parts: &[Operand],
     ) -> Estimate {
-        let known = |part: Option<&Part>| part.and_then(|part| part.size).unwrap_or(Size::UNKNOWN);
+        let known = |part: Option<&Operand>| part.and_then(|part| part.size).unwrap_or(Size::UNKNOWN);
         let (first, second) = (known(parts.first()), known(parts.get(1)));
         match overload {
             "string_format" => Estimate::of(known(target).cost(CHARACTER)),

@@ -1,4 +1,6 @@
 //! Evaluates a planned expression and counts its cost.
+//!
+//! Upstream: `github.com/google/cel-go/interpreter`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use crate::error::Error;
 use crate::library;
 use crate::memory::{ITEMS_MAX, Memory};
 use crate::plan::{Call, Loop, Node, Plan, Select, fits, is_of_choice, no_overload};
-use crate::reading::{self, Reading};
+use crate::reading::{self, ReadCounter};
 use crate::value::{Key, List, Map, Struct, Value};
 
 type Outcome<'a> = Result<Value<'a>, Error>;
@@ -50,7 +52,7 @@ impl<'p, 'a> Machine<'p, 'a> {
     }
 
     pub(crate) fn run(&mut self) -> Outcome<'a> {
-        let (plan, reading) = (self.plan, Reading::start(self.limit));
+        let (plan, reading) = (self.plan, ReadCounter::start(self.limit));
         let outcome = self.eval(&plan.root);
         self.cost = self.cost.max(reading.cost());
         reading::values(0).and(outcome)

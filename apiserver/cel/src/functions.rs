@@ -1,4 +1,6 @@
 //! The declared functions and their overloads, read from `functions.tsv`.
+//!
+//! Upstream: `github.com/google/cel-go/common/stdlib`, `k8s.io/apiserver/pkg/cel/environment`.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;

@@ -1,4 +1,6 @@
 //! Errors of the compilation with their places in the expression, printed as upstream prints them.
+//!
+//! Upstream: `github.com/google/cel-go/common`.
 
 use std::fmt::Write;
 

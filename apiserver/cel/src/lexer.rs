@@ -1,4 +1,6 @@
 //! Splits an expression into tokens. Errors have the texts of upstream's generated lexer.
+//!
+//! Upstream: `github.com/google/cel-go/parser`.
 
 use crate::issues::Issues;
 

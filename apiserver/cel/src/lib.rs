@@ -1,6 +1,6 @@
 //! CEL (Common Expression Language) with the types, functions, costs and error texts of kube-apiserver 1.36.
 //!
-//! Create an [`Environment`] for the place where expressions are written, compile each expression once, keep the [`Program`],
+//! Create an [`Environment`] for each use of expressions, compile each expression once, keep the [`Program`],
 //! and evaluate it with a cost limit. Values borrow from the JSON objects. The crate has no effects: it reads no files, no clock
 //! and no network. The caller provides the answers of the authorizer ([`Authorizer`]) and values that are expensive to
 //! calculate ([`Fields`]).
@@ -34,8 +34,9 @@
 //! let evaluation = program.evaluate(&Variables::new().with("object", Value::json(&object)), limits::EXPRESSION);
 //! assert!(matches!(evaluation.result, Ok(Value::Bool(true))));
 //! ```
+//!
+//! Upstream: `k8s.io/apiserver/pkg/cel`, `github.com/google/cel-go/cel`.
 
-mod access;
 mod admission;
 mod ast;
 mod checker;
@@ -58,19 +59,16 @@ pub mod pattern;
 mod plan;
 mod program;
 mod reading;
-mod schema;
 mod types;
 mod validator;
 mod value;
 
-pub use access::{Access, Authorizer, Check, Decision};
 pub use environment::Environment;
 pub use error::Error;
-pub use library::formats::NamedFormat;
-pub use library::net::Cidr;
-pub use library::semver::Semver;
-pub use library::url::Url;
 pub use program::{CompileError, Evaluation, Program, Variables};
-pub use schema::{ListKind, Object, Schema, escape};
 pub use types::Type;
-pub use value::{Fields, Key, List, Map, Struct, Text, Time, Value};
+pub use types::schema::{ListKind, Object, Schema, escape};
+pub use value::{
+    Access, Authorizer, Check, Cidr, Decision, Fields, Key, List, Map, NamedFormat, Semver, Struct, Text,
+    Time, Url, Value,
+};

@@ -1,14 +1,16 @@
 //! The functions that expressions call.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/cel/library`, `github.com/google/cel-go/common/stdlib`, `github.com/google/cel-go/ext`.
 
 use std::sync::Arc;
 
 use values::patterns::Pattern;
 
-use crate::access;
 use crate::error::Error;
 use crate::value::Value;
 use crate::{memory, pattern};
 
+mod authorizer;
 pub(crate) mod conversions;
 pub(crate) mod format;
 pub(crate) mod formats;
@@ -130,7 +132,7 @@ const GROUPS: [(&[&str], Native); 9] = [
             "error",
             "errored",
         ],
-        access::call,
+        authorizer::call,
     ),
     (
         &[

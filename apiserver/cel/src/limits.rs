@@ -1,4 +1,6 @@
 //! The cost limits that upstream applies.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/apis/cel`.
 
 /// One evaluation of an expression.
 pub const EXPRESSION: u64 = 1_000_000;

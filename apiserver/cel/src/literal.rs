@@ -1,4 +1,6 @@
 //! The values of literals.
+//!
+//! Upstream: `github.com/google/cel-go/parser`.
 
 use crate::ast::Literal;
 use crate::lexer::Token;

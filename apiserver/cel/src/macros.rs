@@ -1,4 +1,6 @@
 //! The macros: calls that stand for loops and tests.
+//!
+//! Upstream: `github.com/google/cel-go/parser`, `github.com/google/cel-go/ext`.
 
 use crate::ast::{Expr, Fold, Item, Kind, Literal, RESULT, operators};
 use crate::parser::{Parser, Stop};

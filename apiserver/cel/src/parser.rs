@@ -1,4 +1,6 @@
 //! Turns an expression into a syntax tree. Syntax errors have the texts of upstream's generated parser.
+//!
+//! Upstream: `github.com/google/cel-go/parser`.
 
 use values::compilation;
 

@@ -2,6 +2,8 @@
 //!
 //! Go's classes `\d`, `\w` and `\s` are ASCII, and some characters have no special meaning in its sets. A pattern is therefore
 //! translated before the regex crate compiles it.
+//!
+//! Upstream: `regexp/syntax`.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -15,7 +17,7 @@ const REPEAT_MAX: u32 = 1000;
 /// Compiles a pattern as Go understands it, or returns Go's error.
 pub fn compile(pattern: &str) -> Result<Arc<Pattern>, String> {
     let mut translator =
-        Translator { rest: pattern, pattern, out: String::new(), groups: 0, last: Last::Nothing };
+        Translator { rest: pattern, pattern, out: String::new(), groups: 0, last: Preceding::Nothing };
     translator.run().map_err(|error| format!("error parsing regexp: {error}"))?;
     patterns::compile(&translator.out).map_err(|error| match error {
         PatternError::Exhausted(exhausted) => exhausted.to_string(),
@@ -29,12 +31,12 @@ struct Translator<'p> {
     out: String,
     /// Groups that are open.
     groups: usize,
-    last: Last<'p>,
+    last: Preceding<'p>,
 }
 
 /// What precedes the next part: it decides whether a repetition may follow.
 #[derive(Clone, Copy)]
-enum Last<'p> {
+enum Preceding<'p> {
     Nothing,
     Atom,
     /// A repetition, with the pattern from there on.
@@ -60,10 +62,10 @@ impl<'p> Translator<'p> {
                         return Err(error("unexpected )", self.pattern));
                     }
                     self.groups -= 1;
-                    self.push_rest(1, Last::Atom);
+                    self.push_rest(1, Preceding::Atom);
                 }
-                '|' => self.push_rest(1, Last::Nothing),
-                '^' | '$' | '.' => self.push_rest(1, Last::Atom),
+                '|' => self.push_rest(1, Preceding::Nothing),
+                '^' | '$' | '.' => self.push_rest(1, Preceding::Atom),
                 '[' => self.set()?,
                 '\\' => self.escape()?,
                 _ => {
@@ -75,7 +77,7 @@ impl<'p> Translator<'p> {
         if self.groups > 0 { Err(error("missing closing )", self.pattern)) } else { Ok(()) }
     }
 
-    fn push_rest(&mut self, length: usize, last: Last<'p>) {
+    fn push_rest(&mut self, length: usize, last: Preceding<'p>) {
         self.out.push_str(&self.rest[..length]);
         self.rest = &self.rest[length..];
         self.last = last;
@@ -83,7 +85,7 @@ impl<'p> Translator<'p> {
 
     fn literal(&mut self, letter: char) {
         push_literal(&mut self.out, letter);
-        self.last = Last::Atom;
+        self.last = Preceding::Atom;
     }
 
     /// Adds a repetition whose operator, `length` bytes long, has just been read.
@@ -99,10 +101,10 @@ impl<'p> Translator<'p> {
         }
         let taken = |from: &'p str| &from[..from.len() - self.rest.len()];
         match self.last {
-            Last::Nothing => Err(error("missing argument to repetition operator", taken(begin))),
-            Last::Repetition(first) => Err(error("invalid nested repetition operator", taken(first))),
-            Last::Atom => {
-                self.last = Last::Repetition(begin);
+            Preceding::Nothing => Err(error("missing argument to repetition operator", taken(begin))),
+            Preceding::Repetition(first) => Err(error("invalid nested repetition operator", taken(first))),
+            Preceding::Atom => {
+                self.last = Preceding::Repetition(begin);
                 Ok(())
             }
         }
@@ -135,7 +137,7 @@ impl<'p> Translator<'p> {
     fn open(&mut self) -> Result<(), String> {
         self.groups += 1;
         let Some(inner) = self.rest.strip_prefix("(?") else {
-            self.push_rest(1, Last::Nothing);
+            self.push_rest(1, Preceding::Nothing);
             return Ok(());
         };
         if inner.starts_with("P<")
@@ -151,7 +153,7 @@ impl<'p> Translator<'p> {
             // The names are not used, and Go allows some that the regex crate does not.
             self.out.push('(');
             self.rest = &self.rest[end + 1..];
-            self.last = Last::Nothing;
+            self.last = Preceding::Nothing;
             return Ok(());
         }
         let flags = inner.bytes().take_while(|byte| b"imsU-".contains(byte)).count();
@@ -160,11 +162,11 @@ impl<'p> Translator<'p> {
         match end {
             Some(')') if is_valid && flags > 0 => {
                 self.groups -= 1;
-                self.push_rest(flags + 3, Last::Nothing);
+                self.push_rest(flags + 3, Preceding::Nothing);
                 Ok(())
             }
             Some(':') if is_valid => {
-                self.push_rest(flags + 3, Last::Nothing);
+                self.push_rest(flags + 3, Preceding::Nothing);
                 Ok(())
             }
             None => Err(error("missing closing )", self.pattern)),
@@ -198,7 +200,7 @@ impl<'p> Translator<'p> {
                 Class::Set(set) => self.out.push_str(&set),
             }
         }
-        self.last = Last::Atom;
+        self.last = Preceding::Atom;
         Ok(())
     }
 
@@ -252,7 +254,7 @@ impl<'p> Translator<'p> {
         }
         self.out.push(']');
         self.rest = &self.rest[1..];
-        self.last = Last::Atom;
+        self.last = Preceding::Atom;
         Ok(())
     }
 }

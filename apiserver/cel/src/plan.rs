@@ -1,4 +1,6 @@
 //! Turns a checked expression into the form that is evaluated. Constant parts are calculated here.
+//!
+//! Upstream: `github.com/google/cel-go/interpreter`.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -368,7 +370,7 @@ fn choices(list: &List<'static>) -> Option<BTreeSet<Key<'static>>> {
 /// The error for arguments that no overload accepts.
 pub(crate) fn no_overload(function: &str, arguments: &[Value<'_>]) -> Error {
     let types: Vec<&str> = arguments.iter().map(Value::type_name).collect();
-    Error::new(format!("no such overload: {function}({})", types.join(", ")))
+    Error::no_overload(format!("{function}({})", types.join(", ")))
 }
 
 /// Whether a value can be an argument for a parameter. Only the first element of a list is compared.

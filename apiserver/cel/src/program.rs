@@ -1,4 +1,6 @@
 //! Compiled expressions.
+//!
+//! Upstream: `github.com/google/cel-go/cel`.
 
 use std::sync::Arc;
 
@@ -67,8 +69,15 @@ pub struct Evaluation<'a> {
     pub cost: u64,
 }
 
+impl Environment {
+    /// Parses and checks an expression.
+    pub fn compile(&self, expression: &str) -> Result<Program, CompileError> {
+        Program::compile(expression, self)
+    }
+}
+
 impl Program {
-    pub(crate) fn compile(source: &str, environment: &Environment) -> Result<Self, CompileError> {
+    fn compile(source: &str, environment: &Environment) -> Result<Self, CompileError> {
         let spend =
             |bytes| compilation::spend(bytes).map_err(|error| CompileError::Invalid(error.to_string()));
         spend(0)?;

@@ -22,12 +22,12 @@ thread_local! {
 }
 
 /// The count of one evaluation. That of an enclosing evaluation continues when it is dropped.
-pub(crate) struct Reading {
+pub(crate) struct ReadCounter {
     allowed: u64,
     enclosing: u64,
 }
 
-impl Reading {
+impl ReadCounter {
     pub(crate) fn start(cost_limit: u64) -> Self {
         let allowed = cost_limit.saturating_add(1).saturating_mul(VALUES_PER_COST).saturating_add(FREE);
         Self { allowed, enclosing: LEFT.replace(allowed) }
@@ -39,7 +39,7 @@ impl Reading {
     }
 }
 
-impl Drop for Reading {
+impl Drop for ReadCounter {
     fn drop(&mut self) {
         LEFT.set(self.enclosing);
     }

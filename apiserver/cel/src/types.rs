@@ -1,11 +1,13 @@
-//! The static types of expressions.
+//! The static types of expressions. The fields of an object type are described in [`schema`].
 //!
-//! Import circle with `schema`: the type of an object is its schema, and the fields of a schema have types.
+//! Upstream: `github.com/google/cel-go/common/types`.
+
+pub(crate) mod schema;
 
 use std::fmt;
 use std::sync::Arc;
 
-use crate::schema::Object;
+use schema::Object;
 
 /// The type of an expression. Parameterized types share their parameters, so that copies are cheap.
 #[derive(Debug, Clone, PartialEq, Eq)]

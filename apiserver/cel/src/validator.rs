@@ -1,4 +1,6 @@
 //! Checks of literals after the type check: durations, timestamps, patterns, placeholders and mixed lists.
+//!
+//! Upstream: `github.com/google/cel-go/cel`.
 
 use crate::ast::{Expr, Item, Kind, Literal};
 use crate::checker::Checked;

@@ -1,7 +1,6 @@
 //! Values that expressions work with. They borrow from the JSON values and from the program.
 //!
-//! Import circle with `access`, `library::formats`, `library::net`, `library::semver` and `library::url`: a value
-//! may be of a type that this library defines, and its functions take values.
+//! Upstream: `github.com/google/cel-go/common/types`, `k8s.io/apiserver/pkg/cel/common`.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -9,32 +8,40 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as Tree;
 use values::budget::{Budget, GROWTH};
 
-use crate::access::Access;
 use crate::error::Error;
-use crate::library::formats::NamedFormat;
-use crate::library::net::Cidr;
-use crate::library::semver::Semver;
-use crate::library::url::Url;
 use crate::reading;
-use crate::schema::Schema;
+use crate::types::schema::{Schema, Shape};
 
+mod access;
+mod cidr;
 mod convert;
+mod format;
 mod list;
 mod map;
 mod number;
+mod semver;
 mod text;
 mod time;
+mod url;
 
+pub(crate) use access::Stage;
+pub use access::{Access, Authorizer, Check, Decision};
+pub use cidr::Cidr;
 pub(crate) use convert::parse_duration;
+pub use format::NamedFormat;
 pub use list::List;
 pub use map::{Fields, Key, Map};
 pub(crate) use number::shortest;
+pub use semver::Semver;
 pub use text::Text;
 pub use time::Time;
 pub(crate) use time::duration_text;
+pub use url::Url;
 
 /// A value. Copies are cheap: large contents are shared or borrowed.
 #[derive(Debug, Clone)]
@@ -95,12 +102,54 @@ pub struct Struct<'a> {
 impl<'a> Value<'a> {
     /// Reads a JSON value without a schema: objects are maps, and whole numbers are integers.
     pub fn json(tree: &'a Tree) -> Self {
-        convert::untyped(tree)
+        match tree {
+            Tree::Null => Value::Null,
+            Tree::Bool(value) => Value::Bool(*value),
+            Tree::Number(number) => match number.as_i64() {
+                Some(number) => Value::Int(number),
+                None => Value::Double(number.as_f64().unwrap_or(f64::NAN)),
+            },
+            Tree::String(text) => Value::String(Text::Borrowed(text)),
+            Tree::Array(items) => Value::List(List::json(items, None)),
+            Tree::Object(fields) => Value::Map(Map::Json(fields)),
+        }
     }
 
     /// Reads a JSON value as its schema says. Fails if the value does not match the schema.
     pub fn typed(tree: &'a Tree, schema: &'a Schema) -> Result<Self, Error> {
-        convert::typed(tree, schema)
+        if tree.is_null() {
+            return if schema.nullable {
+                Ok(Value::Null)
+            } else {
+                Err(Error::new("invalid data, got null for schema with nullable=false"))
+            };
+        }
+        let value = match (&schema.shape, tree) {
+            (Shape::Any, _) => Some(Value::json(tree)),
+            (Shape::IntOrString | Shape::String, Tree::String(text)) => {
+                Some(Value::String(Text::Borrowed(text)))
+            }
+            (Shape::Int | Shape::IntOrString, Tree::Number(number)) => number.as_i64().map(Value::Int),
+            (Shape::Double, Tree::Number(number)) => number.as_f64().map(Value::Double),
+            (Shape::Bool, Tree::Bool(value)) => Some(Value::Bool(*value)),
+            (Shape::Bytes, Tree::String(text)) => {
+                STANDARD.decode(text).ok().map(|bytes| Value::Bytes(Arc::from(bytes)))
+            }
+            (Shape::Duration, Tree::String(text)) => parse_duration(text).map(Value::Duration),
+            (Shape::Date, Tree::String(text)) => Time::parse_date(text).map(Value::Timestamp),
+            (Shape::DateTime, Tree::String(text)) => {
+                Time::parse(text).and_then(Result::ok).map(Value::Timestamp)
+            }
+            (Shape::List(item, kind), Tree::Array(items)) => {
+                Some(Value::List(List::json(items, Some((item, kind)))))
+            }
+            (Shape::Map(_) | Shape::Object(_), Tree::Object(fields)) => {
+                Some(Value::Map(map::typed(fields, schema)))
+            }
+            _ => None,
+        };
+        value
+            .ok_or_else(|| Error::new(format!("invalid data, expected a value of type {}", schema.of.name())))
     }
 
     /// Wraps a value that may be absent.

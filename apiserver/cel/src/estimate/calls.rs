@@ -1,9 +1,9 @@
 //! The estimated cost of function calls. Changing it changes which definitions are accepted.
 
-use super::size::{Estimate, Part, Size, scaled};
+use super::size::{Estimate, Operand, Size, scaled};
 use crate::cost::{AUTHORIZATION, CHARACTER, LIST, PATTERN, STRUCT};
-use crate::schema::Schema;
 use crate::types::Type;
+use crate::types::schema::Schema;
 
 /// The bytes of an address, for which both versions are possible.
 const ADDRESS: u64 = 16;
@@ -16,11 +16,11 @@ const FORMAT_NAME: u64 = 64;
 pub(super) fn estimate(
     function: &str,
     overload: &str,
-    target: Option<&Part>,
-    arguments: &[Part],
+    target: Option<&Operand>,
+    arguments: &[Operand],
     sizes: Option<&Schema>,
 ) -> Option<Estimate> {
-    let of = |part: &Part| part.size.or_else(|| size_at(&part.path, sizes)).unwrap_or(Size::UNKNOWN);
+    let of = |part: &Operand| part.size.or_else(|| size_at(&part.path, sizes)).unwrap_or(Size::UNKNOWN);
     if let Some(estimate) = of_extension(overload, target, arguments, &of) {
         return Some(estimate);
     }
@@ -94,7 +94,7 @@ pub(super) fn size_at(path: &[String], sizes: Option<&Schema>) -> Option<Size> {
 }
 
 /// The size of the elements of a list, and whether they are texts.
-fn element(list: &Part, sizes: Option<&Schema>) -> Option<(bool, Size)> {
+fn element(list: &Operand, sizes: Option<&Schema>) -> Option<(bool, Size)> {
     let of = list.of.first_parameter()?;
     let mut path = list.path.clone();
     if !path.is_empty() {
@@ -129,9 +129,9 @@ fn replace(text: Size, old: Size, new: Size) -> Estimate {
 }
 
 fn join(
-    list: &Part,
+    list: &Operand,
     separator: Option<Size>,
-    of: &dyn Fn(&Part) -> Size,
+    of: &dyn Fn(&Operand) -> Size,
     sizes: Option<&Schema>,
 ) -> Estimate {
     let length = of(list);
@@ -144,7 +144,7 @@ fn join(
 }
 
 /// Equality of the types that the Kubernetes libraries have.
-fn equality(arguments: &[Part]) -> Option<Estimate> {
+fn equality(arguments: &[Operand]) -> Option<Estimate> {
     let [left, right] = arguments else { return None };
     let Type::Named(name) = &left.of else { return None };
     if left.of != right.of {
@@ -160,12 +160,13 @@ fn equality(arguments: &[Part]) -> Option<Estimate> {
 /// Functions of lists and sets that estimate themselves.
 fn of_extension(
     overload: &str,
-    target: Option<&Part>,
-    arguments: &[Part],
-    of: &dyn Fn(&Part) -> Size,
+    target: Option<&Operand>,
+    arguments: &[Operand],
+    of: &dyn Fn(&Operand) -> Size,
 ) -> Option<Estimate> {
     let creates = |factor: f64, size: Size| Estimate::sized(size.cost(factor).saturating_add(1 + LIST), size);
-    let integer = |part: &Part, otherwise: u64| part.integer.map_or(otherwise, |value| value.max(0) as u64);
+    let integer =
+        |part: &Operand, otherwise: u64| part.integer.map_or(otherwise, |value| value.max(0) as u64);
     let squared = |size: Size| size.times(size);
     if let Some((kind, function)) = overload.strip_prefix("list_").and_then(|rest| rest.rsplit_once('_')) {
         let factor = if ["string", "bytes"].contains(&kind) { 2.0 + CHARACTER } else { 2.0 };

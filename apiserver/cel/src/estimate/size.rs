@@ -53,10 +53,10 @@ impl Elements {
     }
 }
 
-/// What is known about an argument of a function.
+/// An argument of a function, as far as the estimation knows it.
 #[derive(Debug, Clone)]
-pub(super) struct Part {
-    /// The place in the schema, beginning with the variable.
+pub(super) struct Operand {
+    /// The path in the schema, beginning with the variable.
     pub(super) path: Vec<String>,
     pub(super) of: Type,
     pub(super) size: Option<Size>,

@@ -3,8 +3,7 @@
 use std::net::IpAddr;
 
 use crate::error::Error;
-use crate::library::url;
-use crate::value::{Time, Value};
+use crate::value::{NamedFormat, Time, Url, Value};
 
 const LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
 const SUBDOMAIN: &str = r"a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
@@ -13,18 +12,6 @@ const KEY: &str = "a valid label key must consist of alphanumeric characters, '-
 const VALUE: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
 const LABEL_MAX: usize = 63;
 const SUBDOMAIN_MAX: usize = 253;
-
-/// A format that texts can have.
-#[derive(Debug)]
-pub struct NamedFormat {
-    /// The name in expressions.
-    pub name: &'static str,
-    /// The name that upstream's values have.
-    pub title: &'static str,
-    /// The length of the regular expression that costs are calculated with.
-    pub(crate) pattern_length: u64,
-    validate: fn(&str) -> Vec<String>,
-}
 
 static FORMATS: [NamedFormat; 13] = [
     format("dns1123Label", "DNS1123Label", 30, label),
@@ -35,7 +22,7 @@ static FORMATS: [NamedFormat; 13] = [
     format("dns1123SubdomainPrefix", "DNS1123SubdomainPrefix", 60, |text| subdomain(&as_prefix(text))),
     format("dns1035LabelPrefix", "DNS1035LabelPrefix", 30, |text| label_1035(&as_prefix(text))),
     format("labelValue", "LabelValue", 40, label_value),
-    format("uri", "URI", 1103, |text| url::Url::parse(text).err().into_iter().collect()),
+    format("uri", "URI", 1103, |text| Url::parse(text).err().into_iter().collect()),
     format("uuid", "uuid", 72, |text| check(is_uuid(text), "does not match the UUID format")),
     format("byte", "byte", 84, |text| check(is_base64(text), "invalid base64")),
     format("date", "date", 72, |text| check(Time::parse_date(text).is_some(), "invalid date")),

@@ -13,7 +13,7 @@ fn unsupported(operator: &str, is_supported: bool, left: &Value<'_>) -> Error {
     if is_supported || matches!(left, Value::String(_) | Value::Timestamp(_) | Value::Duration(_)) {
         Error::NO_OVERLOAD
     } else {
-        Error::new(format!("no such overload: {operator}"))
+        Error::no_overload(operator)
     }
 }
 
@@ -152,7 +152,7 @@ pub(crate) fn size<'a>(_: &'static str, operands: &[Value<'a>]) -> Result<Value<
         [value @ (Value::String(_) | Value::Bytes(_) | Value::List(_) | Value::Map(_))] => {
             Ok(Value::Int(value.size() as i64))
         }
-        _ => Err(Error::new("no such overload: size")),
+        _ => Err(Error::no_overload("size")),
     }
 }
 

@@ -1,64 +1,12 @@
-//! Conversion between values and JSON.
-//!
-//! Import circle with `value::list`: a JSON array becomes a list that converts its items when they are read.
-
-use std::sync::Arc;
+//! Converts values to JSON, and texts to durations.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as Tree;
 use values::budget::Budget;
 
-use super::{List, Map, Text, Time, Value, duration_text, map};
+use super::{Map, Value, duration_text};
 use crate::error::Error;
-use crate::schema::{Schema, Shape};
-
-/// Reads a JSON value without a schema.
-pub(super) fn untyped(tree: &Tree) -> Value<'_> {
-    match tree {
-        Tree::Null => Value::Null,
-        Tree::Bool(value) => Value::Bool(*value),
-        Tree::Number(number) => match number.as_i64() {
-            Some(number) => Value::Int(number),
-            None => Value::Double(number.as_f64().unwrap_or(f64::NAN)),
-        },
-        Tree::String(text) => Value::String(Text::Borrowed(text)),
-        Tree::Array(items) => Value::List(List::json(items, None)),
-        Tree::Object(fields) => Value::Map(Map::Json(fields)),
-    }
-}
-
-/// Reads a JSON value as its schema says.
-pub(super) fn typed<'a>(tree: &'a Tree, schema: &'a Schema) -> Result<Value<'a>, Error> {
-    if tree.is_null() {
-        return if schema.nullable {
-            Ok(Value::Null)
-        } else {
-            Err(Error::new("invalid data, got null for schema with nullable=false"))
-        };
-    }
-    let value = match (&schema.shape, tree) {
-        (Shape::Any, _) => Some(untyped(tree)),
-        (Shape::IntOrString | Shape::String, Tree::String(text)) => Some(Value::String(Text::Borrowed(text))),
-        (Shape::Int | Shape::IntOrString, Tree::Number(number)) => number.as_i64().map(Value::Int),
-        (Shape::Double, Tree::Number(number)) => number.as_f64().map(Value::Double),
-        (Shape::Bool, Tree::Bool(value)) => Some(Value::Bool(*value)),
-        (Shape::Bytes, Tree::String(text)) => {
-            STANDARD.decode(text).ok().map(|bytes| Value::Bytes(Arc::from(bytes)))
-        }
-        (Shape::Duration, Tree::String(text)) => parse_duration(text).map(Value::Duration),
-        (Shape::Date, Tree::String(text)) => Time::parse_date(text).map(Value::Timestamp),
-        (Shape::DateTime, Tree::String(text)) => Time::parse(text).and_then(Result::ok).map(Value::Timestamp),
-        (Shape::List(item, kind), Tree::Array(items)) => {
-            Some(Value::List(List::json(items, Some((item, kind)))))
-        }
-        (Shape::Map(_) | Shape::Object(_), Tree::Object(fields)) => {
-            Some(Value::Map(map::typed(fields, schema)))
-        }
-        _ => None,
-    };
-    value.ok_or_else(|| Error::new(format!("invalid data, expected a value of type {}", schema.of.name())))
-}
 
 /// Reads a length of time as Go writes it: `1h30m`.
 pub(crate) fn parse_duration(text: &str) -> Option<i64> {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use serde_json::Value as Tree;
 
-use super::{Value, convert};
+use super::Value;
 use crate::error::Error;
 use crate::reading;
-use crate::schema::{ListKind, Schema};
+use crate::types::schema::{ListKind, Schema};
 
 /// A list.
 #[derive(Debug, Clone)]
@@ -47,8 +47,8 @@ impl<'a> List<'a> {
     /// Returns an element. Fails if it does not match its schema.
     pub fn get(&self, index: usize) -> Option<Result<Value<'a>, Error>> {
         match &self.items {
-            Items::Json(items, None) => items.get(index).map(|item| Ok(convert::untyped(item))),
-            Items::Json(items, Some(schema)) => items.get(index).map(|item| convert::typed(item, schema)),
+            Items::Json(items, None) => items.get(index).map(|item| Ok(Value::json(item))),
+            Items::Json(items, Some(schema)) => items.get(index).map(|item| Value::typed(item, schema)),
             Items::Shared(items) => items.get(index).cloned().map(Ok),
         }
     }

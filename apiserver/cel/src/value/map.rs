@@ -1,6 +1,4 @@
 //! Maps: JSON objects, maps created by an expression, and fields that the caller provides when they are used.
-//!
-//! Import circle with `value::convert`: a JSON object becomes a map that converts its fields when they are read.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -9,10 +7,10 @@ use std::sync::Arc;
 
 use serde_json::Value as Tree;
 
-use super::{Text, Value, convert};
+use super::{Text, Value};
 use crate::error::Error;
 use crate::reading;
-use crate::schema::{Object, Schema, Shape};
+use crate::types::schema::{Object, Schema, Shape};
 
 type Json = serde_json::Map<String, Tree>;
 
@@ -125,12 +123,12 @@ impl<'a> Map<'a> {
     /// Finds the value of a text key.
     pub fn field(&self, name: &str) -> Result<Option<Value<'a>>, Error> {
         match self {
-            Self::Json(json) => Ok(json.get(name).map(convert::untyped)),
-            Self::Typed(json, schema) => json.get(name).map(|tree| convert::typed(tree, schema)).transpose(),
+            Self::Json(json) => Ok(json.get(name).map(Value::json)),
+            Self::Typed(json, schema) => json.get(name).map(|tree| Value::typed(tree, schema)).transpose(),
             Self::Object(json, object) => {
                 let Some(field) = object.field(name) else { return Ok(None) };
                 let tree = json.get(&field.key).filter(|tree| !tree.is_null());
-                tree.map(|tree| convert::typed(tree, &field.schema)).transpose()
+                tree.map(|tree| Value::typed(tree, &field.schema)).transpose()
             }
             Self::Shared(_) => self.get(&Value::text(name)),
             Self::Domains(entries) => {

@@ -2,13 +2,15 @@
 //!
 //! A [`Schema`] tells the type checker which fields exist, the cost estimation how large values can be, and the evaluation how
 //! to read a JSON value: a string with the format `date-time` is a timestamp in CEL.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/cel/common`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use serde_json::Value as Tree;
 
-use crate::types::Type;
+use super::Type;
 
 /// Largest request that upstream's cost estimation assumes, in bytes.
 pub(crate) const REQUEST_BYTES_MAX: u64 = 3 * 1024 * 1024;
