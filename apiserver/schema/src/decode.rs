@@ -3,15 +3,18 @@
 //! Most callers use [`typed`], which does everything that a request body needs. Its parts [`json`], [`yaml`] and
 //! [`conform`] are for callers that change the tree in between or have no schema.
 //!
-//! Import circle with `structural`: metadata of custom resources is decoded like that of built-in kinds.
+//! Upstream: `k8s.io/apimachinery/pkg/runtime/serializer/json`, `sigs.k8s.io/json`.
 
 mod conform;
+pub(crate) mod custom;
 mod empties;
 mod leaf;
 mod order;
+mod position;
 mod scan;
 mod yaml;
 
+use std::fmt;
 use std::sync::LazyLock;
 
 use crate::Tree;
@@ -47,8 +50,8 @@ pub enum TypeError {
     /// A JSON value has another type than its field.
     #[error("json: cannot unmarshal {value} into {} of type {go}", if place.is_empty() { "Go value".to_owned() } else { format!("Go struct field {place}") })]
     Mismatch {
-        /// The value in the body (`string`, `number 1.5`).
-        value: String,
+        /// The value in the body.
+        value: MismatchedValue,
         /// The struct and the fields (`DeploymentSpec.spec.replicas`), or empty for the root.
         place: String,
         /// The expected Go type.
@@ -62,6 +65,24 @@ pub enum TypeError {
     /// The fields that Go always prints make the object too large.
     #[error("the fields that are not set would add {0}")]
     TooLarge(Excess),
+}
+
+/// A value of the wrong type, as Go's message describes it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MismatchedValue {
+    /// The name of its JSON type: `string`.
+    OfType(&'static str),
+    /// The text of a number that does not fit a numeric field: `number 1.5`.
+    Number(String),
+}
+
+impl fmt::Display for MismatchedValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OfType(name) => f.write_str(name),
+            Self::Number(text) => write!(f, "number {text}"),
+        }
+    }
 }
 
 /// A decoded body, with the errors of strict decoding.
@@ -117,8 +138,8 @@ pub fn yaml(bytes: &[u8]) -> Result<(Tree, Vec<String>), DecodeError> {
 /// `metadata.managedFields` remains, because it asks [`crate::fields::update_managers`] to stop tracking the object's
 /// managers.
 pub fn conform(schema: &Schema, tree: &mut Tree) -> Result<Vec<String>, TypeError> {
-    if let Some(custom) = &schema.custom {
-        return custom.conform(tree);
+    if let Some(structural) = &schema.custom {
+        return custom::conform(structural, tree);
     }
     let mut conformer = conform::Conformer::default();
     conformer.value(schema, tree, None);
@@ -130,11 +151,11 @@ pub fn conform(schema: &Schema, tree: &mut Tree) -> Result<Vec<String>, TypeErro
 
 /// Converts the metadata of an object whose other fields have no Go type. Returns the paths of the unknown fields
 /// (`metadata.foo`).
-pub(crate) fn metadata(tree: &mut Tree, growth: &mut Budget) -> Result<Vec<String>, TypeError> {
+fn metadata(tree: &mut Tree, growth: &mut Budget) -> Result<Vec<String>, TypeError> {
     static OBJECT_META: LazyLock<&Schema> =
-        LazyLock::new(|| crate::definition(crate::structural::OBJECT_META).expect("the tables contain it"));
+        LazyLock::new(|| crate::definition(crate::node::OBJECT_META).expect("the tables contain it"));
     let mut conformer = conform::Conformer { growth: growth.clone(), ..Default::default() };
-    let place = conform::Position { parent: None, step: scan::Step::Key("metadata"), owner: None };
+    let place = position::Position { parent: None, step: scan::Step::Key("metadata"), owner: None };
     conformer.value(&OBJECT_META, tree, Some(&place));
     *growth = conformer.growth;
     match conformer.error {
@@ -153,7 +174,7 @@ pub fn zero(schema: &Schema) -> Tree {
 pub fn type_meta(tree: &Tree) -> Result<(&str, &str), TypeError> {
     const GO: &str = r#"struct { APIVersion string "json:\"apiVersion,omitempty\""; Kind string "json:\"kind,omitempty\"" }"#;
     let mismatch = |tree: &Tree, place: &str, go: &str| TypeError::Mismatch {
-        value: json_type(tree).to_owned(),
+        value: MismatchedValue::OfType(json_type(tree)),
         place: place.to_owned(),
         go: go.to_owned(),
         kinds: ("", ""),

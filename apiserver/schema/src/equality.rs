@@ -1,4 +1,6 @@
 //! Semantic equality, like upstream's `equality.Semantic.DeepEqual`.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/api/equality`.
 
 use crate::{Object, Tree};
 

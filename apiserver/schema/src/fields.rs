@@ -7,6 +7,8 @@
 //! A [`Set`] is this tree of path elements. [`compare`] returns the paths that a write has added, changed or removed.
 //! [`update_managers`] records the owner of the fields for a plain write (create, update, patch). [`apply`] implements
 //! server-side apply.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/util/managedfields`, `sigs.k8s.io/structured-merge-diff/v6/fieldpath`.
 
 pub mod apply;
 mod compare;
@@ -17,6 +19,7 @@ mod set;
 mod shape;
 
 pub use compare::{Comparison, compare};
+pub use element::FieldsError;
 pub use extract::of;
 pub use managers::{Manager, Operation, Version, Write, decode_managers, encode_managers, update_managers};
-pub use set::{FieldsError, Set};
+pub use set::Set;

@@ -1,4 +1,6 @@
 //! Values that are either a whole number or a string, such as `maxSurge: 25%`.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/util/intstr`.
 
 use crate::Tree;
 

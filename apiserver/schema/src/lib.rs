@@ -3,14 +3,16 @@
 //! An object remains one JSON tree from decoding to encoding. A [`Schema`] describes the tree. The schemas of built-in
 //! kinds come from the tables of the `k8s` crate, those of custom kinds from their definitions. All functions of this
 //! crate take a schema and a tree. They do not read the clock, use randomness or do I/O.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/runtime`.
 
-mod builtin;
 pub mod decode;
 pub mod default;
 mod double;
 mod equality;
 pub mod fields;
 pub mod intstr;
+mod list_kind;
 mod node;
 pub mod openapi;
 pub mod patch;
@@ -18,9 +20,9 @@ pub mod protobuf;
 pub mod selectors;
 pub mod structural;
 
-pub use builtin::{definition, kind};
 pub use equality::semantic_equal;
-pub use node::{Child, Field, List, ListKind, Map, PatchStrategy, Schema, Shape, Struct};
+pub use list_kind::ListKind;
+pub use node::{Child, Field, List, Map, PatchStrategy, Schema, Shape, Struct, definition, kind};
 pub use values::{budget, compilation, go, quantity, time};
 
 /// An object or a part of one.

@@ -1,4 +1,4 @@
-//! The data structures of a schema.
+//! The data structures of a schema. `builtin` builds them from the tables, and `custom` from a structural schema.
 //!
 //! ```text
 //! Deployment            Struct
@@ -9,9 +9,10 @@
 //!       nodeSelector          Map { atomic } of String
 //! ```
 //!
-//! Import circle with `structural`: a schema may contain a structural schema, whose lists have the kinds defined
-//! here.
-//! Import circle with `builtin`: a named definition is built when it is first used.
+//! Upstream: `sigs.k8s.io/structured-merge-diff/v6/schema`.
+
+mod builtin;
+mod custom;
 
 use std::borrow::Cow;
 use std::ops::Deref;
@@ -19,8 +20,13 @@ use std::sync::{Arc, OnceLock};
 
 use k8s::tables::Omission;
 
-use crate::Tree;
 use crate::structural::Structural;
+use crate::{ListKind, Tree};
+
+pub use builtin::{definition, kind};
+
+/// The name of the definition of object metadata.
+pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
 /// A part of a schema: the form of a value, and how it is merged.
 #[derive(Debug)]
@@ -144,17 +150,6 @@ pub struct List {
     pub kind: ListKind,
 }
 
-/// The identity of list items for field ownership.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ListKind {
-    /// Items have no identity. The list is owned as a whole.
-    Atomic,
-    /// Items are identified by their value, which is a scalar.
-    Set,
-    /// Items are identified by the values of these keys.
-    Map(Vec<Box<str>>),
-}
-
 /// A schema below another one. Definitions can contain themselves, so that a definition is referred to by name and
 /// looked up when it is first needed.
 #[derive(Debug)]
@@ -211,9 +206,9 @@ impl Deref for Child {
     fn deref(&self) -> &Schema {
         match self {
             Child::Owned(schema) => schema,
-            Child::Named(name, cell) => cell.get_or_init(|| {
-                crate::definition(name).expect("the table names only definitions that it holds")
-            }),
+            Child::Named(name, cell) => {
+                cell.get_or_init(|| definition(name).expect("the table names only definitions that it holds"))
+            }
         }
     }
 }

@@ -3,6 +3,8 @@
 //! A patch converts one tree to another. The caller then converts the result to the form of the schema: with
 //! [`crate::decode::conform`] after the first two, and with [`restore`] after a strategic merge patch, for which
 //! upstream uses another converter with other messages.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/endpoints/handlers`.
 
 mod directives;
 mod go_text;

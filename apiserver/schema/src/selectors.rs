@@ -1,6 +1,8 @@
 //! Label and field selectors: parsing with upstream's error messages, and matching.
 //!
 //! Selectors do not depend on the format of objects. Matching takes a function that returns the value for a name.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/labels`, `k8s.io/apimachinery/pkg/fields`.
 
 pub mod fields;
 pub mod labels;

@@ -3,65 +3,14 @@
 //! Unknown fields are removed, `null` becomes the zero value of the type, empty values are kept or left out as the
 //! field's tag requires, and values with a custom encoding (quantities, times, base64) are converted to their canonical
 //! form. Struct fields and object keys are both sorted, so that both are usually iterated together without a lookup.
-//!
-//! Import circle with `decode::leaf`: errors of scalar values contain the position in the tree.
 
 use super::TypeError;
 use super::leaf;
+use super::position::Position;
 use super::scan::Step;
-use crate::budget::{self, Budget, Excess, FINDINGS_MAX, GROWTH, MAP, PATH_BYTES_MAX};
+use crate::budget::{Budget, Excess, FINDINGS_MAX, GROWTH, MAP};
 use crate::node::{Field, Schema, Shape, Struct};
 use crate::{Object, Tree};
-
-/// The position of a value, with the structs and fields that Go's decoding errors contain.
-#[derive(Clone, Copy)]
-pub(super) struct Position<'a> {
-    pub(super) parent: Option<&'a Position<'a>>,
-    pub(super) step: Step<'a>,
-    /// The struct that contains the field, or `None` for list items and map values.
-    pub(super) owner: Option<&'a Schema>,
-}
-
-impl Position<'_> {
-    pub(super) fn path(&self) -> String {
-        fn write(position: &Position<'_>, steps: &mut Vec<String>) {
-            if let Some(parent) = position.parent {
-                write(parent, steps);
-            }
-            match position.step {
-                Step::Key(key) if steps.is_empty() => {
-                    steps.push(budget::abridged(key, PATH_BYTES_MAX).into())
-                }
-                Step::Key(key) => steps.push(format!(".{}", budget::abridged(key, PATH_BYTES_MAX))),
-                Step::Index(index) => steps.push(format!("[{index}]")),
-            }
-        }
-        let mut steps = Vec::new();
-        write(self, &mut steps);
-        budget::path(steps.concat())
-    }
-
-    /// Returns the position as in Go's error messages: the innermost struct, then all fields from the root
-    /// (`EnvVar.spec.containers.env.value`). Embedded structs are included:
-    /// `NFSVolumeSource.spec.volumes.VolumeSource.nfs.path`.
-    pub(super) fn go_place(position: Option<&Self>) -> String {
-        let mut names = Vec::new();
-        let mut innermost = None;
-        let mut next = position.copied();
-        while let Some(here) = next {
-            if let (Some(owner), Step::Key(name)) = (here.owner, here.step) {
-                innermost = innermost.or(Some(owner.go_name()));
-                names.push(name);
-                names.extend(k8s::tables::embedded_in(&owner.name, name).into_iter().rev());
-            }
-            next = here.parent.copied();
-        }
-        let Some(innermost) = innermost else { return String::new() };
-        names.push(innermost);
-        names.reverse();
-        names.join(".")
-    }
-}
 
 /// Collects the errors of a tree while converting it.
 pub(super) struct Conformer {

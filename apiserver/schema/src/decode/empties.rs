@@ -21,12 +21,12 @@ pub struct Empties(Vec<Empty>);
 
 #[derive(Debug, Clone, PartialEq)]
 struct Empty {
-    way: Vec<Owned>,
+    way: Vec<OwnedStep>,
     value: Tree,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum Owned {
+enum OwnedStep {
     Key(String),
     Index(usize),
 }
@@ -53,7 +53,7 @@ impl Empties {
     pub fn put_back<'a>(&self, tree: &'a Tree) -> Cow<'a, Tree> {
         let mut tree = Cow::Borrowed(tree);
         for Empty { way, value } in &self.0 {
-            let Some((Owned::Key(name), way)) = way.split_last() else { continue };
+            let Some((OwnedStep::Key(name), way)) = way.split_last() else { continue };
             if parent(&tree, way).is_some_and(|parent| !parent.contains_key(name)) {
                 let parent = parent_mut(tree.to_mut(), way).expect("found above");
                 parent.insert(name.clone(), value.clone());
@@ -105,25 +105,25 @@ fn key_bytes(step: &Step<'_>) -> usize {
     if let Step::Key(name) = step { name.len() } else { 0 }
 }
 
-fn owned(step: &Step<'_>) -> Owned {
+fn owned(step: &Step<'_>) -> OwnedStep {
     match step {
-        Step::Key(name) => Owned::Key((*name).to_owned()),
-        Step::Index(index) => Owned::Index(*index),
+        Step::Key(name) => OwnedStep::Key((*name).to_owned()),
+        Step::Index(index) => OwnedStep::Index(*index),
     }
 }
 
-fn parent<'a>(tree: &'a Tree, way: &[Owned]) -> Option<&'a Object> {
+fn parent<'a>(tree: &'a Tree, way: &[OwnedStep]) -> Option<&'a Object> {
     let found = way.iter().try_fold(tree, |tree, step| match step {
-        Owned::Key(name) => tree.get(name),
-        Owned::Index(index) => tree.get(index),
+        OwnedStep::Key(name) => tree.get(name),
+        OwnedStep::Index(index) => tree.get(index),
     });
     found?.as_object()
 }
 
-fn parent_mut<'a>(tree: &'a mut Tree, way: &[Owned]) -> Option<&'a mut Object> {
+fn parent_mut<'a>(tree: &'a mut Tree, way: &[OwnedStep]) -> Option<&'a mut Object> {
     let found = way.iter().try_fold(tree, |tree, step| match step {
-        Owned::Key(name) => tree.get_mut(name),
-        Owned::Index(index) => tree.get_mut(index),
+        OwnedStep::Key(name) => tree.get_mut(name),
+        OwnedStep::Index(index) => tree.get_mut(index),
     });
     found?.as_object_mut()
 }

@@ -3,8 +3,8 @@
 use base64::Engine as _;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 
-use super::TypeError;
-use super::conform::Position;
+use super::position::Position;
+use super::{MismatchedValue, TypeError};
 use crate::node::{Schema, Shape};
 use crate::quantity::Quantity;
 use crate::{Tree, double, time};
@@ -58,8 +58,8 @@ pub(super) fn conform(schema: &Schema, tree: &mut Tree, at: Option<&Position<'_>
 fn mismatch(schema: &Schema, go: &str, tree: &Tree, at: Option<&Position<'_>>) -> TypeError {
     let numeric = matches!(schema.shape, Shape::Integer { .. } | Shape::Number | Shape::IntOrString);
     let value = match tree {
-        Tree::Number(number) if numeric => format!("number {number}"),
-        other => super::json_type(other).to_owned(),
+        Tree::Number(number) if numeric => MismatchedValue::Number(number.to_string()),
+        other => MismatchedValue::OfType(super::json_type(other)),
     };
     let kinds = (super::go_kind(tree), kind_of_schema(schema));
     TypeError::Mismatch { value, place: Position::go_place(at), go: go.to_owned(), kinds }

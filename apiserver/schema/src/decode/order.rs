@@ -3,9 +3,10 @@
 //! This module runs only for bodies with errors. It reads the text a second time, because the tree contains neither the
 //! order of the keys nor the original form of numbers.
 
-use super::conform::{Conformer, Position};
+use super::conform::Conformer;
+use super::position::Position;
 use super::scan::{Findings, Scanner, Step};
-use super::{DecodeError, TypeError, duplicate_field, unknown_field};
+use super::{DecodeError, MismatchedValue, TypeError, duplicate_field, unknown_field};
 use crate::node::{Schema, Shape};
 
 /// Returns the unknown and duplicate fields in Go's order, or the type error that Go reports first.
@@ -112,8 +113,8 @@ impl Walk<'_> {
 /// Replaces the number in an error by the text in the body.
 fn spelled(error: TypeError, text: Option<&str>) -> TypeError {
     match (error, text) {
-        (TypeError::Mismatch { value, place, go, kinds }, Some(text)) if value.starts_with("number ") => {
-            TypeError::Mismatch { value: format!("number {text}"), place, go, kinds }
+        (TypeError::Mismatch { value: MismatchedValue::Number(_), place, go, kinds }, Some(text)) => {
+            TypeError::Mismatch { value: MismatchedValue::Number(text.to_owned()), place, go, kinds }
         }
         (error, _) => error,
     }

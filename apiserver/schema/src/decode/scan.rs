@@ -42,8 +42,8 @@ fn too_large(excess: Excess) -> String {
 
 /// The position of a value, linked from the inside out. The path is created only if it has to be printed.
 #[derive(Clone, Copy)]
-pub(super) struct Place<'a> {
-    pub(super) parent: Option<&'a Place<'a>>,
+pub(super) struct Location<'a> {
+    pub(super) parent: Option<&'a Location<'a>>,
     pub(super) step: Step<'a>,
 }
 
@@ -53,7 +53,7 @@ pub(super) enum Step<'a> {
     Index(usize),
 }
 
-impl Place<'_> {
+impl Location<'_> {
     /// Returns a path such as `spec.containers[0].image`.
     pub(super) fn path(&self) -> String {
         let mut path = String::new();
@@ -122,7 +122,7 @@ impl<'a> Scanner<'a> {
         if self.at == self.bytes.len() { Ok(()) } else { Err(self.unexpected("after top-level value")) }
     }
 
-    pub(super) fn value(&mut self, place: Option<&Place<'_>>) -> Result<Tree, String> {
+    pub(super) fn value(&mut self, place: Option<&Location<'_>>) -> Result<Tree, String> {
         let scalar = match self.peek() {
             b'{' => return self.object(place),
             b'[' => return self.array(place),
@@ -147,21 +147,21 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    fn object(&mut self, place: Option<&Place<'_>>) -> Result<Tree, String> {
+    fn object(&mut self, place: Option<&Location<'_>>) -> Result<Tree, String> {
         self.deeper()?;
         let mut object = Object::new();
         if self.peek() != b'}' {
             loop {
                 let key = self.key()?;
                 self.budget.key(&key, object.len()).map_err(too_large)?;
-                let value = self.value(Some(&Place { parent: place, step: Step::Key(&key) }))?;
+                let value = self.value(Some(&Location { parent: place, step: Step::Key(&key) }))?;
                 match object.entry(key) {
                     serde_json::map::Entry::Vacant(entry) => {
                         entry.insert(value);
                     }
                     serde_json::map::Entry::Occupied(mut entry) => {
                         self.duplicates
-                            .report(|| Place { parent: place, step: Step::Key(entry.key()) }.path());
+                            .report(|| Location { parent: place, step: Step::Key(entry.key()) }.path());
                         entry.insert(value);
                     }
                 }
@@ -190,12 +190,12 @@ impl<'a> Scanner<'a> {
         Ok(key)
     }
 
-    fn array(&mut self, place: Option<&Place<'_>>) -> Result<Tree, String> {
+    fn array(&mut self, place: Option<&Location<'_>>) -> Result<Tree, String> {
         self.deeper()?;
         let mut items = Vec::new();
         if self.peek() != b']' {
             loop {
-                items.push(self.value(Some(&Place { parent: place, step: Step::Index(items.len()) }))?);
+                items.push(self.value(Some(&Location { parent: place, step: Step::Index(items.len()) }))?);
                 match self.peek() {
                     b',' => self.at += 1,
                     b']' => break,

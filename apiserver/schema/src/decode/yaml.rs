@@ -3,6 +3,8 @@
 //!
 //! An unquoted `y` is a boolean, `0777` is octal, timestamps remain text, and keys that are numbers or booleans become
 //! strings.
+//!
+//! Upstream: `sigs.k8s.io/yaml`, `go.yaml.in/yaml/v2`.
 
 use std::collections::HashMap;
 

@@ -1,6 +1,8 @@
 //! The differences between two trees, as sets of paths.
 //!
 //! Equal parts are skipped before any paths are created, so that the cost depends on the size of the differences.
+//!
+//! Upstream: `sigs.k8s.io/structured-merge-diff/v6/typed`.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -9,7 +11,8 @@ use super::element;
 use super::extract::is_leaf;
 use super::set::Set;
 use super::shape;
-use crate::node::{List, ListKind, Schema, Shape};
+use crate::list_kind::ListKind;
+use crate::node::{List, Schema, Shape};
 use crate::{Object, Tree};
 
 /// The differences between two trees. Each path is in at most one of the sets.

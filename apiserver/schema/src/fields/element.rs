@@ -1,15 +1,18 @@
 //! Path elements in the format of `managedFields`: `f:name`, `k:{"name":"a"}`, `v:"x"`, `i:3`.
 //!
 //! Elements are stored as text, which can be compared, sorted and printed without a conversion.
-//!
-//! Import circle with `fields::set`: both parse the same format and have one error type.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use super::set::FieldsError;
-use crate::node::{Field, List, ListKind, Shape};
+use crate::list_kind::ListKind;
+use crate::node::{Field, List, Shape};
 use crate::{Object, Tree, decode};
+
+/// A key in `fieldsV1` that is not a path element.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("not a path element: {0:?}")]
+pub struct FieldsError(pub String);
 
 /// Returns the element for a field of a struct or a key of a map.
 pub(super) fn field(name: &str) -> Box<str> {

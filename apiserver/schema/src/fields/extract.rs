@@ -1,11 +1,14 @@
 //! The paths that a tree sets.
+//!
+//! Upstream: `sigs.k8s.io/structured-merge-diff/v6/typed`.
 
 use std::collections::HashMap;
 
 use super::element;
 use super::set::Set;
 use crate::Tree;
-use crate::node::{List, ListKind, Schema, Shape, Struct};
+use crate::list_kind::ListKind;
+use crate::node::{List, Schema, Shape, Struct};
 
 /// Returns the paths that `tree` sets: leaves, items of lists with identities, empty structs and keys of maps.
 pub fn of(schema: &Schema, tree: &Tree) -> Set {

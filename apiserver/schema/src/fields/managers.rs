@@ -1,6 +1,8 @@
 //! The managers of an object, with the fields that they have set.
 //!
 //! This module determines the managers after a plain write. The time of the write is an argument.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/util/managedfields/internal`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, btree_map};
 
-use super::element::{self, Rank};
+use super::element::{self, FieldsError, Rank};
 use super::shape;
 use crate::node::{Schema, Struct};
 use crate::{Object, Tree, budget};
@@ -18,11 +18,6 @@ struct Entry {
     own: bool,
     below: Set,
 }
-
-/// A key in `fieldsV1` that is not a path element.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("not a path element: {0:?}")]
-pub struct FieldsError(pub String);
 
 impl Set {
     /// Creates a set of paths that consist of field names: `&[&["status"]]`.

@@ -1,7 +1,8 @@
 //! How the ownership of a value is tracked: as a whole, by key or by item. Also finds the schema of a value's members.
 
 use crate::Tree;
-use crate::node::{List, ListKind, Schema, Shape};
+use crate::list_kind::ListKind;
+use crate::node::{List, Schema, Shape};
 
 /// How the ownership of a value is tracked. Embedded objects are owned as a whole, because their schema is unknown.
 pub(super) enum Form<'a> {

@@ -1,4 +1,6 @@
 //! OpenAPI documents of custom resources, from the schemas in their definitions.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/controller/openapi/builder`.
 
 use std::sync::LazyLock;
 
@@ -15,12 +17,12 @@ const SCALE: &str = "io.k8s.api.autoscaling.v1.Scale";
 const VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
 /// The descriptions of the fields that every object has.
-static TEXTS: LazyLock<Texts> = LazyLock::new(|| {
+static TEXTS: LazyLock<MetaDescriptions> = LazyLock::new(|| {
     let descriptions = Descriptions::unpack();
     let text = |kind: &str, field: &str| {
         descriptions.of(&format!("io.k8s.api.core.v1.{kind}"), field).unwrap_or_default()
     };
-    Texts {
+    MetaDescriptions {
         api_version: text("ConfigMap", "apiVersion"),
         kind: text("ConfigMap", "kind"),
         object: text("ConfigMap", "metadata"),
@@ -28,7 +30,7 @@ static TEXTS: LazyLock<Texts> = LazyLock::new(|| {
     }
 });
 
-struct Texts {
+struct MetaDescriptions {
     api_version: String,
     kind: String,
     /// The field `metadata` of an object, and that of a list.

@@ -4,6 +4,8 @@
 //! Version 2 ([`v2`]) has one document for all kinds. Version 3 has one document per group version, with its paths and
 //! all definitions that they refer to. Both can be encoded in protobuf ([`gnostic`]). The caller passes the served
 //! resources.
+//!
+//! Upstream: `k8s.io/kube-openapi/pkg/builder3`, `k8s.io/kube-openapi/pkg/handler3`.
 
 mod components;
 pub mod custom;

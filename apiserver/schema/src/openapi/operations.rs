@@ -1,4 +1,6 @@
 //! The paths of a resource, with their operations, parameters and bodies.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/endpoints`.
 
 use k8s::tables::{self, Resource, Subresource};
 use serde_json::json;

@@ -3,6 +3,8 @@
 //!
 //! As in upstream, there are no defaults, because v2 clients misinterpret a default next to a reference. Features that
 //! v2 does not have are replaced: an int-or-string is a string with that format.
+//!
+//! Upstream: `k8s.io/kube-openapi/pkg/builder`.
 
 use k8s::tables::Resource;
 use serde_json::json;

@@ -2,6 +2,8 @@
 //!
 //! `replace` adds a missing key, `copy` of a missing key and `add` without a value result in `null`, negative indexes
 //! count from the end, and the first part of a path without a leading slash is ignored.
+//!
+//! Upstream: `gopkg.in/evanphx/json-patch.v4`.
 
 use std::sync::OnceLock;
 
@@ -10,7 +12,8 @@ use k8s::tables::Omission;
 use super::PatchError;
 use crate::Tree;
 use crate::budget::{Budget, DOCUMENT, Excess, GROWTH, Size};
-use crate::node::{Child, Field, List, ListKind, PatchStrategy, Schema, Shape, Struct};
+use crate::list_kind::ListKind;
+use crate::node::{Child, Field, List, PatchStrategy, Schema, Shape, Struct};
 
 /// Maximum number of operations in a patch. The response to larger ones is 413.
 pub const OPERATIONS_MAX: usize = 10_000;
@@ -20,7 +23,7 @@ const MOVED_MAX: usize = 10 * DOCUMENT.values;
 /// Number of list items that count as one moved value when an operation shifts them.
 const SHIFTED: usize = 16;
 
-type Refused<T> = Result<T, PatchError>;
+type PatchResult<T> = Result<T, PatchError>;
 
 /// Applies a list of operations in order. If one of them fails, none is applied.
 pub fn json(original: &Tree, patch: &Tree) -> Result<Tree, PatchError> {
@@ -85,7 +88,7 @@ impl JsonPatcher {
         }
     }
 
-    fn add(&mut self, document: &mut Tree, path: &str, value: Tree) -> Refused<()> {
+    fn add(&mut self, document: &mut Tree, path: &str, value: Tree) -> PatchResult<()> {
         let (parent, key) = parent(document, path)?;
         match parent {
             Tree::Object(object) => {
@@ -103,7 +106,7 @@ impl JsonPatcher {
         Ok(())
     }
 
-    fn remove(&mut self, document: &mut Tree, path: &str) -> Refused<Tree> {
+    fn remove(&mut self, document: &mut Tree, path: &str) -> PatchResult<Tree> {
         let (parent, key) = parent(document, path)?;
         match parent {
             Tree::Object(object) => object.remove(&key).ok_or(PatchError::Refused),
@@ -116,7 +119,7 @@ impl JsonPatcher {
         }
     }
 
-    fn shift(&mut self, items: usize) -> Refused<()> {
+    fn shift(&mut self, items: usize) -> PatchResult<()> {
         self.moved.spend(items / SHIFTED, 0).map_err(moves_too_much)
     }
 }
@@ -177,7 +180,7 @@ fn field(name: &str, child: Child) -> Field {
     }
 }
 
-fn replace(document: &mut Tree, path: &str, value: Tree) -> Refused<()> {
+fn replace(document: &mut Tree, path: &str, value: Tree) -> PatchResult<()> {
     if path.is_empty() {
         if !matches!(value, Tree::Object(_) | Tree::Array(_)) {
             return Err(PatchError::Refused);
@@ -199,13 +202,13 @@ fn replace(document: &mut Tree, path: &str, value: Tree) -> Refused<()> {
     Ok(())
 }
 
-fn test(document: &mut Tree, path: &str, value: &Tree) -> Refused<()> {
+fn test(document: &mut Tree, path: &str, value: &Tree) -> PatchResult<()> {
     let found = if path.is_empty() { Some(&*document) } else { get(document, path)? };
     if found.unwrap_or(&Tree::Null) == value { Ok(()) } else { Err(PatchError::Refused) }
 }
 
 /// Returns the value at a path, or `None` if the last key is missing in an object.
-fn get<'a>(document: &'a mut Tree, path: &str) -> Refused<Option<&'a Tree>> {
+fn get<'a>(document: &'a mut Tree, path: &str) -> PatchResult<Option<&'a Tree>> {
     let (parent, key) = parent(document, path)?;
     match parent {
         Tree::Object(object) => Ok(object.get(&key)),
@@ -215,7 +218,7 @@ fn get<'a>(document: &'a mut Tree, path: &str) -> Refused<Option<&'a Tree>> {
 }
 
 /// Returns the container with the last key of a path, and this key.
-fn parent<'a>(document: &'a mut Tree, path: &str) -> Refused<(&'a mut Tree, String)> {
+fn parent<'a>(document: &'a mut Tree, path: &str) -> PatchResult<(&'a mut Tree, String)> {
     let mut parts: Vec<&str> = path.split('/').skip(1).collect();
     let key = parts.pop().ok_or(PatchError::Refused)?;
     let mut here = document;
@@ -239,7 +242,7 @@ fn unescaped(part: &str) -> String {
 }
 
 /// Parses an index into a list of `length` items. Negative ones count from the end.
-fn index(key: &str, length: usize) -> Refused<usize> {
+fn index(key: &str, length: usize) -> PatchResult<usize> {
     let number: i64 = key.parse().map_err(|_| PatchError::Refused)?;
     let length = i64::try_from(length).map_err(|_| PatchError::Refused)?;
     let at = if number < 0 { number + length } else { number };

@@ -1,4 +1,6 @@
 //! Merge patch (RFC 7386): objects are merged, `null` removes a key, and everything else is replaced.
+//!
+//! Upstream: `gopkg.in/evanphx/json-patch.v4`.
 
 use super::PatchError;
 use crate::decode::json_type;

@@ -6,12 +6,12 @@ use crate::Tree;
 
 /// The positions of the items in a list. Items are identified by their merge key, or by their complete value if there
 /// is none. The first of several equal items counts.
-pub(super) struct Places<'a> {
+pub(super) struct ItemPositions<'a> {
     merge_key: Option<&'a str>,
     places: BTreeMap<String, usize>,
 }
 
-impl<'a> Places<'a> {
+impl<'a> ItemPositions<'a> {
     pub(super) fn of(list: &[Tree], merge_key: Option<&'a str>) -> Self {
         let mut places = Self { merge_key, places: BTreeMap::new() };
         for (at, item) in list.iter().enumerate() {
@@ -41,7 +41,7 @@ impl<'a> Places<'a> {
     }
 }
 
-struct Placed {
+struct OrderedItem {
     item: Tree,
     wanted: Option<usize>,
     server: Option<usize>,
@@ -59,10 +59,13 @@ pub(super) fn arrange(
     server: &[Tree],
     merge_key: Option<&str>,
 ) -> Vec<Tree> {
-    let (wanted, server) = (Places::of(wanted, merge_key), Places::of(server, merge_key));
-    let placed =
-        merged.into_iter().map(|item| Placed { wanted: wanted.at(&item), server: server.at(&item), item });
-    let (mut patch_items, mut server_items): (Vec<Placed>, Vec<Placed>) =
+    let (wanted, server) = (ItemPositions::of(wanted, merge_key), ItemPositions::of(server, merge_key));
+    let placed = merged.into_iter().map(|item| OrderedItem {
+        wanted: wanted.at(&item),
+        server: server.at(&item),
+        item,
+    });
+    let (mut patch_items, mut server_items): (Vec<OrderedItem>, Vec<OrderedItem>) =
         placed.partition(|placed| placed.wanted.is_some());
     sort(&mut patch_items, |placed| placed.wanted);
     sort(&mut server_items, |placed| placed.server);
@@ -72,11 +75,11 @@ pub(super) fn arrange(
 /// Sorts items by position. An item without a position is not moved, and no other item is moved past it, as in
 /// upstream's insertion sort. Comparing it as equal to all others would not be a total order, for which Rust's sort may
 /// panic.
-fn sort(items: &mut [Placed], place: impl Fn(&Placed) -> Option<usize>) {
+fn sort(items: &mut [OrderedItem], place: impl Fn(&OrderedItem) -> Option<usize>) {
     items.split_mut(|item| place(item).is_none()).for_each(|run| run.sort_by_key(&place));
 }
 
-fn interleave(server_items: Vec<Placed>, patch_items: Vec<Placed>) -> Vec<Tree> {
+fn interleave(server_items: Vec<OrderedItem>, patch_items: Vec<OrderedItem>) -> Vec<Tree> {
     let mut out = Vec::with_capacity(server_items.len() + patch_items.len());
     let mut left = server_items.into_iter().peekable();
     let mut right = patch_items.into_iter().peekable();
@@ -86,5 +89,5 @@ fn interleave(server_items: Vec<Placed>, patch_items: Vec<Placed>) -> Vec<Tree> 
     }
     out.extend(left);
     out.extend(right);
-    out.into_iter().map(|placed: Placed| placed.item).collect()
+    out.into_iter().map(|placed: OrderedItem| placed.item).collect()
 }

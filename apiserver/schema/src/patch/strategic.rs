@@ -2,6 +2,8 @@
 //!
 //! The schema contains the strategy and the merge key of each field. Where there is no schema, maps are merged and
 //! lists are replaced.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/util/strategicpatch`.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +12,7 @@ use super::directives::{
     DELETE_FROM_LIST, PATCH, RETAIN_KEYS, SET_ELEMENT_ORDER, field_of, taken_over, without_directives,
 };
 use super::go_text::{go_list, go_text};
-use super::order::{Places, arrange};
+use super::order::{ItemPositions, arrange};
 use crate::budget::{Budget, DOCUMENT, Size};
 use crate::decode::go_kind;
 use crate::decode::json_type;
@@ -239,7 +241,7 @@ fn merge_list(
     }
     if !of_objects(&original, &patch)? {
         return Ok(if deletes {
-            let gone = Places::of(&patch, None);
+            let gone = ItemPositions::of(&patch, None);
             original.into_iter().filter(|item| gone.at(item).is_none()).collect()
         } else {
             merge_scalars(original, patch)
@@ -266,7 +268,7 @@ fn of_objects(original: &[Tree], patch: &[Tree]) -> Patched<bool> {
 }
 
 fn merge_scalars(original: Vec<Tree>, patch: Vec<Tree>) -> Vec<Tree> {
-    let mut known = Places::of(&[], None);
+    let mut known = ItemPositions::of(&[], None);
     let merged: Vec<Tree> =
         original.iter().chain(&patch).filter(|item| known.put(item, 0)).cloned().collect();
     arrange(merged, &patch, &original, None)
@@ -280,7 +282,7 @@ fn merge_objects(
 ) -> Patched<Vec<Tree>> {
     let (original, patch) = list_directives(original, patch, merge_key)?;
     let mut merged = original.clone();
-    let mut places = Places::of(&merged, Some(merge_key));
+    let mut places = ItemPositions::of(&merged, Some(merge_key));
     let (mut patched, mut again) = (vec![false; merged.len()], Budget::new(MERGED_AGAIN));
     for item in &patch {
         key_of(item, merge_key)?;
@@ -312,7 +314,7 @@ fn list_directives(
     merge_key: &str,
 ) -> Patched<(Vec<Tree>, Vec<Tree>)> {
     let mut rest = Vec::with_capacity(patch.len());
-    let mut deleted = Places::of(&[], Some(merge_key));
+    let mut deleted = ItemPositions::of(&[], Some(merge_key));
     let mut replace = false;
     for item in patch {
         let Some(directive) = item.get(PATCH) else {

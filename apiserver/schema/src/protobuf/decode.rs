@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value as Tree};
 
-use super::message::{self, Cardinality, Field, Link, Message, Other, Type};
+use super::message::{self, Alternative, Cardinality, Field, Link, Message, Type};
 use super::wire::{Reader, Value};
 use super::{ProtobufError, scalar};
 use crate::budget::{Budget, DOCUMENT, MAP};
@@ -19,7 +19,7 @@ pub fn decode(definition: &str, bytes: &[u8]) -> Result<Tree, ProtobufError> {
     let message = message::of_definition(definition)
         .ok_or_else(|| ProtobufError::UnknownMessage(definition.to_owned()))?;
     let mut object = Map::new();
-    read(message, bytes, &mut object, &mut Place { depth: 0, budget: &mut Budget::new(DOCUMENT) })?;
+    read(message, bytes, &mut object, &mut Nesting { depth: 0, budget: &mut Budget::new(DOCUMENT) })?;
     let tree = Tree::Object(object);
     // Lists and raw JSON add levels that are no messages.
     DOCUMENT.check(&tree)?;
@@ -27,14 +27,14 @@ pub fn decode(definition: &str, bytes: &[u8]) -> Result<Tree, ProtobufError> {
 }
 
 /// The level of a message, and the budget of the whole document.
-struct Place<'a> {
+struct Nesting<'a> {
     depth: usize,
     budget: &'a mut Budget,
 }
 
-impl Place<'_> {
-    fn below(&mut self) -> Place<'_> {
-        Place { depth: self.depth + 1, budget: self.budget }
+impl Nesting<'_> {
+    fn below(&mut self) -> Nesting<'_> {
+        Nesting { depth: self.depth + 1, budget: self.budget }
     }
 }
 
@@ -42,7 +42,7 @@ fn read(
     message: &'static Message,
     bytes: &[u8],
     into: &mut Map<String, Tree>,
-    at: &mut Place<'_>,
+    at: &mut Nesting<'_>,
 ) -> Result<(), ProtobufError> {
     if at.depth > DEPTH_MAX {
         return Err(ProtobufError::TooDeep);
@@ -61,7 +61,7 @@ fn take(
     field: &Field,
     value: Value<'_>,
     into: &mut Map<String, Tree>,
-    at: &mut Place<'_>,
+    at: &mut Nesting<'_>,
 ) -> Result<(), ProtobufError> {
     let malformed = ProtobufError::Malformed { message: message.name };
     match field.cardinality {
@@ -105,7 +105,7 @@ fn single(
     message: &'static Message,
     field: &Field,
     value: Value<'_>,
-    at: &mut Place<'_>,
+    at: &mut Nesting<'_>,
 ) -> Result<Option<Tree>, ProtobufError> {
     let malformed = ProtobufError::Malformed { message: message.name };
     match (field.ty, value) {
@@ -122,7 +122,7 @@ fn single(
     }
 }
 
-fn object(link: &'static Link, bytes: &[u8], at: &mut Place<'_>) -> Result<Tree, ProtobufError> {
+fn object(link: &'static Link, bytes: &[u8], at: &mut Nesting<'_>) -> Result<Tree, ProtobufError> {
     at.budget.spend(1, 0)?;
     let mut object = Map::new();
     // A message without fields has no rows in the table.
@@ -136,30 +136,30 @@ fn object(link: &'static Link, bytes: &[u8], at: &mut Place<'_>) -> Result<Tree,
 fn either(
     message: &'static Message,
     field: &Field,
-    (other, link): (Other, &'static Link),
+    (other, link): (Alternative, &'static Link),
     bytes: &[u8],
-    at: &mut Place<'_>,
+    at: &mut Nesting<'_>,
 ) -> Result<Tree, ProtobufError> {
     at.budget.spend(1, 0)?;
     let (mut schema, mut allows, mut items) = (None, false, Vec::new());
     let mut reader = Reader::new(bytes, message.name);
     while let Some((number, value)) = reader.field()? {
         match (other, number, value) {
-            (Other::Bool, 1, Value::Varint(value)) => allows = value != 0,
-            (Other::Texts, 2, Value::Bytes(bytes)) => {
+            (Alternative::Bool, 1, Value::Varint(value)) => allows = value != 0,
+            (Alternative::Texts, 2, Value::Bytes(bytes)) => {
                 let text = std::str::from_utf8(bytes);
                 let not_text = |_| ProtobufError::NotText { message: message.name, field: field.name };
                 at.budget.spend(1, 0)?;
                 items.push(Tree::from(text.map_err(not_text)?));
             }
-            (Other::Schemas, 2, Value::Bytes(bytes)) => items.push(object(link, bytes, at)?),
+            (Alternative::Schemas, 2, Value::Bytes(bytes)) => items.push(object(link, bytes, at)?),
             (_, number, Value::Bytes(bytes)) if number == other.schema_number() => {
                 schema = Some(object(link, bytes, at)?);
             }
             _ => {}
         }
     }
-    let instead = if other == Other::Bool { Tree::Bool(allows) } else { Tree::Null };
+    let instead = if other == Alternative::Bool { Tree::Bool(allows) } else { Tree::Null };
     Ok(if items.is_empty() { schema.unwrap_or(instead) } else { Tree::Array(items) })
 }
 
@@ -167,7 +167,7 @@ fn wrapped(
     message: &'static Message,
     field: &Field,
     bytes: &[u8],
-    at: &mut Place<'_>,
+    at: &mut Nesting<'_>,
 ) -> Result<Vec<Tree>, ProtobufError> {
     let mut items = Vec::new();
     let mut reader = Reader::new(bytes, message.name);
@@ -183,7 +183,7 @@ fn entry(
     message: &'static Message,
     field: &Field,
     bytes: &[u8],
-    at: &mut Place<'_>,
+    at: &mut Nesting<'_>,
 ) -> Result<(String, Tree), ProtobufError> {
     let (mut key, mut tree) = (String::new(), None);
     let mut reader = Reader::new(bytes, message.name);

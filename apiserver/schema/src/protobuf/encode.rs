@@ -8,15 +8,13 @@
 //! {"kind":…, "metadata":M, "spec":S}   written   M' S'      slots   1: M'  2: S'  3: not set
 //!                                      arranged  M' S' and the bytes that Go writes for the missing field 3
 //! ```
-//!
-//! Import circle with `protobuf::scalar`: some of these types are messages, which are encoded like all others.
 
 use serde_json::Value as Tree;
 use smallvec::SmallVec;
 
-use super::message::{self, Cardinality, Field, Link, Message, Other, Type};
+use super::message::{self, Alternative, Cardinality, Field, Link, Message, Type};
 use super::text::{Cursor, NotJson};
-use super::wire::{put_bytes, put_number, put_varint};
+use super::wire::{begin, end, put_bytes, put_number};
 use super::{ProtobufError, scalar};
 
 /// Encodes a tree as the message of a definition (`io.k8s.api.core.v1.Pod`). Members without a field are left out. This
@@ -149,23 +147,23 @@ impl Writer<'_, '_> {
     }
 
     /// Encodes a schema or its alternative.
-    fn either(&mut self, other: Other, link: &'static Link, number: u32) -> Result<(), NotJson> {
+    fn either(&mut self, other: Alternative, link: &'static Link, number: u32) -> Result<(), NotJson> {
         let start = begin(self.out, number);
         match (other, self.text.peek()) {
-            (Other::Bool, b'{') => {
+            (Alternative::Bool, b'{') => {
                 put_number(self.out, 1, 1);
                 self.message(link, other.schema_number())?;
             }
             (_, b'{') => self.message(link, other.schema_number())?,
-            (Other::Bool, b't' | b'f') => {
+            (Alternative::Bool, b't' | b'f') => {
                 let allows = self.text.scalar()? == "true";
                 put_number(self.out, 1, u64::from(allows));
             }
-            (Other::Schemas | Other::Texts, b'[') => {
+            (Alternative::Schemas | Alternative::Texts, b'[') => {
                 self.text.expect(b'[')?;
                 while self.text.more(b']')? {
                     match (other, self.text.peek()) {
-                        (Other::Texts, b'"') => put_bytes(self.out, 2, &self.text.string()?),
+                        (Alternative::Texts, b'"') => put_bytes(self.out, 2, &self.text.string()?),
                         _ => self.message(link, 2)?,
                     }
                 }
@@ -214,34 +212,6 @@ fn arrange(
     }
 }
 
-/// Begins a field with a length prefix. Returns the position of its content.
-pub(super) fn begin(out: &mut Vec<u8>, number: u32) -> usize {
-    put_varint(out, u64::from(number) << 3 | 2);
-    // Most lengths fit into one byte. For longer ones, the content is moved at the end.
-    out.push(0);
-    out.len()
-}
-
-/// Ends a field and writes its length.
-pub(super) fn end(out: &mut Vec<u8>, start: usize) {
-    let length = out.len() - start;
-    if let Ok(short @ 0..0x80) = u8::try_from(length) {
-        out[start - 1] = short;
-        return;
-    }
-    let mut prefix: SmallVec<[u8; 10]> = SmallVec::new();
-    let mut rest = length;
-    while rest >= 0x80 {
-        prefix.push((rest & 0x7f) as u8 | 0x80);
-        rest >>= 7;
-    }
-    prefix.push(rest as u8);
-    let more = prefix.len() - 1;
-    out.resize(out.len() + more, 0);
-    out.copy_within(start..start + length, start + more);
-    out[start - 1..start + more].copy_from_slice(&prefix);
-}
-
 /// Returns the bytes that Go writes for a field that is not set. There are none for pointers, lists, maps and bytes.
 fn unset(field: &Field) -> Box<[u8]> {
     let mut out = Vec::new();
@@ -258,7 +228,7 @@ fn unset(field: &Field) -> Box<[u8]> {
             }
             end(&mut out, start);
         }
-        Type::IntOrString => scalar::put_int_or_string(&mut out, field.number, scalar::Amount::Number(0)),
+        Type::IntOrString => scalar::put_int_or_string(&mut out, field.number, scalar::IntOrText::Number(0)),
         Type::Quantity => scalar::put_quantity(&mut out, field.number, b"0"),
         Type::Bytes | Type::Double | Type::RawJson | Type::Either(..) => {}
     }

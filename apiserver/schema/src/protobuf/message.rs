@@ -99,13 +99,13 @@ pub(super) enum Type {
     RawJson,
     /// A message that contains either a schema (the link) or an alternative. Parts of CustomResourceDefinition schemas
     /// have this form.
-    Either(Other, &'static Link),
+    Either(Alternative, &'static Link),
     Message(&'static Link),
 }
 
 /// The alternative to a schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Other {
+pub(super) enum Alternative {
     /// A boolean in field 1, which is always written. The schema is in field 2.
     Bool,
     /// A list of schemas in field 2. A single schema is in field 1.
@@ -114,10 +114,10 @@ pub(super) enum Other {
     Texts,
 }
 
-impl Other {
+impl Alternative {
     /// Returns the number of the field with the schema.
     pub(super) fn schema_number(self) -> u32 {
-        if self == Other::Bool { 2 } else { 1 }
+        if self == Alternative::Bool { 2 } else { 1 }
     }
 }
 
@@ -205,9 +205,9 @@ fn scalar(text: &'static str) -> Type {
     // Fields are kept until the process ends, and so are their links.
     let link = |name| -> &'static Link { Box::leak(Box::new(Link { name, message: OnceLock::new() })) };
     match text.strip_prefix(EITHER) {
-        Some("OrBool") => return Type::Either(Other::Bool, link(EITHER)),
-        Some("OrArray") => return Type::Either(Other::Schemas, link(EITHER)),
-        Some("OrStringArray") => return Type::Either(Other::Texts, link(EITHER)),
+        Some("OrBool") => return Type::Either(Alternative::Bool, link(EITHER)),
+        Some("OrArray") => return Type::Either(Alternative::Schemas, link(EITHER)),
+        Some("OrStringArray") => return Type::Either(Alternative::Texts, link(EITHER)),
         _ => {}
     }
     match text {

@@ -6,6 +6,8 @@
 //!
 //! There is no validation here. Unknown field numbers are ignored, as in upstream, and callers pass decoded trees to
 //! [`crate::decode::conform`] like those of a JSON body.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/runtime/serializer/protobuf`.
 
 mod decode;
 mod encode;

@@ -7,10 +7,9 @@ use jiff::tz::TimeZone;
 use serde_json::Value as Tree;
 
 use super::ProtobufError;
-use super::encode::{begin, end};
 use super::message::Type;
 use super::text::{Cursor, NotJson};
-use super::wire::{Reader, Value, put_bytes, put_number};
+use super::wire::{Reader, Value, begin, end, put_bytes, put_number};
 use crate::{double, time};
 
 /// Converts an encoded scalar to JSON. Returns `None` if there is no value, as for a time that is not set.
@@ -114,9 +113,9 @@ pub(super) fn encode(out: &mut Vec<u8>, number: u32, ty: Type, text: &mut Cursor
         }
         (Type::Quantity, b'"') => put_quantity(out, number, &text.string()?),
         (Type::Quantity, _) => put_quantity(out, number, text.raw()?),
-        (Type::IntOrString, b'"') => put_int_or_string(out, number, Amount::Text(&text.string()?)),
+        (Type::IntOrString, b'"') => put_int_or_string(out, number, IntOrText::Text(&text.string()?)),
         (Type::IntOrString, b'-' | b'0'..=b'9') => {
-            put_int_or_string(out, number, Amount::Number(integer(text.scalar()?)));
+            put_int_or_string(out, number, IntOrText::Number(integer(text.scalar()?)));
         }
         (Type::Time | Type::MicroTime, b'"') => put_time(out, number, &text.string()?),
         (Type::RawJson, b'n') => drop(text.raw()?),
@@ -137,15 +136,15 @@ fn integer(text: &str) -> i64 {
 }
 
 /// The value of an int-or-string.
-pub(super) enum Amount<'a> {
+pub(super) enum IntOrText<'a> {
     Number(i64),
     Text(&'a [u8]),
 }
 
-pub(super) fn put_int_or_string(out: &mut Vec<u8>, number: u32, amount: Amount<'_>) {
+pub(super) fn put_int_or_string(out: &mut Vec<u8>, number: u32, amount: IntOrText<'_>) {
     let (kind, value, text) = match amount {
-        Amount::Number(value) => (0, value as u64, &b""[..]),
-        Amount::Text(text) => (1, 0, text),
+        IntOrText::Number(value) => (0, value as u64, &b""[..]),
+        IntOrText::Text(text) => (1, 0, text),
     };
     let start = begin(out, number);
     put_number(out, 1, kind);

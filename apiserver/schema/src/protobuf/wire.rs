@@ -1,5 +1,7 @@
 //! The wire format of protobuf: tags, varints and lengths.
 
+use smallvec::SmallVec;
+
 use super::ProtobufError;
 
 /// The encoded value of a field.
@@ -94,4 +96,32 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, field: u32, value: &[u8]) {
     put_varint(out, u64::from(field) << 3 | 2);
     put_varint(out, value.len() as u64);
     out.extend_from_slice(value);
+}
+
+/// Begins a field with a length prefix. Returns the position of its content.
+pub(super) fn begin(out: &mut Vec<u8>, number: u32) -> usize {
+    put_varint(out, u64::from(number) << 3 | 2);
+    // Most lengths fit into one byte. For longer ones, the content is moved at the end.
+    out.push(0);
+    out.len()
+}
+
+/// Ends a field and writes its length.
+pub(super) fn end(out: &mut Vec<u8>, start: usize) {
+    let length = out.len() - start;
+    if let Ok(short @ 0..0x80) = u8::try_from(length) {
+        out[start - 1] = short;
+        return;
+    }
+    let mut prefix: SmallVec<[u8; 10]> = SmallVec::new();
+    let mut rest = length;
+    while rest >= 0x80 {
+        prefix.push((rest & 0x7f) as u8 | 0x80);
+        rest >>= 7;
+    }
+    prefix.push(rest as u8);
+    let more = prefix.len() - 1;
+    out.resize(out.len() + more, 0);
+    out.copy_within(start..start + length, start + more);
+    out[start - 1..start + more].copy_from_slice(&prefix);
 }

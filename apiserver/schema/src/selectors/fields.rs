@@ -1,4 +1,6 @@
 //! Field selectors: `metadata.name=a,status.phase!=Running`.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/fields`.
 
 use std::fmt;
 

@@ -1,4 +1,6 @@
 //! Label selectors such as `app in (x,y),tier!=1`, and `LabelSelector` objects.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/labels`.
 
 use std::fmt;
 

@@ -1,4 +1,6 @@
 //! Sets missing fields to the defaults of the schema.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/defaulting`.
 
 use super::Structural;
 use crate::Tree;

@@ -4,29 +4,24 @@
 //! definition:
 //!
 //! ```text
-//! body -> conform (metadata, unknown fields, nulls) -> default -> validated by the crate `kinds` -> stored
+//! body -> decode::conform (metadata, unknown fields, nulls) -> default -> validated by the crate `kinds` -> stored
 //! stored -> revive (the same for a schema that has changed since) -> served
 //! ```
 //!
-//! [`schema`] derives the form in which field ownership tracks the object.
+//! [`crate::Schema::from_structural`] derives the form in which field ownership tracks the object.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema`.
 
 mod defaults;
-mod meta;
-mod owned;
 mod pattern;
 mod prune;
 mod read;
 
+use crate::ListKind;
+use crate::Tree;
 use crate::budget::{Budget, Excess, GROWTH};
-use crate::decode::TypeError;
-use crate::node::ListKind;
-use crate::{Tree, double};
 
-pub use owned::schema;
 pub use pattern::Pattern;
-
-/// The name of the definition of object metadata.
-pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
 /// A schema, or a part of one.
 #[derive(Debug, Default)]
@@ -51,14 +46,14 @@ pub struct Structural {
     pub items: Option<Box<Structural>>,
     /// The named fields in ascending order.
     pub properties: Vec<(Box<str>, Structural)>,
-    /// What applies to other fields.
+    /// The rule for fields that are not among the properties.
     pub additional: Additional,
     /// The conditions on the value.
     pub checks: Option<Box<Checks>>,
     /// Whether this schema or one below it has `x-kubernetes-validations`.
     pub has_rules: bool,
     /// Whether this schema or one below it describes an embedded object.
-    holds_embedded: bool,
+    pub(crate) holds_embedded: bool,
     /// Whether a schema below this one has a default.
     holds_defaults: bool,
 }
@@ -75,15 +70,15 @@ pub enum JsonType {
     String,
 }
 
-/// What applies to the fields of an object that are not among its properties.
+/// The rule for the fields of an object that are not among its properties (`additionalProperties`).
 #[derive(Debug, Default)]
 pub enum Additional {
-    /// They are unknown.
+    /// Such fields are unknown.
     #[default]
     Absent,
-    /// Whether they are allowed.
+    /// Whether such fields are allowed.
     Allowed(bool),
-    /// They have this schema.
+    /// Such fields have this schema.
     Schema(Box<Structural>),
 }
 
@@ -158,23 +153,6 @@ impl Structural {
         path.iter().try_fold(self, |schema, name| schema.member(name))
     }
 
-    /// Converts a request body to the form that the schema allows: metadata gets its typed form, and unknown fields and nulls
-    /// without a meaning are removed. Returns the paths of the unknown fields in upstream's order.
-    pub fn conform(&self, tree: &mut Tree) -> Result<Vec<String>, TypeError> {
-        let mut growth = Budget::new(GROWTH);
-        let mut unknown = match tree.get_mut("metadata") {
-            Some(metadata) => crate::decode::metadata(metadata, &mut growth)?,
-            None => Vec::new(),
-        };
-        unknown.extend(prune::root(self, tree));
-        prune::nulls(Some(self), tree);
-        if self.holds_embedded {
-            meta::conform_embedded(self, tree, &mut unknown, growth)?;
-        }
-        whole_numbers(tree);
-        Ok(unknown)
-    }
-
     /// Sets missing fields to their defaults. If these exceed [`GROWTH`], none is set.
     pub fn add_defaults(&self, tree: &mut Tree) -> Result<(), Excess> {
         defaults::measure(self, tree, 0, &mut Budget::new(GROWTH))?;
@@ -189,28 +167,22 @@ impl Structural {
         let _ = self.add_defaults(tree);
     }
 
-    /// Removes what this version of the resource does not have from an object of another version.
+    /// Prunes an object of another version to the fields of this version.
     pub fn fit(&self, tree: &mut Tree) {
-        prune::root(self, tree);
+        self.prune(tree);
+    }
+
+    /// Removes unknown fields and nulls without a meaning. Returns the paths of the unknown fields.
+    pub(crate) fn prune(&self, tree: &mut Tree) -> Vec<String> {
+        let unknown = prune::root(self, tree);
         prune::nulls(Some(self), tree);
+        unknown
     }
 
     /// Whether a value has no fields that the schema does not name.
     pub fn is_pruned(&self, tree: &Tree) -> bool {
         let mut pruned = tree.clone();
         prune::value(self, &mut pruned).is_empty()
-    }
-}
-
-/// Converts doubles without a fraction to integers, as Go prints them.
-fn whole_numbers(tree: &mut Tree) {
-    match tree {
-        Tree::Object(object) => object.values_mut().for_each(whole_numbers),
-        Tree::Array(items) => items.iter_mut().for_each(whole_numbers),
-        Tree::Number(number) if number.is_f64() => {
-            *tree = double::tree(number.as_f64().unwrap_or_default());
-        }
-        _ => {}
     }
 }
 

@@ -1,12 +1,14 @@
 //! Removes unknown fields, and nulls that have no meaning.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/pruning`.
 
 use super::{Additional, Structural};
 use crate::Tree;
 use crate::budget::{self, FINDINGS_MAX};
 
 /// The position of a value.
-struct Way<'a> {
-    parent: Option<&'a Way<'a>>,
+struct Location<'a> {
+    parent: Option<&'a Location<'a>>,
     step: Step<'a>,
 }
 
@@ -15,9 +17,9 @@ enum Step<'a> {
     Index(usize),
 }
 
-impl Way<'_> {
+impl Location<'_> {
     fn path(&self) -> String {
-        let above = self.parent.map(Way::path);
+        let above = self.parent.map(Location::path);
         budget::path(match (&self.step, above) {
             (Step::Key(key), None) => (*key).to_owned(),
             (Step::Key(key), Some(above)) => format!("{above}.{key}"),
@@ -52,17 +54,23 @@ struct Pruner {
 }
 
 impl Pruner {
-    fn report(&mut self, way: &Way<'_>) {
+    fn report(&mut self, way: &Location<'_>) {
         if self.unknown.len() < FINDINGS_MAX {
             self.unknown.push(way.path());
         }
     }
 
-    fn below(&mut self, schema: Option<&Structural>, tree: &mut Tree, way: &Way<'_>) {
+    fn below(&mut self, schema: Option<&Structural>, tree: &mut Tree, way: &Location<'_>) {
         self.node(schema, schema.is_some_and(|schema| schema.embedded), tree, Some(way));
     }
 
-    fn node(&mut self, schema: Option<&Structural>, embedded: bool, tree: &mut Tree, way: Option<&Way<'_>>) {
+    fn node(
+        &mut self,
+        schema: Option<&Structural>,
+        embedded: bool,
+        tree: &mut Tree,
+        way: Option<&Location<'_>>,
+    ) {
         if let Some(schema) = schema
             && schema.preserve_unknown
         {
@@ -70,7 +78,7 @@ impl Pruner {
         }
         match tree {
             Tree::Object(object) => object.retain(|key, value| {
-                let here = Way { parent: way, step: Step::Key(key) };
+                let here = Location { parent: way, step: Step::Key(key) };
                 if embedded && is_meta(key) {
                     return true;
                 }
@@ -88,7 +96,7 @@ impl Pruner {
             Tree::Array(items) => {
                 let schema = schema.and_then(|schema| schema.items.as_deref());
                 for (index, item) in items.iter_mut().enumerate() {
-                    self.below(schema, item, &Way { parent: way, step: Step::Index(index) });
+                    self.below(schema, item, &Location { parent: way, step: Step::Index(index) });
                 }
             }
             _ => {}
@@ -96,14 +104,20 @@ impl Pruner {
     }
 
     /// Keeps unknown fields, but removes those of fields that have a schema.
-    fn preserved(&mut self, schema: &Structural, embedded: bool, tree: &mut Tree, way: Option<&Way<'_>>) {
+    fn preserved(
+        &mut self,
+        schema: &Structural,
+        embedded: bool,
+        tree: &mut Tree,
+        way: Option<&Location<'_>>,
+    ) {
         match tree {
             Tree::Object(object) => {
                 for (key, value) in object.iter_mut() {
                     if embedded && is_meta(key) {
                         continue;
                     }
-                    let here = Way { parent: way, step: Step::Key(key) };
+                    let here = Location { parent: way, step: Step::Key(key) };
                     match (schema.property(key), &schema.additional) {
                         (Some(known), _) => self.below(Some(known), value, &here),
                         (None, Additional::Absent) => {}
@@ -114,7 +128,7 @@ impl Pruner {
             Tree::Array(items) => {
                 let Some(schema) = schema.items.as_deref() else { return };
                 for (index, item) in items.iter_mut().enumerate() {
-                    let here = Way { parent: way, step: Step::Index(index) };
+                    let here = Location { parent: way, step: Step::Index(index) };
                     self.preserved(schema, schema.embedded, item, Some(&here));
                 }
             }

@@ -1,8 +1,8 @@
 //! Reads schemas from the JSON of a CustomResourceDefinition.
 
 use super::{Additional, Checks, JsonType, Pattern, Structural};
+use crate::ListKind;
 use crate::Tree;
-use crate::node::ListKind;
 
 impl Structural {
     /// Reads a schema (`openAPIV3Schema`). Fields that it must not have are ignored; the validation of the definition

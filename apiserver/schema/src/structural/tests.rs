@@ -1,6 +1,7 @@
 //! Conversion of request bodies, defaults and field ownership of custom resources.
 
 use super::*;
+use crate::decode::custom::conform;
 use serde_json::json;
 
 fn tree() -> Structural {
@@ -20,7 +21,7 @@ fn tree() -> Structural {
 
 fn check(spec: Tree, wanted: Tree, unknown: &[&str]) {
     let mut body = json!({"apiVersion": "a/v1", "kind": "Tree", "spec": spec});
-    let found = tree().conform(&mut body).expect("well-formed metadata");
+    let found = conform(&tree(), &mut body).expect("well-formed metadata");
     tree().add_defaults(&mut body).expect("small defaults");
     assert_eq!(body["spec"], wanted, "{spec}");
     assert_eq!(found, unknown, "{spec}");
@@ -55,12 +56,12 @@ fn a_null_is_kept_replaced_or_removed() {
 fn metadata_has_its_typed_form() {
     let mut body = json!({"metadata": {"name": "x", "colour": "red"}, "odd": 1, "spec": {"nest": {
         "apiVersion": "v1", "kind": "X", "metadata": {"name": "inner", "foo": 1}, "data": {}}}});
-    let unknown = tree().conform(&mut body).expect("well-formed metadata");
+    let unknown = conform(&tree(), &mut body).expect("well-formed metadata");
     assert_eq!(unknown, ["metadata.colour", "odd", "spec.nest.metadata.foo"]);
     assert_eq!(body["metadata"]["name"], "x");
     assert_eq!(body["spec"]["nest"]["data"], json!({}));
 
-    let error = |mut body: Tree| tree().conform(&mut body).expect_err("malformed metadata").to_string();
+    let error = |mut body: Tree| conform(&tree(), &mut body).expect_err("malformed metadata").to_string();
     assert_eq!(
         error(json!({"metadata": {"labels": {"a": 1}}})),
         "json: cannot unmarshal number into Go struct field ObjectMeta.labels of type string"
@@ -73,7 +74,7 @@ fn metadata_has_its_typed_form() {
 
 #[test]
 fn ownership_follows_list_types_and_defaults_of_keys() {
-    let schema = schema("net.example.v1.Tree".into(), tree());
+    let schema = crate::Schema::from_structural("net.example.v1.Tree".into(), tree());
     let mut body = json!({"metadata": {}, "spec": {"branches": [{"side": "left"}], "girths": {"low": 1}}});
     let write = crate::fields::Write {
         manager: "m",

@@ -1,4 +1,6 @@
 //! Checks an applied configuration against its schema: unknown fields, wrong types and duplicate items.
+//!
+//! Upstream: `sigs.k8s.io/structured-merge-diff/v6/typed`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -6,7 +8,8 @@ use std::fmt::Write as _;
 use super::super::element;
 use crate::Tree;
 use crate::budget::{self, FINDINGS_MAX};
-use crate::node::{List, ListKind, Schema, Shape};
+use crate::list_kind::ListKind;
+use crate::node::{List, Schema, Shape};
 
 /// An error: the path and the message.
 type Finding = (String, String);

@@ -6,6 +6,8 @@
 //! ```text
 //! object a b c, configuration d b   ->   a d b c
 //! ```
+//!
+//! Upstream: `sigs.k8s.io/structured-merge-diff/v6/typed`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,6 +9,8 @@
 //! n applies {a: 4}      ->  conflict: m owns .a
 //! n applies {a: 3}      ->  {a: 3}         m and n share a
 //! ```
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/util/managedfields`, `sigs.k8s.io/structured-merge-diff/v6/merge`.
 
 mod check;
 mod conflict;

@@ -1,4 +1,6 @@
 //! Merges a configuration into an object without regard to field managers, as mutating admission policies do.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/admission/plugin/policy/mutating/patch`.
 
 use super::super::shape::{is_atom, member, resolved};
 use super::{check, merge};

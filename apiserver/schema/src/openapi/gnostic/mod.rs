@@ -2,6 +2,8 @@
 //!
 //! The tables in [`v2`] and [`v3`] describe the messages that the documents use. Keys that are not in a table are left
 //! out. There is no decoder, because clients do not send such documents.
+//!
+//! Upstream: `github.com/google/gnostic-models/openapiv2`, `github.com/google/gnostic-models/openapiv3`.
 
 mod v2;
 mod v3;

@@ -1,20 +1,23 @@
-//! The form in which field ownership tracks a custom resource.
+//! Schemas of custom resources, in the form that field ownership needs.
 
 use std::sync::{Arc, OnceLock};
 
 use k8s::tables::Omission;
 
-use super::{Additional, JsonType, OBJECT_META, Structural};
-use crate::node::{Child, Field, List, ListKind, Map, PatchStrategy, Schema, Shape, Struct};
+use super::{Child, Field, List, Map, OBJECT_META, PatchStrategy, Schema, Shape, Struct};
+use crate::list_kind::ListKind;
+use crate::structural::{Additional, JsonType, Structural};
 
-/// Returns the schema of a custom resource with the name of its definition (`com.example.v1.Widget`).
-pub fn schema(name: String, structural: Structural) -> Schema {
-    let mut shape = shape(&structural);
-    if let Shape::Struct(root) = &mut shape {
-        add_meta(&mut root.fields);
+impl Schema {
+    /// Returns the schema of a custom resource with the name of its definition (`com.example.v1.Widget`).
+    pub fn from_structural(name: String, structural: Structural) -> Self {
+        let mut shape = shape(&structural);
+        if let Shape::Struct(root) = &mut shape {
+            add_meta(&mut root.fields);
+        }
+        let go = "unstructured.Unstructured".into();
+        Self { name: name.into(), go, shape, custom: Some(Arc::new(structural)) }
     }
-    let go = "unstructured.Unstructured".into();
-    Schema { name: name.into(), go, shape, custom: Some(Arc::new(structural)) }
 }
 
 fn shape(schema: &Structural) -> Shape {

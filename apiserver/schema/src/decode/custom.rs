@@ -1,26 +1,46 @@
-//! Embedded objects: parts of a custom resource with kind, apiVersion and metadata of their own.
+//! Converts a custom resource to the form that its structural schema allows. Only metadata has a Go type: that of the
+//! resource itself, and that of the objects embedded in it.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/objectmeta`.
 
-use super::Structural;
-use crate::Tree;
-use crate::budget::{self, Budget, FINDINGS_MAX};
-use crate::decode::{self, TypeError};
+use super::TypeError;
+use crate::budget::{self, Budget, FINDINGS_MAX, GROWTH};
+use crate::structural::Structural;
+use crate::{Tree, double};
 
-/// Converts the metadata of embedded objects to its typed form. The paths of unknown fields are added to `unknown`.
-pub(super) fn conform_embedded(
-    schema: &Structural,
-    tree: &mut Tree,
-    unknown: &mut Vec<String>,
-    growth: Budget,
-) -> Result<(), TypeError> {
-    Walk { unknown, growth }.below(schema, tree, "")
+/// Converts metadata to its typed form, and removes unknown fields and nulls without a meaning. Returns the paths of the
+/// unknown fields in upstream's order.
+pub(crate) fn conform(schema: &Structural, tree: &mut Tree) -> Result<Vec<String>, TypeError> {
+    let mut growth = Budget::new(GROWTH);
+    let mut unknown = match tree.get_mut("metadata") {
+        Some(metadata) => super::metadata(metadata, &mut growth)?,
+        None => Vec::new(),
+    };
+    unknown.extend(schema.prune(tree));
+    EmbeddedObjects { unknown: &mut unknown, growth }.below(schema, tree, "")?;
+    whole_numbers(tree);
+    Ok(unknown)
 }
 
-struct Walk<'a> {
+/// Converts doubles without a fraction to integers, as Go prints them.
+fn whole_numbers(tree: &mut Tree) {
+    match tree {
+        Tree::Object(object) => object.values_mut().for_each(whole_numbers),
+        Tree::Array(items) => items.iter_mut().for_each(whole_numbers),
+        Tree::Number(number) if number.is_f64() => {
+            *tree = double::tree(number.as_f64().unwrap_or_default());
+        }
+        _ => {}
+    }
+}
+
+/// Converts the metadata of embedded objects. The paths of unknown fields are added to `unknown`.
+struct EmbeddedObjects<'a> {
     unknown: &'a mut Vec<String>,
     growth: Budget,
 }
 
-impl Walk<'_> {
+impl EmbeddedObjects<'_> {
     fn below(&mut self, schema: &Structural, tree: &mut Tree, path: &str) -> Result<(), TypeError> {
         if !schema.holds_embedded {
             return Ok(());
@@ -59,7 +79,7 @@ impl Walk<'_> {
             "apiVersion" | "kind" if !value.is_string() => Err(refuse(value, "must be a string")),
             "metadata" => {
                 let before = value.clone();
-                let found = decode::metadata(value, &mut self.growth).map_err(|error| match error {
+                let found = super::metadata(value, &mut self.growth).map_err(|error| match error {
                     TypeError::TooLarge(_) => error,
                     _ => refuse(&before, &error.to_string()),
                 })?;

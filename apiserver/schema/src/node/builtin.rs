@@ -8,7 +8,8 @@ use std::sync::{LazyLock, OnceLock, RwLock};
 
 use k8s::tables::{self, FieldRow, Omission};
 
-use crate::node::{Child, Field, List, ListKind, Map, PatchStrategy, Schema, Shape, Struct};
+use super::{Child, Field, List, Map, PatchStrategy, Schema, Shape, Struct};
+use crate::list_kind::ListKind;
 use crate::{Object, Tree};
 
 static BUILT: LazyLock<RwLock<HashMap<&'static str, &'static Schema>>> = LazyLock::new(RwLock::default);
