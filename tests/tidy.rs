@@ -10,6 +10,8 @@ mod advisories;
 mod commands;
 #[path = "tidy/docs.rs"]
 mod docs;
+#[path = "tidy/field_paths.rs"]
+mod field_paths;
 #[path = "tidy/imports.rs"]
 mod imports;
 #[path = "tidy/language.rs"]
@@ -18,6 +20,8 @@ mod language;
 mod manifests;
 #[path = "tidy/pod_fields.rs"]
 mod pod_fields;
+#[path = "tidy/version.rs"]
+mod version;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,9 +31,10 @@ const FUNCTION_LINES_MAX: usize = 70;
 
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log.
-const EDGES: [(&str, &[&str]); 28] = [
+const EDGES: [(&str, &[&str]); 29] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
+    ("lib/api-objects", &["values"]),
     ("lib/cron", &["values"]),
     ("proto/k8s", &[]),
     ("lib/panics", &["values"]),
@@ -40,11 +45,12 @@ const EDGES: [(&str, &[&str]); 28] = [
     ("raft-store", &["listener", "proto", "mvcc", "values"]),
     ("apiserver/schema", &["k8s", "values"]),
     ("apiserver/cel", &["values"]),
-    ("apiserver/kinds", &["cel-k8s", "cron", "k8s", "schema", "values"]),
+    ("apiserver/kinds", &["api-objects", "cel-k8s", "cron", "k8s", "schema", "values"]),
     ("apiserver/access", &["cel-k8s", "k8s", "values"]),
     (
         "apiserver",
         &[
+            "api-objects",
             "cel-k8s",
             "k8s",
             "listener",
@@ -57,9 +63,9 @@ const EDGES: [(&str, &[&str]); 28] = [
             "values",
         ],
     ),
-    ("lib/runtime", &["k8s", "panics", "values"]),
-    ("controllers", &["cron", "k8s", "runtime", "kinds", "values"]),
-    ("nodeagent", &["kinds", "listener", "proto", "runtime", "schema", "values"]),
+    ("lib/runtime", &["api-objects", "k8s", "panics", "values"]),
+    ("controllers", &["api-objects", "cron", "k8s", "runtime", "kinds", "values"]),
+    ("nodeagent", &["api-objects", "k8s", "listener", "proto", "runtime", "schema", "values"]),
     ("netproxy", &["listener", "runtime", "values"]),
     ("netproxy/ingress", &["listener", "netproxy", "runtime", "values"]),
     (
@@ -105,10 +111,12 @@ const EDGES: [(&str, &[&str]); 28] = [
         &[
             "access",
             "allocator",
+            "api-objects",
             "apiserver",
             "controllers",
             "ingress",
             "k8s",
+            "kinds",
             "listener",
             "netproxy",
             "nodeagent",
@@ -121,9 +129,10 @@ const EDGES: [(&str, &[&str]); 28] = [
 ];
 
 /// Files and folders with pure code, which has no effects, and words that pure code does not contain.
-const PURE: [&str; 22] = [
+const PURE: [&str; 23] = [
     "chaos/suite/src/check",
     "chaos/suite/src/report",
+    "lib/api-objects/src",
     "lib/cron/src",
     "lib/values/src",
     "raft-store/mvcc/src",

@@ -1,5 +1,5 @@
-//! The global allocator: mimalloc, without a request for alignment where every block has it anyway, and with the blocks that the
-//! thread has just freed in front of it.
+//! The global allocator: mimalloc behind a per-thread cache of recently freed blocks. It asks mimalloc for alignment only
+//! if an ordinary block does not have it anyway.
 //!
 //! The allocator of the crate `mimalloc` always asks for alignment, and mimalloc 3 then pads most sizes on a slow path. Replacing
 //! `malloc` would avoid that too, but crashes with preloaded libraries such as libfaketime.
@@ -15,7 +15,7 @@ use libmimalloc_sys as mi;
 /// The size of each block is a multiple of a word, and so is its address.
 const ALIGNED: usize = size_of::<usize>();
 
-/// To be declared as `#[global_allocator]`.
+/// The allocator that a binary declares as `#[global_allocator]`.
 pub struct Mimalloc;
 
 /// The size of the block for a request without special alignment.

@@ -2,6 +2,8 @@
 //!
 //! The parser has exactly the error messages of upstream's parser, because clients see them. This crate does not read
 //! the clock: the time to start from is an argument.
+//!
+//! Upstream: `github.com/robfig/cron/v3`.
 
 mod field;
 mod parse;
@@ -18,13 +20,13 @@ const YEARS_MAX: i16 = 5;
 /// A parsed schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
-    due: Due,
+    due: Recurrence,
     /// The time zone in the schedule, which takes precedence over that of the caller.
     zone: Option<TimeZone>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Due {
+enum Recurrence {
     /// The times whose parts are all in these sets.
     Fields(Fields),
     /// Repeatedly, with this interval.
@@ -52,8 +54,8 @@ impl Schedule {
     pub fn next_after(&self, start: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let second = Timestamp::from_second(start.as_second()).ok()?;
         match &self.due {
-            Due::Every(delay) => second.checked_add(*delay).ok(),
-            Due::Fields(fields) => {
+            Recurrence::Every(delay) => second.checked_add(*delay).ok(),
+            Recurrence::Fields(fields) => {
                 let zone = self.zone.as_ref().unwrap_or(zone).clone();
                 let start = second.checked_add(SignedDuration::from_secs(1)).ok()?;
                 fields.next_from(&start.to_zoned(zone)).map(|due| due.timestamp())

@@ -4,14 +4,14 @@ use jiff::tz::TimeZone;
 use values::duration;
 
 use crate::field::{DAYS, HOURS, MINUTES, MONTHS, WEEKDAYS};
-use crate::{Due, Fields, Schedule};
+use crate::{Fields, Recurrence, Schedule};
 
 pub(crate) fn schedule(text: &str) -> Result<Schedule, String> {
     if text.is_empty() {
         return Err("empty spec string".to_owned());
     }
     let (zone, rest) = leading_zone(text)?;
-    let due = if rest.starts_with('@') { word(rest)? } else { Due::Fields(fields(rest)?) };
+    let due = if rest.starts_with('@') { word(rest)? } else { Recurrence::Fields(fields(rest)?) };
     Ok(Schedule { due, zone })
 }
 
@@ -62,7 +62,7 @@ fn fields(text: &str) -> Result<Fields, String> {
     })
 }
 
-fn word(text: &str) -> Result<Due, String> {
+fn word(text: &str) -> Result<Recurrence, String> {
     let hourly = Fields {
         minutes: MINUTES.first(),
         hours: HOURS.all(),
@@ -71,7 +71,7 @@ fn word(text: &str) -> Result<Due, String> {
         weekdays: WEEKDAYS.all(),
     };
     let daily = Fields { hours: HOURS.first(), ..hourly };
-    Ok(Due::Fields(match text {
+    Ok(Recurrence::Fields(match text {
         "@yearly" | "@annually" => Fields { days: DAYS.first(), months: MONTHS.first(), ..daily },
         "@monthly" => Fields { days: DAYS.first(), ..daily },
         "@weekly" => Fields { weekdays: WEEKDAYS.first(), ..daily },
@@ -81,14 +81,14 @@ fn word(text: &str) -> Result<Due, String> {
     }))
 }
 
-fn every(text: &str) -> Result<Due, String> {
+fn every(text: &str) -> Result<Recurrence, String> {
     let Some(delay) = text.strip_prefix("@every ") else {
         return Err(format!("unrecognized descriptor: {text}"));
     };
     let delay =
         duration::parse(delay).map_err(|error| format!("failed to parse duration {text}: {error}"))?;
     // The interval is rounded down to whole seconds and is at least one second.
-    Ok(Due::Every(jiff::SignedDuration::from_secs(delay.as_secs().max(1))))
+    Ok(Recurrence::Every(jiff::SignedDuration::from_secs(delay.as_secs().max(1))))
 }
 
 #[cfg(test)]

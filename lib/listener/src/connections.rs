@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::pool::{Owner, Pool, Room};
+use crate::pool::{Admission, Owner, Pool};
 
 /// Timers do not follow the date when it is set or the host is suspended, so an expiry is checked at this interval.
 const EXPIRY_CHECK: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ pub struct Connections(Arc<Mutex<Pools>>);
 
 /// An open connection. It counts until all clones are dropped.
 #[derive(Clone)]
-pub struct Connection(Arc<Place>);
+pub struct Connection(Arc<Registration>);
 
 /// Marks a connection as busy with a request until it is dropped.
 pub struct Busy(Arc<Activity>);
@@ -39,7 +39,7 @@ struct Pools {
     warned: Option<Instant>,
 }
 
-struct Place {
+struct Registration {
     connections: Connections,
     number: u64,
     owner: Mutex<Owner>,
@@ -99,7 +99,7 @@ impl Connections {
         pools.accepted += 1;
         let number = pools.accepted;
         pools.anonymous.insert(owner.clone(), number, activity.clone());
-        Some(Connection(Arc::new(Place {
+        Some(Connection(Arc::new(Registration {
             connections: self.clone(),
             number,
             owner: Mutex::new(owner),
@@ -112,15 +112,15 @@ impl Connections {
 
 impl Pools {
     /// Closes the connection that makes room. Returns whether there is room now.
-    fn clear(&mut self, room: Room<Arc<Activity>>, client: &Owner) -> bool {
-        if !matches!(room, Room::Free) && self.warned.is_none_or(|at| at.elapsed() >= WARNING_PAUSE) {
+    fn clear(&mut self, room: Admission<Arc<Activity>>, client: &Owner) -> bool {
+        if !matches!(room, Admission::Free) && self.warned.is_none_or(|at| at.elapsed() >= WARNING_PAUSE) {
             self.warned = Some(Instant::now());
             tracing::warn!(listener = self.purpose, ?client, "too many connections, closing some");
         }
-        if let Room::Made(other) = &room {
+        if let Admission::Made(other) = &room {
             other.close();
         }
-        !matches!(room, Room::Refused)
+        !matches!(room, Admission::Refused)
     }
 }
 
@@ -138,7 +138,7 @@ impl Connection {
         let Some(activity) = pools.anonymous.remove(&owner, place.number) else { return };
         let room = authenticated.make_room(&user, |other| other.is_busy());
         match room {
-            Room::Refused => activity.close(),
+            Admission::Refused => activity.close(),
             _ => authenticated.insert(user.clone(), place.number, activity),
         }
         pools.clear(room, &user);
@@ -216,7 +216,7 @@ impl Drop for Busy {
     }
 }
 
-impl Drop for Place {
+impl Drop for Registration {
     fn drop(&mut self) {
         let (mut pools, owner) = (locked(&self.connections.0), locked(&self.owner));
         match (&*owner, &mut pools.authenticated) {

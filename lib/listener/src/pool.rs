@@ -22,7 +22,7 @@ pub(crate) struct Pool<T> {
 
 /// What a new connection needs.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Room<T> {
+pub(crate) enum Admission<T> {
     Free,
     /// This connection was removed, and has to be closed.
     Made(T),
@@ -46,15 +46,15 @@ impl<T> Pool<T> {
 
     /// Makes room for a connection of `owner` at the expense of the owner that has the most: its oldest connection that is
     /// not busy is removed. A busy one is removed only for an owner that has fewer even with the new connection.
-    pub(crate) fn make_room(&mut self, owner: &Owner, is_busy: impl Fn(&T) -> bool) -> Room<T> {
+    pub(crate) fn make_room(&mut self, owner: &Owner, is_busy: impl Fn(&T) -> bool) -> Admission<T> {
         if self.count < self.count_max {
-            return Room::Free;
+            return Admission::Free;
         }
-        let Some((most, largest)) = self.ranking.last().cloned() else { return Room::Refused };
+        let Some((most, largest)) = self.ranking.last().cloned() else { return Admission::Refused };
         let (theirs, own) = (&self.owned[&largest], self.owned.get(owner).map_or(0, BTreeMap::len));
         let idle = theirs.iter().find(|(_, connection)| !is_busy(connection));
         let number = idle.or(theirs.first_key_value().filter(|_| own + 1 < most)).map(|(number, _)| *number);
-        number.and_then(|number| self.remove(&largest, number)).map_or(Room::Refused, Room::Made)
+        number.and_then(|number| self.remove(&largest, number)).map_or(Admission::Refused, Admission::Made)
     }
 
     pub(crate) fn insert(&mut self, owner: Owner, number: u64, connection: T) {
@@ -85,7 +85,7 @@ mod tests {
 
     /// Each word is a connection, the oldest first: the letter of its owner, a digit, and `!` if it is busy.
     #[track_caller]
-    fn check(open: &'static str, new: &str, expected: &Room<&str>) {
+    fn check(open: &'static str, new: &str, expected: &Admission<&str>) {
         let (mut pool, owner) = (Pool::new(4), |word: &str| Owner::User(word[..1].into()));
         (0..).zip(open.split(' ')).for_each(|(number, word)| pool.insert(owner(word), number, word));
         assert_eq!(&pool.make_room(&owner(new), |word| word.ends_with('!')), expected);
@@ -93,13 +93,13 @@ mod tests {
 
     #[test]
     fn the_owner_with_the_most_connections_makes_room() {
-        check("a1 b1 b2", "b", &Room::Free);
-        check("a1 b1 b2 b3", "c", &Room::Made("b1"));
-        check("a1 b1 b2 b3", "b", &Room::Made("b1"));
-        check("a1 b1! b2 b3", "a", &Room::Made("b2"));
-        check("a1 b1! b2! b3!", "a", &Room::Made("b1!"));
-        check("a1 b1! b2! b3!", "b", &Room::Refused);
-        check("a1! b1! c1! d1!", "e", &Room::Refused);
+        check("a1 b1 b2", "b", &Admission::Free);
+        check("a1 b1 b2 b3", "c", &Admission::Made("b1"));
+        check("a1 b1 b2 b3", "b", &Admission::Made("b1"));
+        check("a1 b1! b2 b3", "a", &Admission::Made("b2"));
+        check("a1 b1! b2! b3!", "a", &Admission::Made("b1!"));
+        check("a1 b1! b2! b3!", "b", &Admission::Refused);
+        check("a1! b1! c1! d1!", "e", &Admission::Refused);
     }
 
     #[test]

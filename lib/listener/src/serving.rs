@@ -150,10 +150,10 @@ struct Requests {
 }
 
 /// A request without a response so far. Dropping it counts as a reset.
-struct Unanswered(Option<Arc<Requests>>);
+struct PendingRequest(Option<Arc<Requests>>);
 
 /// A response body that keeps its connection busy.
-struct Sending<B> {
+struct BusyBody<B> {
     body: B,
     _busy: Busy,
 }
@@ -166,22 +166,22 @@ impl Requests {
     fn count<F: Future<Output = Response<B>>, B>(
         self: &Arc<Self>,
         answer: F,
-    ) -> impl Future<Output = Result<Response<Sending<B>>, Infallible>> + use<F, B> {
-        let (busy, mut unanswered) = (self.connection.busy(), Unanswered(Some(self.clone())));
+    ) -> impl Future<Output = Result<Response<BusyBody<B>>, Infallible>> + use<F, B> {
+        let (busy, mut unanswered) = (self.connection.busy(), PendingRequest(Some(self.clone())));
         answer.map(move |response| {
             unanswered.dismiss();
-            Ok(response.map(|body| Sending { body, _busy: busy }))
+            Ok(response.map(|body| BusyBody { body, _busy: busy }))
         })
     }
 }
 
-impl Unanswered {
+impl PendingRequest {
     fn dismiss(&mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Unanswered {
+impl Drop for PendingRequest {
     fn drop(&mut self) {
         let Some(requests) = &self.0 else { return };
         let mut resets = requests.resets.lock().unwrap_or_else(PoisonError::into_inner);
@@ -195,7 +195,7 @@ impl Drop for Unanswered {
     }
 }
 
-impl<B: Body + Unpin> Body for Sending<B> {
+impl<B: Body + Unpin> Body for BusyBody<B> {
     type Data = B::Data;
     type Error = B::Error;
 

@@ -6,6 +6,8 @@
 //!
 //! An object that cannot be decoded keeps its last readable state. If it has none, readers do not find it, and
 //! [`Cache::is_unreadable`] tells them that it exists.
+//!
+//! Upstream: `k8s.io/client-go/tools/cache`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
@@ -37,7 +39,7 @@ impl<'a, T> Change<'a, T> {
     }
 }
 
-/// The copy. Clones share it.
+/// The local copy of one collection. Clones share it.
 pub struct Cache<T> {
     store: Arc<Store>,
     object: PhantomData<fn() -> T>,
@@ -180,9 +182,9 @@ struct State {
 
 /// Removes the listeners when no more changes can come. They often own this cache or one whose listeners do, so a former
 /// leader would keep all its objects.
-struct Following(Arc<Store>);
+struct ListenersGuard(Arc<Store>);
 
-impl Drop for Following {
+impl Drop for ListenersGuard {
     fn drop(&mut self) {
         self.0.listeners.clear();
     }
@@ -203,7 +205,7 @@ impl Store {
         decode: Decode,
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        let (mut updates, following) = (follow(client, source, decode), Following(Arc::clone(&self)));
+        let (mut updates, following) = (follow(client, source, decode), ListenersGuard(Arc::clone(&self)));
         Box::pin(async move {
             let _following = following;
             let apply = async {

@@ -2,6 +2,8 @@
 //!
 //! Requests are sent and errors are read by functions without type parameters, which return boxed futures.
 //! Only the decoding of an answer depends on a type: everything else is compiled once, in this crate.
+//!
+//! Upstream: `k8s.io/client-go/dynamic`, `k8s.io/client-go/metadata`.
 
 use futures::future::BoxFuture;
 use http::Request;
@@ -10,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::json;
-use crate::metadata::Metadata;
+use crate::metadata::{ListMetadata, Metadata};
 use crate::resource::{Resource, push_segment};
 
 /// Asks for `PartialObjectMetadata` instead of the object.
@@ -33,16 +35,6 @@ pub struct PartialObject {
 pub struct List<T> {
     pub metadata: ListMetadata,
     pub items: Vec<T>,
-}
-
-/// `metadata` of a list.
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct ListMetadata {
-    /// The position in the server's history at which the list was read.
-    pub resource_version: String,
-    /// Number of objects after those on this page.
-    pub remaining_item_count: u64,
 }
 
 /// The format of a patch document.
@@ -91,8 +83,8 @@ impl DeleteOptions {
     }
 }
 
-/// The answer to a request.
-pub type Answer<'a, T> = BoxFuture<'a, Result<T, kube::Error>>;
+/// The future of a request, which yields the decoded response.
+pub type ResponseFuture<'a, T> = BoxFuture<'a, Result<T, kube::Error>>;
 
 /// Sends requests to the API server.
 #[derive(Clone)]
@@ -126,7 +118,7 @@ impl Client {
     }
 
     /// Sends a document to a path that is no resource.
-    pub fn post_path(&self, path: &str, document: &Value) -> Answer<'_, ()> {
+    pub fn post_path(&self, path: &str, document: &Value) -> ResponseFuture<'_, ()> {
         self.done(request("POST", path, None, encode(document)))
     }
 
@@ -148,12 +140,16 @@ impl Client {
         resource: &Resource,
         namespace: &str,
         name: &str,
-    ) -> Answer<'_, PartialObject> {
+    ) -> ResponseFuture<'_, PartialObject> {
         self.metadata(request("GET", &resource.path(namespace, name, ""), Some(METADATA_ONLY), Vec::new()))
     }
 
     /// Lists the metadata of a collection.
-    pub fn list_metadata(&self, resource: &Resource, namespace: &str) -> Answer<'_, List<PartialObject>> {
+    pub fn list_metadata(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+    ) -> ResponseFuture<'_, List<PartialObject>> {
         let path = resource.path(namespace, "", "");
         let answer = self.text(request("GET", &path, Some(METADATA_ONLY_LIST), Vec::new()));
         Box::pin(async move { decode_list(&answer.await?) })
@@ -161,33 +157,53 @@ impl Client {
 
     /// Creates an object, or a subresource object such as a binding, and returns the metadata that the server
     /// gave it.
-    pub fn create(&self, resource: &Resource, place: Place<'_>, object: &Value) -> Answer<'_, PartialObject> {
-        self.metadata(write("POST", resource, place, object))
+    pub fn create(
+        &self,
+        resource: &Resource,
+        object_path: ObjectPath<'_>,
+        object: &Value,
+    ) -> ResponseFuture<'_, PartialObject> {
+        self.metadata(write("POST", resource, object_path, object))
     }
 
     /// Creates an object or a review and returns it as the server answers it.
-    pub fn create_whole(&self, resource: &Resource, place: Place<'_>, object: &Value) -> Answer<'_, Value> {
-        self.tree(write("POST", resource, place, object))
+    pub fn create_whole(
+        &self,
+        resource: &Resource,
+        object_path: ObjectPath<'_>,
+        object: &Value,
+    ) -> ResponseFuture<'_, Value> {
+        self.tree(write("POST", resource, object_path, object))
     }
 
     /// Replaces an object or one of its subresources and returns the new metadata.
-    pub fn update(&self, resource: &Resource, place: Place<'_>, object: &Value) -> Answer<'_, PartialObject> {
-        self.metadata(write("PUT", resource, place, object))
+    pub fn update(
+        &self,
+        resource: &Resource,
+        object_path: ObjectPath<'_>,
+        object: &Value,
+    ) -> ResponseFuture<'_, PartialObject> {
+        self.metadata(write("PUT", resource, object_path, object))
     }
 
     /// Replaces an object or one of its subresources and returns the new object.
-    pub fn update_whole(&self, resource: &Resource, place: Place<'_>, object: &Value) -> Answer<'_, Value> {
-        self.tree(write("PUT", resource, place, object))
+    pub fn update_whole(
+        &self,
+        resource: &Resource,
+        object_path: ObjectPath<'_>,
+        object: &Value,
+    ) -> ResponseFuture<'_, Value> {
+        self.tree(write("PUT", resource, object_path, object))
     }
 
     /// Patches an object or one of its subresources and returns the new metadata.
     pub fn patch(
         &self,
         resource: &Resource,
-        (namespace, name, subresource): Place<'_>,
+        (namespace, name, subresource): ObjectPath<'_>,
         kind: PatchKind,
         patch: &Value,
-    ) -> Answer<'_, PartialObject> {
+    ) -> ResponseFuture<'_, PartialObject> {
         let content_type = match kind {
             PatchKind::Merge => "application/merge-patch+json",
             PatchKind::Strategic => "application/strategic-merge-patch+json",
@@ -202,7 +218,7 @@ impl Client {
         (namespace, name): (&str, &str),
         manager: &str,
         object: &Value,
-    ) -> Answer<'_, PartialObject> {
+    ) -> ResponseFuture<'_, PartialObject> {
         let query = [("fieldManager", manager), ("force", "true")];
         let path = with_query(resource.path(namespace, name, ""), &query);
         self.metadata(patch_request(&path, "application/apply-patch+yaml", object))
@@ -215,7 +231,7 @@ impl Client {
         namespace: &str,
         name: &str,
         options: &DeleteOptions,
-    ) -> Answer<'_, ()> {
+    ) -> ResponseFuture<'_, ()> {
         let path = resource.path(namespace, name, "");
         self.done(request("DELETE", &path, None, encode(&typed(options))))
     }
@@ -226,34 +242,34 @@ impl Client {
         resource: &Resource,
         namespace: &str,
         options: &DeleteOptions,
-    ) -> Answer<'_, ()> {
+    ) -> ResponseFuture<'_, ()> {
         let path = resource.path(namespace, "", "");
         self.done(request("DELETE", &path, None, encode(&typed(options))))
     }
 
-    fn done(&self, request: Request<Vec<u8>>) -> Answer<'_, ()> {
+    fn done(&self, request: Request<Vec<u8>>) -> ResponseFuture<'_, ()> {
         let answer = self.text(request);
         Box::pin(async move { answer.await.map(drop) })
     }
 
-    fn metadata(&self, request: Request<Vec<u8>>) -> Answer<'_, PartialObject> {
+    fn metadata(&self, request: Request<Vec<u8>>) -> ResponseFuture<'_, PartialObject> {
         let answer = self.text(request);
         Box::pin(async move { decode(&answer.await?) })
     }
 
-    fn tree(&self, request: Request<Vec<u8>>) -> Answer<'_, Value> {
+    fn tree(&self, request: Request<Vec<u8>>) -> ResponseFuture<'_, Value> {
         let answer = self.text(request);
         Box::pin(async move { decode(&answer.await?) })
     }
 
     /// Sends a request and returns the body of the answer. Every request except a watch comes through here.
-    pub(crate) fn text(&self, request: Request<Vec<u8>>) -> Answer<'_, String> {
+    pub(crate) fn text(&self, request: Request<Vec<u8>>) -> ResponseFuture<'_, String> {
         Box::pin(self.inner.request_text(request))
     }
 }
 
 /// Namespace, name and subresource of an object. Parts that do not apply are empty.
-pub type Place<'a> = (&'a str, &'a str, &'a str);
+pub type ObjectPath<'a> = (&'a str, &'a str, &'a str);
 
 /// Decodes an object from JSON. Use it for large types also outside of requests: each other way to decode a type compiles its
 /// decoder again.
@@ -296,7 +312,7 @@ pub(crate) fn request(method: &str, path: &str, accept: Option<&str>, body: Vec<
 fn write(
     method: &str,
     resource: &Resource,
-    (namespace, name, subresource): Place<'_>,
+    (namespace, name, subresource): ObjectPath<'_>,
     object: &Value,
 ) -> Request<Vec<u8>> {
     request(method, &resource.path(namespace, name, subresource), None, encode(object))

@@ -2,6 +2,8 @@
 //!
 //! Recording never blocks and never fails a reconcile: if the backlog is full, the event is dropped.
 //! Repetitions of an event increase its count.
+//!
+//! Upstream: `k8s.io/client-go/tools/record`, `k8s.io/client-go/tools/events`.
 
 mod correlate;
 
@@ -96,7 +98,7 @@ pub enum Style {
 }
 
 #[derive(Debug)]
-struct Note {
+struct PendingEvent {
     regarding: Regarding,
     severity: Severity,
     reason: String,
@@ -109,7 +111,7 @@ struct Note {
 #[derive(Clone)]
 pub struct Recorder {
     source: Arc<Source>,
-    notes: mpsc::Sender<Note>,
+    notes: mpsc::Sender<PendingEvent>,
 }
 
 impl Recorder {
@@ -141,8 +143,14 @@ impl Recorder {
         message: String,
     ) -> BoxFuture<'_, ()> {
         let (reason, action) = (reason.to_owned(), action.to_owned());
-        let note =
-            Note { regarding, severity: Severity::Normal, reason, action, message, at: crate::clock::now() };
+        let note = PendingEvent {
+            regarding,
+            severity: Severity::Normal,
+            reason,
+            action,
+            message,
+            at: crate::clock::now(),
+        };
         Box::pin(async move { logged(&note, self.source.create(&note, &note.message)).await })
     }
 
@@ -159,7 +167,7 @@ impl Recorder {
         (reason, action): (&str, &str),
         message: String,
     ) {
-        let note = Note {
+        let note = PendingEvent {
             regarding,
             severity,
             reason: reason.to_owned(),
@@ -175,13 +183,13 @@ impl Recorder {
 
 type Identity = (Regarding, Severity, String, String);
 
-struct Known {
+struct WrittenEvent {
     name: String,
     count: i64,
     written: Timestamp,
 }
 
-impl Known {
+impl WrittenEvent {
     /// Counts a repetition. Returns the event's name and a patch with the new count, if one is due.
     fn repeat(&mut self, style: &Style, message: &str, now: Timestamp) -> Option<(String, Value)> {
         self.count += 1;
@@ -209,19 +217,19 @@ struct Source {
 
 struct Writer {
     source: Arc<Source>,
-    known: BTreeMap<Identity, Known>,
+    known: BTreeMap<Identity, WrittenEvent>,
     correlator: Correlator,
     order: VecDeque<Identity>,
 }
 
 impl Writer {
-    async fn write_all(mut self, mut backlog: mpsc::Receiver<Note>) {
+    async fn write_all(mut self, mut backlog: mpsc::Receiver<PendingEvent>) {
         while let Some(note) = backlog.recv().await {
             panics::contained("events", &note.regarding.name, logged(&note, self.write(&note))).await;
         }
     }
 
-    async fn write(&mut self, note: &Note) -> Result<(), kube::Error> {
+    async fn write(&mut self, note: &PendingEvent) -> Result<(), kube::Error> {
         let regarding = Regarding { resource_version: String::new(), ..note.regarding.clone() };
         let (message, text) = match self.source.style {
             Style::Count => {
@@ -258,11 +266,11 @@ impl Writer {
             None => {}
         }
         let name = self.source.create(note, &message).await?;
-        self.remember(identity, Known { name, count: 1, written: note.at });
+        self.remember(identity, WrittenEvent { name, count: 1, written: note.at });
         Ok(())
     }
 
-    fn remember(&mut self, identity: Identity, known: Known) {
+    fn remember(&mut self, identity: Identity, known: WrittenEvent) {
         if self.known.insert(identity.clone(), known).is_none() {
             self.order.push_back(identity);
         }
@@ -275,12 +283,12 @@ impl Writer {
 }
 
 /// Waits for a write and logs its failure.
-async fn logged<T>(note: &Note, write: impl Future<Output = Result<T, kube::Error>>) {
+async fn logged<T>(note: &PendingEvent, write: impl Future<Output = Result<T, kube::Error>>) {
     match tokio::time::timeout(WRITE_TIMEOUT, write).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) if failure::is_namespace_terminating(&error) || failure::is_not_found(&error) => {}
         // The server has logged it once.
-        Ok(Err(error)) if failure::message(&error).starts_with("no space left on ") => {}
+        Ok(Err(error)) if failure::is_out_of_space(&error) => {}
         Ok(Err(error)) => {
             tracing::warn!(reason = note.reason, error = failure::message(&error), "failed to write event")
         }
@@ -290,7 +298,7 @@ async fn logged<T>(note: &Note, write: impl Future<Output = Result<T, kube::Erro
 
 impl Source {
     /// Creates an event and returns its name.
-    async fn create(&self, note: &Note, message: &str) -> Result<String, kube::Error> {
+    async fn create(&self, note: &PendingEvent, message: &str) -> Result<String, kube::Error> {
         let (namespace, name) =
             (event_namespace(note), format!("{}.{:x}", note.regarding.name, note.at.as_nanosecond()));
         self.client
@@ -306,7 +314,7 @@ impl Source {
         }
     }
 
-    fn tree(&self, note: &Note, message: &str, (namespace, name): (&str, &str)) -> Value {
+    fn tree(&self, note: &PendingEvent, message: &str, (namespace, name): (&str, &str)) -> Value {
         let severity = match note.severity {
             Severity::Normal => "Normal",
             Severity::Warning => "Warning",
@@ -345,7 +353,7 @@ impl Source {
     }
 }
 
-fn event_namespace(note: &Note) -> &str {
+fn event_namespace(note: &PendingEvent) -> &str {
     // Events about cluster-scoped objects belong to the namespace `default`.
     if note.regarding.namespace.is_empty() { "default" } else { &note.regarding.namespace }
 }

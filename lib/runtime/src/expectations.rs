@@ -4,6 +4,8 @@
 //! creations up to the resource version of the answer, and deletions when the object is deleted or
 //! terminating. Upstream counts the objects, and such a count could be reached by objects that another client
 //! created; a resource version cannot.
+//!
+//! Upstream: `pkg/controller`.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -18,7 +20,7 @@ use crate::metadata::Key;
 const TRUST_AFTER: SignedDuration = SignedDuration::from_mins(5);
 
 #[derive(Debug, Default)]
-struct Expected {
+struct PendingWrites {
     position: u64,
     /// Keys and uids of deleted objects.
     deleted: Vec<(Key, String)>,
@@ -28,7 +30,7 @@ struct Expected {
 /// For each key, the writes that the cache of the written kind must contain.
 #[derive(Debug, Default)]
 pub struct Expectations {
-    keys: Mutex<BTreeMap<Key, Expected>>,
+    keys: Mutex<BTreeMap<Key, PendingWrites>>,
 }
 
 impl Expectations {
@@ -76,7 +78,7 @@ impl Expectations {
         complete || expired
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Expected>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, PendingWrites>> {
         self.keys.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }

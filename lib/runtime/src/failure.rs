@@ -1,4 +1,6 @@
 //! Classifies failed requests.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/api/errors`.
 
 use kube::Error;
 use kube::core::Status;
@@ -65,6 +67,11 @@ pub fn is_namespace_terminating(error: &Error) -> bool {
     status(error)
         .and_then(|status| status.details.as_ref())
         .is_some_and(|details| details.causes.iter().any(|cause| cause.reason == "NamespaceTerminating"))
+}
+
+/// The server refused a write because its disk is full. Only the message tells this from other failures of the server.
+pub(crate) fn is_out_of_space(error: &Error) -> bool {
+    message(error).starts_with("no space left on ")
 }
 
 /// The write is no longer needed: the object exists already, it was deleted, or its namespace is being

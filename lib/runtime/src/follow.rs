@@ -3,6 +3,8 @@
 //!
 //! The loop has no type parameters. It passes objects on as [`Object`]s, and the cache or the caller gives
 //! them their type back.
+//!
+//! Upstream: `k8s.io/client-go/tools/cache`.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

@@ -2,8 +2,6 @@
 //! chooses.
 //!
 //! With generic envelopes (`List<T>`, `WatchEvent<T>`) the compiler repeats the whole parser for each `T`.
-//!
-//! Import circle with `client`: the client reads lists with this module, into its own type for their metadata.
 
 use std::borrow::Cow;
 
@@ -11,7 +9,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde_json::{Error, Value};
 
-use crate::client::ListMetadata;
+use crate::metadata::ListMetadata;
 
 /// The zero value of a time in the API.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
@@ -52,7 +50,7 @@ fn without_nulls(text: &str) -> Option<(String, usize)> {
 
 /// Replaces their value by `null`. `None` if the object has none.
 fn without_managed_fields(text: &str) -> Option<String> {
-    let mut rest = Rest(text);
+    let mut rest = Cursor(text);
     for wanted in ["metadata", "managedFields"] {
         rest.expect('{').ok()?;
         while rest.field().ok()?? != wanted {
@@ -89,7 +87,7 @@ pub(crate) fn list(
     read_item: &mut dyn FnMut(&str) -> Result<usize, Error>,
 ) -> Result<ListMetadata, Error> {
     let mut metadata = ListMetadata::default();
-    let mut rest = Rest(text);
+    let mut rest = Cursor(text);
     rest.expect('{')?;
     while let Some(name) = rest.field()? {
         match &*name {
@@ -116,7 +114,7 @@ pub(crate) struct Event<'a> {
 /// `line` is not an event.
 pub(crate) fn event(line: &str) -> Result<Event<'_>, Error> {
     let (mut kind, mut object) = (None, None);
-    let mut rest = Rest(line);
+    let mut rest = Cursor(line);
     rest.expect('{')?;
     while let Some(name) = rest.field()? {
         if name == "type" {
@@ -142,9 +140,9 @@ pub(crate) fn event(line: &str) -> Result<Event<'_>, Error> {
 struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// The part of a document that has not been read yet.
-struct Rest<'a>(&'a str);
+struct Cursor<'a>(&'a str);
 
-impl<'a> Rest<'a> {
+impl<'a> Cursor<'a> {
     fn value<T: Deserialize<'a>>(&mut self) -> Result<T, Error> {
         let (value, length) = first(self.0)?;
         self.0 = &self.0[length..];

@@ -21,13 +21,13 @@ pub mod metadata;
 mod object;
 pub mod queue;
 pub mod resource;
-pub mod selector;
 pub mod shell;
 pub mod watch;
 
 #[cfg(test)]
 mod tests;
 
+pub use api_objects::selector::{LabelSelector, Requirement};
 pub use cache::{Cache, Change};
 pub use client::{Client, DeleteOptions, PatchKind};
 pub use events::{Recorder, Regarding, Severity};
@@ -39,6 +39,5 @@ pub use object::{Object, Typed, View};
 pub use panics;
 pub use queue::Queue;
 pub use resource::Resource;
-pub use selector::{LabelSelector, Requirement};
 pub use shell::{Next, Reconcile};
 pub use watch::{Event, Watch};

@@ -9,18 +9,18 @@ use crate::metadata::Key;
 use crate::object::Object;
 
 /// The state of an object before or after a change.
-pub(crate) type Side<'a> = Option<&'a Arc<dyn Object>>;
-pub(crate) type Listener = Box<dyn Fn(Side<'_>, Side<'_>) + Send + Sync>;
+pub(crate) type ObjectState<'a> = Option<&'a Arc<dyn Object>>;
+pub(crate) type Listener = Box<dyn Fn(ObjectState<'_>, ObjectState<'_>) + Send + Sync>;
 
 #[derive(Default)]
 pub(crate) struct Listeners {
     all: RwLock<Vec<Listener>>,
     /// At most one call for each object and listener.
-    missed: Mutex<BTreeMap<(Key, usize), Missed>>,
+    missed: Mutex<BTreeMap<(Key, usize), MissedCall>>,
 }
 
 /// A call that panicked. Later changes of the object are merged into it.
-struct Missed {
+struct MissedCall {
     old: Option<Arc<dyn Object>>,
     new: Option<Arc<dyn Object>>,
     failures: u32,
@@ -38,13 +38,13 @@ impl Listeners {
         self.missed().clear();
     }
 
-    pub(crate) fn notify(&self, key: &Key, old: Side<'_>, new: Side<'_>) {
+    pub(crate) fn notify(&self, key: &Key, old: ObjectState<'_>, new: ObjectState<'_>) {
         let has_missed = !self.missed().is_empty();
         for (index, listener) in self.all.read().unwrap_or_else(PoisonError::into_inner).iter().enumerate() {
             let missed = if has_missed { self.missed().remove(&(key.clone(), index)) } else { None };
             match missed {
                 // If the listener has never accepted the object, it may know a part of its last state.
-                Some(Missed { old: known, failures, .. }) if known.is_some() || new.is_some() => {
+                Some(MissedCall { old: known, failures, .. }) if known.is_some() || new.is_some() => {
                     self.call((key, index, listener), known.as_ref(), new, failures);
                 }
                 missed => {
@@ -63,7 +63,7 @@ impl Listeners {
     pub(crate) fn repeat(&self) {
         let (all, now) = (self.all.read().unwrap_or_else(PoisonError::into_inner), Instant::now());
         let due: Vec<_> = self.missed().extract_if(.., |_, missed| missed.due <= now).collect();
-        for ((key, index), Missed { old, new, failures, .. }) in due {
+        for ((key, index), MissedCall { old, new, failures, .. }) in due {
             self.call((&key, index, &all[index]), old.as_ref(), new.as_ref(), failures);
         }
     }
@@ -71,19 +71,21 @@ impl Listeners {
     fn call(
         &self,
         (key, index, listener): (&Key, usize, &Listener),
-        old: Side<'_>,
-        new: Side<'_>,
+        old: ObjectState<'_>,
+        new: ObjectState<'_>,
         failures: u32,
     ) {
         if panics::contain("event-handler", key, || listener(old, new)).is_none() {
             let failures = failures.saturating_add(1);
             let due = Instant::now() + panics::pause(failures);
-            self.missed()
-                .insert((key.clone(), index), Missed { old: old.cloned(), new: new.cloned(), failures, due });
+            self.missed().insert(
+                (key.clone(), index),
+                MissedCall { old: old.cloned(), new: new.cloned(), failures, due },
+            );
         }
     }
 
-    fn missed(&self) -> MutexGuard<'_, BTreeMap<(Key, usize), Missed>> {
+    fn missed(&self) -> MutexGuard<'_, BTreeMap<(Key, usize), MissedCall>> {
         self.missed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

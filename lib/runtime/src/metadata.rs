@@ -1,4 +1,6 @@
 //! The metadata of every object that controllers read, and the key that they queue.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/apis/meta/v1`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,6 +14,16 @@ use serde::{Deserialize, Serialize};
 pub struct Key {
     pub namespace: String,
     pub name: String,
+}
+
+/// `metadata` of a list.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ListMetadata {
+    /// The position in the server's history at which the list was read.
+    pub resource_version: String,
+    /// Number of objects after those on this page.
+    pub remaining_item_count: u64,
 }
 
 impl Key {

@@ -1,5 +1,7 @@
 //! A queue of keys. It contains each key at most once and never gives a key to two workers at a time. A key
 //! is due now, at a later time, or after a pause that grows with its failures.
+//!
+//! Upstream: `k8s.io/client-go/util/workqueue`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -57,7 +59,7 @@ pub struct Counts<'a> {
     pub working: (Duration, Duration),
 }
 
-/// The queue. Clones share it.
+/// The work queue of a controller. Clones share it.
 #[derive(Clone)]
 pub struct Queue {
     shared: Arc<Shared>,

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use k8s_openapi::NamespaceResourceScope;
 
-/// A kind of object and its place in the API.
+/// A kind of object, with the group, version and plural name under which the API serves it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Resource {
     /// API group; empty for the legacy group.

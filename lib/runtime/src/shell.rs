@@ -12,7 +12,7 @@ use crate::failure;
 use crate::metadata::Key;
 use crate::queue::Queue;
 
-/// When to reconcile a key again. A change that adds the key to the queue always does.
+/// When to reconcile a key again. A change that queues the key causes a reconcile in any case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
     /// Only after such a change.

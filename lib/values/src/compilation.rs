@@ -12,32 +12,32 @@ use std::collections::BTreeSet;
 /// The memory of all compiled patterns and expressions of one object.
 pub const BYTES_MAX: usize = 64 << 20;
 
-/// The budget is used up.
+/// The error of [`spend`]: the budget is used up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the patterns and expressions of this object together need more than {} MiB when compiled", BYTES_MAX >> 20)]
 pub struct Exhausted;
 
 #[derive(Default)]
-struct Spent {
+struct Usage {
     bytes: usize,
     /// The sources that [`spend_once`] has counted.
     sources: BTreeSet<Box<str>>,
 }
 
 thread_local! {
-    static SPENT: RefCell<Option<Spent>> = const { RefCell::new(None) };
+    static SPENT: RefCell<Option<Usage>> = const { RefCell::new(None) };
 }
 
 /// Runs `work` with a new budget.
 pub fn within<T>(work: impl FnOnce() -> T) -> T {
     /// Ends the budget, also after a panic.
-    struct Outer(Option<Spent>);
+    struct Outer(Option<Usage>);
     impl Drop for Outer {
         fn drop(&mut self) {
             SPENT.set(self.0.take());
         }
     }
-    let _outer = Outer(SPENT.replace(Some(Spent::default())));
+    let _outer = Outer(SPENT.replace(Some(Usage::default())));
     work()
 }
 
@@ -52,7 +52,7 @@ pub fn spend(bytes: usize) -> Result<(), Exhausted> {
 
 /// Like [`spend`], for a result that all uses of the same source share.
 pub(crate) fn spend_once(source: &str, bytes: usize) -> Result<(), Exhausted> {
-    let is_new = |spent: &mut Spent| !spent.sources.contains(source) && spent.sources.insert(source.into());
+    let is_new = |spent: &mut Usage| !spent.sources.contains(source) && spent.sources.insert(source.into());
     spend(if SPENT.with_borrow_mut(|spent| spent.as_mut().is_some_and(is_new)) { bytes } else { 0 })
 }
 

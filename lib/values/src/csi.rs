@@ -1,4 +1,6 @@
 //! The names by which controllers, node agents and drivers refer to a CSI volume.
+//!
+//! Upstream: `pkg/volume/csi`.
 
 use sha2::{Digest as _, Sha256};
 

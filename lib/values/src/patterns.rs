@@ -22,9 +22,9 @@ const KNOWN_MAX: usize = 4096;
 const KNOWN_BYTES_MAX: usize = 1 << 20;
 
 /// Sources that compile. Definitions repeat a few patterns hundreds of times, and every update checks all of them.
-static KNOWN: Mutex<Known> = Mutex::new(Known { sources: BTreeMap::new(), bytes: 0 });
+static KNOWN: Mutex<PatternCache> = Mutex::new(PatternCache { sources: BTreeMap::new(), bytes: 0 });
 
-struct Known {
+struct PatternCache {
     sources: BTreeMap<Box<str>, (usize, Weak<Pattern>)>,
     bytes: usize,
 }
@@ -125,11 +125,11 @@ fn parsed_bytes(source: &str) -> usize {
     source.len() * 256 + categories * (16 << 10) + folded * (512 << 10)
 }
 
-fn known() -> MutexGuard<'static, Known> {
+fn known() -> MutexGuard<'static, PatternCache> {
     KNOWN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Known {
+impl PatternCache {
     fn insert(&mut self, source: &str, pattern: &Arc<Pattern>) {
         if self.sources.len() >= KNOWN_MAX || self.bytes >= KNOWN_BYTES_MAX {
             self.sources.clear();

@@ -4,6 +4,8 @@
 //! canonical, it is kept (`1.500` stays `1.500`). Every other quantity is printed in canonical form: without a fraction, and
 //! with the largest suffix that keeps the exact value. A number has at most 38 digits. Upstream calculates with more; here
 //! parsing such a number fails.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/api/resource`.
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -2,6 +2,8 @@
 //!
 //! `metav1.Time` is RFC 3339, printed in whole seconds. `metav1.MicroTime` has exactly six digits of microseconds. No
 //! function reads the clock.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/apis/meta/v1`.
 
 use jiff::Timestamp;
 use jiff::civil::date;

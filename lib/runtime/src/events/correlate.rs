@@ -2,6 +2,8 @@
 //!
 //! The limits are upstream's, so that `kubectl describe` shows the same. Pure: the caller passes the time and
 //! writes.
+//!
+//! Upstream: `k8s.io/client-go/tools/record`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,13 +25,13 @@ const OBJECTS_MAX: usize = 4096;
 type Kind = (Regarding, Severity, String);
 
 #[derive(Debug)]
-struct Similar {
+struct SimilarEvents {
     messages: BTreeSet<String>,
     last: Timestamp,
 }
 
 #[derive(Debug)]
-struct Allowance {
+struct TokenBucket {
     tokens: f64,
     at: Timestamp,
 }
@@ -37,8 +39,8 @@ struct Allowance {
 /// The recent events of one component.
 #[derive(Debug, Default)]
 pub(super) struct Correlator {
-    similar: BTreeMap<Kind, Similar>,
-    allowances: BTreeMap<Regarding, Allowance>,
+    similar: BTreeMap<Kind, SimilarEvents>,
+    allowances: BTreeMap<Regarding, TokenBucket>,
 }
 
 impl Correlator {
@@ -54,7 +56,7 @@ impl Correlator {
         }
         let key = (kind.0.clone(), kind.1, kind.2.to_owned());
         let similar =
-            self.similar.entry(key).or_insert_with(|| Similar { messages: BTreeSet::new(), last: now });
+            self.similar.entry(key).or_insert_with(|| SimilarEvents { messages: BTreeSet::new(), last: now });
         if now.duration_since(similar.last) > MESSAGES_AGE_MAX {
             similar.messages.clear();
         }
@@ -75,7 +77,7 @@ impl Correlator {
             self.allowances.clear();
         }
         let allowance =
-            self.allowances.entry(regarding.clone()).or_insert(Allowance { tokens: BURST, at: now });
+            self.allowances.entry(regarding.clone()).or_insert(TokenBucket { tokens: BURST, at: now });
         let passed = now.duration_since(allowance.at).as_secs_f64();
         allowance.tokens = (allowance.tokens + passed / REFILL_SECONDS).min(BURST);
         allowance.at = now;

@@ -1,4 +1,6 @@
-//! Label selectors, as in specs.
+//! Matches labels against the selectors in the specs of objects.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/labels`.
 
 use std::collections::BTreeMap;
 
@@ -40,10 +42,15 @@ impl LabelSelector {
 impl Requirement {
     /// Whether the labels fulfill the requirement. An unknown operator matches nothing.
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
-        let value = labels.get(&self.key);
+        self.accepts(labels.get(&self.key).map(String::as_str))
+    }
+
+    /// Whether this value of the key, or its absence, fulfills the requirement.
+    pub(crate) fn accepts(&self, value: Option<&str>) -> bool {
+        let is_listed = || value.is_some_and(|value| self.values.iter().any(|listed| listed == value));
         match self.operator.as_str() {
-            "In" => value.is_some_and(|value| self.values.contains(value)),
-            "NotIn" => value.is_none_or(|value| !self.values.contains(value)),
+            "In" => is_listed(),
+            "NotIn" => !is_listed(),
             "Exists" => value.is_some(),
             "DoesNotExist" => value.is_none(),
             "Gt" => self.compare(value).is_some_and(|(have, bound)| have > bound),
@@ -52,7 +59,7 @@ impl Requirement {
         }
     }
 
-    fn compare(&self, value: Option<&String>) -> Option<(i64, i64)> {
+    fn compare(&self, value: Option<&str>) -> Option<(i64, i64)> {
         match self.values.as_slice() {
             [bound] => Some((value?.parse().ok()?, bound.parse().ok()?)),
             _ => None,
@@ -60,7 +67,7 @@ impl Requirement {
     }
 }
 
-/// Whether `labels` contains every entry of `wanted`.
-pub fn includes(labels: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>) -> bool {
-    wanted.iter().all(|(key, value)| labels.get(key) == Some(value))
+/// Whether `labels` contains every entry of `required`.
+pub fn includes(labels: &BTreeMap<String, String>, required: &BTreeMap<String, String>) -> bool {
+    required.iter().all(|(key, value)| labels.get(key) == Some(value))
 }

@@ -1,0 +1,10 @@
+//! Rules about API objects on which the API server, the controllers and the node agent must agree: access to fields by
+//! path, label and node selectors, the resources of a pod, and the annotations of the built-in volumes.
+//!
+//! Every function is pure. The defaults and the validation of a kind belong to the crate `kinds`.
+
+pub mod directories;
+pub mod node_affinity;
+pub mod pod_resources;
+pub mod selector;
+pub mod tree;

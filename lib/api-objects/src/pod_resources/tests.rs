@@ -1,0 +1,97 @@
+//! Each case is a pod and its totals, written as `REQUESTS | LIMITS`.
+
+use serde_json::{Value, json};
+
+use super::quantities::{self, Basis, Resources};
+use super::*;
+
+fn check(pod: &Value, basis: Basis, expected: &str) {
+    let print = |list: Resources| {
+        list.iter().map(|(name, amount)| format!("{name}={amount}")).collect::<Vec<_>>().join(" ")
+    };
+    let (requests, limits) = (quantities::requests(pod, basis), quantities::limits(pod, basis));
+    assert_eq!(format!("{} | {}", print(requests), print(limits)).trim(), expected, "{pod}");
+}
+
+/// A container, or its status, that requests this CPU and is limited to it.
+fn cpu(amount: &str) -> Value {
+    json!({ "name": "c", "resources": { "requests": { "cpu": amount }, "limits": { "cpu": amount } } })
+}
+
+fn sidecar(amount: &str) -> Value {
+    let mut container = cpu(amount);
+    container["restartPolicy"] = "Always".into();
+    container
+}
+
+#[test]
+fn an_init_container_runs_beside_the_sidecars_before_it() {
+    for (init_containers, total) in [
+        (json!([]), "1500m"),
+        (json!([cpu("1")]), "1500m"),
+        (json!([cpu("3"), cpu("2")]), "3"),
+        (json!([sidecar("1"), sidecar("100m")]), "2600m"),
+        (json!([sidecar("100m"), cpu("3")]), "3100m"),
+        (json!([cpu("3"), sidecar("100m")]), "3"),
+        (json!([cpu("3"), sidecar("1"), cpu("4")]), "5"),
+    ] {
+        let spec = json!({ "containers": [cpu("1"), cpu("500m")], "initContainers": init_containers });
+        check(&json!({ "spec": spec }), Basis::Spec, &format!("cpu={total} | cpu={total}"));
+    }
+}
+
+#[test]
+fn pod_level_resources_replace_the_sum_and_the_overhead_is_added() {
+    for (mut spec, expected) in [
+        (json!({ "overhead": { "cpu": "250m" } }), "cpu=1250m | cpu=1250m"),
+        (json!({ "overhead": { "memory": "1Mi" } }), "cpu=1 memory=1Mi | cpu=1"),
+        (json!({ "resources": { "requests": { "cpu": "4" } } }), "cpu=4 | cpu=1"),
+        (json!({ "resources": { "limits": { "hugepages-2Mi": "2Mi" } } }), "cpu=1 | cpu=1 hugepages-2Mi=2Mi"),
+        (json!({ "resources": { "requests": { "example.com/gpu": "1" } } }), "cpu=1 | cpu=1"),
+        (json!({ "resources": cpu("4")["resources"], "overhead": { "cpu": "1" } }), "cpu=5 | cpu=5"),
+        (json!({ "resources": { "limits": { "cpu": "0" } }, "overhead": { "cpu": "1" } }), "cpu=2 | cpu=0"),
+    ] {
+        spec["containers"] = json!([cpu("1")]);
+        check(&json!({ "spec": spec }), Basis::Spec, expected);
+    }
+}
+
+#[test]
+fn a_resized_container_counts_with_its_largest_amounts() {
+    for (desired, allocated, actual, reason, expected) in [
+        ("3", "2", "1", "Deferred", "cpu=3 | cpu=3"),
+        ("1", "3", "2", "Deferred", "cpu=3 | cpu=2"),
+        ("1", "2", "3", "Deferred", "cpu=3 | cpu=3"),
+        ("3", "2", "1", "Infeasible", "cpu=2 | cpu=1"),
+    ] {
+        let mut status = cpu(actual);
+        status["allocatedResources"] = json!({ "cpu": allocated });
+        let conditions = json!([{ "type": "PodResizePending", "reason": reason }]);
+        let pod = |list: &str, container: Value, statuses: &str| json!({ "spec": { list: [container] }, "status": { statuses: [status], "conditions": conditions } });
+        let of_spec = format!("cpu={desired} | cpu={desired}");
+        check(&pod("containers", cpu(desired), "containerStatuses"), Basis::SpecAndStatus, expected);
+        check(&pod("containers", cpu(desired), "containerStatuses"), Basis::Spec, &of_spec);
+        check(
+            &pod("initContainers", sidecar(desired), "initContainerStatuses"),
+            Basis::SpecAndStatus,
+            expected,
+        );
+        check(&pod("initContainers", cpu(desired), "initContainerStatuses"), Basis::SpecAndStatus, &of_spec);
+    }
+}
+
+#[test]
+fn a_status_without_resources_does_not_count() {
+    let status = json!({ "containerStatuses": [{ "name": "c", "allocatedResources": { "cpu": "2" } }] });
+    check(
+        &json!({ "spec": { "containers": [cpu("1")] }, "status": status }),
+        Basis::SpecAndStatus,
+        "cpu=1 | cpu=1",
+    );
+}
+
+#[test]
+fn sums_of_integers_do_not_overflow() {
+    let largest = || ResourceList::from([("memory".to_owned(), i64::MAX)]);
+    assert_eq!(requests(aggregate([largest(), largest()], []), ResourceList::new(), &largest()), largest());
+}
