@@ -1,4 +1,6 @@
 //! Table columns and the cells that most kinds share: ages, selectors, names.
+//!
+//! Upstream: `pkg/printers/internalversion`.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};

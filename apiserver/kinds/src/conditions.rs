@@ -1,5 +1,7 @@
 //! Validation of conditions of type `metav1.Condition`: type, status, reason, message and the time of the
 //! last transition.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/apis/meta/v1/validation`.
 
 use std::collections::BTreeSet;
 

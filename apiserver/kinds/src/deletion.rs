@@ -3,6 +3,8 @@
 //!
 //! It checks no preconditions and does not access the store. The caller stores the object of a
 //! [`Deletion::Mark`].
+//!
+//! Upstream: `k8s.io/apiserver/pkg/registry/rest`, `k8s.io/apiserver/pkg/registry/generic/registry`.
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};

@@ -1,4 +1,6 @@
 //! Validation of names of the form `acme.io/foo`: a domain, and a path chosen by the owner of the domain.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/util/validation`.
 
 use crate::field::{self, Errors, Path};
 use crate::names::{dns_subdomain, pattern};

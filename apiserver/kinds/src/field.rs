@@ -1,6 +1,8 @@
 //! Field errors: the path of an invalid field, the type of the error and its text.
 //!
 //! The texts are part of the API: clients and tests compare them, so they match upstream's exactly.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/util/validation/field`.
 
 mod errors;
 

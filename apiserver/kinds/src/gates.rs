@@ -1,4 +1,6 @@
 //! Upstream's feature gates that a cluster can enable, and the resources and fields behind them.
+//!
+//! Upstream: `pkg/features`.
 
 use serde_json::Value;
 

@@ -1,9 +1,12 @@
-//! Strategies of the built-in kinds: what is particular to a kind, and nothing else.
+//! The rules of each built-in kind and of custom resources, as one [`Strategy`] per kind.
 //!
-//! A [`Strategy`] decides names, defaulting that depends on other fields, what a writer may set or change, validation with
-//! upstream's texts, Table columns, selectable fields and how a kind is deleted. It never sees time, randomness, the store
-//! or HTTP: the clock is an argument, and allocation of addresses and ports is left to the caller.
-//! [`write`] is the order in which the parts of a strategy run around a create or an update.
+//! A strategy sets the defaults that depend on other fields, limits what a client may set or change, and validates with
+//! upstream's texts. It also defines the Table columns, the selectable fields and how the kind is deleted. [`write`] calls
+//! its methods in the right order for a create or an update.
+//!
+//! This crate uses no clock, randomness, store or HTTP. The time is an argument, and the caller allocates addresses and ports.
+//!
+//! Upstream: `pkg/registry`, `pkg/apis`.
 
 pub mod columns;
 pub(crate) mod conditions;
@@ -17,7 +20,6 @@ pub mod network;
 pub(crate) mod quantity;
 pub mod resource;
 pub mod selector;
-pub mod tree;
 pub mod write;
 
 pub mod admissionregistration;
@@ -47,14 +49,15 @@ pub mod storage;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+pub use api_objects::tree;
 pub use columns::Column;
 pub use gates::Gates;
 pub use resource::{Resource, Subresource};
 
-/// An object, from decode to encode.
+/// An object as a JSON tree, which is its form from decoding to encoding.
 pub type Tree = serde_json::Value;
 
-/// What is particular to one kind.
+/// The rules of one kind.
 ///
 /// Every method is pure. The defaults are those of a plain object with metadata and nothing else, so a strategy implements
 /// only what differs. Methods that return references borrow from the strategy: those of built-in kinds return static data,
@@ -63,39 +66,39 @@ pub trait Strategy: Send + Sync {
     /// The resource as discovery names it.
     fn resource(&self) -> &Resource;
 
-    /// Kind and group by which an Invalid answer calls the object.
+    /// The kind and the group that a Status with the reason Invalid names.
     fn error_kind(&self) -> (&str, &str) {
         let resource = self.resource();
         (&resource.kind, &resource.group)
     }
 
-    /// Defaults that depend on other fields; runs after the static defaults of the schema, on writes and on reads.
+    /// Sets the defaults that depend on other fields. It runs after the static defaults of the schema, on writes and on reads.
     fn default(&self, _obj: &mut Tree) {}
 
-    /// What reading the object back from the store adds, where a default depends on what preparing has set.
+    /// Sets the defaults that depend on the result of the preparation. Upstream sets them when it reads the stored object.
     fn settle(&self, _obj: &mut Tree) {}
 
-    /// Drops or sets what a creator may not decide (status, generation) before validation.
+    /// Drops or sets the fields that a client may not choose in a create, such as the status. It runs before validation.
     fn prepare_create(&self, _obj: &mut Tree) {}
 
     /// Runs after [`Self::prepare_create`] if the client has sent no labels, so that all labels come from defaults.
     fn inherit_labels(&self, _obj: &mut Tree) {}
 
-    /// Carries over from `old` what this kind of update may not change.
+    /// Copies from `old` the fields that an update of this subresource may not change.
     fn prepare_update(&self, _sub: Subresource, _new: &mut Tree, _old: &Tree) {}
 
-    /// Sets the times that the server gives and not the writer, after either preparation; `old` is absent on create.
+    /// Sets the timestamps that the server chooses. It runs after the preparation; `old` is absent on create.
     fn stamp(&self, _sub: Subresource, _new: &mut Tree, _old: Option<&Tree>, _now: &str) {}
 
-    /// Why a create is refused as a bad request, before anything else is looked at.
+    /// Returns the message if a create is a bad request. This check comes before all others.
     fn bad_request(&self, _obj: &Tree) -> Option<String> {
         None
     }
 
-    /// Everything wrong with a new object, metadata included.
+    /// Validates a new object, including its metadata.
     fn validate(&self, obj: &Tree) -> field::Errors;
 
-    /// Everything wrong with replacing `old` by `new`, metadata included.
+    /// Validates an update from `old` to `new`, including the metadata.
     fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> field::Errors;
 
     /// Like [`Strategy::validate_update`], with warnings about violations that the update does not introduce.
@@ -108,12 +111,12 @@ pub trait Strategy: Send + Sync {
         Vec::new()
     }
 
-    /// Whether a writer of the status is warned like one of the whole object.
+    /// Whether an update of the status gets the same warnings as one of the whole object.
     fn status_warns(&self) -> bool {
         false
     }
 
-    /// Warnings for everyone who reads or writes the kind, such as its deprecation.
+    /// The deprecation warning that all requests for the kind get.
     fn deprecation(&self) -> Option<&str> {
         None
     }
@@ -171,7 +174,7 @@ pub trait Strategy: Send + Sync {
         false
     }
 
-    /// The grace in seconds with which the object is deleted, or `None` when the kind knows no graceful deletion.
+    /// The grace period of a deletion in seconds, or `None` if the kind does not support graceful deletion.
     fn graceful_period(&self, _obj: &Tree, _requested: Option<i64>) -> Option<i64> {
         None
     }
@@ -181,32 +184,32 @@ pub trait Strategy: Send + Sync {
         true
     }
 
-    /// Whether a deletion that says nothing about dependents leaves them, as the oldest kinds do.
+    /// Whether a deletion without a propagation policy orphans the dependents, as it does for the oldest kinds.
     fn orphans_by_default(&self) -> bool {
         false
     }
 
-    /// The warning for a deletion that does not say what happens to dependents.
+    /// The warning for a deletion without a propagation policy.
     fn orphaning_warning(&self) -> Option<&'static str> {
         None
     }
 
-    /// The shape that is stored, for kinds that two groups share. The identity otherwise.
+    /// Converts an object to the form that is stored. Only kinds that two groups or versions share change it.
     fn to_stored(&self, obj: Tree) -> Tree {
         obj
     }
 
-    /// Why an object that is stored in this version cannot be read.
+    /// Returns the error message if an object that is stored in this version cannot be read.
     fn unreadable(&self, _api_version: &str) -> Option<String> {
         None
     }
 
-    /// Why an object of this version cannot be stored.
+    /// Returns the error message if objects of this version cannot be stored.
     fn unstorable(&self) -> Option<String> {
         None
     }
 
-    /// Whether metadata too differs between the stored shape and this one.
+    /// Whether the conversion to the stored form also changes the metadata.
     fn converts_metadata(&self) -> bool {
         false
     }

@@ -1,6 +1,8 @@
 //! Validation of object metadata, the same for every kind: names, labels, annotations, finalizers, owners,
 //! managed fields, and the fields that an update may not change. The syntax of the name depends on the kind
 //! and is passed as a [`NameRule`].
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/api/validation`, `k8s.io/apimachinery/pkg/apis/meta/v1/validation`.
 
 use std::collections::BTreeSet;
 

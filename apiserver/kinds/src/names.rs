@@ -2,6 +2,8 @@
 //!
 //! Every check returns one text per violated rule, and nothing when the value is valid. The texts do not
 //! contain the path of the value; callers add it with a [`crate::field::Path`].
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/util/validation`, `k8s.io/apimachinery/pkg/api/validate/content`.
 
 /// Checks of label keys and label values, shared with selectors.
 pub use schema::selectors::names::{key_problems as qualified_name, value_problems as label_value};

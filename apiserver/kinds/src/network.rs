@@ -2,6 +2,8 @@
 //!
 //! Fields that are older than upstream's strict rules accept an address in any notation and, on update, any
 //! value that is already stored. Newer fields require the canonical notation.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/util/validation`.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -1,4 +1,4 @@
-//! The catalogue of served resources: names, scope, verbs. Facts only; it decides nothing.
+//! The names, scope and verbs of the served resources.
 
 use std::sync::LazyLock;
 

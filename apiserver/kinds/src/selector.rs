@@ -1,4 +1,6 @@
 //! Validation of label and field selectors inside objects.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/apis/meta/v1/validation`.
 
 pub use schema::selectors::labels::Selector;
 use serde_json::Value;

@@ -3,6 +3,8 @@
 //!
 //! The caller sets the uid, the creationTimestamp and a generated name before, and checks the
 //! resourceVersion, the namespace and the URL itself.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/registry/rest`.
 
 use serde_json::Value;
 

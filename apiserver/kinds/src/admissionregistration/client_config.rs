@@ -1,4 +1,6 @@
 //! How a webhook is reached: a URL, or a Service with a path.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/util/webhook`.
 
 use serde_json::Value;
 

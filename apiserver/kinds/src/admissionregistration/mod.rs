@@ -1,4 +1,6 @@
-//! Kinds of the admissionregistration.k8s.io group: webhooks that are called about writes, and policies that decide about them.
+//! Kinds of the admissionregistration.k8s.io group: admission webhooks, admission policies and their bindings.
+//!
+//! Upstream: `pkg/registry/admissionregistration`, `pkg/apis/admissionregistration`.
 
 mod binding;
 pub mod client_config;

@@ -1,4 +1,6 @@
 //! MutatingAdmissionPolicies: CEL expressions that change the objects of requests.
+//!
+//! Upstream: `pkg/registry/admissionregistration/mutatingadmissionpolicy`.
 
 use cel_k8s::{Environment, Type};
 use serde_json::{Value, json};

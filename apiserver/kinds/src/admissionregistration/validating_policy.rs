@@ -1,4 +1,6 @@
 //! ValidatingAdmissionPolicies: CEL expressions that accept or refuse requests.
+//!
+//! Upstream: `pkg/registry/admissionregistration/validatingadmissionpolicy`.
 
 use std::collections::HashSet;
 

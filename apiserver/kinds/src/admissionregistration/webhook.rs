@@ -48,7 +48,7 @@ impl Strategy for MutatingConfigurations {
     }
 
     fn validate(&self, obj: &Value) -> Errors {
-        validate(obj, Stored::default())
+        validate(obj, RelaxedRules::default())
     }
 
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
@@ -90,7 +90,7 @@ impl Strategy for ValidatingConfigurations {
     }
 
     fn validate(&self, obj: &Value) -> Errors {
-        validate(obj, Stored::default())
+        validate(obj, RelaxedRules::default())
     }
 
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> Errors {
@@ -134,9 +134,9 @@ fn default(obj: &mut Value) {
     }
 }
 
-/// Which rules are relaxed, because the stored object already violates them.
+/// The rules that are relaxed because the stored object already violates them.
 #[derive(Clone, Copy, Default)]
-struct Stored {
+struct RelaxedRules {
     has_side_effects: bool,
     has_unknown_versions: bool,
     has_repeated_names: bool,
@@ -145,7 +145,7 @@ struct Stored {
     selectors: Leniency,
 }
 
-impl Stored {
+impl RelaxedRules {
     fn of(old: &Value, new: &Value) -> Self {
         let webhooks = list_at(old, "webhooks");
         let mut names = HashSet::new();
@@ -170,12 +170,12 @@ fn conditions(configuration: &Value) -> impl Iterator<Item = &[Value]> {
 }
 
 fn validate_update(new: &Value, old: &Value) -> Errors {
-    let mut errors = validate(new, Stored::of(old, new));
+    let mut errors = validate(new, RelaxedRules::of(old, new));
     errors.extend(meta::validate_update(new, old));
     errors
 }
 
-fn validate(obj: &Value, stored: Stored) -> Errors {
+fn validate(obj: &Value, stored: RelaxedRules) -> Errors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
     let mut names = HashSet::new();
     for (index, webhook) in list_at(obj, "webhooks").iter().enumerate() {
@@ -190,7 +190,7 @@ fn validate(obj: &Value, stored: Stored) -> Errors {
     errors
 }
 
-fn validate_webhook(webhook: &Value, stored: Stored, path: &Path) -> Errors {
+fn validate_webhook(webhook: &Value, stored: RelaxedRules, path: &Path) -> Errors {
     let mut errors = validate_name(str_at(webhook, "name"), &path.child("name"));
     for (index, rule) in list_at(webhook, "rules").iter().enumerate() {
         errors.extend(rule::validate(rule, &path.child("rules").index(index)));
@@ -248,7 +248,7 @@ fn has_known_version(webhook: &Value) -> bool {
     strings_at(webhook, "admissionReviewVersions").iter().any(|version| REVIEW_VERSIONS.contains(version))
 }
 
-fn validate_versions(webhook: &Value, stored: Stored, path: &Path) -> Errors {
+fn validate_versions(webhook: &Value, stored: RelaxedRules, path: &Path) -> Errors {
     let versions = strings_at(webhook, "admissionReviewVersions");
     let known = REVIEW_VERSIONS.join(", ");
     if versions.is_empty() {

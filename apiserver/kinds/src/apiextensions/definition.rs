@@ -1,4 +1,6 @@
 //! The kind CustomResourceDefinition.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/registry/customresourcedefinition`.
 
 use serde_json::{Value, json};
 

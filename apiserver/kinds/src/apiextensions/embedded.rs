@@ -1,4 +1,6 @@
 //! Validation of embedded objects: their kind, apiVersion and metadata.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/objectmeta`.
 
 use schema::structural::Structural;
 use serde_json::Value;
@@ -8,7 +10,7 @@ use crate::meta;
 use crate::names::{dns_1035_label, path_segment_rule};
 use crate::tree::str_at;
 
-/// Everything wrong with the embedded objects of a value. `base` is the path of the value, empty for a whole object.
+/// Validates the embedded objects of a value. `base` is the path of the value, empty for a whole object.
 pub(super) fn validate(schema: &Structural, value: &Value, base: &str) -> Errors {
     let mut errors = Errors::new();
     let path = if base.is_empty() { Path::root() } else { Path::new(base) };

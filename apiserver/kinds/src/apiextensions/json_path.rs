@@ -1,4 +1,6 @@
 //! JSON paths of columns and selectable fields, in the syntax of kubectl: `.status.conditions[?(@.type=="Ready")].status`.
+//!
+//! Upstream: `k8s.io/client-go/util/jsonpath`.
 
 use serde_json::Value;
 

@@ -7,12 +7,12 @@ use serde_json::Value;
 
 /// The items of an old list by their keys. Only items of lists with the type `map` have keys.
 #[derive(Default)]
-pub(super) struct Keyed<'a> {
+pub(super) struct ItemsByKey<'a> {
     keys: &'a [Box<str>],
     items: HashMap<String, &'a Value>,
 }
 
-impl<'a> Keyed<'a> {
+impl<'a> ItemsByKey<'a> {
     pub(super) fn new(list: Option<&'a ListKind>, old: Option<&'a Value>) -> Self {
         let (Some(ListKind::Map(keys)), Some(Value::Array(old))) = (list, old) else {
             return Self::default();
@@ -51,7 +51,7 @@ mod tests {
     fn items_are_found_by_all_their_keys() {
         let kind = ListKind::Map(vec!["a".into(), "b".into()]);
         let old = json!([{"a": "1,", "b": 2}, {"a": "1", "v": 5}, {"a": 1, "b": null}]);
-        let keyed = Keyed::new(Some(&kind), Some(&old));
+        let keyed = ItemsByKey::new(Some(&kind), Some(&old));
         let check = |item: Value, place: Option<usize>| {
             assert_eq!(keyed.get(&item), place.map(|place| &old[place]), "{item}");
         };
@@ -59,6 +59,6 @@ mod tests {
         check(json!({"a": "1"}), Some(1));
         check(json!({"a": 1}), None);
         check(json!({"a": 1, "b": null}), Some(2));
-        assert_eq!(Keyed::new(Some(&ListKind::Set), Some(&old)).get(&old[0]), None);
+        assert_eq!(ItemsByKey::new(Some(&ListKind::Set), Some(&old)).get(&old[0]), None);
     }
 }

@@ -1,4 +1,6 @@
 //! Lists whose items have an identity: no two items can have the same.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/listtype`.
 
 use std::collections::HashMap;
 

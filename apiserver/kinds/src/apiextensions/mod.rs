@@ -1,22 +1,24 @@
 //! CustomResourceDefinitions, and the strategy of the resources that they define.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/registry`, `k8s.io/apiextensions-apiserver/pkg/apis/apiextensions`.
 
-mod accepted;
 mod definition;
 mod embedded;
 mod field_path;
 mod json_path;
 mod keyed;
 mod lists;
-mod objects;
 mod read;
 mod rules;
+mod status;
+mod strategy;
 mod validate;
 mod value;
 
-pub use accepted::{finish, mark, proceed, settle};
 pub(crate) use json_path::JsonPath;
-pub use objects::Objects;
-pub use read::{Definition, Scale, Source, Version};
+pub use read::{Definition, DefinitionLoader, Scale, Version};
+pub use status::{finish, mark, proceed, settle};
+pub use strategy::CustomStrategy;
 
 use crate::Strategy;
 
@@ -29,3 +31,6 @@ const APPROVED: &str = "api-approved.kubernetes.io";
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
     vec![&definition::CustomResourceDefinitions]
 }
+
+#[doc(hidden)]
+pub use self::{CustomStrategy as Objects, DefinitionLoader as Source};

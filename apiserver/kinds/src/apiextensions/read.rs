@@ -1,22 +1,22 @@
-//! Reads what a definition says about the resource that it defines.
+//! Reads the names, versions and schemas of a custom resource from its definition.
 
 use std::sync::{Arc, LazyLock};
 
 use schema::Schema;
-use schema::structural::{self, Structural};
+use schema::structural::Structural;
 use serde_json::{Value, json};
 
-use super::accepted::is_true;
 use super::json_path::JsonPath;
 use super::rules::Node;
+use super::status::is_true;
 use crate::resource::version_rank;
 use crate::tree::{at, bool_at, int_at, list_at, str_at, strings_at};
 
 /// Returns the whole definition again. Schemas are large and most of them are never used, so that they are read from the
 /// stored definition when they are first needed.
-pub type Source = Arc<dyn Fn() -> Value + Send + Sync>;
+pub type DefinitionLoader = Arc<dyn Fn() -> Value + Send + Sync>;
 
-type Later<T> = LazyLock<T, Box<dyn FnOnce() -> T + Send>>;
+type Lazy<T> = LazyLock<T, Box<dyn FnOnce() -> T + Send>>;
 
 /// A definition whose resource is served.
 pub struct Definition {
@@ -68,10 +68,10 @@ pub struct Version {
     pub(super) cells: Vec<(String, Option<JsonPath>)>,
     /// The fields that selectors can name.
     pub(super) fields: Vec<String>,
-    schema: Later<Schema>,
-    rules: Later<Option<Node>>,
+    schema: Lazy<Schema>,
+    rules: Lazy<Option<Node>>,
     place: usize,
-    source: Source,
+    source: DefinitionLoader,
 }
 
 /// The fields of an object behind its subresource `scale`, as dotted paths.
@@ -96,7 +96,7 @@ pub(super) struct Selectable {
 
 impl Definition {
     /// Reads a definition; `None` if its resource is not served yet.
-    pub fn read(definition: &Value, source: &Source) -> Option<Self> {
+    pub fn read(definition: &Value, source: &DefinitionLoader) -> Option<Self> {
         if !is_true(definition, "Established") {
             return None;
         }
@@ -160,7 +160,7 @@ fn deprecation(version: &Value, all: &[Value], group: &str, kind: &str) -> Strin
 }
 
 impl Version {
-    fn read(version: &Value, place: usize, group: &str, names: &Value, source: &Source) -> Self {
+    fn read(version: &Value, place: usize, group: &str, names: &Value, source: &DefinitionLoader) -> Self {
         let mut columns = list_at(version, "additionalPrinterColumns").to_vec();
         if columns.is_empty() {
             columns.push(json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"}));
@@ -171,11 +171,11 @@ impl Version {
         let reversed: Vec<&str> = group.split('.').rev().collect();
         let definition = format!("{}.{name}.{}", reversed.join("."), str_at(names, "kind"));
         let later = source.clone();
-        let schema: Later<Schema> = LazyLock::new(Box::new(move || {
-            structural::schema(definition, Structural::read(&published(&later, place)))
+        let schema: Lazy<Schema> = LazyLock::new(Box::new(move || {
+            Schema::from_structural(definition, Structural::read(&published(&later, place)))
         }));
         let later = source.clone();
-        let rules: Later<Option<Node>> =
+        let rules: Lazy<Option<Node>> =
             LazyLock::new(Box::new(move || Node::read(&published(&later, place), true)));
         Self {
             name,
@@ -235,7 +235,7 @@ impl Scale {
 }
 
 /// Reads a schema from the stored definition.
-fn published(source: &Source, place: usize) -> Value {
+fn published(source: &DefinitionLoader, place: usize) -> Value {
     let whole = source();
     let version = list_at(&whole, "spec.versions").get(place);
     version.and_then(|version| at(version, "schema.openAPIV3Schema")).cloned().unwrap_or_default()

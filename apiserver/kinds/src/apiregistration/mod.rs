@@ -1,4 +1,6 @@
 //! APIServices: which server answers for a group version, and the order of groups in discovery.
+//!
+//! Upstream: `k8s.io/kube-aggregator/pkg/registry/apiservice`, `k8s.io/kube-aggregator/pkg/apis/apiregistration`.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -171,7 +173,7 @@ fn conditions(obj: &Value) -> Errors {
     wrong.map(error).collect()
 }
 
-/// Whether requests for a group version are answered, and why not.
+/// The condition Available of an APIService.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Condition {
     /// `True`, `False` or `Unknown`.
@@ -183,7 +185,7 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// A condition of these parts.
+    /// Creates a condition.
     pub fn new(status: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
         Self { status, reason, message: message.into() }
     }
@@ -198,7 +200,7 @@ pub fn is_available(obj: &Value) -> bool {
     available(obj).is_some_and(|condition| str_at(condition, "status") == "True")
 }
 
-/// An APIService with another condition Available. The time of the last transition changes with the status only.
+/// Returns the APIService with this condition Available. The transition time changes only if the status does.
 pub fn with_condition(obj: &Value, condition: &Condition, now: &str) -> Value {
     let known = available(obj).filter(|known| str_at(known, "status") == condition.status);
     let since = known.map_or(now, |known| str_at(known, "lastTransitionTime"));

@@ -1,5 +1,7 @@
 //! ControllerRevisions: a workload's pod template at some revision. An update may change the revision number,
 //! but not the data.
+//!
+//! Upstream: `pkg/registry/apps/controllerrevision`, `pkg/apis/apps/validation`.
 
 use std::sync::LazyLock;
 

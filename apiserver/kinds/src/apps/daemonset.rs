@@ -1,4 +1,6 @@
 //! DaemonSets. An annotation that only the server may set counts the changes of the pod template.
+//!
+//! Upstream: `pkg/registry/apps/daemonset`, `pkg/apis/apps/validation`.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,6 @@
 //! Deployments.
+//!
+//! Upstream: `pkg/registry/apps/deployment`, `pkg/apis/apps/validation`.
 
 use std::sync::LazyLock;
 

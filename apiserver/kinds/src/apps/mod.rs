@@ -1,4 +1,6 @@
 //! Kinds of the apps group, one per file. Shared code is in [`template`], [`selector`] and [`amount`].
+//!
+//! Upstream: `pkg/registry/apps`, `pkg/apis/apps`.
 
 pub(crate) mod amount;
 mod collisions;

@@ -1,4 +1,6 @@
 //! ReplicaSets.
+//!
+//! Upstream: `pkg/registry/apps/replicaset`, `pkg/apis/apps/validation`.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,6 @@
 //! StatefulSets.
+//!
+//! Upstream: `pkg/registry/apps/statefulset`, `pkg/apis/apps/validation`.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;

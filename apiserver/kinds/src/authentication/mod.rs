@@ -1,5 +1,7 @@
 //! Kinds of the authentication.k8s.io group. Their objects are requests: they are validated and answered, but
 //! not stored.
+//!
+//! Upstream: `pkg/registry/authentication`.
 
 use serde_json::Value;
 

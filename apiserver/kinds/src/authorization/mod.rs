@@ -1,5 +1,7 @@
 //! Kinds of the authorization.k8s.io group. Their objects are requests: they are validated and answered, but
 //! not stored.
+//!
+//! Upstream: `pkg/registry/authorization`, `pkg/apis/authorization/validation`.
 
 use serde_json::{Value, json};
 

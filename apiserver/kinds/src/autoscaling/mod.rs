@@ -1,5 +1,7 @@
 //! The autoscaling group: the Scale of all kinds that have replicas, and HorizontalPodAutoscalers in two
 //! versions.
+//!
+//! Upstream: `pkg/registry/autoscaling`, `pkg/apis/autoscaling`.
 
 mod hpa;
 pub mod scale;

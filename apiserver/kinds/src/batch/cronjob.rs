@@ -1,4 +1,6 @@
 //! CronJobs.
+//!
+//! Upstream: `pkg/registry/batch/cronjob`, `pkg/apis/batch/validation`.
 
 use std::sync::LazyLock;
 

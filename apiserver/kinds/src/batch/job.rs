@@ -1,4 +1,6 @@
 //! Jobs. Unless `manualSelector` is set, the server generates the selector from the job's uid.
+//!
+//! Upstream: `pkg/registry/batch/job`, `pkg/apis/batch/validation`.
 
 use std::sync::LazyLock;
 

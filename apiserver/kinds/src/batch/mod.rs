@@ -1,5 +1,7 @@
 //! Kinds of the batch group. [`spec`] contains the rules for the spec of a Job, which CronJobs contain as a
 //! template. [`status`] contains the rules for status updates.
+//!
+//! Upstream: `pkg/registry/batch`, `pkg/apis/batch`.
 
 mod cronjob;
 pub(crate) mod indexes;

@@ -2,6 +2,8 @@
 //!
 //! [`request`] parses the X.509 certificate request. [`signers`] contains the signers that every cluster has
 //! and the rules for the requests that they accept.
+//!
+//! Upstream: `pkg/registry/certificates`, `pkg/apis/certificates`.
 
 mod pem;
 pub mod request;

@@ -1,4 +1,6 @@
 //! Parses PEM blocks as Go's decoder does: malformed blocks and text between blocks are skipped.
+//!
+//! Upstream: `encoding/pem`.
 
 use base64::Engine;
 use base64::engine::DecodePaddingMode;

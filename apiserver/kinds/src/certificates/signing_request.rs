@@ -1,6 +1,8 @@
 //! CertificateSigningRequests: a client requests a certificate, an approver decides, and a signer issues it.
 //!
 //! The API server sets the requesting user and the transition times of the conditions outside this strategy.
+//!
+//! Upstream: `pkg/registry/certificates/certificates`, `pkg/apis/certificates/validation`.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,6 @@
 //! Leases: the current holder of a lease and the time until it expires.
+//!
+//! Upstream: `pkg/registry/coordination/lease`, `pkg/apis/coordination/validation`.
 
 use serde_json::{Value, json};
 

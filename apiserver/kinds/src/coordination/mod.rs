@@ -1,4 +1,6 @@
 //! Kinds of the coordination.k8s.io group, one per file, and the schedule on which leases are renewed.
+//!
+//! Upstream: `pkg/registry/coordination`, `pkg/apis/coordination`.
 
 mod lease;
 

@@ -1,5 +1,7 @@
 //! ComponentStatuses: the health of the control plane's components. They are not stored; the API server
 //! checks the components on each request.
+//!
+//! Upstream: `pkg/registry/core/componentstatus`.
 
 use serde_json::{Value, json};
 

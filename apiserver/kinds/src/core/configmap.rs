@@ -1,4 +1,6 @@
 //! ConfigMaps: keys that are valid file names, a size limit, and optional immutability.
+//!
+//! Upstream: `pkg/registry/core/configmap`, `pkg/apis/core/validation`.
 
 use serde_json::{Value, json};
 

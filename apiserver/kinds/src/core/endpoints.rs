@@ -1,4 +1,6 @@
 //! Endpoints, the deprecated list of a Service's addresses.
+//!
+//! Upstream: `pkg/registry/core/endpoint`, `pkg/apis/core/validation`.
 
 use serde_json::{Value, json};
 

@@ -1,6 +1,8 @@
 //! Events of the core group. The events.k8s.io group serves the same stored objects in a different format,
 //! which [`crate::events`] converts. This module contains the rules for both groups, which apply to the
 //! stored format.
+//!
+//! Upstream: `pkg/registry/core/event`, `pkg/apis/core/validation`.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,6 @@
 //! Checks whether bytes are a JSON object, and returns the error text of Go's decoder if not.
+//!
+//! Upstream: `encoding/json`.
 
 /// Returns why `bytes` are not a JSON object, or `None` when they are one.
 pub(super) fn object_error(bytes: &[u8]) -> Option<String> {

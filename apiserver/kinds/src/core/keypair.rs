@@ -3,6 +3,8 @@
 //!
 //! A certificate that cannot be parsed is accepted, and so is a key that does not contain its public part,
 //! because the result is only a warning for the client.
+//!
+//! Upstream: `crypto/tls`.
 
 use x509_parser::prelude::{FromDer, Pem, X509Certificate};
 use x509_parser::public_key::PublicKey;

@@ -1,11 +1,14 @@
 //! LimitRanges: bounds for the resources of pods, containers and claims, and the defaults for containers.
+//!
+//! Upstream: `pkg/registry/core/limitrange`, `pkg/apis/core/validation`.
 
 use std::collections::BTreeSet;
 
+use api_objects::pod_resources::quantities::{Resources, resources_at};
 use serde_json::{Map, Value};
 
 use super::pod::defaults::round_quantities;
-use super::pod::resource_math::{Resources, may_overcommit, resources_at};
+use super::pod::resource_names::may_overcommit;
 use super::pod::validate::resources::{container_name, resource_name};
 use crate::field::{self, Error, Errors, Path};
 use crate::meta;

@@ -1,12 +1,14 @@
 //! Applies the LimitRanges of a namespace to a pod or a claim: sets defaults and checks bounds.
 //!
 //! An `Err` is the text of a 403 response after `pods "name" is forbidden: `.
+//!
+//! Upstream: `plugin/pkg/admission/limitranger`.
 
 use std::collections::BTreeSet;
 
+use api_objects::pod_resources::quantities::{Resources, aggregate, resources_at};
 use serde_json::{Value, json};
 
-use super::pod::resource_math::{Resources, aggregate, resources_at};
 use crate::quantity::Quantity;
 use crate::tree::{at, list_at, list_at_mut, map_at, set, str_at};
 

@@ -1,11 +1,12 @@
 //! Kinds of the core group, one file or folder per kind, and the rules that API requests and admission apply
 //! to them.
+//!
+//! Upstream: `pkg/registry/core`, `pkg/apis/core`.
 
 pub mod binding;
 pub mod claims;
 mod componentstatus;
 mod configmap;
-pub mod directories;
 mod endpoints;
 
 mod gojson;
@@ -27,6 +28,9 @@ pub(crate) mod serviceaccount;
 pub(crate) mod event;
 
 use crate::Strategy;
+
+#[doc(hidden)]
+pub use api_objects::directories;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
     let mut strategies: Vec<&'static dyn Strategy> = vec![

@@ -1,5 +1,7 @@
 //! Namespaces: the label with the name, the finalizer that keeps a namespace until it is empty, and the
 //! phase.
+//!
+//! Upstream: `pkg/registry/core/namespace`, `pkg/apis/core/validation`.
 
 use serde_json::{Value, json};
 

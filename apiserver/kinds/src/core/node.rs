@@ -1,11 +1,13 @@
 //! Nodes: taints, pod networks, capacities, and fields that cannot change once they are set.
+//!
+//! Upstream: `pkg/registry/core/node`, `pkg/apis/core/validation`.
 
 use std::collections::HashSet;
 
 use serde_json::{Value, json};
 
 use crate::columns::{self, Column, or_none};
-use crate::core::pod::resource_math::is_counted;
+use crate::core::pod::resource_names::is_counted;
 use crate::field::{self, BadValue, Errors, Path};
 use crate::meta::{self, validate_label_name};
 use crate::names::{label_value, subdomain_rule};

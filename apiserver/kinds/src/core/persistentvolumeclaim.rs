@@ -1,4 +1,6 @@
 //! PersistentVolumeClaims: the storage that a user requests, and the volume that it is bound to.
+//!
+//! Upstream: `pkg/registry/core/persistentvolumeclaim`, `pkg/apis/core/validation`.
 
 use serde_json::{Value, json};
 
@@ -295,7 +297,7 @@ fn not_negative(amount: &quantity::Quantity, path: &Path) -> Option<Error> {
 /// Validates a resource name. Of the resources that Kubernetes defines, a claim only supports `storage`.
 fn resource_name(name: &str, path: &Path) -> Errors {
     let errors: Errors = field::invalid_each(path, name, qualified_name(name));
-    if errors.is_empty() && super::pod::resource_math::is_native(name) && name != "storage" {
+    if errors.is_empty() && super::pod::resource_names::is_native(name) && name != "storage" {
         return field::not_supported(path, name, &["storage"]).into();
     }
     errors

@@ -1,4 +1,6 @@
 //! PodTemplates, which external controllers can use.
+//!
+//! Upstream: `pkg/registry/core/podtemplate`, `pkg/apis/core/validation`.
 
 use std::sync::LazyLock;
 

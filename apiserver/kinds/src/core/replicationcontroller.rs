@@ -1,4 +1,6 @@
 //! ReplicationControllers, the predecessor of ReplicaSets, whose selector is a plain map of labels.
+//!
+//! Upstream: `pkg/registry/core/replicationcontroller`, `pkg/apis/core/validation`.
 
 use std::sync::LazyLock;
 

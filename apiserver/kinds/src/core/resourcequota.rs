@@ -1,13 +1,17 @@
 //! ResourceQuotas: limits for the total resources in a namespace.
+//!
+//! Upstream: `pkg/registry/core/resourcequota`, `pkg/apis/core/validation`.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use api_objects::pod_resources::is_huge_page;
+use api_objects::pod_resources::quantities::resources_at;
 use serde_json::{Value, json};
 
 use super::pod::defaults::round_quantities;
 use super::pod::internal;
-use super::pod::resource_math::{is_counted, is_huge_page, resources_at};
+use super::pod::resource_names::is_counted;
 use super::pod::validate::resources::{STANDARD, resource_name};
 use crate::columns::{self, Column};
 use crate::field::{self, BadValue, Errors, Path};

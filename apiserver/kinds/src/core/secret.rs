@@ -1,5 +1,7 @@
 //! Secrets: the data that each type requires, and optional immutability. Errors never contain the secret
 //! data.
+//!
+//! Upstream: `pkg/registry/core/secret`, `pkg/apis/core/validation`.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

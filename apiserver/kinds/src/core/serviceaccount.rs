@@ -1,4 +1,6 @@
 //! ServiceAccounts. Of the references to secrets, only the names are stored.
+//!
+//! Upstream: `pkg/registry/core/serviceaccount`, `pkg/apis/core/validation`.
 
 use serde_json::{Value, json};
 

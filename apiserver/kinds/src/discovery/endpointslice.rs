@@ -1,4 +1,6 @@
 //! EndpointSlices: a subset of a Service's endpoints, whose addresses have the same type.
+//!
+//! Upstream: `pkg/registry/discovery/endpointslice`, `pkg/apis/discovery/validation`.
 
 use std::collections::HashSet;
 

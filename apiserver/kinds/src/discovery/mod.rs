@@ -1,4 +1,6 @@
 //! Kinds of the discovery.k8s.io group, one per file.
+//!
+//! Upstream: `pkg/registry/discovery`, `pkg/apis/discovery`.
 
 mod endpointslice;
 

@@ -1,5 +1,7 @@
 //! Events in the format of the events.k8s.io group. They are stored in the format of the core group; the
 //! conversion only renames fields.
+//!
+//! Upstream: `pkg/apis/events/v1`.
 
 use serde_json::{Map, Value, json};
 

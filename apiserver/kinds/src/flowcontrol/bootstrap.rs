@@ -3,6 +3,8 @@
 //! The server restores mandatory objects after every change. It recreates suggested objects when they are
 //! deleted, and updates them to the current defaults unless an administrator has changed them or disabled
 //! updates with [`AUTO_UPDATE`].
+//!
+//! Upstream: `k8s.io/apiserver/pkg/apis/flowcontrol/bootstrap`, `pkg/registry/flowcontrol/ensurer`.
 
 use std::sync::LazyLock;
 
@@ -20,7 +22,7 @@ const API_VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";
 
 /// One default object.
 #[derive(Debug)]
-pub struct Shipped {
+pub struct DefaultObject {
     /// The object with all defaults set.
     pub object: Value,
     /// Whether the object is mandatory.
@@ -28,8 +30,8 @@ pub struct Shipped {
 }
 
 /// All default objects. Priority levels come before the FlowSchemas that refer to them.
-pub fn shipped() -> &'static [Shipped] {
-    static SHIPPED: LazyLock<Vec<Shipped>> = LazyLock::new(|| parse(include_str!("bootstrap.txt")));
+pub fn shipped() -> &'static [DefaultObject] {
+    static SHIPPED: LazyLock<Vec<DefaultObject>> = LazyLock::new(|| parse(include_str!("bootstrap.txt")));
     &SHIPPED
 }
 
@@ -42,13 +44,13 @@ pub(super) fn mandatory_spec(kind: &str, name: &str) -> Option<&'static Value> {
 }
 
 /// The default object with the same kind and name.
-pub fn of(object: &Value) -> Option<&'static Shipped> {
-    let same = |path: &str, shipped: &Shipped| str_at(&shipped.object, path) == str_at(object, path);
+pub fn of(object: &Value) -> Option<&'static DefaultObject> {
+    let same = |path: &str, shipped: &DefaultObject| str_at(&shipped.object, path) == str_at(object, path);
     shipped().iter().find(|shipped| same("kind", shipped) && same("metadata.name", shipped))
 }
 
 /// Returns the updated version of a stored object, or `None` when it needs no update.
-pub fn revised(stored: &Value, shipped: &Shipped) -> Option<Value> {
+pub fn revised(stored: &Value, shipped: &DefaultObject) -> Option<Value> {
     let follows = shipped.mandatory || follows_table(stored);
     let is_marked = auto_update(stored) == Some(follows);
     let is_changed = follows && !same_at(stored, &shipped.object, "spec");
@@ -84,8 +86,8 @@ fn auto_update(stored: &Value) -> Option<bool> {
     }
 }
 
-fn parse(table: &str) -> Vec<Shipped> {
-    let mut shipped: Vec<Shipped> = Vec::new();
+fn parse(table: &str) -> Vec<DefaultObject> {
+    let mut shipped: Vec<DefaultObject> = Vec::new();
     for line in table.lines().filter(|line| !line.starts_with('#')) {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
@@ -104,14 +106,14 @@ fn parse(table: &str) -> Vec<Shipped> {
     shipped
 }
 
-fn object(kind: &str, name: &str, rank: &str, spec: Value) -> Shipped {
+fn object(kind: &str, name: &str, rank: &str, spec: Value) -> DefaultObject {
     let object = json!({
         "apiVersion": API_VERSION,
         "kind": kind,
         "metadata": {"name": name, "annotations": {AUTO_UPDATE: "true"}},
         "spec": spec,
     });
-    Shipped { object, mandatory: rank == "mandatory" }
+    DefaultObject { object, mandatory: rank == "mandatory" }
 }
 
 fn level(kind: &str, numbers: &[&str]) -> Value {

@@ -1,4 +1,6 @@
 //! FlowSchemas: assign requests to priority levels.
+//!
+//! Upstream: `pkg/registry/flowcontrol/flowschema`, `pkg/apis/flowcontrol/validation`.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,6 @@
 //! Kinds of the flowcontrol.apiserver.k8s.io group, and its default objects.
+//!
+//! Upstream: `pkg/registry/flowcontrol`, `pkg/apis/flowcontrol`.
 
 pub mod bootstrap;
 mod flow_schema;

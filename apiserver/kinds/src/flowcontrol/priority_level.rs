@@ -1,5 +1,7 @@
 //! PriorityLevelConfigurations: the concurrency limit of a priority level, and the handling of requests above
 //! it.
+//!
+//! Upstream: `pkg/registry/flowcontrol/prioritylevelconfiguration`, `pkg/apis/flowcontrol/validation`.
 
 use serde_json::{Value, json};
 

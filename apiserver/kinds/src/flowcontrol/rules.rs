@@ -85,13 +85,13 @@ fn validate_named(named: &Value, kind: &str, path: &Path) -> Errors {
 }
 
 /// A list that must not be empty, and must not have other items besides `*`.
-struct Choice {
+struct WildcardList {
     name: &'static str,
     empty: &'static str,
     others: &'static str,
 }
 
-impl Choice {
+impl WildcardList {
     /// Validates the list as a whole.
     fn validate(&self, rule: &Value, path: &Path) -> Option<Error> {
         let (list, path) = (strings_at(rule, self.name), path.child(self.name));
@@ -106,7 +106,8 @@ impl Choice {
 }
 
 fn validate_verbs(rule: &Value, path: &Path) -> Option<Error> {
-    let choice = Choice { name: "verbs", empty: "verbs must contain at least one value", others: "verbs" };
+    let choice =
+        WildcardList { name: "verbs", empty: "verbs must contain at least one value", others: "verbs" };
     let verbs = strings_at(rule, "verbs");
     let is_known = verbs.contains(&"*") || verbs.iter().all(|verb| VERBS.contains(verb));
     choice
@@ -115,13 +116,13 @@ fn validate_verbs(rule: &Value, path: &Path) -> Option<Error> {
 }
 
 fn validate_resource_rule(rule: &Value, path: &Path) -> Errors {
-    const CHOICES: [Choice; 2] = [
-        Choice {
+    const CHOICES: [WildcardList; 2] = [
+        WildcardList {
             name: "apiGroups",
             empty: "resource rules must supply at least one api group",
             others: "api groups",
         },
-        Choice {
+        WildcardList {
             name: "resources",
             empty: "resource rules must supply at least one resource",
             others: "resources",
@@ -134,7 +135,7 @@ fn validate_resource_rule(rule: &Value, path: &Path) -> Errors {
 }
 
 fn validate_namespaces(rule: &Value, path: &Path) -> Errors {
-    let choice = Choice {
+    let choice = WildcardList {
         name: "namespaces",
         empty: "resource rules that are not cluster scoped must supply at least one namespace",
         others: "namespaces",
@@ -157,7 +158,7 @@ fn validate_namespaces(rule: &Value, path: &Path) -> Errors {
 }
 
 fn validate_other_rule(rule: &Value, path: &Path) -> Errors {
-    let choice = Choice {
+    let choice = WildcardList {
         name: "nonResourceURLs",
         empty: "nonResourceURLs must contain at least one value",
         others: "non-resource URLs",

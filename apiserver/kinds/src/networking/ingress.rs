@@ -1,4 +1,6 @@
 //! Ingresses: route external HTTP requests to Services.
+//!
+//! Upstream: `pkg/registry/networking/ingress`, `pkg/apis/networking/validation`.
 
 use std::collections::BTreeSet;
 

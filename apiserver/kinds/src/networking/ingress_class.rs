@@ -1,4 +1,6 @@
 //! IngressClasses: the controller for Ingresses of a class, and its parameters.
+//!
+//! Upstream: `pkg/registry/networking/ingressclass`, `pkg/apis/networking/validation`.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,6 @@
 //! IPAddresses: allocated addresses of the Service ranges. The name of the object is the address.
+//!
+//! Upstream: `pkg/registry/networking/ipaddress`, `pkg/apis/networking/validation`.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,6 @@
 //! Kinds of the networking.k8s.io group, one per file.
+//!
+//! Upstream: `pkg/registry/networking`, `pkg/apis/networking`.
 
 mod ingress;
 mod ingress_class;

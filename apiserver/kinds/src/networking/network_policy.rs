@@ -1,4 +1,6 @@
 //! NetworkPolicies: the traffic that pods may receive and send.
+//!
+//! Upstream: `pkg/registry/networking/networkpolicy`, `pkg/apis/networking/validation`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,4 +1,6 @@
 //! ServiceCIDRs: the address ranges for Services.
+//!
+//! Upstream: `pkg/registry/networking/servicecidr`, `pkg/apis/networking/validation`.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,6 @@
 //! Kinds of the node.k8s.io group.
+//!
+//! Upstream: `pkg/registry/node`, `pkg/apis/node`.
 
 mod runtimeclass;
 

@@ -1,4 +1,6 @@
 //! RuntimeClasses: the container runtime of a pod, its overhead, and the nodes that support it.
+//!
+//! Upstream: `pkg/registry/node/runtimeclass`, `pkg/apis/node/validation`.
 
 use std::collections::BTreeSet;
 

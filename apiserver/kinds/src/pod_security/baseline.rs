@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::subject::{Subject, counted, own_setting, plural, quoted, sorted};
-use super::{Check, Rule, Since, Violation};
+use super::{Check, Rule, VersionedCheck, Violation};
 use crate::tree::{at, bool_at, int_at, list_at, str_at, strings_at};
 
 /// Indexes of the rules that rules of the restricted level replace.
@@ -14,18 +14,23 @@ pub(super) const SECCOMP: usize = 9;
 
 /// The rules, in the order in which violations are reported.
 pub(super) const RULES: &[Rule] = &[
-    Rule::new(&[Since(0, app_armor)]),
-    Rule::new(&[Since(0, capabilities)]),
-    Rule::new(&[Since(0, host_namespaces)]),
-    Rule::new(&[Since(0, host_paths)]),
-    Rule::new(&[Since(0, host_ports)]),
-    Rule::new(&[Since(34, hosts_of_probes)]),
-    Rule::new(&[Since(0, privileged)]),
-    Rule::new(&[Since(0, proc_mount), Since(35, proc_mount_of_host_users)]),
-    Rule::new(&[Since(0, se_linux), Since(31, se_linux_with_engines)]),
-    Rule::new(&[Since(0, seccomp_annotations), Since(19, seccomp)]),
-    Rule::new(&[Since(0, SYSCTLS[0]), Since(27, SYSCTLS[1]), Since(29, SYSCTLS[2]), Since(32, SYSCTLS[3])]),
-    Rule::new(&[Since(0, host_process)]),
+    Rule::new(&[VersionedCheck(0, app_armor)]),
+    Rule::new(&[VersionedCheck(0, capabilities)]),
+    Rule::new(&[VersionedCheck(0, host_namespaces)]),
+    Rule::new(&[VersionedCheck(0, host_paths)]),
+    Rule::new(&[VersionedCheck(0, host_ports)]),
+    Rule::new(&[VersionedCheck(34, hosts_of_probes)]),
+    Rule::new(&[VersionedCheck(0, privileged)]),
+    Rule::new(&[VersionedCheck(0, proc_mount), VersionedCheck(35, proc_mount_of_host_users)]),
+    Rule::new(&[VersionedCheck(0, se_linux), VersionedCheck(31, se_linux_with_engines)]),
+    Rule::new(&[VersionedCheck(0, seccomp_annotations), VersionedCheck(19, seccomp)]),
+    Rule::new(&[
+        VersionedCheck(0, SYSCTLS[0]),
+        VersionedCheck(27, SYSCTLS[1]),
+        VersionedCheck(29, SYSCTLS[2]),
+        VersionedCheck(32, SYSCTLS[3]),
+    ]),
+    Rule::new(&[VersionedCheck(0, host_process)]),
 ];
 
 /// Returns a violation with its detail.

@@ -3,6 +3,8 @@
 //!
 //! The caller acts on the violations: in mode `enforce` it rejects the pod, and in mode `warn` it returns
 //! warnings for pods and for all objects with a pod template.
+//!
+//! Upstream: `k8s.io/pod-security-admission/policy`.
 
 mod baseline;
 mod policy;
@@ -33,18 +35,18 @@ pub struct Violation {
 type Check = fn(&Subject<'_>) -> Option<Violation>;
 
 /// A check and the first minor version in which it applies.
-struct Since(u32, Check);
+struct VersionedCheck(u32, Check);
 
 /// One rule of a level.
 struct Rule {
     /// The versions of the check in ascending order.
-    forms: &'static [Since],
+    forms: &'static [VersionedCheck],
     /// The index of the baseline rule that this rule replaces.
     instead_of: Option<usize>,
 }
 
 impl Rule {
-    const fn new(forms: &'static [Since]) -> Self {
+    const fn new(forms: &'static [VersionedCheck]) -> Self {
         Self { forms, instead_of: None }
     }
 

@@ -1,4 +1,6 @@
 //! Parses the labels of a namespace that specify its Pod Security Standards.
+//!
+//! Upstream: `k8s.io/pod-security-admission/api`.
 
 use std::fmt;
 

@@ -4,21 +4,24 @@ use serde_json::Value;
 
 use super::baseline::{self, added_capabilities, violation};
 use super::subject::{Subject, counted, own_setting, plural, quoted, sorted};
-use super::{Rule, Since, Violation};
+use super::{Rule, VersionedCheck, Violation};
 use crate::tree::{at, bool_at, str_at, strings_at};
 
 /// The rules, in the order in which violations are reported.
 pub(super) const RULES: &[Rule] = &[
-    Rule::new(&[Since(8, privilege_escalation), Since(25, privilege_escalation_on_linux)]),
+    Rule::new(&[VersionedCheck(8, privilege_escalation), VersionedCheck(25, privilege_escalation_on_linux)]),
     Rule {
-        forms: &[Since(22, capabilities), Since(25, capabilities_on_linux)],
+        forms: &[VersionedCheck(22, capabilities), VersionedCheck(25, capabilities_on_linux)],
         instead_of: Some(baseline::CAPABILITIES),
     },
-    Rule { forms: &[Since(35, baseline::proc_mount)], instead_of: Some(baseline::PROC_MOUNT) },
-    Rule { forms: &[Since(0, volumes)], instead_of: Some(baseline::HOST_PATHS) },
-    Rule::new(&[Since(0, non_root), Since(35, non_root_of_host_users)]),
-    Rule::new(&[Since(23, user), Since(35, user_of_host_users)]),
-    Rule { forms: &[Since(19, seccomp), Since(25, seccomp_on_linux)], instead_of: Some(baseline::SECCOMP) },
+    Rule { forms: &[VersionedCheck(35, baseline::proc_mount)], instead_of: Some(baseline::PROC_MOUNT) },
+    Rule { forms: &[VersionedCheck(0, volumes)], instead_of: Some(baseline::HOST_PATHS) },
+    Rule::new(&[VersionedCheck(0, non_root), VersionedCheck(35, non_root_of_host_users)]),
+    Rule::new(&[VersionedCheck(23, user), VersionedCheck(35, user_of_host_users)]),
+    Rule {
+        forms: &[VersionedCheck(19, seccomp), VersionedCheck(25, seccomp_on_linux)],
+        instead_of: Some(baseline::SECCOMP),
+    },
 ];
 
 fn privilege_escalation(subject: &Subject<'_>) -> Option<Violation> {

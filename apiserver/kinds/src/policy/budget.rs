@@ -1,4 +1,6 @@
 //! PodDisruptionBudgets: limits for the number of pods that are unavailable at the same time.
+//!
+//! Upstream: `pkg/registry/policy/poddisruptionbudget`, `pkg/apis/policy/validation`.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,6 @@
 //! Kinds of the policy group: evictions, and the budgets that limit them.
+//!
+//! Upstream: `pkg/registry/policy`, `pkg/apis/policy`.
 
 mod budget;
 pub mod eviction;

@@ -2,6 +2,8 @@
 //!
 //! Admission calls [`check`] before a write and stores the new usage in the same transaction. The quota
 //! controller counts everything again with [`recount`]. Both use [`usage()`], so their results agree.
+//!
+//! Upstream: `pkg/quota/v1/evaluator/core`, `k8s.io/apiserver/pkg/admission/plugin/resourcequota`.
 
 mod pod;
 mod scope;
@@ -9,11 +11,11 @@ mod usage;
 
 use std::collections::BTreeMap;
 
+use api_objects::pod_resources::quantities::resources_at;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use crate::Subresource;
-use crate::core::pod::resource_math::resources_at;
 use crate::quantity::{self, Quantity};
 use crate::tree::{at, map_at, set, str_at};
 
@@ -183,7 +185,7 @@ fn printed(amounts: &Amounts) -> Map<String, Value> {
 }
 
 /// The objects that [`recount`] counts.
-pub trait Counted {
+pub trait CountedObjects {
     /// The objects of a resource in the quota's namespace.
     fn objects(&self, group: &str, plural: &str) -> Vec<&Value>;
 
@@ -192,7 +194,7 @@ pub trait Counted {
 }
 
 /// Returns the status of a quota, with all usage counted again. Unknown resources are left out.
-pub fn recount(quota: &Value, counted: &dyn Counted, now: Timestamp) -> Value {
+pub fn recount(quota: &Value, counted: &dyn CountedObjects, now: Timestamp) -> Value {
     let hard = resources_at(quota, "spec.hard");
     let mut used: Amounts = hard.keys().map(|name| (name.clone(), Quantity::ZERO)).collect();
     for (group, plural) in usage::measured() {
@@ -229,6 +231,9 @@ fn add_tracked(used: &mut Amounts, more: &Amounts) {
         }
     }
 }
+
+#[doc(hidden)]
+pub use self::CountedObjects as Counted;
 
 #[cfg(test)]
 mod tests;

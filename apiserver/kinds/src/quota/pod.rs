@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api_objects::pod_resources::quantities::{Basis, Resources, limits, requests, resources_at};
+use api_objects::pod_resources::{is_huge_page, is_pod_level};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 use super::Amounts;
 use crate::core::pod::qos;
-use crate::core::pod::resource_math::{
-    Resources, add, is_extended, is_huge_page, is_pod_level, raise, resources_at, total,
-};
+use crate::core::pod::resource_names::{is_extended, is_native};
 use crate::core::pod::validate::selectors::pod_affinity_terms;
 use crate::quantity::{self, Quantity};
-use crate::tree::{at, by_text, int_at, list_at, list_at_mut, set, str_at};
+use crate::tree::{at, int_at, list_at, str_at};
 
 /// Resources that each container must specify if a quota counts them.
 const REQUIRED: [&str; 6] =
@@ -35,10 +35,9 @@ const NAMES: [&str; 11] = [
 
 /// Whether the resource with this name is one that pods use.
 pub(super) fn tracks(name: &str) -> bool {
-    let extended = name.strip_prefix("requests.").is_some_and(|of| {
-        !crate::core::pod::resource_math::is_native(name)
-            || of.starts_with("deviceclass.resource.kubernetes.io/")
-    });
+    let extended = name
+        .strip_prefix("requests.")
+        .is_some_and(|of| !is_native(name) || of.starts_with("deviceclass.resource.kubernetes.io/"));
     NAMES.contains(&name) || is_huge_page(name) || name.starts_with("requests.hugepages-") || extended
 }
 
@@ -49,7 +48,7 @@ pub(super) fn usage(pod: &Value, now: Timestamp) -> Amounts {
     if has_ended(pod, now) {
         return used;
     }
-    let (requests, limits) = total_requests_and_limits(pod);
+    let (requests, limits) = (requests(pod, Basis::SpecAndStatus), limits(pod, Basis::SpecAndStatus));
     used.extend(names(&requests, &limits));
     used
 }
@@ -132,51 +131,4 @@ fn names(requests: &Resources, limits: &Resources) -> Amounts {
         }
     }
     named
-}
-
-/// The total requests and limits of the pod, including its overhead.
-fn total_requests_and_limits(pod: &Value) -> (Resources, Resources) {
-    let spec = effective(pod);
-    let overhead = resources_at(&spec, "overhead");
-    let (mut requests, mut limits) = (total(&spec, "resources.requests"), total(&spec, "resources.limits"));
-    add(&mut requests, &overhead);
-    for (name, cost) in &overhead {
-        if let Some(limit) = limits.get_mut(name).filter(|limit| !limit.is_zero()) {
-            *limit = limit.plus(cost);
-        }
-    }
-    (requests, limits)
-}
-
-/// The spec during a resize: each container has the maximum of its requested, allocated and actual resources.
-fn effective(pod: &Value) -> Value {
-    let mut spec = at(pod, "spec").cloned().unwrap_or_default();
-    let infeasible = list_at(pod, "status.conditions").iter().any(|condition| {
-        str_at(condition, "type") == "PodResizePending" && str_at(condition, "reason") == "Infeasible"
-    });
-    for (list, statuses) in
-        [("containers", "status.containerStatuses"), ("initContainers", "status.initContainerStatuses")]
-    {
-        let statuses = by_text(list_at(pod, statuses), "name");
-        for container in list_at_mut(&mut spec, list) {
-            let status = statuses.get(str_at(container, "name"));
-            let sidecar = list == "containers" || str_at(container, "restartPolicy") == "Always";
-            if let Some(status) = status.filter(|status| sidecar && at(status, "resources").is_some()) {
-                apply_status(container, status, infeasible);
-            }
-        }
-    }
-    spec
-}
-
-fn apply_status(container: &mut Value, status: &Value, infeasible: bool) {
-    for (which, allocated) in [("requests", true), ("limits", false)] {
-        let path = format!("resources.{which}");
-        let mut most = if infeasible { Resources::new() } else { resources_at(container, &path) };
-        raise(&mut most, &resources_at(status, &path));
-        if allocated {
-            raise(&mut most, &resources_at(status, "allocatedResources"));
-        }
-        set(container, &path, super::printed(&most));
-    }
 }

@@ -131,7 +131,7 @@ fn an_update_can_move_a_pod_into_a_scope() {
 /// A list of pods, and the number of objects of every other resource.
 struct Namespace(Vec<Value>, Option<u64>);
 
-impl Counted for Namespace {
+impl CountedObjects for Namespace {
     fn objects(&self, _group: &str, plural: &str) -> Vec<&Value> {
         if plural == "pods" { self.0.iter().collect() } else { Vec::new() }
     }

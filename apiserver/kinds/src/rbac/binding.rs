@@ -1,4 +1,6 @@
 //! RoleBindings and ClusterRoleBindings: grant one role, which is immutable, to subjects.
+//!
+//! Upstream: `pkg/registry/rbac/rolebinding`, `pkg/registry/rbac/clusterrolebinding`, `pkg/apis/rbac/validation`.
 
 use serde_json::{Value, json};
 

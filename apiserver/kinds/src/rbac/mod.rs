@@ -1,5 +1,7 @@
 //! Kinds of the rbac.authorization.k8s.io group, one per file. The API server prevents privilege escalation,
 //! not this crate.
+//!
+//! Upstream: `pkg/registry/rbac`, `pkg/apis/rbac`.
 
 mod binding;
 mod role;

@@ -1,4 +1,6 @@
 //! Roles and ClusterRoles: rules for resources or for URLs, and the aggregation of ClusterRoles.
+//!
+//! Upstream: `pkg/registry/rbac/role`, `pkg/registry/rbac/clusterrole`, `pkg/apis/rbac/validation`.
 
 use serde_json::Value;
 

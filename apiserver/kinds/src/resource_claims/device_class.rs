@@ -1,10 +1,12 @@
 //! DeviceClasses: a named selection of devices with configuration for their drivers.
+//!
+//! Upstream: `pkg/registry/resource/deviceclass`, `pkg/apis/resource/validation`.
 
 use serde_json::Value;
 
 use super::{device_request, items};
 use crate::columns::{self, Column};
-use crate::core::pod::resource_math::is_extended;
+use crate::core::pod::resource_names::is_extended;
 use crate::field::{self, Errors, Path};
 use crate::names::long_name_rule;
 use crate::tree::{at, list_at, same_at};

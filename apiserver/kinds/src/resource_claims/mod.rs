@@ -1,4 +1,6 @@
 //! Kinds of the resource.k8s.io group: devices, device classes, and claims for devices.
+//!
+//! Upstream: `pkg/registry/resource`, `pkg/apis/resource`.
 
 pub mod access;
 mod device_class;

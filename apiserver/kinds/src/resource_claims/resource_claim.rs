@@ -1,4 +1,6 @@
 //! ResourceClaims: requests for devices, the allocation by the scheduler, and the status that drivers report.
+//!
+//! Upstream: `pkg/registry/resource/resourceclaim`, `pkg/apis/resource/validation`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,6 @@
 //! ResourceClaimTemplates: templates for the claims that are created for each pod.
+//!
+//! Upstream: `pkg/registry/resource/resourceclaimtemplate`, `pkg/apis/resource/validation`.
 
 use serde_json::Value;
 

@@ -1,4 +1,6 @@
 //! ResourceSlices: the devices that a driver publishes.
+//!
+//! Upstream: `pkg/registry/resource/resourceslice`, `pkg/apis/resource/validation`.
 
 use serde_json::{Value, json};
 
@@ -8,7 +10,7 @@ use crate::core::pod::validate::scheduling::node_selector;
 use crate::field::{self, Errors, Path};
 use crate::names::subdomain_rule;
 use crate::storage::driver_name;
-use crate::tree::{at, bool_at, int_at, list_at, map_at, str_at};
+use crate::tree::{at, bool_at, int_at, list_at, str_at};
 use crate::{Resource, Strategy, Subresource, meta};
 
 const DEVICES_MAX: usize = 128;
@@ -196,15 +198,6 @@ fn validate_counter_set(set: &Value, path: &Path) -> Errors {
     } else {
         names::label(name, &name_path)
     };
-    errors.extend(counters(set, COUNTERS_MAX, path));
+    errors.extend(slice_devices::counters(set, COUNTERS_MAX, path));
     errors
-}
-
-/// Validates a map of counters, which must not be empty.
-pub(super) fn counters(owner: &Value, max: usize, path: &Path) -> Errors {
-    let (counters, path) = (map_at(owner, "counters"), path.child("counters"));
-    if counters.is_none_or(serde_json::Map::is_empty) {
-        return field::required(&path, "").into();
-    }
-    items::map(counters, max, &path, names::label, |_, _| Errors::new())
 }

@@ -1,13 +1,9 @@
 //! Validation of the devices in a slice: attributes, capacity, taints and location.
-//!
-//! Import circle with `resource_claims::resource_slice`: devices consume counters, which are validated like those
-//! of the slice.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use super::resource_slice::counters;
 use super::{device_request, items, names, slice_capacity};
 use crate::core::pod::internal;
 use crate::core::pod::validate::scheduling::node_selector;
@@ -232,4 +228,13 @@ pub(super) fn binding_conditions(owner: &Value, path: &Path) -> Errors {
     };
     errors.extend(missing.map(|(name, text)| field::invalid(&path.child(name), at(owner, name), text)));
     errors
+}
+
+/// Validates a map of counters, which must not be empty.
+pub(super) fn counters(owner: &Value, max: usize, path: &Path) -> Errors {
+    let (counters, path) = (map_at(owner, "counters"), path.child("counters"));
+    if counters.is_none_or(Map::is_empty) {
+        return field::required(&path, "").into();
+    }
+    items::map(counters, max, &path, names::label, |_, _| Errors::new())
 }

@@ -1,4 +1,6 @@
 //! Kinds of the scheduling.k8s.io group.
+//!
+//! Upstream: `pkg/registry/scheduling`, `pkg/apis/scheduling`.
 
 mod group_fields;
 pub mod pod_group;

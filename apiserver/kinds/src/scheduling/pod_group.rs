@@ -1,4 +1,6 @@
 //! PodGroups: pods that are scheduled together.
+//!
+//! Upstream: `pkg/registry/scheduling/podgroup`, `pkg/apis/scheduling/validation`.
 
 use serde_json::{Value, json};
 

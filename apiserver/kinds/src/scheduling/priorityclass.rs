@@ -1,4 +1,6 @@
 //! PriorityClasses: names for the priorities of pods.
+//!
+//! Upstream: `pkg/registry/scheduling/priorityclass`, `pkg/apis/scheduling/validation`.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,6 @@
 //! Workloads: the templates from which a controller creates PodGroups.
+//!
+//! Upstream: `pkg/registry/scheduling/workload`, `pkg/apis/scheduling/validation`.
 
 use serde_json::Value;
 

@@ -1,4 +1,6 @@
 //! CSIDrivers: the features of a driver, and the information that it requires.
+//!
+//! Upstream: `pkg/registry/storage/csidriver`, `pkg/apis/storage/validation`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,6 @@
 //! CSINodes: the CSI drivers on a node, and the ID of the node for each driver.
+//!
+//! Upstream: `pkg/registry/storage/csinode`, `pkg/apis/storage/validation`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

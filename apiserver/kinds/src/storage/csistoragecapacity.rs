@@ -1,4 +1,6 @@
 //! CSIStorageCapacities: the available capacity of a driver for a storage class, in one topology segment.
+//!
+//! Upstream: `pkg/registry/storage/csistoragecapacity`, `pkg/apis/storage/validation`.
 
 use serde_json::Value;
 

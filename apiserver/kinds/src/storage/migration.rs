@@ -1,4 +1,6 @@
 //! StorageVersionMigrations: requests to write all objects of a resource in its storage version.
+//!
+//! Upstream: `pkg/registry/storagemigration/storagemigration`, `pkg/apis/storagemigration/validation`.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,6 @@
 //! Kinds of the groups storage.k8s.io and storagemigration.k8s.io, one per file. Shared code is in [`parameters`].
+//!
+//! Upstream: `pkg/registry/storage`, `pkg/apis/storage`, `pkg/registry/storagemigration`.
 
 mod csidriver;
 mod csinode;

@@ -1,4 +1,6 @@
 //! StorageClasses: the provisioner of volumes and its parameters, and the choice of the default class.
+//!
+//! Upstream: `pkg/registry/storage/storageclass`, `pkg/apis/storage/validation`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -130,7 +132,7 @@ fn binding_mode(obj: &Value) -> Option<Error> {
 }
 
 /// The allowed values for each key of a term.
-type Allowed<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+type AllowedValues<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 /// Maximum number of errors about duplicate terms. It would otherwise grow with the square of the number of
 /// terms, and a request body of 3 MiB can contain a million of them.
@@ -140,7 +142,7 @@ fn allowed_topologies(obj: &Value) -> Errors {
     let terms = list_at(obj, "allowedTopologies");
     // Upstream compares each term with as many additional empty terms as there are terms, so a term without
     // expressions has that many duplicates.
-    let mut seen: BTreeMap<Allowed<'_>, usize> = BTreeMap::from([(Allowed::new(), terms.len())]);
+    let mut seen: BTreeMap<AllowedValues<'_>, usize> = BTreeMap::from([(AllowedValues::new(), terms.len())]);
     let mut left = REPEATS_MAX;
     let mut errors = Errors::new();
     for (index, term) in terms.iter().enumerate() {
@@ -156,8 +158,8 @@ fn allowed_topologies(obj: &Value) -> Errors {
     errors
 }
 
-fn topology_term<'a>(term: &'a Value, path: &Path) -> (Allowed<'a>, Errors) {
-    let mut allowed = Allowed::new();
+fn topology_term<'a>(term: &'a Value, path: &Path) -> (AllowedValues<'a>, Errors) {
+    let mut allowed = AllowedValues::new();
     let mut errors = Errors::new();
     for (index, expression) in list_at(term, "matchLabelExpressions").iter().enumerate() {
         let path = path.index(index);

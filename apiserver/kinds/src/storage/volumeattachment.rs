@@ -1,10 +1,12 @@
 //! VolumeAttachments: request that a volume is attached to a node, and report whether it is.
+//!
+//! Upstream: `pkg/registry/storage/volumeattachment`, `pkg/apis/storage/validation`.
 
 use serde_json::{Value, json};
 
 use super::parameters::driver_name;
 use crate::columns::{self, Column};
-use crate::core::persistentvolume::spec::{self, Place};
+use crate::core::persistentvolume::{SpecOwner, spec};
 use crate::core::pod::internal;
 use crate::field::{self, Errors, Path};
 use crate::meta::{self, IMMUTABLE};
@@ -109,7 +111,7 @@ fn source_errors(obj: &Value, path: &Path) -> Errors {
             field::required(&path.child("persistentVolumeName"), text).into()
         }
         (None, Some(_)) => Errors::new(),
-        (Some(inline), None) => spec::validate(inline, Place::Inline, &path.child("inlineVolumeSpec")),
+        (Some(inline), None) => spec::validate(inline, SpecOwner::Inline, &path.child("inlineVolumeSpec")),
     }
 }
 

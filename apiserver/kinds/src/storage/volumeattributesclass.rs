@@ -1,4 +1,6 @@
 //! VolumeAttributesClasses: driver parameters of volumes that can change while the volumes are in use.
+//!
+//! Upstream: `pkg/registry/storage/volumeattributesclass`, `pkg/apis/storage/validation`.
 
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::ratchet::{Pair, Ratchet};
 use super::{Node, Rule};
-use crate::apiextensions::keyed::Keyed;
+use crate::apiextensions::keyed::ItemsByKey;
 use crate::apiextensions::value::NOWHERE;
 use crate::field::{self, BadValue, Error, ErrorType, Errors, Path, quote};
 
@@ -34,15 +34,15 @@ pub(in crate::apiextensions) fn evaluate(
     budget: u64,
 ) -> Evaluation {
     let pair = old.and_then(|(old, schema)| Some(Pair::new(schema?, value, old)));
-    let mut machine = Machine { evaluation: Evaluation::default(), budget };
+    let mut machine = Evaluator { evaluation: Evaluation::default(), budget };
     let done = machine.value(node, path, value, old.map(|(old, _)| old), Ratchet::new(pair.as_ref()));
     Evaluation { rest: done.ok().map(|()| machine.budget), ..machine.evaluation }
 }
 
 /// The budget is used up, so no further rules run.
-struct Exhausted;
+struct BudgetExhausted;
 
-struct Machine {
+struct Evaluator {
     evaluation: Evaluation,
     budget: u64,
 }
@@ -68,7 +68,7 @@ fn shown(path: &Path) -> Path {
     if path.as_str().is_empty() { Path::new(NOWHERE) } else { path.clone() }
 }
 
-impl Machine {
+impl Evaluator {
     fn value(
         &mut self,
         node: &Node,
@@ -76,7 +76,7 @@ impl Machine {
         value: &Value,
         old: Option<&Value>,
         ratchet: Ratchet<'_>,
-    ) -> Result<(), Exhausted> {
+    ) -> Result<(), BudgetExhausted> {
         if value.is_null() {
             return Ok(());
         }
@@ -114,9 +114,9 @@ impl Machine {
         items: &[Value],
         old: Option<&Value>,
         ratchet: Ratchet<'_>,
-    ) -> Result<(), Exhausted> {
+    ) -> Result<(), BudgetExhausted> {
         let Some(below) = &node.items else { return Ok(()) };
-        let keyed = Keyed::new(node.list.as_ref(), old);
+        let keyed = ItemsByKey::new(node.list.as_ref(), old);
         for (index, item) in items.iter().enumerate() {
             let old = keyed.get(item);
             let pair = old.and_then(|old| Some(Pair::new(ratchet.items()?, item, old)));
@@ -126,7 +126,7 @@ impl Machine {
     }
 
     /// Applies the rules of a value itself.
-    fn rules(&mut self, subject: &Subject<'_>, old: Option<&Value>) -> Result<(), Exhausted> {
+    fn rules(&mut self, subject: &Subject<'_>, old: Option<&Value>) -> Result<(), BudgetExhausted> {
         let Subject { node, path, value, .. } = subject;
         let Some(types) = &node.types else { return Ok(()) };
         if self.budget == 0 {
@@ -153,11 +153,11 @@ impl Machine {
         Ok(())
     }
 
-    fn exhausted(&mut self, subject: &Subject<'_>) -> Result<(), Exhausted> {
+    fn exhausted(&mut self, subject: &Subject<'_>) -> Result<(), BudgetExhausted> {
         let text =
             "validation failed due to running out of cost budget, no further validation rules will be run";
         self.evaluation.errors.push(subject.failed(subject.path, text.to_owned()));
-        Err(Exhausted)
+        Err(BudgetExhausted)
     }
 
     fn rule(
@@ -165,7 +165,7 @@ impl Machine {
         subject: &Subject<'_>,
         rule: &Rule,
         variables: &Variables<'_>,
-    ) -> Result<(), Exhausted> {
+    ) -> Result<(), BudgetExhausted> {
         let program = match &rule.program {
             Ok(program) => program,
             Err(why) => {
@@ -190,7 +190,7 @@ impl Machine {
             format!(
                 "'{text}': no further validation rules will be run due to call cost exceeds limit for rule: {title}"
             )
-        } else if text.starts_with("no such overload") {
+        } else if error.is_no_overload() {
             format!(
                 "'{text}': call arguments did not match a supported operator, function or macro signature for rule: {title}"
             )
@@ -198,7 +198,7 @@ impl Machine {
             format!("{text} evaluating rule: {title}")
         };
         self.evaluation.errors.push(subject.failed(subject.path, text));
-        if error.is_cost_exceeded() { Err(Exhausted) } else { Ok(()) }
+        if error.is_cost_exceeded() { Err(BudgetExhausted) } else { Ok(()) }
     }
 
     /// Reports a violation.
@@ -207,7 +207,7 @@ impl Machine {
         subject: &Subject<'_>,
         rule: &Rule,
         variables: &Variables<'_>,
-    ) -> Result<(), Exhausted> {
+    ) -> Result<(), BudgetExhausted> {
         let path =
             rule.field.as_ref().map_or_else(|| subject.path.clone(), |field| subject.path.child(field));
         let is_ignored = !rule.uses_old() && subject.ratchet.is_unchanged();
@@ -222,7 +222,7 @@ impl Machine {
             Ok(None) => format!("failed rule: {}", rule.title),
             Err(why) => {
                 list.push(subject.failed(&path, why));
-                return Err(Exhausted);
+                return Err(BudgetExhausted);
             }
         };
         let value = match &*subject.node.ty {

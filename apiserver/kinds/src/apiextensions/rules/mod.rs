@@ -1,6 +1,8 @@
 //! Validation rules of custom resources (`x-kubernetes-validations`).
 //!
 //! [`Rule`] compiles one rule, [`Node`] contains the rules of a whole schema, and [`evaluate`] applies them to an object.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/cel`.
 
 mod evaluate;
 mod ratchet;
@@ -29,7 +31,7 @@ pub(super) struct Rule {
     pub(super) message_program: Result<Option<Program>, String>,
     /// Whether the rule also runs when there is no old value.
     is_old_optional: bool,
-    /// What errors call the rule: its message or its expression.
+    /// The name of the rule in errors: its message or its expression.
     title: String,
     has_message: bool,
     message_source: String,
@@ -112,13 +114,13 @@ fn compile(environment: &Environment, source: &str, wanted: &Type) -> Result<Pro
 pub(super) struct Node {
     /// The type in the schema, which some errors contain instead of the value.
     ty: String,
-    /// How expressions see the value; absent if they cannot.
+    /// The CEL type of the value; absent if expressions cannot read it.
     types: Option<Arc<Schema>>,
     rules: Vec<Rule>,
     /// How items of a list are identified.
     list: Option<ListKind>,
     items: Option<Box<Node>>,
-    /// In ascending order of their names.
+    /// The properties in ascending order of their names.
     properties: Vec<(Box<str>, Node)>,
     additional: Option<Box<Node>>,
     all_of: Vec<Node>,

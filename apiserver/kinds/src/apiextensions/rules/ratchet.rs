@@ -7,7 +7,7 @@ use schema::ListKind;
 use schema::structural::Structural;
 use serde_json::Value;
 
-use crate::apiextensions::keyed::Keyed;
+use crate::apiextensions::keyed::ItemsByKey;
 
 /// A value and its predecessor.
 pub(super) struct Pair<'a> {
@@ -86,7 +86,7 @@ fn is_same(schema: &Structural, new: &Value, old: &Value) -> bool {
             new.len() == old.len() && new.iter().all(is_same_field)
         }
         (Value::Array(items), Value::Array(others)) if matches!(schema.list, Some(ListKind::Map(_))) => {
-            let keyed = Keyed::new(schema.list.as_ref(), Some(old));
+            let keyed = ItemsByKey::new(schema.list.as_ref(), Some(old));
             let Some(schema) = &schema.items else { return false };
             items.len() == others.len()
                 && items.iter().all(|new| keyed.get(new).is_some_and(|old| is_same(schema, new, old)))

@@ -1,4 +1,6 @@
 //! Defaults in schemas: they must be valid themselves.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/defaulting`.
 
 use schema::structural::Structural;
 use serde_json::Value;
@@ -7,7 +9,7 @@ use crate::apiextensions::rules::{self, Node};
 use crate::apiextensions::{embedded, value};
 use crate::field::{self, Errors, Path};
 
-/// Everything wrong with the defaults of a schema and of the schemas below it. `tree` is the schema in JSON.
+/// Validates the defaults of a schema and of the schemas below it. `tree` is the schema in JSON.
 pub(super) fn validate(schema: &Structural, tree: &Value, path: &Path) -> Errors {
     let mut errors = Errors::new();
     below(schema, tree, path, &mut Some(rules::BUDGET), &mut errors);

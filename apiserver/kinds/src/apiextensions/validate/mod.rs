@@ -1,5 +1,7 @@
-//! Validation of definitions. As in upstream, a part that is the same in all versions is reported once, at the path of the
+//! Validation of definitions. As in upstream, a field that is the same in all versions is reported once, at the path of the
 //! older API (`spec.validation`), and otherwise at its version.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/validation`.
 
 pub(super) mod approval;
 mod conversion;
@@ -11,16 +13,16 @@ mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use schema::Place;
+use schema::Options;
 use serde_json::Value;
 
-use super::accepted::is_true;
+use super::status::is_true;
 use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::meta;
 use crate::names::{dns_1035_label, dns_subdomain, subdomain_rule};
 use crate::tree::{at, bool_at, by_text, list_at, same, str_at, strings_at};
 
-/// Everything wrong with a new definition.
+/// Validates a new definition.
 pub(super) fn definition(obj: &Value) -> Errors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
     let name = str_at(obj, "metadata.name");
@@ -34,7 +36,7 @@ pub(super) fn definition(obj: &Value) -> Errors {
     errors
 }
 
-/// Everything wrong with an update of a definition, except its metadata.
+/// Validates an update of a definition, except its metadata.
 pub(super) fn update(new: &Value, old: &Value) -> Errors {
     let mut errors = spec(new, Some(old));
     let mut fixed = Vec::new();
@@ -47,7 +49,7 @@ pub(super) fn update(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-/// Everything wrong with the status.
+/// Validates the status.
 pub(super) fn status(obj: &Value) -> Errors {
     let accepted = at(obj, "status.acceptedNames");
     accepted.map_or_else(Errors::new, |names| self::names(names, &Path::new("status.acceptedNames")))
@@ -92,25 +94,26 @@ fn stored_versions(obj: &Value) -> Errors {
     errors
 }
 
-/// A part that each version has.
-struct Part<'a> {
+/// A field that each version has, such as `schema`.
+struct VersionField<'a> {
     /// The value, if all versions have the same one.
     shared: Option<Option<&'a Value>>,
     name: &'static str,
 }
 
-impl<'a> Part<'a> {
+impl<'a> VersionField<'a> {
     fn of(versions: &'a [Value], name: &'static str) -> Self {
         let first = versions.first().map(|version| at(version, name));
         let shared = first.filter(|first| versions.iter().all(|version| same(at(version, name), *first)));
         Self { shared, name }
     }
 
-    /// The value of a version that is reported there.
+    /// Returns this version's value, unless all versions share it.
     fn own(&self, version: &'a Value) -> Option<&'a Value> {
         if self.shared.is_some() { None } else { at(version, self.name) }
     }
 
+    /// Returns the value that all versions share, if there is one.
     fn common(&self) -> Option<&'a Value> {
         self.shared.flatten()
     }
@@ -131,7 +134,7 @@ fn spec(obj: &Value, old: Option<&Value>) -> Errors {
     let versions = list_at(obj, "spec.versions");
     let [schema, subresources, columns, selectable] =
         ["schema", "subresources", "additionalPrinterColumns", "selectableFields"]
-            .map(|name| Part::of(versions, name));
+            .map(|name| VersionField::of(versions, name));
     let mut errors = group_and_scope(obj);
     for (index, version) in versions.iter().enumerate() {
         if at(version, "schema.openAPIV3Schema").is_none() {
@@ -146,8 +149,8 @@ fn spec(obj: &Value, old: Option<&Value>) -> Errors {
         errors.extend(label(str_at(version, "name"), &place.child("name")));
         errors.extend(version::deprecation(version, &place.child("deprecationWarning")));
         if let Some(own) = schema.own(version) {
-            let known = Place { has_status: has_status(version), unchanged: keeps_schema(version, old) };
-            errors.extend(schema::validate(own, &known, &place.child("schema")));
+            let options = Options { has_status: has_status(version), unchanged: keeps_schema(version, old) };
+            errors.extend(schema::validate(own, &options, &place.child("schema")));
         }
         errors.extend(version::subresources(subresources.own(version), &place.child("subresources")));
         errors.extend(version::columns(columns.own(version), &place.child("additionalPrinterColumns")));
@@ -159,8 +162,8 @@ fn spec(obj: &Value, old: Option<&Value>) -> Errors {
     errors.extend(at(obj, "spec.names").map_or_else(Errors::new, |all| names(all, &path.child("names"))));
     if let Some(common) = schema.common() {
         let unchanged = versions.first().is_some_and(|first| keeps_schema(first, old));
-        let known = Place { has_status: versions.iter().any(has_status), unchanged };
-        errors.extend(schema::validate(common, &known, &path.child("validation")));
+        let options = Options { has_status: versions.iter().any(has_status), unchanged };
+        errors.extend(schema::validate(common, &options, &path.child("validation")));
     }
     errors.extend(version::subresources(subresources.common(), &path.child("subresources")));
     errors.extend(version::columns(columns.common(), &path.child("additionalPrinterColumns")));
@@ -253,4 +256,26 @@ fn names(names: &Value, path: &Path) -> Errors {
     }
     errors.extend(listed("categories"));
     errors
+}
+
+/// The schemas directly below a schema, with their paths in errors.
+fn children(schema: &Value) -> Vec<(String, &Value)> {
+    let mut found = Vec::new();
+    if let Some(other) = at(schema, "additionalProperties").filter(|other| other.is_object()) {
+        found.push(("additionalProperties".to_owned(), other));
+    }
+    for (name, property) in at(schema, "properties").and_then(Value::as_object).into_iter().flatten() {
+        found.push((format!("properties[{name}]"), property));
+    }
+    if let Some(not) = at(schema, "not") {
+        found.push(("not".to_owned(), not));
+    }
+    for name in ["allOf", "oneOf", "anyOf"] {
+        let parts = list_at(schema, name).iter().enumerate();
+        found.extend(parts.map(|(index, part)| (format!("{name}[{index}]"), part)));
+    }
+    if let Some(items) = at(schema, "items").filter(|items| items.is_object()) {
+        found.push(("items".to_owned(), items));
+    }
+    found
 }

@@ -1,9 +1,6 @@
 //! Validation rules of a schema: whether their expressions can be compiled, and what they may cost.
 //!
 //! The estimated cost of a rule is that of one evaluation, multiplied by how many values the schema allows in one object.
-//!
-//! Import circle with `apiextensions::validate::schema`: a schema contains rules, and rules are estimated over the
-//! schema's children.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -11,7 +8,7 @@ use std::ops::Bound;
 use cel_k8s::limits;
 use serde_json::Value;
 
-use super::schema::children;
+use super::children;
 use crate::apiextensions::rules::{RULES, Rule};
 use crate::field::{self, BadValue, Error, Errors, Path, go_json};
 use crate::tree::{at, int_at, list_at, str_at};
@@ -20,12 +17,12 @@ use crate::tree::{at, int_at, list_at, str_at};
 const EXPENSIVE_MAX: usize = 4;
 const ADVICE: &str = "(try simplifying the rule, or adding maxItems, maxProperties, and maxLength where arrays, maps, and strings are declared)";
 
-/// Everything wrong with the rules of a schema whose form has been checked. Rules at and above the paths in `wrong` are not
+/// Validates the rules of a schema whose form has been checked. Rules at and above the paths in `wrong` are not
 /// compiled. The cost of a single rule is not limited if the schema is `unchanged`.
 pub(super) fn validate(schema: &Value, path: &Path, wrong: &[Error], unchanged: bool) -> Errors {
     let wrong = wrong.iter().map(|error| &*error.field).collect();
     let mut rules = Rules { wrong, unchanged, errors: Errors::new(), total: 0, expensive: Vec::new() };
-    rules.below(schema, path, &Place { values_max: Some(1), unrelated: None, is_resource: true });
+    rules.below(schema, path, &Scope { values_max: Some(1), unrelated: None, is_resource: true });
     let mut errors = rules.errors;
     if rules.total > limits::DEFINITION_ESTIMATE {
         let text =
@@ -37,8 +34,8 @@ pub(super) fn validate(schema: &Value, path: &Path, wrong: &[Error], unchanged: 
     errors
 }
 
-/// What applies to a schema because of its place.
-struct Place {
+/// The facts that a schema inherits from the schemas above it.
+struct Scope {
     /// How many values the schemas above allow; `None` if they do not limit the number.
     values_max: Option<u64>,
     /// The closest list to the root whose items have no predecessors.
@@ -57,34 +54,34 @@ struct Rules<'a> {
 }
 
 impl Rules<'_> {
-    fn below(&mut self, schema: &Value, path: &Path, place: &Place) {
-        let values_max = place.values_max.and_then(|max| Some(max.saturating_mul(elements_max(schema)?)));
+    fn below(&mut self, schema: &Value, path: &Path, scope: &Scope) {
+        let values_max = scope.values_max.and_then(|max| Some(max.saturating_mul(elements_max(schema)?)));
         for (name, child) in children(schema) {
             let is_item = name == "items";
             if !is_item && name != "additionalProperties" && !name.starts_with("properties[") {
                 continue;
             }
             let has_relatives = !is_item || str_at(schema, "x-kubernetes-list-type") == "map";
-            let unrelated = place.unrelated.clone().or_else(|| (!has_relatives).then(|| path.clone()));
+            let unrelated = scope.unrelated.clone().or_else(|| (!has_relatives).then(|| path.clone()));
             let is_resource = at(child, "x-kubernetes-embedded-resource") == Some(&Value::Bool(true));
-            self.below(child, &path.child(&name), &Place { values_max, unrelated, is_resource });
+            self.below(child, &path.child(&name), &Scope { values_max, unrelated, is_resource });
         }
         let rules = list_at(schema, RULES);
         if rules.is_empty() || self.is_wrong(path) {
             return;
         }
         let path = path.child(RULES);
-        let Some((types, compiled)) = Rule::read_all(rules, schema, place.is_resource) else {
+        let Some((types, compiled)) = Rule::read_all(rules, schema, scope.is_resource) else {
             let text = "unable to convert structural schema to CEL declarations";
             let text =
                 format!("internal error: failed to construct type information for {RULES} rules: {text}");
             self.errors.push(field::internal(&path, text));
             return;
         };
-        let values_max = place.values_max.unwrap_or_else(|| types.cardinality_max());
+        let values_max = scope.values_max.unwrap_or_else(|| types.cardinality_max());
         for (index, (source, rule)) in rules.iter().zip(&compiled).enumerate() {
             self.rule(source, rule, values_max, &path.index(index));
-            self.predecessor(source, rule, place, &path.index(index));
+            self.predecessor(source, rule, scope, &path.index(index));
         }
     }
 
@@ -118,9 +115,9 @@ impl Rules<'_> {
     }
 
     /// Checks whether a rule can use the old value.
-    fn predecessor(&mut self, source: &Value, rule: &Rule, place: &Place, path: &Path) {
+    fn predecessor(&mut self, source: &Value, rule: &Rule, scope: &Scope, path: &Path) {
         if rule.uses_old() {
-            if let Some(list) = &place.unrelated {
+            if let Some(list) = &scope.unrelated {
                 let text = format!(
                     "oldSelf cannot be used on the uncorrelatable portion of the schema within {list}"
                 );

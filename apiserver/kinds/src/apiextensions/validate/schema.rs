@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use schema::structural::Structural;
 use serde_json::Value;
 
-use super::{defaults, rules, structural};
+use super::{children, defaults, rules, structural};
 use crate::apiextensions::field_path;
 use crate::field::{self, Error, Errors, Path};
 use crate::tree::{at, bool_at, list_at, str_at, strings_at};
@@ -43,20 +43,20 @@ const AT_ROOT: &str = "[Description Type Format Title Maximum ExclusiveMaximum M
 const UNSUPPORTED: [&str; 6] =
     ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
 
-/// What is known about a schema from the rest of the definition.
-pub(super) struct Place {
+/// The facts from the rest of the definition that the validation of a schema depends on.
+pub(super) struct Options {
     /// Whether the status subresource is enabled.
     pub(super) has_status: bool,
     /// Whether an update does not change the schema.
     pub(super) unchanged: bool,
 }
 
-/// Everything wrong with a schema. `outer` is the object that contains `openAPIV3Schema`.
-pub(super) fn validate(outer: &Value, place: &Place, path: &Path) -> Errors {
+/// Validates a schema. `outer` is the object that contains `openAPIV3Schema`.
+pub(super) fn validate(outer: &Value, options: &Options, path: &Path) -> Errors {
     let Some(schema) = at(outer, "openAPIV3Schema") else { return Errors::new() };
     let path = path.child("openAPIV3Schema");
     let mut errors = Errors::new();
-    if place.has_status {
+    if options.has_status {
         errors.extend(root_with_status(schema, &path));
     }
     if bool_at(schema, "nullable") == Some(true) {
@@ -72,9 +72,9 @@ pub(super) fn validate(outer: &Value, place: &Place, path: &Path) -> Errors {
         errors.extend(found);
     }
     let mut found = Errors::new();
-    Rules { no_default: None, in_meta: false }.check(schema, true, &path, &mut found);
+    Restrictions { no_default: None, in_meta: false }.check(schema, true, &path, &mut found);
     let expressions =
-        if is_structural { rules::validate(schema, &path, &found, place.unchanged) } else { Errors::new() };
+        if is_structural { rules::validate(schema, &path, &found, options.unchanged) } else { Errors::new() };
     errors.extend(found);
     errors.extend(expressions);
     errors
@@ -101,38 +101,16 @@ fn is_unsupported(schema: &Value) -> bool {
     own || children(schema).iter().any(|(_, child)| is_unsupported(child))
 }
 
-/// The schemas directly below a schema, with their places in errors.
-pub(super) fn children(schema: &Value) -> Vec<(String, &Value)> {
-    let mut found = Vec::new();
-    if let Some(other) = at(schema, "additionalProperties").filter(|other| other.is_object()) {
-        found.push(("additionalProperties".to_owned(), other));
-    }
-    for (name, property) in at(schema, "properties").and_then(Value::as_object).into_iter().flatten() {
-        found.push((format!("properties[{name}]"), property));
-    }
-    if let Some(not) = at(schema, "not") {
-        found.push(("not".to_owned(), not));
-    }
-    for name in ["allOf", "oneOf", "anyOf"] {
-        let parts = list_at(schema, name).iter().enumerate();
-        found.extend(parts.map(|(index, part)| (format!("{name}[{index}]"), part)));
-    }
-    if let Some(items) = at(schema, "items").filter(|items| items.is_object()) {
-        found.push(("items".to_owned(), items));
-    }
-    found
-}
-
-/// What applies to a part of a schema because of its place.
+/// The restrictions that a part of a schema inherits from the schemas above it.
 #[derive(Clone)]
-struct Rules {
+struct Restrictions {
     /// Why the part cannot have a default.
     no_default: Option<String>,
     /// Whether it describes the metadata, kind or apiVersion of an object.
     in_meta: bool,
 }
 
-impl Rules {
+impl Restrictions {
     fn check(&self, schema: &Value, is_root: bool, path: &Path, errors: &mut Errors) {
         self.parts(schema, path, errors);
         if bool_at(schema, "uniqueItems") == Some(true) {

@@ -1,4 +1,6 @@
 //! Whether a schema is structural: every value has one type, and the parts in `allOf` and the like only restrict values.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema`.
 
 use schema::structural::Pattern;
 use serde_json::{Value, json};

@@ -1,4 +1,6 @@
 //! Formats of strings. A format that is not known here is not checked.
+//!
+//! Upstream: `k8s.io/kube-openapi/pkg/validation/strfmt`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

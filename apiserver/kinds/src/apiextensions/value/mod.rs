@@ -1,6 +1,8 @@
 //! Validation of values against a structural schema, with the texts and the order of upstream's validator.
 //!
 //! A part that an update does not change keeps its violations: a schema can become stricter while objects exist.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/validation`, `k8s.io/kube-openapi/pkg/validation/validate`.
 
 mod format;
 mod number;
@@ -9,13 +11,13 @@ use schema::budget::{PATH_BYTES_MAX, abridged};
 use schema::structural::{Additional, Checks, JsonType, Structural};
 use serde_json::{Map, Value};
 
-use super::keyed::Keyed;
+use super::keyed::ItemsByKey;
 use crate::field::{self, BadValue, Error, ErrorType, Errors, Path};
 
 /// The path of errors that belong to no field.
 pub(super) const NOWHERE: &str = "<nil>";
 
-/// Everything wrong with a value. `old` is the value that it replaces, `base` the path of the value in errors, which is
+/// Validates a value. `old` is the value that it replaces, `base` the path of the value in errors, which is
 /// empty for a whole object.
 pub(super) fn validate(schema: &Structural, value: &Value, old: Option<&Value>, base: &str) -> Errors {
     Checker { base }.value(schema, value, old, "").errors
@@ -197,7 +199,7 @@ impl Checker<'_> {
         outcome: &mut Outcome,
     ) {
         if let Some(item_schema) = &schema.items {
-            let old = Keyed::new(schema.list.as_ref(), old);
+            let old = ItemsByKey::new(schema.list.as_ref(), old);
             for (index, item) in items.iter().enumerate() {
                 if outcome.errors.is_full() {
                     break;

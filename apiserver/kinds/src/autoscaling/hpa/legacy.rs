@@ -1,5 +1,4 @@
 //! Conversion of metrics from and to the metric types of version 1, which only occur in annotations.
-//! objects still use.
 
 use serde_json::{Map, Value, json};
 
@@ -10,7 +9,7 @@ use crate::tree::{at, set, str_at};
 
 /// How a value is converted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum Conversion {
     /// A string or number that is always present.
     Always,
     /// A value that may be absent.
@@ -24,101 +23,101 @@ enum Form {
 }
 
 /// The name in the annotation, the path in version 2 below the source, and the conversion.
-type Row = (&'static str, &'static str, Form);
+type Row = (&'static str, &'static str, Conversion);
 
 /// A metric source: its name in a metric, and its fields in the order in which the annotation contains them.
-type Source = (&'static str, &'static [Row]);
+type MetricSource = (&'static str, &'static [Row]);
 
-const SPECS: [Source; 5] = [
+const SPECS: [MetricSource; 5] = [
     (
         "object",
         &[
-            ("target", "describedObject", Form::Reference),
-            ("metricName", "metric.name", Form::Always),
-            ("targetValue", "target.value", Form::Quantity),
-            ("selector", "metric.selector", Form::Selector),
-            ("averageValue", "target.averageValue", Form::OptionalQuantity),
+            ("target", "describedObject", Conversion::Reference),
+            ("metricName", "metric.name", Conversion::Always),
+            ("targetValue", "target.value", Conversion::Quantity),
+            ("selector", "metric.selector", Conversion::Selector),
+            ("averageValue", "target.averageValue", Conversion::OptionalQuantity),
         ],
     ),
     (
         "pods",
         &[
-            ("metricName", "metric.name", Form::Always),
-            ("targetAverageValue", "target.averageValue", Form::Quantity),
-            ("selector", "metric.selector", Form::Selector),
+            ("metricName", "metric.name", Conversion::Always),
+            ("targetAverageValue", "target.averageValue", Conversion::Quantity),
+            ("selector", "metric.selector", Conversion::Selector),
         ],
     ),
     (
         "resource",
         &[
-            ("name", "name", Form::Always),
-            ("targetAverageUtilization", "target.averageUtilization", Form::Optional),
-            ("targetAverageValue", "target.averageValue", Form::OptionalQuantity),
+            ("name", "name", Conversion::Always),
+            ("targetAverageUtilization", "target.averageUtilization", Conversion::Optional),
+            ("targetAverageValue", "target.averageValue", Conversion::OptionalQuantity),
         ],
     ),
     (
         "containerResource",
         &[
-            ("name", "name", Form::Always),
-            ("targetAverageUtilization", "target.averageUtilization", Form::Optional),
-            ("targetAverageValue", "target.averageValue", Form::OptionalQuantity),
-            ("container", "container", Form::Always),
+            ("name", "name", Conversion::Always),
+            ("targetAverageUtilization", "target.averageUtilization", Conversion::Optional),
+            ("targetAverageValue", "target.averageValue", Conversion::OptionalQuantity),
+            ("container", "container", Conversion::Always),
         ],
     ),
     (
         "external",
         &[
-            ("metricName", "metric.name", Form::Always),
-            ("metricSelector", "metric.selector", Form::Selector),
-            ("targetValue", "target.value", Form::OptionalQuantity),
-            ("targetAverageValue", "target.averageValue", Form::OptionalQuantity),
+            ("metricName", "metric.name", Conversion::Always),
+            ("metricSelector", "metric.selector", Conversion::Selector),
+            ("targetValue", "target.value", Conversion::OptionalQuantity),
+            ("targetAverageValue", "target.averageValue", Conversion::OptionalQuantity),
         ],
     ),
 ];
 
-const STATUSES: [Source; 5] = [
+const STATUSES: [MetricSource; 5] = [
     (
         "object",
         &[
-            ("target", "describedObject", Form::Reference),
-            ("metricName", "metric.name", Form::Always),
-            ("currentValue", "current.value", Form::Quantity),
-            ("selector", "metric.selector", Form::Selector),
-            ("averageValue", "current.averageValue", Form::OptionalQuantity),
+            ("target", "describedObject", Conversion::Reference),
+            ("metricName", "metric.name", Conversion::Always),
+            ("currentValue", "current.value", Conversion::Quantity),
+            ("selector", "metric.selector", Conversion::Selector),
+            ("averageValue", "current.averageValue", Conversion::OptionalQuantity),
         ],
     ),
     (
         "pods",
         &[
-            ("metricName", "metric.name", Form::Always),
-            ("currentAverageValue", "current.averageValue", Form::Quantity),
-            ("selector", "metric.selector", Form::Selector),
+            ("metricName", "metric.name", Conversion::Always),
+            ("currentAverageValue", "current.averageValue", Conversion::Quantity),
+            ("selector", "metric.selector", Conversion::Selector),
         ],
     ),
     (
         "resource",
         &[
-            ("name", "name", Form::Always),
-            ("currentAverageUtilization", "current.averageUtilization", Form::Optional),
-            ("currentAverageValue", "current.averageValue", Form::Quantity),
+            ("name", "name", Conversion::Always),
+            ("currentAverageUtilization", "current.averageUtilization", Conversion::Optional),
+            ("currentAverageValue", "current.averageValue", Conversion::Quantity),
         ],
     ),
     (
         "containerResource",
         &[
-            ("name", "name", Form::Always),
-            ("currentAverageUtilization", "current.averageUtilization", Form::Optional),
-            ("currentAverageValue", "current.averageValue", Form::Quantity),
-            ("container", "container", Form::Always),
+            ("name", "name", Conversion::Always),
+            ("currentAverageUtilization", "current.averageUtilization", Conversion::Optional),
+            ("currentAverageValue", "current.averageValue", Conversion::Quantity),
+            ("container", "container", Conversion::Always),
         ],
     ),
     (
         "external",
         &[
-            ("metricName", "metric.name", Form::Always),
-            ("metricSelector", "metric.selector", Form::Selector),
-            ("currentValue", "current.value", Form::Quantity),
-            ("currentAverageValue", "current.averageValue", Form::OptionalQuantity),
+            ("metricName", "metric.name", Conversion::Always),
+            ("metricSelector", "metric.selector", Conversion::Selector),
+            ("currentValue", "current.value", Conversion::Quantity),
+            ("currentAverageValue", "current.averageValue", Conversion::OptionalQuantity),
         ],
     ),
 ];
@@ -133,7 +132,7 @@ pub(super) fn status_to_v1(metric: &Value) -> String {
     to_v1(metric, &STATUSES)
 }
 
-fn to_v1(metric: &Value, sources: &[Source]) -> String {
+fn to_v1(metric: &Value, sources: &[MetricSource]) -> String {
     let mut fields = Fields::default();
     fields.raw("type", &go_json(&json!(str_at(metric, "type"))));
     for (name, rows) in sources {
@@ -149,12 +148,14 @@ fn write(source: &Value, rows: &[Row]) -> String {
     for (name, path, form) in rows {
         let value = at(source, path);
         match (form, value) {
-            (Form::Optional | Form::OptionalQuantity, value) => fields.optional(name, value),
-            (Form::Always, value) => fields.raw(name, &go_json(value.unwrap_or(&json!("")))),
-            (Form::Quantity, value) => fields.raw(name, &go_json(value.unwrap_or(&json!("0")))),
-            (Form::Selector, Some(value)) => fields.raw(name, &ordered::selector(value)),
-            (Form::Selector, None) => {}
-            (Form::Reference, value) => fields.raw(name, &ordered::reference(value.unwrap_or(&Value::Null))),
+            (Conversion::Optional | Conversion::OptionalQuantity, value) => fields.optional(name, value),
+            (Conversion::Always, value) => fields.raw(name, &go_json(value.unwrap_or(&json!("")))),
+            (Conversion::Quantity, value) => fields.raw(name, &go_json(value.unwrap_or(&json!("0")))),
+            (Conversion::Selector, Some(value)) => fields.raw(name, &ordered::selector(value)),
+            (Conversion::Selector, None) => {}
+            (Conversion::Reference, value) => {
+                fields.raw(name, &ordered::reference(value.unwrap_or(&Value::Null)))
+            }
         }
     }
     fields.finish()
@@ -195,7 +196,7 @@ pub(super) fn status_to_v2(metric: &Value) -> Value {
     wide
 }
 
-fn to_v2(metric: &Value, sources: &[Source]) -> Value {
+fn to_v2(metric: &Value, sources: &[MetricSource]) -> Value {
     let mut wide = Map::new();
     wide.insert("type".to_owned(), json!(str_at(metric, "type")));
     for (name, rows) in sources {
@@ -211,13 +212,13 @@ fn read(source: &Value, rows: &[Row]) -> Value {
     for (name, path, form) in rows {
         let value = source.get(*name).filter(|value| !value.is_null());
         let value = match form {
-            Form::Always => Some(value.cloned().unwrap_or_else(|| json!(""))),
-            Form::Quantity => {
+            Conversion::Always => Some(value.cloned().unwrap_or_else(|| json!(""))),
+            Conversion::Quantity => {
                 Some(value.map_or_else(|| json!("0"), |value| json!(quantity::of(value).to_string())))
             }
-            Form::OptionalQuantity => value.map(|value| json!(quantity::of(value).to_string())),
-            Form::Optional | Form::Selector => value.cloned(),
-            Form::Reference => {
+            Conversion::OptionalQuantity => value.map(|value| json!(quantity::of(value).to_string())),
+            Conversion::Optional | Conversion::Selector => value.cloned(),
+            Conversion::Reference => {
                 let text = |name: &str| value.map_or("", |value| str_at(value, name));
                 let mut reference = json!({"kind": text("kind"), "name": text("name")});
                 if !text("apiVersion").is_empty() {

@@ -1,5 +1,7 @@
 //! HorizontalPodAutoscalers. They are stored as version 2. Version 1 has fewer fields, and its objects
 //! contain the others in annotations.
+//!
+//! Upstream: `pkg/registry/autoscaling/horizontalpodautoscaler`, `pkg/apis/autoscaling`.
 
 mod behavior;
 mod cells;

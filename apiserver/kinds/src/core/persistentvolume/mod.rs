@@ -1,4 +1,6 @@
 //! PersistentVolumes.
+//!
+//! Upstream: `pkg/registry/core/persistentvolume`, `pkg/apis/core/validation`.
 
 mod sources;
 pub(crate) mod spec;
@@ -6,17 +8,30 @@ pub(crate) mod spec;
 use serde_json::{Value, json};
 
 use super::claims::{self, BETA_CLASS};
-use super::pod::defaults::round_quantities;
+use super::pod::defaults::{round_quantities, volumes};
 use super::pod::internal;
 use super::pod::validate::scheduling::has_invalid_node_value;
-use super::pod::{diff, volume_defaults, warnings};
+use super::pod::{diff, warnings};
 use crate::columns::{self, Column};
 use crate::field::{self, Error, Errors, Path};
 use crate::meta::{self, annotation};
 use crate::names::subdomain_rule;
 use crate::tree::{at, at_mut, carry_over, list_at, list_at_mut, same, same_at, set, set_default, str_at};
 use crate::{Resource, Strategy, Subresource};
-use spec::Place;
+
+/// The object that contains the spec of a volume.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SpecOwner<'a> {
+    /// A PersistentVolume.
+    Volume {
+        name: &'a str,
+        /// Accept any text as a value in the node affinity, because the stored volume already contains an
+        /// invalid value.
+        any_values: bool,
+    },
+    /// A VolumeAttachment, whose inline spec may only contain the CSI source and a few other fields.
+    Inline,
+}
 
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
 
@@ -97,7 +112,7 @@ impl Strategy for PersistentVolumes {
             round_quantities(capacity);
         }
         if let Some(spec) = at_mut(obj, "spec") {
-            volume_defaults::persistent(spec);
+            volumes::persistent(spec);
         }
     }
 
@@ -199,9 +214,9 @@ impl Strategy for PersistentVolumes {
 
 fn meta_and_spec(obj: &Value, any_values: bool) -> Errors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
-    let place = Place::Volume { name: str_at(obj, "metadata.name"), any_values };
+    let owner = SpecOwner::Volume { name: str_at(obj, "metadata.name"), any_values };
     let null = Value::Null;
-    errors.extend(spec::validate(at(obj, "spec").unwrap_or(&null), place, &Path::new("spec")));
+    errors.extend(spec::validate(at(obj, "spec").unwrap_or(&null), owner, &Path::new("spec")));
     errors
 }
 

@@ -1,12 +1,10 @@
 //! Validation of a volume's source. A volume has exactly one.
 //!
 //! Pods support most of these sources too. This module only contains the differences.
-//!
-//! Import circle with `core::persistentvolume::spec`: the rules of a source depend on the volume that contains it.
 
 use serde_json::{Map, Value};
 
-use super::spec::Place;
+use super::SpecOwner;
 use crate::core::pod::validate::Options;
 use crate::core::pod::validate::mounts::no_backsteps;
 use crate::core::pod::validate::volume_sources as of_pod;
@@ -59,7 +57,7 @@ pub(super) fn of(volume: &Value) -> Value {
 }
 
 /// Validates the sources of a spec.
-pub(super) fn validate(spec: &Value, place: Place<'_>, path: &Path) -> Errors {
+pub(super) fn validate(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Errors {
     let mut errors = Errors::new();
     let mut found = false;
     for (name, second, own) in SOURCES {
@@ -70,7 +68,7 @@ pub(super) fn validate(spec: &Value, place: Place<'_>, path: &Path) -> Errors {
             continue;
         }
         found = true;
-        errors.extend(source_errors(name, source, place, &path.child(own)));
+        errors.extend(source_errors(name, source, owner, &path.child(own)));
         if name == "local" && at(spec, "nodeAffinity").is_none() {
             let text = "Local volume requires node affinity";
             errors.push(field::required(&path.child("nodeAffinity"), text));
@@ -82,9 +80,9 @@ pub(super) fn validate(spec: &Value, place: Place<'_>, path: &Path) -> Errors {
     errors
 }
 
-fn source_errors(name: &str, source: &Value, place: Place<'_>, path: &Path) -> Errors {
+fn source_errors(name: &str, source: &Value, owner: SpecOwner<'_>, path: &Path) -> Errors {
     match name {
-        "iscsi" => iscsi(source, place, path),
+        "iscsi" => iscsi(source, owner, path),
         "csi" => csi(source, path),
         "local" => local(source, path),
         "storageos" => storage_os(source, path),
@@ -126,7 +124,7 @@ fn reference_namespace(source: &Value, path: &Path) -> Errors {
 fn local(source: &Value, path: &Path) -> Errors {
     match str_at(source, "path") {
         "" => field::required(&path.child("path"), "").into(),
-        place => no_backsteps(place, &path.child("path")).into_iter().collect(),
+        local => no_backsteps(local, &path.child("path")).into_iter().collect(),
     }
 }
 
@@ -136,13 +134,13 @@ fn storage_os(source: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn iscsi(source: &Value, place: Place<'_>, path: &Path) -> Errors {
+fn iscsi(source: &Value, owner: SpecOwner<'_>, path: &Path) -> Errors {
     let portal = str_at(source, "targetPortal");
     let mut errors = Errors::new();
     if portal.is_empty() {
         errors.push(field::required(&path.child("targetPortal"), ""));
     }
-    let volume = if let Place::Volume { name, .. } = place { name } else { "" };
+    let volume = if let SpecOwner::Volume { name, .. } = owner { name } else { "" };
     let initiator = at(source, "initiatorName").and_then(Value::as_str);
     if initiator.is_some() && volume.len() + 1 + portal.len() > 64 {
         errors.push(field::invalid(&path.child("targetportal"), portal, of_pod::LONG_ISCSI));

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::sources;
+use super::{SpecOwner, sources};
 use crate::core::claims::access_mode_errors;
 use crate::core::pod::validate::scheduling::node_selector;
 use crate::field::{self, BadValue, Error, Errors, Path};
@@ -10,40 +10,26 @@ use crate::names::dns_subdomain;
 use crate::quantity;
 use crate::tree::{at, map_at, str_at, strings_at};
 
-/// The object that contains the spec.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Place<'a> {
-    /// A PersistentVolume.
-    Volume {
-        name: &'a str,
-        /// Accept any text as a value in the node affinity, because the stored volume already contains an
-        /// invalid value.
-        any_values: bool,
-    },
-    /// A VolumeAttachment, whose inline spec may only contain the CSI source and a few other fields.
-    Inline,
-}
-
 /// Validates a spec.
-pub(crate) fn validate(spec: &Value, place: Place<'_>, path: &Path) -> Errors {
+pub(crate) fn validate(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Errors {
     let mut errors = Errors::new();
-    if let Place::Inline = place {
+    if let SpecOwner::Inline = owner {
         errors.extend(inline(spec, path));
     }
     errors.extend(access_modes(spec, &path.child("accessModes")));
-    if let Place::Volume { .. } = place {
+    if let SpecOwner::Volume { .. } = owner {
         errors.extend(capacity(spec, &path.child("capacity")));
     }
-    errors.extend(reclaim_policy(spec, place, &path.child("persistentVolumeReclaimPolicy")));
-    errors.extend(node_affinity(spec, place, &path.child("nodeAffinity")));
-    errors.extend(sources::validate(spec, place, path));
+    errors.extend(reclaim_policy(spec, owner, &path.child("persistentVolumeReclaimPolicy")));
+    errors.extend(node_affinity(spec, owner, &path.child("nodeAffinity")));
+    errors.extend(sources::validate(spec, owner, path));
     if is_root(str_at(spec, "hostPath.path")) && str_at(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
         let text = "may not be 'recycle' for a hostPath mount of '/'";
         errors.push(field::forbidden(&path.child("persistentVolumeReclaimPolicy"), text));
     }
-    errors.extend(class(spec, place, &path.child("storageClassName")));
-    errors.extend(volume_mode(spec, place, &path.child("volumeMode")));
-    if let Place::Volume { .. } = place {
+    errors.extend(class(spec, owner, &path.child("storageClassName")));
+    errors.extend(volume_mode(spec, owner, &path.child("volumeMode")));
+    if let SpecOwner::Volume { .. } = owner {
         errors.extend(attributes_class(spec, path));
     }
     errors
@@ -98,11 +84,11 @@ fn capacity(spec: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn reclaim_policy(spec: &Value, place: Place<'_>, path: &Path) -> Option<Error> {
+fn reclaim_policy(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Option<Error> {
     let policies = ["Delete", "Recycle", "Retain"];
-    match (str_at(spec, "persistentVolumeReclaimPolicy"), place) {
+    match (str_at(spec, "persistentVolumeReclaimPolicy"), owner) {
         ("" | "Retain", _) => None,
-        (_, Place::Inline) => {
+        (_, SpecOwner::Inline) => {
             Some(field::forbidden(path, "may only be Retain in the context of inline volumes"))
         }
         (policy, _) if policies.contains(&policy) => None,
@@ -110,9 +96,9 @@ fn reclaim_policy(spec: &Value, place: Place<'_>, path: &Path) -> Option<Error> 
     }
 }
 
-fn node_affinity(spec: &Value, place: Place<'_>, path: &Path) -> Errors {
+fn node_affinity(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Errors {
     let Some(affinity) = at(spec, "nodeAffinity") else { return Errors::new() };
-    let Place::Volume { any_values, .. } = place else { return field::forbidden(path, INLINE).into() };
+    let SpecOwner::Volume { any_values, .. } = owner else { return field::forbidden(path, INLINE).into() };
     match at(affinity, "required") {
         Some(selector) => node_selector(selector, any_values, &path.child("required")),
         None => field::required(&path.child("required"), "must specify required node constraints").into(),
@@ -120,31 +106,31 @@ fn node_affinity(spec: &Value, place: Place<'_>, path: &Path) -> Errors {
 }
 
 /// Whether an absolute path refers to the root directory after it is normalized.
-fn is_root(place: &str) -> bool {
+fn is_root(path: &str) -> bool {
     let mut depth = 0usize;
-    for part in place.split('/') {
+    for part in path.split('/') {
         match part {
             "" | "." => {}
             ".." => depth = depth.saturating_sub(1),
             _ => depth += 1,
         }
     }
-    place.starts_with('/') && depth == 0
+    path.starts_with('/') && depth == 0
 }
 
-fn class(spec: &Value, place: Place<'_>, path: &Path) -> Errors {
-    match (str_at(spec, "storageClassName"), place) {
+fn class(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Errors {
+    match (str_at(spec, "storageClassName"), owner) {
         ("", _) => Errors::new(),
-        (_, Place::Inline) => field::forbidden(path, INLINE).into(),
+        (_, SpecOwner::Inline) => field::forbidden(path, INLINE).into(),
         (class, _) => field::invalid_each(path, class, dns_subdomain(class)),
     }
 }
 
-fn volume_mode(spec: &Value, place: Place<'_>, path: &Path) -> Option<Error> {
+fn volume_mode(spec: &Value, owner: SpecOwner<'_>, path: &Path) -> Option<Error> {
     let mode = at(spec, "volumeMode").and_then(Value::as_str)?;
-    match (mode, place) {
-        ("Filesystem", _) | ("Block", Place::Volume { .. }) => None,
-        (_, Place::Inline) => {
+    match (mode, owner) {
+        ("Filesystem", _) | ("Block", SpecOwner::Volume { .. }) => None,
+        (_, SpecOwner::Inline) => {
             let text = "may not specify volumeMode other than Filesystem in the context of inline volumes";
             Some(field::forbidden(path, text))
         }
@@ -174,7 +160,7 @@ mod tests {
 
     #[test]
     fn paths_that_refer_to_the_root_are_recognized() {
-        for (place, root) in [
+        for (path, root) in [
             ("/", true),
             ("//", true),
             ("/a/..", true),
@@ -183,7 +169,7 @@ mod tests {
             ("", false),
             (".", false),
         ] {
-            assert_eq!(is_root(place), root, "{place}");
+            assert_eq!(is_root(path), root, "{path}");
         }
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! The caller looks up the service account and the priority class, and passes the random suffix of the token
 //! volume. An `Err` is the text of a 403 response after `pods "name" is forbidden: `.
+//!
+//! Upstream: `plugin/pkg/admission/serviceaccount`, `plugin/pkg/admission/priority`, `plugin/pkg/admission/runtimeclass`.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +65,7 @@ pub fn check_mirror(pod: &Value) -> Result<(), &'static str> {
 }
 
 fn names_secrets(pod: &Value) -> bool {
-    const OF_VOLUME: [&str; 11] = [
+    const OF_VOLUME: [&str; 10] = [
         "secret",
         "azureFile",
         "cephfs.secretRef",
@@ -74,7 +76,6 @@ fn names_secrets(pod: &Value) -> bool {
         "rbd.secretRef",
         "scaleIO.secretRef",
         "storageos.secretRef",
-        "glusterfs.secretRef",
     ];
     let by_volume = |volume: &Value| {
         OF_VOLUME.iter().any(|name| at(volume, name).is_some())

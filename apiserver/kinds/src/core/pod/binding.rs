@@ -1,5 +1,7 @@
 //! The `binding` subresource, which assigns a pod to a node once. [`crate::core::binding`] validates the
 //! Binding.
+//!
+//! Upstream: `pkg/registry/core/pod/storage`.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};

@@ -1,10 +1,12 @@
 //! Table columns and cells of pods, computed as upstream does for kubectl.
+//!
+//! Upstream: `pkg/printers/internalversion`.
 
+use api_objects::pod_resources::quantities::is_sidecar;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::conditions::is_true;
-use super::containers::is_sidecar;
 use crate::columns::{self, Column, or_none};
 use crate::tree::{at, bool_at, by_text, int_at, list_at, str_at};
 

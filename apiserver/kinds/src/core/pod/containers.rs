@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::field::Path;
-use crate::tree::{list_at, list_at_mut, str_at};
+use crate::tree::{list_at, list_at_mut};
 
 /// The container lists of a pod spec in upstream's order.
 pub(crate) const LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
@@ -26,9 +26,4 @@ pub(crate) fn change_each(spec: &mut Value, mut change: impl FnMut(&mut Value)) 
     for list in LISTS {
         list_at_mut(spec, list).iter_mut().for_each(&mut change);
     }
-}
-
-/// Whether an init container is a sidecar, which keeps running next to the main containers.
-pub(crate) fn is_sidecar(container: &Value) -> bool {
-    str_at(container, "restartPolicy") == "Always"
 }

@@ -3,8 +3,9 @@
 //! This module also sets the constant defaults that are in the schema, so that the result does not depend on
 //! whether the schema's defaults were applied before.
 //!
-//! Import circle with `core::pod::volume_defaults`: volumes and containers contain the same field references and
-//! quantities.
+//! Upstream: `pkg/apis/core/v1`.
+
+pub(crate) mod volumes;
 
 use serde_json::{Value, json};
 
@@ -65,7 +66,7 @@ fn spec(spec: &mut Value) {
     default_text(spec, "schedulerName", "default-scheduler");
     set_default(spec, "securityContext", json!({}));
     set_default(spec, "terminationGracePeriodSeconds", 30);
-    list_at_mut(spec, "volumes").iter_mut().for_each(super::volume_defaults::volume);
+    list_at_mut(spec, "volumes").iter_mut().for_each(volumes::volume);
     containers::change_each(spec, container);
     if let Some(overhead) = at_mut(spec, "overhead") {
         round_quantities(overhead);
@@ -132,7 +133,7 @@ fn variable(variable: &mut Value) {
 }
 
 /// Defaults of a reference to a field of the pod.
-pub(super) fn field_reference(reference: &mut Value) {
+fn field_reference(reference: &mut Value) {
     default_text(reference, "apiVersion", "v1");
 }
 
@@ -201,7 +202,7 @@ fn drop_init_container_annotations(owner: &mut Value) {
 }
 
 /// Sets a string that is absent or empty, which are the same in Go.
-pub(super) fn default_text(owner: &mut Value, name: &str, text: &str) {
+fn default_text(owner: &mut Value, name: &str, text: &str) {
     if str_at(owner, name).is_empty() {
         set(owner, name, text);
     }

@@ -2,6 +2,8 @@
 //!
 //! The algorithm is that of Python's difflib including its junk heuristic, because upstream's text depends on
 //! which of several equally good alignments it chooses.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/util/diff`, `github.com/pmezard/go-difflib/difflib`.
 
 use std::cell::Cell;
 use std::collections::HashMap;

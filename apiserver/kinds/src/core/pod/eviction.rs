@@ -1,6 +1,8 @@
 //! The `eviction` subresource: decides whether the disruption budgets allow the eviction of a pod.
 //!
 //! The caller looks up the budgets, updates the budget and the pod, and retries on conflicts.
+//!
+//! Upstream: `pkg/registry/core/pod/storage`.
 
 use jiff::Timestamp;
 use schema::selectors::labels::Selector;

@@ -1,4 +1,6 @@
 //! Drops fields that are behind disabled feature gates, unless the stored object already uses them.
+//!
+//! Upstream: `pkg/api/pod`.
 
 use serde_json::Value;
 

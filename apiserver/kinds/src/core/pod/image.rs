@@ -1,4 +1,6 @@
 //! Parses the names of container images to determine the default pull policy.
+//!
+//! Upstream: `pkg/util/parsers`, `github.com/distribution/reference`.
 
 /// Maximum size of a name without its registry.
 const PATH_BYTES_MAX: usize = 255;

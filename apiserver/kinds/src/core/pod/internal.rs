@@ -2,6 +2,8 @@
 //!
 //! Upstream prints structs in this format in `Invalid value: {...}` and in the diffs of rejected updates, so
 //! the format is part of the API's errors. It has no other use.
+//!
+//! Upstream: `pkg/apis/core`.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;

@@ -2,6 +2,8 @@
 //!
 //! [`admission`], [`binding`] and [`eviction`] contain decisions that the API server makes outside of
 //! ordinary writes.
+//!
+//! Upstream: `pkg/registry/core/pod`, `pkg/api/pod`, `pkg/apis/core/validation`.
 
 pub mod admission;
 mod app_armor;
@@ -23,11 +25,10 @@ mod overlaps;
 pub mod qos;
 mod resize;
 mod resource_defaults;
-pub(crate) mod resource_math;
+pub(crate) mod resource_names;
 mod status;
 mod update;
 pub(crate) mod validate;
-pub(crate) mod volume_defaults;
 pub(crate) mod warnings;
 
 use std::sync::LazyLock;

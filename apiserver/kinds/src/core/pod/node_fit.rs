@@ -1,8 +1,10 @@
 //! Checks whether a resized pod fits on its node. The validation of the pod checks the resize itself.
+//!
+//! Upstream: `plugin/pkg/admission/podresize`.
 
+use api_objects::pod_resources::quantities::{Basis, Resources, requests};
 use serde_json::Value;
 
-use super::resource_math::{Resources, add, resources_at, total};
 use crate::quantity::{self, Quantity};
 use crate::tree::{map_at, str_at};
 
@@ -11,7 +13,7 @@ const OS_LABEL: &str = "kubernetes.io/os";
 
 /// The reason why a resized pod does not fit on its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Misfit {
+pub struct FitError {
     /// The text of the 403 response.
     pub text: String,
     /// The reason in the Status cause.
@@ -19,15 +21,15 @@ pub struct Misfit {
 }
 
 /// Checks a resized pod against its node.
-pub fn check(pod: &Value, node: &Value) -> Result<(), Misfit> {
+pub fn check(pod: &Value, node: &Value) -> Result<(), FitError> {
     let labels = map_at(node, "metadata.labels");
     let os = labels.and_then(|labels| labels.get(OS_LABEL)).and_then(Value::as_str).unwrap_or("linux");
     if os != "linux" {
         let name = str_at(node, "metadata.name");
         let text = format!("pod resize is only supported on linux nodes, node {name:?} is {os:?}");
-        return Err(Misfit { text, reason: "UnsupportedPlatform" });
+        return Err(FitError { text, reason: "UnsupportedPlatform" });
     }
-    let wanted = requests(pod);
+    let wanted = requests(pod, Basis::Spec);
     let short: Vec<String> =
         [("cpu", Quantity::milli_value as fn(&Quantity) -> i64), ("memory", Quantity::value)]
             .into_iter()
@@ -37,7 +39,7 @@ pub fn check(pod: &Value, node: &Value) -> Result<(), Misfit> {
         return Ok(());
     }
     let text = format!("node didn't have enough allocatable resources: {}", short.join("; "));
-    Err(Misfit { text, reason: "NodeCapacity" })
+    Err(FitError { text, reason: "NodeCapacity" })
 }
 
 fn shortage(wanted: &Resources, node: &Value, name: &str, number: fn(&Quantity) -> i64) -> Option<String> {
@@ -46,13 +48,6 @@ fn shortage(wanted: &Resources, node: &Value, name: &str, number: fn(&Quantity) 
         .and_then(|all| all.get(name))
         .map_or_else(|| quantity::of(&Value::from("0")), quantity::of);
     (*wanted > have).then(|| format!("{name}, requested: {}, allocatable: {}", number(wanted), number(&have)))
-}
-
-/// The total requests of the pod: those of its containers or of the pod itself, plus the overhead.
-fn requests(pod: &Value) -> Resources {
-    let mut requests = total(&pod["spec"], "resources.requests");
-    add(&mut requests, &resources_at(pod, "spec.overhead"));
-    requests
 }
 
 #[cfg(test)]
@@ -65,7 +60,7 @@ mod tests {
         let pod = json!({"spec": {"containers": [{"resources": {"requests": {"cpu": cpu, "memory": memory}}}], "overhead": {"cpu": "500m"}}});
         let node = json!({"metadata": {"name": "n", "labels": {OS_LABEL: os}}, "status": {"allocatable": {"cpu": "2", "memory": "1Gi"}}});
         let got = check(&pod, &node)
-            .map_or_else(|misfit| format!("{}: {}", misfit.reason, misfit.text), |()| "fits".to_owned());
+            .map_or_else(|error| format!("{}: {}", error.reason, error.text), |()| "fits".to_owned());
         assert_eq!(got, expect, "{cpu} {memory} {os}");
     }
 

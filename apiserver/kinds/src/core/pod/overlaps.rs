@@ -1,4 +1,6 @@
 //! Warnings for files of a volume whose paths are equal or contain each other.
+//!
+//! Upstream: `pkg/api/pod`.
 
 use std::collections::BTreeMap;
 
@@ -41,14 +43,14 @@ fn volume(volume: &Value) -> Vec<String> {
         ("downwardAPI", "DownwardAPI".to_owned()),
     ] {
         let files = items(list_at(volume, &format!("{source}.items")), "");
-        let clashes = clashes(files, &mut Seen::default());
+        let clashes = clashes(files, &mut EarlierFiles::default());
         warnings.extend(
             clashes
                 .into_iter()
                 .map(|clash| format!("volume {name} ({description}): overlapping paths: {clash}")),
         );
     }
-    let mut seen = Seen::default();
+    let mut seen = EarlierFiles::default();
     for source in list_at(volume, "projected.sources") {
         if source.as_object().is_none_or(serde_json::Map::is_empty) {
             warnings.push(format!("volume {name} (Projected) has no sources provided"));
@@ -101,13 +103,13 @@ fn projected(source: &Value) -> Vec<File> {
 
 /// The earlier files of a volume by their path, with their positions.
 #[derive(Default)]
-struct Seen {
+struct EarlierFiles {
     files: BTreeMap<String, Vec<(usize, File)>>,
     count: usize,
     clashes: usize,
 }
 
-impl Seen {
+impl EarlierFiles {
     /// The files with the same path, below it, and above it.
     fn overlapping<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a (usize, File)> {
         // `0` is the character after the slash.
@@ -118,7 +120,7 @@ impl Seen {
 }
 
 /// Returns the pairs of files whose paths are equal or contain each other, and adds the files to `seen`.
-fn clashes(files: Vec<File>, seen: &mut Seen) -> Vec<String> {
+fn clashes(files: Vec<File>, seen: &mut EarlierFiles) -> Vec<String> {
     let mut clashes = Vec::new();
     for mut file in files {
         file.path.truncate(file.path.trim_end_matches('/').len());

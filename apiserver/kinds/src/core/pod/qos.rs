@@ -1,8 +1,11 @@
 //! The quality-of-service class of a pod, which depends on its requests and limits.
+//!
+//! Upstream: `pkg/apis/core/helper/qos`.
 
+use api_objects::pod_resources::add;
+use api_objects::pod_resources::quantities::{Resources, resources_at};
 use serde_json::Value;
 
-use super::resource_math::{Resources, add, resources_at};
 use crate::tree::{at, list_at, str_at};
 
 /// The class in the pod's status, or the computed one if the status has none.

@@ -1,8 +1,8 @@
 //! The `resize` subresource, which changes the CPU and memory of the containers and of the pod.
 
+use api_objects::pod_resources::quantities::is_sidecar;
 use serde_json::{Map, Value};
 
-use super::containers::is_sidecar;
 use super::qos;
 use super::validate::{self, Options, annotations, whole};
 use crate::field::{self, Errors, Path};

@@ -1,9 +1,13 @@
 //! Default requests of containers and of the pod, which are derived from the limits. They apply to pods, but
 //! not to templates.
+//!
+//! Upstream: `pkg/apis/core/v1`.
 
+use api_objects::pod_resources::quantities::{Resources, aggregate, resources_at};
+use api_objects::pod_resources::{is_huge_page, is_pod_level};
 use serde_json::{Map, Value, json};
 
-use super::resource_math::{Resources, aggregate, is_huge_page, is_pod_level, may_overcommit, resources_at};
+use super::resource_names::may_overcommit;
 use crate::tree::{at, list_at_mut, map_at, set};
 
 /// Sets the requests of every container and then those of the pod.
@@ -61,5 +65,26 @@ fn pod_requests(spec: &mut Value) {
 fn set_resources(owner: &mut Value, path: &str, resources: Map<String, Value>) {
     if !resources.is_empty() {
         set(owner, path, resources);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_maximum_includes_init_containers_and_sidecars() {
+        let cpu = |amount: &str| json!({"requests": {"cpu": amount}});
+        let spec = json!({
+            "containers": [{"resources": cpu("2")}],
+            "initContainers": [
+                {"resources": cpu("3")},
+                {"restartPolicy": "Always", "resources": cpu("1")},
+                {"resources": cpu("4")},
+            ],
+        });
+        assert_eq!(aggregate(&spec, "resources.requests")["cpu"].to_string(), "5");
     }
 }

@@ -1,4 +1,6 @@
 //! Warnings for valid but questionable fields of pods and pod templates.
+//!
+//! Upstream: `pkg/api/pod`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

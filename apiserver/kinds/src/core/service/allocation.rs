@@ -4,6 +4,8 @@
 //! This module knows the IP families of the cluster, but not the pools. The caller allocates free values or
 //! checks the requested ones, and assigns them with the items of [`Needs`]. [`released`] returns the values
 //! that a service no longer uses after a write.
+//!
+//! Upstream: `pkg/registry/core/service/storage`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -163,7 +165,7 @@ pub fn begin(new: &mut Value, old: Option<&Value>, families: &[Family]) -> Resul
 
 /// Allocated addresses and node ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct Allocations {
     /// The cluster IP addresses.
     pub addresses: Vec<String>,
     /// The node ports, including the port of the health check.
@@ -171,8 +173,8 @@ pub struct Held {
 }
 
 /// The addresses and ports that a service uses.
-pub fn held(service: &Value) -> Held {
-    let mut held = Held::default();
+pub fn held(service: &Value) -> Allocations {
+    let mut held = Allocations::default();
     if needs_cluster_ip(service) {
         let ips = strings_at(service, "spec.clusterIPs");
         held.addresses =
@@ -188,9 +190,9 @@ pub fn held(service: &Value) -> Held {
 }
 
 /// The addresses and ports that `old` used and `new` does not use. If `new` is absent, these are all of them.
-pub fn released(new: Option<&Value>, old: &Value) -> Held {
+pub fn released(new: Option<&Value>, old: &Value) -> Allocations {
     let (before, after) = (held(old), new.map(held).unwrap_or_default());
-    Held {
+    Allocations {
         addresses: before.addresses.into_iter().filter(|ip| !after.addresses.contains(ip)).collect(),
         ports: before.ports.into_iter().filter(|port| !after.ports.contains(port)).collect(),
     }

@@ -3,6 +3,8 @@
 //! This crate has no access to the pools of IP addresses and node ports. The caller asks [`allocation`] what
 //! to allocate before it calls [`crate::write::prepare_create`] or [`crate::write::prepare_update`], sets the
 //! allocated values, and then validates the complete object.
+//!
+//! Upstream: `pkg/registry/core/service`, `pkg/apis/core/validation`.
 
 pub mod allocation;
 mod update;

@@ -1,4 +1,6 @@
 //! Warnings for valid but questionable fields of Services.
+//!
+//! Upstream: `pkg/api/service`.
 
 use serde_json::Value;
 

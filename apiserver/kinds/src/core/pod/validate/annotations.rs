@@ -1,7 +1,4 @@
 //! Validation of annotations that pods interpret, some of which correspond to a field.
-//!
-//! Import circle with `core::pod::validate::options`: the options are derived from the stored pod with the rules
-//! that they relax.
 
 use serde_json::Value;
 

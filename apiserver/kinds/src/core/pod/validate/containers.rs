@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use api_objects::pod_resources::quantities::is_sidecar;
 use serde_json::Value;
 
-use super::walk::is_sidecar;
 use super::{Path, Scope, env, label, mounts, probes, resources, restart, security, untrimmed_image};
 use crate::field::{self, Error, Errors};
 use crate::names::{port_name, port_number};

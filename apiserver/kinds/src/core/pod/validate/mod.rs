@@ -2,6 +2,8 @@
 //!
 //! Each submodule covers one concept. This module calls them in upstream's order, which determines the order
 //! of the errors. For updates, see [`super::update`].
+//!
+//! Upstream: `pkg/apis/core/validation`.
 
 pub(crate) mod annotations;
 mod claims;
@@ -12,7 +14,7 @@ mod network;
 pub(crate) mod options;
 mod os;
 mod probes;
-mod projected;
+mod relaxed;
 pub(crate) mod resources;
 mod restart;
 pub(crate) mod scheduling;

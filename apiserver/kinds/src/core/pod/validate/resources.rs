@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use api_objects::pod_resources::quantities::{aggregate, resources_at};
+use api_objects::pod_resources::{is_huge_page, is_pod_level};
 use serde_json::{Value, json};
 
-use super::options::{Options, is_multiple_of_page};
+use super::options::Options;
 use super::{Path, Scope, claims};
-use crate::core::pod::resource_math::{
-    aggregate, is_counted, is_extended, is_huge_page, is_native, is_pod_level, may_overcommit, resources_at,
-};
+use crate::core::pod::resource_names::{is_counted, is_extended, is_native, may_overcommit};
 use crate::field::{self, Error, Errors};
 use crate::meta;
 use crate::names::qualified_name;
@@ -208,4 +208,12 @@ fn huge_page_amount(name: &str, amount: &Quantity, options: &Options, path: &Pat
         let text = format!("{amount} is not positive integer multiple of {name}");
         field::invalid(path, amount.to_string(), text)
     })
+}
+
+/// Whether an amount of huge pages is a whole number of pages.
+pub(super) fn is_multiple_of_page(name: &str, amount: &Quantity) -> bool {
+    let Some(page) = name.strip_prefix("hugepages-").and_then(|page| Quantity::parse(page).ok()) else {
+        return false;
+    };
+    page.sign() > 0 && quantity::is_whole(&page) && amount.value() % page.value() == 0
 }

@@ -1,8 +1,5 @@
 //! Validation of the fields that control scheduling: affinity, tolerations, topology spread constraints,
 //! gates.
-//!
-//! Import circle with `core::pod::validate::options`: the options are derived from the stored pod with the rules
-//! that they relax.
 
 use std::collections::{BTreeMap, BTreeSet};
 

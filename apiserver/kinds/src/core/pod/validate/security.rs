@@ -1,7 +1,4 @@
 //! Validation of the security contexts of pods and containers.
-//!
-//! Import circle with `core::pod::validate::options`: the options are derived from the stored pod with the rules
-//! that they relax.
 
 use std::collections::BTreeSet;
 

@@ -1,12 +1,12 @@
 //! Validation of the volume sources.
-//!
-//! Import circle with `core::pod::validate::projected`: a projected volume consists of other volume sources.
+
+mod projected;
 
 use serde_json::Value;
 
 use super::mounts::{no_backsteps, relative_path, unreserved_path};
 use super::options::Options;
-use super::{Path, containers, env, label, projected, subdomain, volume_claims};
+use super::{Path, containers, env, label, subdomain, volume_claims};
 use crate::field::{self, Error, Errors};
 use crate::names::inclusive_range;
 use crate::quantity;
@@ -126,7 +126,7 @@ fn keyed(source: &Value, name: &str, path: &Path) -> Errors {
 }
 
 /// Validates one key and the path of its file.
-pub(super) fn key_to_path(item: &Value, path: &Path) -> Errors {
+fn key_to_path(item: &Value, path: &Path) -> Errors {
     let mut errors = required(item, &["key", "path"], path);
     errors.extend(unreserved_path(str_at(item, "path"), &path.child("path")));
     errors.extend(file_mode(item, "mode", path));
@@ -134,7 +134,7 @@ pub(super) fn key_to_path(item: &Value, path: &Path) -> Errors {
 }
 
 /// Validates the file mode in the field with this name.
-pub(super) fn file_mode(owner: &Value, name: &str, path: &Path) -> Option<Error> {
+fn file_mode(owner: &Value, name: &str, path: &Path) -> Option<Error> {
     let mode = int_at(owner, name)?;
     let text = "must be a number between 0 and 0777 (octal), both inclusive";
     (!(0..=FILE_MODE_MAX).contains(&mode)).then(|| field::invalid(&path.child(name), mode, text))
@@ -257,7 +257,7 @@ fn downward_api(source: &Value, path: &Path) -> Errors {
 }
 
 /// Validates a file that contains a field of the pod.
-pub(super) fn downward_item(item: &Value, path: &Path) -> Errors {
+fn downward_item(item: &Value, path: &Path) -> Errors {
     let mut errors = required(item, &["path"], path);
     errors.extend(unreserved_path(str_at(item, "path"), &path.child("path")));
     match (at(item, "fieldRef"), at(item, "resourceFieldRef")) {

@@ -104,5 +104,5 @@ fn an_update_keeps_allocated_values() {
         Some(&json!({"spec": {"type": "ClusterIP", "clusterIPs": ["10.0.0.1"]}})),
         &json!({ "spec": old }),
     );
-    assert_eq!(released, Held { addresses: Vec::new(), ports: vec![30001] });
+    assert_eq!(released, Allocations { addresses: Vec::new(), ports: vec![30001] });
 }

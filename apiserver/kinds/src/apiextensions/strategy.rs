@@ -1,4 +1,6 @@
 //! The strategy of custom resources.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/registry/customresource`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +21,7 @@ use crate::tree::{at, carry_over, remove, set, str_at, strings_at};
 use crate::{Resource, Strategy, Subresource};
 
 /// The strategy of one version of a custom resource.
-pub struct Objects {
+pub struct CustomStrategy {
     /// The definition of the resource.
     pub definition: Arc<Definition>,
     /// The position of this version in the definition.
@@ -28,7 +30,7 @@ pub struct Objects {
     columns: Value,
 }
 
-impl Objects {
+impl CustomStrategy {
     /// The strategy of the version at a position. `hash` is the storage version hash of discovery documents.
     pub fn new(definition: Arc<Definition>, place: usize, hash: String) -> Self {
         // Discovery shows the verbs in this order.
@@ -111,7 +113,7 @@ impl Objects {
     }
 }
 
-/// Everything wrong with the fields behind the subresource `scale`.
+/// Validates the fields behind the subresource `scale`.
 fn scale(scale: Option<&Scale>, object: &Value, with_spec: bool) -> Errors {
     let Some(scale) = scale else { return Errors::new() };
     let count = |path: &str| {
@@ -157,7 +159,7 @@ fn differs(new: &Value, old: &Value) -> bool {
     all.any(|key| new.get(&key) != old.get(&key))
 }
 
-impl Strategy for Objects {
+impl Strategy for CustomStrategy {
     fn resource(&self) -> &Resource {
         &self.resource
     }
@@ -293,7 +295,7 @@ impl Strategy for Objects {
     }
 }
 
-impl Objects {
+impl CustomStrategy {
     /// A stored object with the defaults of the version in which it is stored, as a webhook gets it.
     pub fn revived(&self, mut stored: Value) -> Value {
         if let Some((_, version)) = self.version_of(str_at(&stored, "apiVersion")) {

@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::Path;
-use super::mounts::unreserved_path;
-use super::options::Options;
-use super::volume_sources::{downward_item, file_mode, key_to_path};
+use super::{downward_item, file_mode, key_to_path};
 use crate::core::pod::internal;
+use crate::core::pod::validate::Options;
+use crate::core::pod::validate::mounts::unreserved_path;
 use crate::core::serviceaccount::token_validity_error;
-use crate::field::{self, Error, Errors};
+use crate::field::{self, Error, Errors, Path};
 use crate::names::dns_subdomain;
 use crate::selector::{Leniency, validate_label_selector};
 use crate::tree::{at, int_at, list_at, str_at};

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::defaults::{default_text, field_reference, round_quantities};
-use super::image;
+use super::{default_text, field_reference, round_quantities};
+use crate::core::pod::image;
 use crate::tree::{at_mut, list_at_mut, set, set_default, str_at};
 
 /// The default file mode of Secrets, ConfigMaps, downward API files and projected volumes.

@@ -1,4 +1,6 @@
 //! The status of a definition: which names it got, whether it is served, and how its deletion proceeds.
+//!
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/controller`.
 
 use std::collections::BTreeSet;
 
@@ -11,12 +13,12 @@ use crate::tree::{at, list_at, set, str_at, strings_at};
 
 /// The names that the other definitions of a group have.
 #[derive(Default)]
-struct Taken<'a> {
+struct NamesInUse<'a> {
     resources: BTreeSet<&'a str>,
     kinds: BTreeSet<&'a str>,
 }
 
-impl<'a> Taken<'a> {
+impl<'a> NamesInUse<'a> {
     fn by(others: impl Iterator<Item = &'a Value>) -> Self {
         let mut taken = Self::default();
         for names in others.filter_map(|other| at(other, "status.acceptedNames")) {
@@ -54,7 +56,7 @@ fn in_use(name: &str) -> String {
 }
 
 fn names<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>) -> Names {
-    let taken = Taken::by(others);
+    let taken = NamesInUse::by(others);
     let wanted = |name: &str| str_at(definition, &format!("spec.names.{name}"));
     let have = |name: &str| str_at(definition, &format!("status.acceptedNames.{name}"));
     let mut names = Names { accepted: Map::new(), conflict: None };

@@ -1,0 +1,93 @@
+//! Derives the [`Options`] of an update: it relaxes each rule that the stored pod or template already violates.
+//!
+//! Upstream: `pkg/api/pod`.
+
+use api_objects::pod_resources::is_huge_page;
+use api_objects::pod_resources::quantities::is_sidecar;
+use serde_json::Value;
+
+use super::options::Options;
+use super::resources::is_multiple_of_page;
+use super::scheduling::has_invalid_node_value;
+use super::selectors::{REQUIRED, label_keys, pod_affinity_terms};
+use super::{annotations, security, volumes};
+use crate::core::pod::containers::each;
+use crate::field::Path;
+use crate::quantity;
+use crate::selector::{Leniency, validate_label_selector};
+use crate::tree::{at, bool_at, list_at, map_at, str_at};
+
+impl Options {
+    /// The rules for a new pod, or for a pod that replaces `old`.
+    pub(crate) fn pod(old: Option<&Value>) -> Options {
+        Options { is_pod: true, ..Options::template(old) }
+    }
+
+    /// The rules for a new template, or for a template that replaces `old`, which may also be a pod.
+    pub(crate) fn template(old: Option<&Value>) -> Options {
+        let Some(old) = old else { return Options::default() };
+        let null = Value::Null;
+        let spec = at(old, "spec").unwrap_or(&null);
+        Options {
+            is_pod: false,
+            any_deletion_cost: annotations::deletion_cost_error(old, &Path::root()).is_some(),
+            any_affinity_values: has_bad_affinity_selector(spec),
+            any_node_affinity_values: has_invalid_node_value(
+                spec,
+                &format!("affinity.nodeAffinity.{REQUIRED}"),
+            ),
+            any_huge_pages: each(spec).any(has_odd_huge_pages) || odd_huge_pages(spec, "overhead"),
+            any_spread_selectors: has_bad_spread_selector(spec),
+            old_spread_keys: has_bad_spread_keys(spec),
+            any_token_path: volumes::has_outside_token(spec),
+            any_sysctls: security::has_shared_sysctl(spec),
+            comparing_tolerations: list_at(spec, "tolerations")
+                .iter()
+                .any(|toleration| matches!(str_at(toleration, "operator"), "Lt" | "Gt")),
+            users_with_host_network: bool_at(spec, "hostUsers") == Some(false)
+                && bool_at(spec, "hostNetwork") == Some(true),
+            users_with_devices: bool_at(spec, "hostUsers") == Some(false)
+                && each(spec).any(|container| !list_at(container, "volumeDevices").is_empty()),
+            any_selinux_change: at(spec, "securityContext.seLinuxChangePolicy").is_some(),
+            restarting_init_resize: list_at(spec, "initContainers").iter().any(restarts_on_resize),
+        }
+    }
+}
+
+fn has_bad_affinity_selector(spec: &Value) -> bool {
+    pod_affinity_terms(spec).any(|term| {
+        ["labelSelector", "namespaceSelector"]
+            .iter()
+            .any(|name| !validate_label_selector(term, name, Leniency::default(), &Path::root()).is_empty())
+    })
+}
+
+fn has_bad_spread_selector(spec: &Value) -> bool {
+    list_at(spec, "topologySpreadConstraints").iter().any(|constraint| {
+        !validate_label_selector(constraint, "labelSelector", Leniency::default(), &Path::root()).is_empty()
+    })
+}
+
+fn has_bad_spread_keys(spec: &Value) -> bool {
+    list_at(spec, "topologySpreadConstraints")
+        .iter()
+        .any(|constraint| !label_keys(constraint, &Path::root()).is_empty())
+}
+
+fn has_odd_huge_pages(container: &Value) -> bool {
+    ["resources.limits", "resources.requests"].iter().any(|list| odd_huge_pages(container, list))
+}
+
+fn odd_huge_pages(owner: &Value, list: &str) -> bool {
+    map_at(owner, list)
+        .into_iter()
+        .flatten()
+        .any(|(name, value)| is_huge_page(name) && !is_multiple_of_page(name, &quantity::of(value)))
+}
+
+fn restarts_on_resize(container: &Value) -> bool {
+    !is_sidecar(container)
+        && list_at(container, "resizePolicy")
+            .iter()
+            .any(|policy| str_at(policy, "restartPolicy") == "RestartContainer")
+}
