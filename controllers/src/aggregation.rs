@@ -2,6 +2,8 @@
 //!
 //! The rules are in the order of the selectors and, for each selector, in the order of the role names.
 //! Duplicates are left out. The controller changes nothing except the rules of these roles.
+//!
+//! Upstream: `pkg/controller/clusterroleaggregation`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,6 @@
 //! Reads the resources of the server from discovery, for controllers that handle all kinds.
+//!
+//! Upstream: `k8s.io/client-go/discovery`.
 
 use std::borrow::Cow;
 
@@ -7,14 +9,14 @@ use serde::Deserialize;
 
 /// A resource of the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Served {
+pub(crate) struct ServedResource {
     pub(crate) resource: Resource,
     pub(crate) verbs: Vec<String>,
     /// Whether this is the preferred one of the versions that have the resource. The preferred version of a group may lack it.
     pub(crate) preferred: bool,
 }
 
-impl Served {
+impl ServedResource {
     pub(crate) fn can(&self, verb: &str) -> bool {
         self.verbs.iter().any(|served| served == verb)
     }
@@ -23,7 +25,7 @@ impl Served {
 /// All resources of the server without subresources.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Catalog {
-    pub(crate) served: Vec<Served>,
+    pub(crate) served: Vec<ServedResource>,
     /// Group versions whose discovery failed, with the reason.
     pub(crate) failed: Vec<(String, String)>,
 }
@@ -72,7 +74,7 @@ impl Catalog {
                 kind: Cow::Owned(entry.kind),
                 namespaced: entry.namespaced,
             };
-            self.served.push(Served { resource, verbs: entry.verbs, preferred });
+            self.served.push(ServedResource { resource, verbs: entry.verbs, preferred });
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Elects one of several processes through a Lease, with the rules and the times of client-go. A process of Kontiki and
 //! upstream's component therefore exclude each other.
+//!
+//! Upstream: `k8s.io/client-go/tools/leaderelection`.
 
 use std::time::Duration;
 

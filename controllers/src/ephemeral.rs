@@ -1,4 +1,6 @@
 //! Creates the claims of ephemeral volumes. The garbage collector deletes them with their pods.
+//!
+//! Upstream: `pkg/controller/volume/ephemeral`.
 
 use std::sync::Arc;
 
@@ -8,11 +10,11 @@ use runtime::{
 };
 use serde_json::{Value, json};
 
-use crate::views::pod::Claimed;
-use crate::views::{Named, Pod, Whole};
+use crate::views::pod::ClaimVolume;
+use crate::views::{Named, Pod, WithTree};
 use crate::{Starter, resources};
 
-type Claim = Whole<Named>;
+type Claim = WithTree<Named>;
 
 struct Claims {
     client: Client,
@@ -70,7 +72,7 @@ impl Reconcile for Claims {
             return Ok(Next::Change);
         };
         for volume in &pod.spec.volumes {
-            let Claimed::Ephemeral(volume) = volume else { continue };
+            let ClaimVolume::Ephemeral(volume) = volume else { continue };
             if let Err(why) = self.provide(&pod.metadata, volume).await {
                 let regarding = Regarding::new(&resources::PODS, &pod.metadata);
                 let text = format!("ephemeral volume {volume}: {why}");

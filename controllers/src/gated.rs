@@ -11,9 +11,9 @@ use crate::{Starter, resources};
 
 /// The APIServices, which show the served group versions.
 #[derive(Default)]
-pub(crate) struct Gated(Cache<Named>);
+pub(crate) struct GatedResources(Cache<Named>);
 
-impl Gated {
+impl GatedResources {
     /// Fills a cache from the moment at which its resource is served.
     pub(crate) fn follow<T: Object + DeserializeOwned>(
         &self,
@@ -37,7 +37,7 @@ impl Gated {
         }));
     }
 
-    /// Starts to watch, after all calls of [`Gated::follow`].
+    /// Starts to watch, after all calls of [`GatedResources::follow`].
     pub(crate) fn start(self, starter: &mut Starter<'_>) {
         starter.follow(&self.0, Source::metadata(&resources::API_SERVICES));
     }

@@ -1,4 +1,6 @@
 //! Hashes of pod templates, which distinguish the revisions of a workload.
+//!
+//! Upstream: `pkg/controller`, `pkg/util/hash`.
 
 use std::collections::BTreeMap;
 

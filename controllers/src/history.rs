@@ -1,5 +1,7 @@
 //! The revisions of StatefulSets and DaemonSets. Each ControllerRevision contains a pod template as a patch, with
 //! which `kubectl rollout undo` restores it.
+//!
+//! Upstream: `pkg/controller/history`.
 
 use std::sync::Arc;
 

@@ -5,6 +5,8 @@
 //! It uses the `kube` clients that the caller provides, and works with any API server. In a server, the
 //! caller runs it only on the leader, and the transport rejects the writes of a former leader. A separate process
 //! holds an [`Election`] first.
+//!
+//! Upstream: `cmd/kube-controller-manager/app`.
 
 pub mod scheduler;
 
@@ -69,7 +71,7 @@ use tokio_util::sync::CancellationToken;
 /// User name of the client that fills the shared caches. It needs permission to read everything.
 pub const READER: &str = "system:kube-controller-manager";
 
-/// The controllers.
+/// A controller that can be switched on or off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Controller {
     /// Deletes the contents of terminating namespaces.
@@ -173,7 +175,7 @@ impl Controller {
     ];
 }
 
-/// Time without a report after which a node is not ready, if no other one is chosen. Nodes report every 10 seconds.
+/// The default time without a report after which a node is not ready. Nodes report every 10 seconds.
 pub const NODE_GRACE: jiff::SignedDuration = jiff::SignedDuration::from_secs(40);
 
 /// Settings of the controllers.
@@ -270,7 +272,7 @@ fn start(
     if wanted(Controller::ClusterRoleAggregation) {
         aggregation::start(&mut starter);
     }
-    let parts = bootstrap::Parts {
+    let parts = bootstrap::EnabledControllers {
         signer: wanted(Controller::BootstrapSigner),
         cleaner: wanted(Controller::TokenCleaner),
     };
@@ -279,7 +281,7 @@ fn start(
     let freed = if wanted(Controller::ResourceQuota) {
         quota::start(&mut starter, &pods)
     } else {
-        quota::Freed::default()
+        quota::UsageListener::default()
     };
     if wanted(Controller::GarbageCollector) {
         garbage::start(&mut starter, emptied, freed);
@@ -343,7 +345,7 @@ fn start_accounts(
 }
 
 fn start_gated(starter: &mut Starter<'_>, pods: &Cache<views::Pod>, wanted: &dyn Fn(Controller) -> bool) {
-    let gated = gated::Gated::default();
+    let gated = gated::GatedResources::default();
     if wanted(Controller::PodGroupProtection) {
         protection::start_groups(starter, &gated, pods);
     }

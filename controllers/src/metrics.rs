@@ -1,4 +1,6 @@
 //! The metrics of the controllers and the scheduler, with upstream's names.
+//!
+//! Upstream: `pkg/scheduler/metrics`, `k8s.io/component-base/metrics/prometheus/workqueue`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

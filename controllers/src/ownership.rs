@@ -1,6 +1,8 @@
 //! Decides which objects a controller owns, adopts or releases. [`Claimer`] executes the decision.
 //!
 //! Objects of other controllers are never changed.
+//!
+//! Upstream: `pkg/controller`.
 
 use std::sync::Arc;
 

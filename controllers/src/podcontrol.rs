@@ -1,5 +1,7 @@
 //! Creates and deletes the pods of workloads for all controllers, and records events about it with upstream's
 //! texts.
+//!
+//! Upstream: `pkg/controller`.
 
 use std::borrow::Borrow;
 
@@ -37,49 +39,49 @@ pub(crate) struct PodControl {
     pub(crate) owner: &'static Resource,
     /// For each workload, the writes to its pods.
     written: Expectations,
-    texts: Texts,
+    texts: EventTexts,
 }
 
 /// The texts of events, which differ between upstream's controllers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Texts {
+enum EventTexts {
     Plain,
     StatefulSet,
 }
 
-impl Texts {
+impl EventTexts {
     fn created(self, owner: &str, pod: &str) -> String {
         match self {
-            Texts::Plain => format!("Created pod: {pod}"),
-            Texts::StatefulSet => format!("Create Pod {pod} in StatefulSet {owner} successful"),
+            EventTexts::Plain => format!("Created pod: {pod}"),
+            EventTexts::StatefulSet => format!("Create Pod {pod} in StatefulSet {owner} successful"),
         }
     }
 
     fn not_created(self, owner: &str, pod: &str, why: &str) -> String {
         match self {
-            Texts::Plain => format!("Error creating: {why}"),
-            Texts::StatefulSet => format!("Create Pod {pod} in StatefulSet {owner} failed error: {why}"),
+            EventTexts::Plain => format!("Error creating: {why}"),
+            EventTexts::StatefulSet => format!("Create Pod {pod} in StatefulSet {owner} failed error: {why}"),
         }
     }
 
     fn deleted(self, owner: &str, pod: &str) -> String {
         match self {
-            Texts::Plain => format!("Deleted pod: {pod}"),
-            Texts::StatefulSet => format!("Delete Pod {pod} in StatefulSet {owner} successful"),
+            EventTexts::Plain => format!("Deleted pod: {pod}"),
+            EventTexts::StatefulSet => format!("Delete Pod {pod} in StatefulSet {owner} successful"),
         }
     }
 
     fn not_deleted(self, owner: &str, pod: &str, why: &str) -> String {
         match self {
-            Texts::Plain => format!("Error deleting: {why}"),
-            Texts::StatefulSet => format!("Delete Pod {pod} in StatefulSet {owner} failed error: {why}"),
+            EventTexts::Plain => format!("Error deleting: {why}"),
+            EventTexts::StatefulSet => format!("Delete Pod {pod} in StatefulSet {owner} failed error: {why}"),
         }
     }
 }
 
 impl PodControl {
     pub(crate) fn new(client: Client, recorder: Recorder, owner: &'static Resource) -> PodControl {
-        let texts = if owner.kind == "StatefulSet" { Texts::StatefulSet } else { Texts::Plain };
+        let texts = if owner.kind == "StatefulSet" { EventTexts::StatefulSet } else { EventTexts::Plain };
         PodControl { client, recorder, owner, written: Expectations::default(), texts }
     }
 
@@ -123,7 +125,7 @@ impl PodControl {
             // The workload is about to be deleted as well.
             Err(error) if failure::is_namespace_terminating(&error) => Ok(()),
             // Another pod has the name. It may be about to disappear.
-            Err(error) if failure::is_already_exists(&error) && self.texts == Texts::StatefulSet => {
+            Err(error) if failure::is_already_exists(&error) && self.texts == EventTexts::StatefulSet => {
                 Err(error)
             }
             Err(error) => {

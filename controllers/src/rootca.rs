@@ -1,4 +1,6 @@
 //! Writes the CA certificates of the API server into a ConfigMap in each namespace.
+//!
+//! Upstream: `pkg/controller/certificates/rootcacertpublisher`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +8,7 @@ use std::sync::Arc;
 use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Source, View as _, failure};
 use serde_json::{Value, json};
 
-use crate::views::{ConfigMap, Namespace, Whole};
+use crate::views::{ConfigMap, Namespace, WithTree};
 use crate::{Starter, resources};
 
 const NAME: &str = "kube-root-ca.crt";
@@ -18,7 +20,7 @@ const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the k
 struct RootCa {
     client: Client,
     namespaces: Cache<Namespace>,
-    published: Cache<Whole<ConfigMap>>,
+    published: Cache<WithTree<ConfigMap>>,
     pem: String,
 }
 
@@ -30,7 +32,7 @@ enum Action {
     Update(Value),
 }
 
-fn plan(namespace: &Namespace, published: Option<&Whole<ConfigMap>>, pem: &str) -> Action {
+fn plan(namespace: &Namespace, published: Option<&WithTree<ConfigMap>>, pem: &str) -> Action {
     if !namespace.active() {
         return Action::Nothing;
     }
@@ -55,7 +57,7 @@ fn plan(namespace: &Namespace, published: Option<&Whole<ConfigMap>>, pem: &str) 
 
 pub(crate) fn start(starter: &mut Starter<'_>, namespaces: &Cache<Namespace>, pem: String) {
     let queue = Queue::new();
-    let published = Cache::<Whole<ConfigMap>>::new();
+    let published = Cache::<WithTree<ConfigMap>>::new();
     let added = queue.clone();
     namespaces.on_change(move |change| {
         if let Some(namespace) = change.new {
@@ -105,7 +107,7 @@ mod tests {
         serde_json::from_value(json!({ "metadata": { "name": "a" }, "status": { "phase": phase } })).unwrap()
     }
 
-    fn published(data: Value, annotations: Value) -> Whole<ConfigMap> {
+    fn published(data: Value, annotations: Value) -> WithTree<ConfigMap> {
         let tree = json!({ "metadata": { "name": NAME, "namespace": "a", "annotations": annotations }, "data": data });
         serde_json::from_value(tree).unwrap()
     }

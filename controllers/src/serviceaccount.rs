@@ -1,4 +1,6 @@
 //! Creates the service account `default` in each active namespace.
+//!
+//! Upstream: `pkg/controller/serviceaccount`.
 
 use std::sync::Arc;
 

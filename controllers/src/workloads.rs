@@ -4,7 +4,7 @@ use runtime::{Cache, Source};
 
 use crate::history::Revision;
 use crate::views::batch::{CronJob, Job};
-use crate::views::{Deployment, Named, Node, Pod, ReplicaSet, Text, Whole};
+use crate::views::{Deployment, Named, Node, Pod, ReplicaSet, WithText, WithTree};
 use crate::{
     Controller, Starter, cronjob, daemonset, deployment, disruption, job, replicaset, resources, statefulset,
 };
@@ -13,14 +13,14 @@ use crate::{
 pub(crate) struct Caches<'a> {
     pub(crate) pods: &'a Cache<Pod>,
     pub(crate) nodes: &'a Cache<Node>,
-    pub(crate) claims: &'a Cache<Whole<Named>>,
+    pub(crate) claims: &'a Cache<WithTree<Named>>,
 }
 
 pub(crate) fn start(starter: &mut Starter<'_>, caches: &Caches<'_>, wanted: &dyn Fn(Controller) -> bool) {
     start_sets(starter, caches, wanted);
     let pods = caches.pods;
-    let sets = Cache::<Text<ReplicaSet>>::new();
-    let deployments = Cache::<Text<Deployment>>::new();
+    let sets = Cache::<WithText<ReplicaSet>>::new();
+    let deployments = Cache::<WithText<Deployment>>::new();
     if wanted(Controller::ReplicaSet) {
         replicaset::start(starter, &replicaset::REPLICA_SETS, &sets, pods);
     }
@@ -32,16 +32,16 @@ pub(crate) fn start(starter: &mut Starter<'_>, caches: &Caches<'_>, wanted: &dyn
         starter.follow(&sets, Source::all(&resources::REPLICA_SETS));
     }
     if wanted(Controller::ReplicationController) {
-        let controllers = Cache::<Text<ReplicaSet>>::new();
+        let controllers = Cache::<WithText<ReplicaSet>>::new();
         replicaset::start(starter, &replicaset::REPLICATION_CONTROLLERS, &controllers, pods);
         starter.follow(&controllers, Source::all(&resources::REPLICATION_CONTROLLERS));
     }
-    let jobs = Cache::<Text<Job>>::new();
+    let jobs = Cache::<WithText<Job>>::new();
     if wanted(Controller::Job) {
         job::start(starter, &jobs, pods);
     }
     if wanted(Controller::CronJob) {
-        let cronjobs = Cache::<Text<CronJob>>::new();
+        let cronjobs = Cache::<WithText<CronJob>>::new();
         cronjob::start(starter, &cronjobs, &jobs);
         starter.follow(&cronjobs, Source::all(&resources::CRON_JOBS));
     }

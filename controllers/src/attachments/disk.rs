@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kinds::tree::{int_at, str_at, strings_at};
+use api_objects::tree::{int_at, str_at, strings_at};
 use serde_json::Value;
 use values::csi;
 
@@ -56,7 +56,7 @@ struct State {
 }
 
 /// The right to attach a disk. It ends when it is dropped.
-pub(super) struct Turn<'a>(&'a Disks, &'a BTreeSet<String>);
+pub(super) struct AttachPermit<'a>(&'a Disks, &'a BTreeSet<String>);
 
 impl Disks {
     /// Follows a change of a volume.
@@ -85,13 +85,13 @@ impl Disks {
     }
 
     /// `None` while another worker has the turn for one of the names.
-    pub(super) fn turn<'a>(&'a self, names: &'a BTreeSet<String>) -> Option<Turn<'a>> {
+    pub(super) fn turn<'a>(&'a self, names: &'a BTreeSet<String>) -> Option<AttachPermit<'a>> {
         let mut state = self.lock();
         if !state.busy.is_disjoint(names) {
             return None;
         }
         state.busy.extend(names.iter().cloned());
-        Some(Turn(self, names))
+        Some(AttachPermit(self, names))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -99,7 +99,7 @@ impl Disks {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for AttachPermit<'_> {
     fn drop(&mut self) {
         self.0.lock().busy.retain(|name| !self.1.contains(name));
     }

@@ -2,6 +2,8 @@
 //! the drivers act. Disks of the types iscsi and fc need no driver, and count as attached at once.
 //!
 //! A key is the name that nodes use for a disk. All volumes with that name share its attachments.
+//!
+//! Upstream: `pkg/controller/volume/attachdetach`.
 
 mod disk;
 mod plan;
@@ -9,7 +11,7 @@ mod plan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kinds::tree::str_at;
+use api_objects::tree::str_at;
 use runtime::{
     Cache, Client, DeleteOptions, Expectations, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding,
     Severity, Source,
@@ -26,7 +28,7 @@ use crate::resources::{ATTACHMENTS, CSI_DRIVERS, NODES, PODS};
 use crate::uptime::Uptime;
 use crate::views::pod::{on_node, using_claim};
 use crate::views::tree::{Index, Indexed};
-use crate::views::{Named, Node, Pod, Whole};
+use crate::views::{Named, Node, Pod, WithTree};
 
 const WORKERS: usize = 4;
 const VOLUME: &str = "spec.source.persistentVolumeName";
@@ -34,24 +36,24 @@ const VOLUME: &str = "spec.source.persistentVolumeName";
 const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 
 /// Finds attachments by `volume=NAME`, `node=NAME` and `disk=NAME`.
-struct ByEnds;
+struct AttachmentIndex;
 
-impl Index for ByEnds {
+impl Index for AttachmentIndex {
     fn groups(tree: &Value) -> Vec<String> {
         let ends = [format!("volume={}", str_at(tree, VOLUME)), format!("node={}", node_of(tree))];
         disk::recorded(tree).iter().map(|name| format!("disk={name}")).chain(ends).collect()
     }
 }
 
-type Volume = Arc<Whole<Named>>;
+type Volume = Arc<WithTree<Named>>;
 
 #[derive(Clone)]
 struct Caches {
     storage: Storage,
     pods: Cache<Pod>,
     nodes: Cache<Node>,
-    drivers: Cache<Whole<Named>>,
-    attachments: Cache<Indexed<ByEnds>>,
+    drivers: Cache<WithTree<Named>>,
+    attachments: Cache<Indexed<AttachmentIndex>>,
     disks: Disks,
 }
 
@@ -59,14 +61,14 @@ struct Attacher {
     client: Client,
     recorder: Recorder,
     caches: Caches,
-    /// A disk must not be attached to a second node before the cache has the first. The keys are all its names.
+    /// Prevents attaching a disk to a second node before the cache has its first attachment. The keys are all its names.
     created: Expectations,
-    /// Since when an attachment is not needed and its node is not ready, by its uid.
+    /// For each attachment by uid: since when no pod needs it and its node is not ready.
     unneeded: Arc<Mutex<BTreeMap<String, Instant>>>,
     uptime: Uptime,
 }
 
-/// What is known about the disk of a key.
+/// The volumes, attachments and nodes of the disk that a queue key names.
 struct Disk<'a> {
     id: &'a str,
     driver: &'a str,
@@ -75,7 +77,7 @@ struct Disk<'a> {
     /// The volumes of the key, each with the pods that need it.
     volumes: Vec<(Volume, Vec<Arc<Pod>>)>,
     /// The attachments of the key, by node.
-    attachments: BTreeMap<String, Arc<Indexed<ByEnds>>>,
+    attachments: BTreeMap<String, Arc<Indexed<AttachmentIndex>>>,
     /// The nodes that have the disk under any of its names.
     holders: BTreeSet<String>,
     /// Whether a volume that is needed or attached allows only one node.
@@ -83,11 +85,11 @@ struct Disk<'a> {
 }
 
 /// A disk on a node.
-struct Place<'a> {
+struct DiskOnNode<'a> {
     disk: &'a Disk<'a>,
     name: &'a str,
     node: Option<Arc<Node>>,
-    attachment: Option<&'a Whole<Named>>,
+    attachment: Option<&'a WithTree<Named>>,
     /// The pods that need the disk there, each with the name of its volume.
     pods: Vec<(&'a Pod, &'a str)>,
 }
@@ -278,7 +280,7 @@ impl Caches {
     }
 
     /// The pods for which the volume must be attached.
-    fn users(&self, volume: &Whole<Named>) -> Vec<Arc<Pod>> {
+    fn users(&self, volume: &WithTree<Named>) -> Vec<Arc<Pod>> {
         let driver = self.drivers.get(&Key::new("", str_at(&volume.tree, "spec.csi.driver")));
         let key = claim_of(volume);
         let is_bound = self
@@ -294,7 +296,7 @@ impl Caches {
         pods
     }
 
-    fn place<'a>(&self, disk: &'a Disk<'a>, name: &'a str) -> Place<'a> {
+    fn place<'a>(&self, disk: &'a Disk<'a>, name: &'a str) -> DiskOnNode<'a> {
         let (node, attachment) = (self.nodes.get(&Key::new("", name)), disk.attachments.get(name));
         // Pods keep their attachment, and continue to run, when the Node object is deleted.
         let counts = attachment.is_some() || node.as_deref().is_some_and(is_managed);
@@ -303,11 +305,11 @@ impl Caches {
             .iter()
             .flat_map(|(volume, pods)| pods.iter().map(move |pod| (&**pod, volume.metadata.name.as_str())));
         let pods = pods.filter(|(pod, _)| counts && pod.spec.node_name == name).collect();
-        Place { disk, name, node, attachment: attachment.map(|one| &***one), pods }
+        DiskOnNode { disk, name, node, attachment: attachment.map(|one| &***one), pods }
     }
 
     /// Whether the disk may only seem unused, because its node, a volume, a claim or a pod cannot be decoded.
-    fn has_unreadable_user(&self, place: &Place<'_>) -> bool {
+    fn has_unreadable_user(&self, place: &DiskOnNode<'_>) -> bool {
         let is_unreadable = |claim: Key| {
             self.storage.claims.is_unreadable(&claim) || self.pods.has_unreadable(&claim.namespace)
         };
@@ -320,7 +322,7 @@ impl Caches {
 }
 
 impl Attacher {
-    fn view(&self, place: &Place<'_>, is_taken: bool) -> plan::View {
+    fn view(&self, place: &DiskOnNode<'_>, is_taken: bool) -> plan::View {
         let (id, node) = (place.disk.id, place.node.as_deref());
         let (is_node_ready, mut since) = (node.is_some_and(Node::is_ready), Instant::now());
         if let Some(attachment) = place.attachment {
@@ -349,7 +351,7 @@ impl Attacher {
         }
     }
 
-    async fn execute(&self, place: &Place<'_>, step: Step) -> Result<(), kube::Error> {
+    async fn execute(&self, place: &DiskOnNode<'_>, step: Step) -> Result<(), kube::Error> {
         match (step, &place.node, place.attachment) {
             (Step::Attach, ..) => self.attach(place).await?,
             (Step::List | Step::Unlist, Some(node), _) => {
@@ -379,7 +381,7 @@ impl Attacher {
         Ok(())
     }
 
-    async fn attach(&self, place: &Place<'_>) -> Result<(), kube::Error> {
+    async fn attach(&self, place: &DiskOnNode<'_>) -> Result<(), kube::Error> {
         let (disk, (_, volume)) = (place.disk, place.pods.first().expect("only a needed disk is attached"));
         let others = disk.names.iter().map(String::as_str).filter(|name| *name != disk.id);
         let names: Vec<&str> = [disk.id].into_iter().chain(others).collect();
@@ -399,7 +401,7 @@ impl Attacher {
         Ok(())
     }
 
-    fn report_failure(&self, place: &Place<'_>) {
+    fn report_failure(&self, place: &DiskOnNode<'_>) {
         if let Some(why) =
             place.attachment.and_then(|one| one.tree["status"]["attachError"]["message"].as_str())
         {
@@ -409,7 +411,7 @@ impl Attacher {
     }
 
     /// Records an event for each pod. `text` gets the name of its volume.
-    fn tell(&self, place: &Place<'_>, severity: Severity, reason: &str, text: &dyn Fn(&str) -> String) {
+    fn tell(&self, place: &DiskOnNode<'_>, severity: Severity, reason: &str, text: &dyn Fn(&str) -> String) {
         for (pod, volume) in &place.pods {
             self.recorder.event(Regarding::new(&PODS, &pod.metadata), severity, reason, text(volume));
         }
@@ -424,6 +426,6 @@ fn node_of(attachment: &Value) -> &str {
     str_at(attachment, "spec.nodeName")
 }
 
-fn claim_of(volume: &Whole<Named>) -> Key {
+fn claim_of(volume: &WithTree<Named>) -> Key {
     Key::new(str_at(&volume.tree, "spec.claimRef.namespace"), str_at(&volume.tree, "spec.claimRef.name"))
 }

@@ -3,6 +3,8 @@
 //! A node reports a volume as in use before it mounts it, and mounts it only while the Node object lists it as attached. The
 //! volume is taken from that list before it is detached, on the condition that the object has not changed. A volume is
 //! therefore never detached from a healthy node that has it mounted.
+//!
+//! Upstream: `pkg/controller/volume/attachdetach/reconciler`.
 
 use std::time::Duration;
 

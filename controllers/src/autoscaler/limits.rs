@@ -16,14 +16,14 @@ pub(super) struct History {
 }
 
 /// A condition: whether it is true, its reason and its message.
-pub(super) type Verdict = (bool, &'static str, &'static str);
+pub(super) type ScalingCondition = (bool, &'static str, &'static str);
 
 /// The number of replicas after all limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Limited {
+pub(super) struct LimitedReplicas {
     pub(super) replicas: i32,
-    pub(super) able: Verdict,
-    pub(super) limited: Verdict,
+    pub(super) able: ScalingCondition,
+    pub(super) limited: ScalingCondition,
 }
 
 const WITHIN: (&str, &str) = ("DesiredWithinRange", "the desired count is within the acceptable range");
@@ -56,7 +56,13 @@ impl History {
     }
 
     /// Applies the limits to a proposed number of replicas.
-    pub(super) fn limit(&mut self, spec: &Spec, current: i32, proposed: i32, now: Timestamp) -> Limited {
+    pub(super) fn limit(
+        &mut self,
+        spec: &Spec,
+        current: i32,
+        proposed: i32,
+        now: Timestamp,
+    ) -> LimitedReplicas {
         let stable = self.stabilize(spec, current, proposed, now);
         let able = if stable == proposed {
             (true, "ReadyForNewScale", "recommended size matches current size")
@@ -71,7 +77,7 @@ impl History {
             None => by_default(spec, current, stable),
             Some(behavior) => self.by_policies(spec, behavior, (current, stable), now),
         };
-        Limited { replicas, able, limited: (replicas != stable, reason, message) }
+        LimitedReplicas { replicas, able, limited: (replicas != stable, reason, message) }
     }
 
     fn stabilize(&mut self, spec: &Spec, current: i32, proposed: i32, now: Timestamp) -> i32 {

@@ -1,9 +1,11 @@
-//! Asks one metric of an autoscaler how many replicas it proposes, with upstream's texts for failures.
+//! Reads one metric of an autoscaler and computes the replicas that it proposes, with upstream's texts for failures.
+//!
+//! Upstream: `pkg/controller/podautoscaler`, `pkg/controller/podautoscaler/metrics`.
 
 use std::collections::BTreeMap;
 
+use api_objects::tree::{at, list_at, str_at, strings_at};
 use kinds::selector::Selector;
-use kinds::tree::{at, list_at, str_at, strings_at};
 use runtime::resource::push_segment;
 use runtime::{Client, Resource, failure};
 use serde_json::{Value, json};
@@ -12,14 +14,16 @@ use values::quantity::{Format, Quantity};
 use super::proposal::{
     Proposal, Tolerance, propose, propose_average, propose_share, propose_total, thousandths,
 };
-use super::view::{Identifier, Metric, MetricValue, OtherMetric, Pod, PodMetrics, ResourceMetric, Target};
+use super::view::{
+    Identifier, Metric, MetricValue, ObjectReference, OtherMetric, Pod, PodMetrics, ResourceMetric,
+};
 use crate::resources;
 
 const CUSTOM: &str = "custom.metrics.k8s.io";
 const EXTERNAL: &str = "external.metrics.k8s.io";
 
 /// What all metrics of an autoscaler are compared with.
-pub(super) struct Question<'a> {
+pub(super) struct MetricQuery<'a> {
     pub(super) client: &'a Client,
     pub(super) namespace: &'a str,
     /// Selects the pods of the target.
@@ -34,7 +38,7 @@ pub(super) struct Question<'a> {
 
 /// The proposal of a metric.
 #[derive(Debug, PartialEq)]
-pub(super) struct Answer {
+pub(super) struct MetricProposal {
     pub(super) replicas: i32,
     /// The name of the metric in conditions and events.
     pub(super) metric: String,
@@ -44,18 +48,18 @@ pub(super) struct Answer {
 
 /// Why a metric proposes nothing.
 #[derive(Debug, PartialEq)]
-pub(super) struct Problem {
+pub(super) struct MetricError {
     pub(super) reason: &'static str,
     pub(super) why: String,
     /// The same with the operation that failed.
     pub(super) whole: String,
 }
 
-type Answered = Result<Answer, Problem>;
+type MetricResult = Result<MetricProposal, MetricError>;
 
 /// The resource of a kind. An error if the server has none.
-pub(super) async fn resource_of(client: &Client, target: &Target) -> Result<Resource, String> {
-    let Target { api_version, kind, .. } = target;
+pub(super) async fn resource_of(client: &Client, target: &ObjectReference) -> Result<Resource, String> {
+    let ObjectReference { api_version, kind, .. } = target;
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let path = if group.is_empty() { format!("/api/{version}") } else { format!("/apis/{group}/{version}") };
     let unknown = || format!("no matches for kind {kind:?} in group {group:?}");
@@ -76,8 +80,8 @@ pub(super) async fn resource_of(client: &Client, target: &Target) -> Result<Reso
     })
 }
 
-impl Question<'_> {
-    pub(super) async fn ask(&self, metric: &Metric) -> Answered {
+impl MetricQuery<'_> {
+    pub(super) async fn ask(&self, metric: &Metric) -> MetricResult {
         match metric {
             Metric { resource: Some(source), .. } => self.resource(source, "resource").await,
             Metric { container_resource: Some(source), .. } => {
@@ -88,12 +92,12 @@ impl Question<'_> {
             Metric { external: Some(source), .. } => self.external(source).await,
             Metric { r#type, .. } => {
                 let why = format!("unknown metric source type {type:?}");
-                Err(Problem { reason: "InvalidMetricSourceType", whole: why.clone(), why })
+                Err(MetricError { reason: "InvalidMetricSourceType", whole: why.clone(), why })
             }
         }
     }
 
-    async fn resource(&self, source: &ResourceMetric, field: &str) -> Answered {
+    async fn resource(&self, source: &ResourceMetric, field: &str) -> MetricResult {
         let ResourceMetric { name, container, target } = source;
         let is_average = target.average_value.is_some();
         let proposal = self.usage(source).await.map_err(|why| {
@@ -104,7 +108,7 @@ impl Question<'_> {
             } else {
                 ("FailedGetContainerResourceMetric", format!("{container} container"))
             };
-            Problem { reason, whole: format!("failed to get {what} metric value: {why}"), why }
+            MetricError { reason, whole: format!("failed to get {what} metric value: {why}"), why }
         })?;
         let format = if name == "memory" { Format::BinarySi } else { Format::DecimalSi };
         let mut now = json!({ "averageValue": Quantity::new_milli(proposal.average, format).to_string() });
@@ -124,7 +128,7 @@ impl Question<'_> {
         if !container.is_empty() {
             status[field]["container"] = json!(container);
         }
-        Ok(Answer { replicas: proposal.replicas, metric: text, status })
+        Ok(MetricProposal { replicas: proposal.replicas, metric: text, status })
     }
 
     async fn usage(&self, source: &ResourceMetric) -> Result<Proposal, String> {
@@ -145,7 +149,7 @@ impl Question<'_> {
         propose(source, self.wanted, (self.pods, &usage.items), self.tolerance, runtime::clock::now())
     }
 
-    async fn pods(&self, source: &OtherMetric) -> Answered {
+    async fn pods(&self, source: &OtherMetric) -> MetricResult {
         let name = &source.metric.name;
         let proposed = async {
             let values = self.custom("pods/%2A", &source.metric, self.selector).await;
@@ -155,18 +159,18 @@ impl Question<'_> {
             let target = source.target.average_value.as_deref().map_or(0, thousandths);
             propose_average(target, self.wanted, (self.pods, &values.collect()), self.tolerance)
         };
-        let proposal = proposed.await.map_err(|why| Problem {
+        let proposal = proposed.await.map_err(|why| MetricError {
             reason: "FailedGetPodsMetric",
             whole: format!("failed to get pods metric value: {why}"),
             why,
         })?;
         let status = status("pods", &source.metric, "averageValue", proposal.average);
-        Ok(Answer { replicas: proposal.replicas, metric: format!("pods metric {name}"), status })
+        Ok(MetricProposal { replicas: proposal.replicas, metric: format!("pods metric {name}"), status })
     }
 
-    async fn object(&self, source: &OtherMetric) -> Answered {
+    async fn object(&self, source: &OtherMetric) -> MetricResult {
         let (name, target) = (&source.metric.name, &source.target);
-        let failed = |why: String, more: &str| Problem {
+        let failed = |why: String, more: &str| MetricError {
             reason: "FailedGetObjectMetric",
             whole: format!("failed to get object metric value: {more}{why}"),
             why,
@@ -185,15 +189,15 @@ impl Question<'_> {
             return Err(failed(without_target("object"), ""));
         };
         let mut status = status("object", &source.metric, field, value);
-        let Target { api_version, kind, name } = &source.described_object;
+        let ObjectReference { api_version, kind, name } = &source.described_object;
         status["object"]["describedObject"] =
             json!({ "kind": kind, "name": name, "apiVersion": api_version });
-        Ok(Answer { replicas, metric, status })
+        Ok(MetricProposal { replicas, metric, status })
     }
 
-    async fn external(&self, source: &OtherMetric) -> Answered {
+    async fn external(&self, source: &OtherMetric) -> MetricResult {
         let (name, target) = (&source.metric.name, &source.target);
-        let failed = |why: String, more: &str| Problem {
+        let failed = |why: String, more: &str| MetricError {
             reason: "FailedGetExternalMetric",
             whole: format!("failed to get {name} external metric value: {more}{why}"),
             why,
@@ -212,7 +216,7 @@ impl Question<'_> {
             return Err(failed(without_target("external"), ""));
         };
         let status = status("external", &source.metric, field, value);
-        Ok(Answer { replicas, metric: external_name(&source.metric), status })
+        Ok(MetricProposal { replicas, metric: external_name(&source.metric), status })
     }
 
     async fn object_value(&self, source: &OtherMetric) -> Result<i64, String> {
@@ -352,7 +356,8 @@ fn status(field: &str, metric: &Identifier, kind: &str, value: i64) -> Value {
 /// A selector as Go prints it.
 fn go_selector(selector: Option<&Value>) -> String {
     let Some(selector) = selector else { return "nil".to_owned() };
-    let labels: BTreeMap<&str, &str> = kinds::tree::entries_at(selector, "matchLabels").into_iter().collect();
+    let labels: BTreeMap<&str, &str> =
+        api_objects::tree::entries_at(selector, "matchLabels").into_iter().collect();
     let labels: String = labels.iter().map(|(key, value)| format!("{key}: {value},")).collect();
     let expression = |one: &Value| {
         let values = strings_at(one, "values").join(" ");

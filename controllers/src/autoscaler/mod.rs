@@ -2,6 +2,8 @@
 //!
 //! `proposal` computes a number for each metric and `limits` restricts its changes; both are pure. `metrics` reads the
 //! metrics. This shell reads the target and writes the result.
+//!
+//! Upstream: `pkg/controller/podautoscaler`.
 
 mod limits;
 mod metrics;
@@ -15,8 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use api_objects::tree::str_at;
 use kinds::selector::Selector;
-use kinds::tree::str_at;
 use runtime::{
     Cache, Client, Key, Next, Queue, Reconcile, Recorder, Regarding, Resource, Severity, Source, View as _,
     failure,
@@ -25,29 +27,29 @@ use serde_json::{Value, json};
 use values::quantity;
 
 use self::limits::{History, minimum};
-use self::metrics::{Problem, Question, resource_of};
+use self::metrics::{MetricError, MetricQuery, resource_of};
 use self::proposal::Tolerance;
 use self::status::Status;
-use self::view::{Autoscaler, Pod, Spec, Target};
-use crate::views::Whole;
+use self::view::{Autoscaler, ObjectReference, Pod, Spec};
+use crate::views::WithTree;
 use crate::{Starter, resources};
 
 const WORKERS: usize = 5;
-/// Time between two looks at the metrics.
+/// Interval at which the metrics are read.
 const PERIOD: Duration = Duration::from_secs(15);
 /// Attempts to write the number of replicas.
 const WRITES_MAX: u32 = 5;
 /// Relative difference from the target that causes no change by default.
 const TOLERANCE: f64 = 0.1;
 
-type Scaler = Whole<Autoscaler>;
+type Scaler = WithTree<Autoscaler>;
 
 struct Autoscalers {
     client: Client,
     recorder: Recorder,
     scalers: Cache<Scaler>,
     histories: Mutex<BTreeMap<Key, History>>,
-    /// Selects the pods of each autoscaler's target, as far as its metrics were needed.
+    /// The pod selector of each autoscaler's target. It is known once the autoscaler has needed metrics.
     selectors: Mutex<BTreeMap<Key, Selector>>,
 }
 
@@ -101,8 +103,8 @@ impl Reconcile for Autoscalers {
 /// Reason and message of an event.
 type Failure = (&'static str, String);
 
-/// What the metrics propose.
-struct Proposed {
+/// The number of replicas that all metrics together propose.
+struct CombinedProposal {
     /// `None` if too many metrics failed.
     replicas: Option<i32>,
     /// The metric that proposes the most replicas.
@@ -110,9 +112,9 @@ struct Proposed {
     failure: Option<Failure>,
 }
 
-impl Proposed {
-    fn failed(failure: Failure) -> Proposed {
-        Proposed { replicas: None, metric: String::new(), failure: Some(failure) }
+impl CombinedProposal {
+    fn failed(failure: Failure) -> CombinedProposal {
+        CombinedProposal { replicas: None, metric: String::new(), failure: Some(failure) }
     }
 }
 
@@ -171,7 +173,7 @@ impl Autoscalers {
     }
 
     /// Reads the scale of a target.
-    async fn target(&self, namespace: &str, target: &Target) -> Result<(Resource, Value), String> {
+    async fn target(&self, namespace: &str, target: &ObjectReference) -> Result<(Resource, Value), String> {
         let resource = resource_of(&self.client, target).await?;
         let scale = self.client.get_path(&resource.path(namespace, &target.name, "scale")).await;
         Ok((resource, scale.map_err(|error| failure::message(&error))?))
@@ -221,13 +223,13 @@ impl Autoscalers {
         Ok(())
     }
 
-    /// Asks all metrics. If some fail, the others can only add replicas.
-    async fn propose(&self, scaler: &Scaler, scale: &Value, status: &mut Status) -> Proposed {
+    /// Evaluates all metrics. If some fail, the others can only add replicas.
+    async fn propose(&self, scaler: &Scaler, scale: &Value, status: &mut Status) -> CombinedProposal {
         let pods = match self.pods(scaler, scale, status).await {
             Ok(pods) => pods,
-            Err(why) => return Proposed::failed(("FailedComputeMetricsReplicas", why)),
+            Err(why) => return CombinedProposal::failed(("FailedComputeMetricsReplicas", why)),
         };
-        let question = Question {
+        let question = MetricQuery {
             client: &self.client,
             namespace: &scaler.metadata.namespace,
             selector: str_at(scale, "status.selector"),
@@ -262,15 +264,15 @@ impl Autoscalers {
         });
         let enough = best.filter(|(most, _)| failed.is_empty() || *most >= question.wanted);
         let Some((replicas, metric)) = enough else {
-            if let Some(Problem { reason, why, .. }) = failed.first() {
+            if let Some(MetricError { reason, why, .. }) = failed.first() {
                 let text = format!("the HPA was unable to compute the replica count: {why}");
                 status.set("ScalingActive", false, reason, &text);
             }
-            return Proposed { replicas: None, metric: String::new(), failure };
+            return CombinedProposal { replicas: None, metric: String::new(), failure };
         };
         let text = format!("the HPA was able to successfully calculate a replica count from {metric}");
         status.set("ScalingActive", true, "ValidMetricFound", &text);
-        Proposed { replicas: Some(replicas), metric, failure }
+        CombinedProposal { replicas: Some(replicas), metric, failure }
     }
 
     /// The pods of the target. An error if another autoscaler has one of them too.

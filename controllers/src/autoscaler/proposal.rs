@@ -39,7 +39,7 @@ pub(super) struct Proposal {
 
 /// The target of a metric.
 #[derive(Debug, Clone, Copy)]
-enum Target {
+enum UsageTarget {
     /// Percent of the requests.
     Utilization(i64),
     /// Thousandths per pod.
@@ -64,16 +64,16 @@ pub(super) fn propose(
     now: Timestamp,
 ) -> Result<Proposal, String> {
     let target = match (&metric.target.average_value, metric.target.average_utilization) {
-        (Some(value), _) => Target::Average(thousandths(value)),
-        (None, Some(percent)) => Target::Utilization(percent),
+        (Some(value), _) => UsageTarget::Average(thousandths(value)),
+        (None, Some(percent)) => UsageTarget::Utilization(percent),
         (None, None) => {
             let why = "neither an average utilization target nor an average value (usage) target was set";
             return Err(format!("invalid resource metric source: {why}"));
         }
     };
     let requests = || match target {
-        Target::Utilization(_) => requests(pods, metric),
-        Target::Average(_) => Ok(BTreeMap::new()),
+        UsageTarget::Utilization(_) => requests(pods, metric),
+        UsageTarget::Average(_) => Ok(BTreeMap::new()),
     };
     compare(samples(metric, usage), (target, &metric.name), current, (pods, &requests), tolerance, now)
 }
@@ -88,7 +88,7 @@ pub(super) fn propose_average(
     let sample = |value| Sample { value, timestamp: Timestamp::MIN, window: SignedDuration::ZERO };
     let samples = values.iter().map(|(name, value)| (*name, sample(*value))).collect();
     let none = || Ok(BTreeMap::new());
-    compare(samples, (Target::Average(target), ""), current, (pods, &none), tolerance, Timestamp::MIN)
+    compare(samples, (UsageTarget::Average(target), ""), current, (pods, &none), tolerance, Timestamp::MIN)
 }
 
 /// The number of replicas for a value that all pods share.
@@ -126,7 +126,7 @@ type Requests<'a> = BTreeMap<&'a str, i64>;
 /// `requests` is called only if there are samples.
 fn compare<'a>(
     mut samples: Samples<'a>,
-    (target, resource): (Target, &str),
+    (target, resource): (UsageTarget, &str),
     current: i32,
     (pods, requests): (&'a [Pod], &dyn Fn() -> Result<Requests<'a>, String>),
     tolerance: Tolerance,
@@ -217,10 +217,12 @@ impl<'a> Groups<'a> {
     }
 
     /// Adds cautious values for the pods whose usage is unknown, so that they make a change smaller.
-    fn assume(&self, samples: &mut Samples<'a>, ratio: f64, requests: &Requests<'_>, target: Target) {
+    fn assume(&self, samples: &mut Samples<'a>, ratio: f64, requests: &Requests<'_>, target: UsageTarget) {
         let full = |name: &str| match target {
-            Target::Utilization(percent) => requests.get(name).copied().unwrap_or(0) * percent.max(100) / 100,
-            Target::Average(value) => value,
+            UsageTarget::Utilization(percent) => {
+                requests.get(name).copied().unwrap_or(0) * percent.max(100) / 100
+            }
+            UsageTarget::Average(value) => value,
         };
         let mut add = |name: &'a str, value| {
             samples.insert(name, Sample { value, timestamp: Timestamp::MIN, window: SignedDuration::ZERO });
@@ -257,15 +259,15 @@ struct Usage {
 }
 
 impl Usage {
-    fn of(samples: &Samples<'_>, requests: &Requests<'_>, target: Target) -> Result<Usage, String> {
+    fn of(samples: &Samples<'_>, requests: &Requests<'_>, target: UsageTarget) -> Result<Usage, String> {
         let counted: Vec<(&&str, i64)> = samples.iter().map(|(name, sample)| (name, sample.value)).collect();
         let sum = |values: &[(&&str, i64)]| values.iter().map(|(_, value)| value).sum::<i64>();
         match target {
-            Target::Average(value) => {
+            UsageTarget::Average(value) => {
                 let average = sum(&counted) / i64::try_from(counted.len()).unwrap_or(1).max(1);
                 Ok(Usage { ratio: ratio(average, value), utilization: None, average })
             }
-            Target::Utilization(percent) => {
+            UsageTarget::Utilization(percent) => {
                 let known: Vec<_> =
                     counted.into_iter().filter(|(name, _)| requests.contains_key(**name)).collect();
                 let requested: i64 = known.iter().map(|(name, _)| requests[**name]).sum();

@@ -1,11 +1,11 @@
 //! Collects the status of an autoscaler while it is computed.
 
+use api_objects::tree::at;
 use jiff::Timestamp;
-use kinds::tree::at;
 use serde_json::{Value, json};
 use values::time;
 
-use super::limits::Verdict;
+use super::limits::ScalingCondition;
 
 pub(super) struct Status(Value);
 
@@ -36,7 +36,7 @@ impl Status {
         }
     }
 
-    pub(super) fn verdict(&mut self, kind: &str, (is_true, reason, message): Verdict) {
+    pub(super) fn verdict(&mut self, kind: &str, (is_true, reason, message): ScalingCondition) {
         self.set(kind, is_true, reason, message);
     }
 

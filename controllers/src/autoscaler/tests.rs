@@ -4,7 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::limits::History;
-use super::metrics::Question;
+use super::metrics::MetricQuery;
 use super::proposal::{Proposal, Tolerance, propose};
 use super::view::{Pod, PodMetrics, ResourceMetric, Spec};
 
@@ -167,7 +167,7 @@ async fn ask(metric: Value) -> String {
         "metadata": { "name": index.to_string() },
         "status": { "phase": "Running", "conditions": [{ "type": "Ready", "status": "True" }] },
     }))));
-    let question = Question {
+    let question = MetricQuery {
         client: &runtime::Client::new(kube::Client::new(tower::service_fn(answer), "a")),
         namespace: "a",
         selector: "app=web",

@@ -25,7 +25,7 @@ impl View for Autoscaler {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Spec {
-    pub(crate) scale_target_ref: Target,
+    pub(crate) scale_target_ref: ObjectReference,
     pub(crate) min_replicas: Option<i32>,
     pub(crate) max_replicas: i32,
     pub(crate) metrics: Vec<Metric>,
@@ -34,7 +34,7 @@ pub(crate) struct Spec {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Target {
+pub(crate) struct ObjectReference {
     pub(crate) api_version: String,
     pub(crate) kind: String,
     pub(crate) name: String,
@@ -58,7 +58,7 @@ pub(crate) struct OtherMetric {
     pub(crate) metric: Identifier,
     pub(crate) target: MetricTarget,
     /// Only for the metric of an object.
-    pub(crate) described_object: Target,
+    pub(crate) described_object: ObjectReference,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -159,7 +159,7 @@ impl Pod {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct MetricValue {
-    pub(crate) described_object: Target,
+    pub(crate) described_object: ObjectReference,
     pub(crate) value: String,
 }
 

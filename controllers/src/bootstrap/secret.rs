@@ -1,4 +1,6 @@
 //! The fields of a bootstrap token's Secret.
+//!
+//! Upstream: `k8s.io/cluster-bootstrap/util/secrets`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -12,7 +12,7 @@ use runtime::{Cache, Client, Key, Next, Queue, Reconcile, failure};
 use serde_json::json;
 
 use super::secret::{NAMESPACE, TokenSecret};
-use crate::views::{ConfigMap, Whole};
+use crate::views::{ConfigMap, WithTree};
 use crate::{Starter, resources};
 
 const PUBLIC: &str = "kube-public";
@@ -23,10 +23,14 @@ const SIGNATURE_PREFIX: &str = "jws-kubeconfig-";
 struct Signer {
     client: Client,
     secrets: Cache<TokenSecret>,
-    maps: Cache<Whole<ConfigMap>>,
+    maps: Cache<WithTree<ConfigMap>>,
 }
 
-pub(super) fn start(starter: &mut Starter<'_>, secrets: &Cache<TokenSecret>, maps: &Cache<Whole<ConfigMap>>) {
+pub(super) fn start(
+    starter: &mut Starter<'_>,
+    secrets: &Cache<TokenSecret>,
+    maps: &Cache<WithTree<ConfigMap>>,
+) {
     let queue = Queue::new();
     let map_key = || Key::new(PUBLIC, NAME);
     let (by_map, by_secret) = (queue.clone(), queue.clone());

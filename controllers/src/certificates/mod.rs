@@ -1,6 +1,9 @@
 //! Approves, signs and cleans up CertificateSigningRequests.
 //!
 //! The key of the certificate authority is outside of this crate, behind the trait [`Certificates`].
+//!
+//! Upstream: `pkg/controller/certificates/approver`, `pkg/controller/certificates/signer`,
+//! `pkg/controller/certificates/cleaner`.
 
 mod plan;
 
@@ -15,7 +18,7 @@ use serde_json::{Value, json};
 pub use plan::RequestFacts;
 use plan::{Action, Rule, SigningRequest, plan};
 
-use crate::views::Whole;
+use crate::views::WithTree;
 use crate::{Starter, resources};
 
 /// The certificate authority of the cluster.
@@ -37,13 +40,13 @@ impl View for SigningRequest {
 
 struct Controller {
     client: Client,
-    requests: Cache<Whole<SigningRequest>>,
+    requests: Cache<WithTree<SigningRequest>>,
     authority: Arc<dyn Certificates>,
 }
 
 pub(crate) fn start(starter: &mut Starter<'_>, authority: Arc<dyn Certificates>) {
     let queue = Queue::new();
-    let requests = Cache::<Whole<SigningRequest>>::new();
+    let requests = Cache::<WithTree<SigningRequest>>::new();
     let changed = queue.clone();
     requests.on_change(move |change| changed.add(change.latest().metadata().key()));
     starter.follow(&requests, Source::all(&resources::SIGNING_REQUESTS));
@@ -109,7 +112,7 @@ impl Controller {
         }
     }
 
-    async fn approve(&self, csr: &Whole<SigningRequest>, rules: &[Rule]) -> Result<Next, kube::Error> {
+    async fn approve(&self, csr: &WithTree<SigningRequest>, rules: &[Rule]) -> Result<Next, kube::Error> {
         for rule in rules {
             if self.is_permitted(&csr.tree, rule).await? {
                 let mut tree = csr.tree.clone();
@@ -143,7 +146,7 @@ impl Controller {
         Ok(answer["status"]["allowed"] == true)
     }
 
-    async fn sign(&self, csr: &Whole<SigningRequest>, now: Timestamp) -> Result<Next, kube::Error> {
+    async fn sign(&self, csr: &WithTree<SigningRequest>, now: Timestamp) -> Result<Next, kube::Error> {
         let certificate = match self.authority.sign(&csr.tree, now) {
             Ok(certificate) => certificate,
             Err(error) => {

@@ -1,5 +1,7 @@
-//! ResourceClaims: creates them from the templates that pods name, releases them when their pods have ended, and evicts the
+//! Creates ResourceClaims from the templates that pods name, releases them when their pods have ended, and evicts the
 //! pods of tainted devices. The scheduler allocates the devices.
+//!
+//! Upstream: `pkg/controller/resourceclaim`, `pkg/controller/devicetainteviction`.
 
 mod plan;
 mod release;

@@ -1,7 +1,7 @@
 //! Decides which claims are created and released, and when a tainted device evicts its pods.
 
+use api_objects::tree::{at, list_at, str_at, strings_at};
 use jiff::{SignedDuration, Timestamp};
-use kinds::tree::{at, list_at, str_at, strings_at};
 use runtime::{Metadata, OwnerReference};
 use serde_json::{Value, json};
 
@@ -18,11 +18,11 @@ pub(super) const NAME_IN_POD: &str = "resource.kubernetes.io/pod-claim-name";
 const PREFIX_MAX: usize = 57;
 
 /// A claim, found by the uid of a pod that owns or uses it, and by [`pool`].
-pub(super) type Claim = Indexed<ByUse>;
+pub(super) type Claim = Indexed<ClaimIndex>;
 
-pub(super) struct ByUse;
+pub(super) struct ClaimIndex;
 
-impl Index for ByUse {
+impl Index for ClaimIndex {
     fn groups(tree: &Value) -> Vec<String> {
         let results = list_at(tree, "status.allocation.devices.results").iter();
         let pools = results.map(|result| pool(str_at(result, "driver"), str_at(result, "pool")));

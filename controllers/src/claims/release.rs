@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kinds::tree::{str_at, strings_at};
+use api_objects::tree::{str_at, strings_at};
 use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile, failure};
 use serde_json::{Value, json};
 

@@ -1,10 +1,12 @@
 //! Deletes the pods that use a device with a `NoExecute` taint which their claim does not tolerate.
+//!
+//! Upstream: `pkg/controller/devicetainteviction`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_objects::tree::{list_at, str_at};
 use jiff::Timestamp;
-use kinds::tree::{list_at, str_at};
 use runtime::{
     Cache, Client, DeleteOptions, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity,
     Source,
@@ -19,9 +21,9 @@ use crate::views::Pod;
 use crate::views::tree::{Index, Indexed};
 
 /// Finds the slices with tainted devices by their pool.
-struct Tainted;
+struct TaintedSliceIndex;
 
-impl Index for Tainted {
+impl Index for TaintedSliceIndex {
     fn groups(slice: &Value) -> Vec<String> {
         let is_tainted = list_at(slice, "spec.devices").iter().any(|device| device.get("taints").is_some());
         is_tainted
@@ -36,17 +38,18 @@ struct Taints {
     recorder: Recorder,
     pods: Cache<Pod>,
     claims: Cache<Claim>,
-    slices: Cache<Indexed<Tainted>>,
+    slices: Cache<Indexed<TaintedSliceIndex>>,
     uptime: Uptime,
 }
 
 pub(super) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache<Claim>) {
-    let (queue, slices) = (Queue::new(), Cache::<Indexed<Tainted>>::new());
+    let (queue, slices) = (Queue::new(), Cache::<Indexed<TaintedSliceIndex>>::new());
     let (changed, all) = (queue.clone(), claims.clone());
     let on_pool =
         move |group: &String| all.group(group).iter().for_each(|claim| changed.add(claim.metadata.key()));
     let on_pod = on_pool.clone();
-    slices.on_change(move |change| Tainted::groups(&change.latest().tree).iter().for_each(&on_pool));
+    slices
+        .on_change(move |change| TaintedSliceIndex::groups(&change.latest().tree).iter().for_each(&on_pool));
     pods.on_change(move |change| {
         if change.old.is_none_or(|old| old.spec.node_name.is_empty()) {
             on_pod(&change.latest().metadata.uid);

@@ -12,7 +12,7 @@ use super::plan::{self, Claim, NAME_IN_POD};
 use crate::Starter;
 use crate::resources::{CLAIM_TEMPLATES, PODS, RESOURCE_CLAIMS};
 use crate::views::pod::{DeviceClaim, naming_devices};
-use crate::views::{Named, Pod, Whole};
+use crate::views::{Named, Pod, WithTree};
 
 const WORKERS: usize = 32;
 
@@ -21,13 +21,13 @@ struct Templates {
     recorder: Recorder,
     pods: Cache<Pod>,
     claims: Cache<Claim>,
-    templates: Cache<Whole<Named>>,
+    templates: Cache<WithTree<Named>>,
     /// Claims have generated names, so that a second attempt must see those of the first.
     created: Expectations,
 }
 
 pub(super) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache<Claim>) {
-    let (queue, templates) = (Queue::new(), Cache::<Whole<Named>>::new());
+    let (queue, templates) = (Queue::new(), Cache::<WithTree<Named>>::new());
     let changed = queue.clone();
     pods.on_change(move |change| {
         if !change.latest().spec.resource_claims.is_empty() {

@@ -1,4 +1,6 @@
 //! Creates the Jobs of CronJobs on schedule, and deletes finished ones beyond the history limits.
+//!
+//! Upstream: `pkg/controller/cronjob`.
 
 mod plan;
 
@@ -14,7 +16,7 @@ use serde_json::{Value, json};
 
 use self::plan::View;
 use crate::ownership::write_status;
-use crate::views::Text;
+use crate::views::WithText;
 use crate::views::batch::{CronJob, Job, JobReference};
 use crate::views::pod::controlled_by;
 use crate::{Starter, resources};
@@ -29,13 +31,17 @@ const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 struct CronJobs {
     client: Client,
     recorder: Recorder,
-    cronjobs: Cache<Text<CronJob>>,
-    jobs: Cache<Text<Job>>,
+    cronjobs: Cache<WithText<CronJob>>,
+    jobs: Cache<WithText<Job>>,
     jobs_written: Expectations,
     cronjob_written: Expectations,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, cronjobs: &Cache<Text<CronJob>>, jobs: &Cache<Text<Job>>) {
+pub(crate) fn start(
+    starter: &mut Starter<'_>,
+    cronjobs: &Cache<WithText<CronJob>>,
+    jobs: &Cache<WithText<Job>>,
+) {
     let queue = Queue::new();
     let changed = queue.clone();
     cronjobs.on_change(move |change| changed.add(change.latest().metadata().key()));
@@ -88,7 +94,7 @@ impl Reconcile for CronJobs {
 }
 
 impl CronJobs {
-    async fn execute(&self, cronjob: &Text<CronJob>, step: plan::Step) -> Result<(), kube::Error> {
+    async fn execute(&self, cronjob: &WithText<CronJob>, step: plan::Step) -> Result<(), kube::Error> {
         let key = cronjob.metadata().key();
         for plan::Event(severity, reason, message) in step.events {
             self.event(cronjob, severity, reason, message);
@@ -112,7 +118,7 @@ impl CronJobs {
         Ok(())
     }
 
-    async fn delete(&self, cronjob: &Text<CronJob>, name: &str, uid: String) -> Result<(), kube::Error> {
+    async fn delete(&self, cronjob: &WithText<CronJob>, name: &str, uid: String) -> Result<(), kube::Error> {
         let key = cronjob.metadata().key();
         let options = DeleteOptions { propagation_policy: Some("Background"), ..DeleteOptions::of(&uid) };
         match self.client.delete(&resources::JOBS, &key.namespace, name, &options).await {
@@ -133,7 +139,7 @@ impl CronJobs {
     /// Creates the job for a scheduled time. Its name contains the time, so that it cannot be created twice.
     async fn create(
         &self,
-        cronjob: &Text<CronJob>,
+        cronjob: &WithText<CronJob>,
         at: Timestamp,
     ) -> Result<Option<JobReference>, kube::Error> {
         let key = cronjob.metadata().key();
@@ -160,13 +166,13 @@ impl CronJobs {
         }))
     }
 
-    fn event(&self, cronjob: &Text<CronJob>, severity: Severity, reason: &str, message: String) {
+    fn event(&self, cronjob: &WithText<CronJob>, severity: Severity, reason: &str, message: String) {
         let regarding = Regarding::new(&resources::CRON_JOBS, cronjob.metadata());
         self.recorder.event(regarding, severity, reason, message);
     }
 }
 
-fn job_of(cronjob: &Text<CronJob>, at: Timestamp) -> Value {
+fn job_of(cronjob: &WithText<CronJob>, at: Timestamp) -> Value {
     let metadata = cronjob.metadata();
     let tree = cronjob.tree();
     let template = &tree["spec"]["jobTemplate"];

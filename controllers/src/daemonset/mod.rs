@@ -1,11 +1,12 @@
 //! Runs a pod of each DaemonSet on each suitable node.
+//!
+//! Upstream: `pkg/controller/daemon`.
 
-mod pauses;
+mod backoff;
 mod placement;
 mod plan;
 #[cfg(test)]
 mod tests;
-mod update;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,14 +16,14 @@ use jiff::Timestamp;
 use runtime::{Cache, Change, Expectations, Key, Next, Queue, Reconcile, Severity, Source, View as _};
 use serde_json::{Value, json};
 
-use self::pauses::Pauses;
+use self::backoff::FailureBackoff;
 use self::placement::HASH;
-use self::plan::{Ended, Plan, View};
+use self::plan::{EndedPod, Plan, View};
 use crate::history::{History, Revision, Revisions};
 use crate::ownership::{claim_pods, owners_of, write_status};
 use crate::podcontrol::{self, PodControl};
 use crate::views::pod::on_node;
-use crate::views::{DaemonSet, Node, Pod, Text};
+use crate::views::{DaemonSet, Node, Pod, WithText};
 use crate::{Starter, resources};
 
 const WORKERS: usize = 2;
@@ -35,7 +36,7 @@ const COMPONENT: &str = "daemonset-controller";
 /// The API's default for the number of old revisions.
 const HISTORY_DEFAULT: i32 = 10;
 
-type Set = Text<DaemonSet>;
+type Set = WithText<DaemonSet>;
 
 struct DaemonSets {
     control: PodControl,
@@ -43,7 +44,7 @@ struct DaemonSets {
     sets: Cache<Set>,
     pods: Cache<Pod>,
     nodes: Cache<Node>,
-    pauses: Pauses,
+    pauses: FailureBackoff,
     /// The writes to the status of a set.
     set_written: Expectations,
 }
@@ -84,7 +85,7 @@ pub(crate) fn start(
         sets: sets.clone(),
         pods: pods.clone(),
         nodes: nodes.clone(),
-        pauses: Pauses::default(),
+        pauses: FailureBackoff::default(),
         set_written: Expectations::default(),
     });
     let ready = vec![sets.synced(), pods.synced(), nodes.synced(), revisions.synced()];
@@ -102,8 +103,8 @@ fn has_moved(change: &Change<'_, Node>) -> bool {
     }
 }
 
-/// The DaemonSets that a change of a node concerns. As by upstream, a taint that only keeps new pods away is counted in the
-/// status with the next other change.
+/// The DaemonSets that a change of a node concerns. As in upstream, a taint that only keeps new pods away queues none:
+/// their status shows it after the next other change.
 fn concerned(change: &Change<'_, Node>, sets: &Cache<Set>, pods: &Cache<Pod>) -> Vec<Key> {
     let mut sets = sets.all();
     if let Some(node) = change.new {
@@ -193,7 +194,7 @@ impl DaemonSets {
 
     async fn execute(&self, set: &Set, tree: &Value, hash: &str, plan: &Plan) -> Result<(), kube::Error> {
         let metadata = set.metadata();
-        for Ended { node, pod, has_failed } in &plan.ended {
+        for EndedPod { node, pod, has_failed } in &plan.ended {
             let pod = format!("{}/{pod}", metadata.namespace);
             let (severity, reason, text) = if *has_failed {
                 self.pauses.begin(&metadata.uid, node, runtime::clock::now());

@@ -1,14 +1,12 @@
 //! Decides on which nodes the pods of a DaemonSet run, and binds each pod to its node.
 
-use std::collections::BTreeMap;
-
-use runtime::selector::includes;
+use api_objects::node_affinity::NodeIdentity;
 use serde_json::{Value, json};
 
 use crate::ownership::pod_of;
 use crate::resources;
 use crate::views::node::Taint;
-use crate::views::sets::{NodeTerm, Placement};
+use crate::views::sets::Placement;
 use crate::views::{DaemonSet, Node};
 
 /// Label with the hash of a pod's revision.
@@ -41,14 +39,8 @@ pub(super) struct Fit {
 
 pub(super) fn fit(pod: &Placement, node: &Node) -> Fit {
     let is_named = pod.node_name.is_empty() || pod.node_name == node.metadata.name;
-    let required = pod.affinity.node_affinity.required.as_ref();
-    let is_selected = includes(&node.metadata.labels, &pod.node_selector)
-        && required.is_none_or(|required| {
-            required
-                .node_selector_terms
-                .iter()
-                .any(|term| matches(term, &node.metadata.name, &node.metadata.labels))
-        });
+    let identity = NodeIdentity { name: &node.metadata.name, labels: &node.metadata.labels };
+    let is_selected = pod.affinity.node_affinity.allows(&pod.node_selector, identity);
     if !is_named || !is_selected {
         return Fit { runs: false, stays: false };
     }
@@ -56,16 +48,6 @@ pub(super) fn fit(pod: &Placement, node: &Node) -> Fit {
         |effect: &str| node.spec.taints.iter().any(|taint| taint.effect == effect && !tolerates(pod, taint));
     let stays = !repels("NoExecute");
     Fit { runs: stays && !repels("NoSchedule"), stays }
-}
-
-/// Whether a node matches a term of the required affinity. An empty term matches no node.
-fn matches(term: &NodeTerm, name: &str, labels: &BTreeMap<String, String>) -> bool {
-    if term.match_expressions.is_empty() && term.match_fields.is_empty() {
-        return false;
-    }
-    let fields = BTreeMap::from([("metadata.name".to_owned(), name.to_owned())]);
-    term.match_expressions.iter().all(|requirement| requirement.matches(labels))
-        && term.match_fields.iter().all(|requirement| requirement.matches(&fields))
 }
 
 fn tolerates(pod: &Placement, taint: &Taint) -> bool {

@@ -1,7 +1,6 @@
 //! Decides on which nodes pods of a DaemonSet are created and deleted, and its status.
-//!
-//! Import circle with `daemonset::update`: an update is planned on the view of this module and becomes a part of
-//! its plan.
+
+mod update;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +8,6 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use super::placement::{Fit, GENERATION, HASH, fit, generation};
-use super::update;
 use crate::views::sets::DaemonSetStatus;
 use crate::views::workload::share_of;
 use crate::views::{DaemonSet, Node, Pod};
@@ -33,7 +31,7 @@ pub(super) struct View<'a> {
 
 /// A pod that has ended and is replaced.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Ended {
+pub(super) struct EndedPod {
     pub(super) node: String,
     pub(super) pod: String,
     pub(super) has_failed: bool,
@@ -45,13 +43,13 @@ pub(super) struct Plan {
     pub(super) create: Vec<String>,
     /// Names and uids of pods that are deleted.
     pub(super) delete: Vec<(String, String)>,
-    pub(super) ended: Vec<Ended>,
+    pub(super) ended: Vec<EndedPod>,
     pub(super) status: DaemonSetStatus,
     pub(super) wake_at: Option<Timestamp>,
 }
 
 pub(super) fn plan(view: &View<'_>) -> Plan {
-    let nodes = Placed::of(view);
+    let nodes = NodePods::of(view);
     let mut plan = Plan { status: status(view, &nodes), wake_at: wake_at(view), ..Plan::default() };
     for (name, node) in &nodes {
         plan_node(view, name, node, &mut plan);
@@ -66,20 +64,20 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
 }
 
 /// A node with its pods, the oldest first.
-pub(super) struct Placed<'a> {
+struct NodePods<'a> {
     /// `None` if the node does not exist.
-    pub(super) fit: Option<Fit>,
-    pub(super) pods: Vec<&'a Pod>,
+    fit: Option<Fit>,
+    pods: Vec<&'a Pod>,
 }
 
-impl<'a> Placed<'a> {
+impl<'a> NodePods<'a> {
     /// All nodes, and the names of other nodes that pods are bound to.
-    fn of(view: &View<'a>) -> BTreeMap<&'a str, Placed<'a>> {
+    fn of(view: &View<'a>) -> BTreeMap<&'a str, NodePods<'a>> {
         let template = &view.set.spec.template.spec;
         let known = view.nodes.iter().map(|node| {
-            (node.metadata.name.as_str(), Placed { fit: Some(fit(template, node)), pods: Vec::new() })
+            (node.metadata.name.as_str(), NodePods { fit: Some(fit(template, node)), pods: Vec::new() })
         });
-        let mut nodes: BTreeMap<&str, Placed<'_>> = known.collect();
+        let mut nodes: BTreeMap<&str, NodePods<'_>> = known.collect();
         let mut pods = view.pods.clone();
         pods.retain(|pod| !(pod.terminal() && pod.metadata.deleting()));
         pods.sort_by_key(|pod| {
@@ -88,31 +86,31 @@ impl<'a> Placed<'a> {
         for pod in pods {
             let bound = Some(pod.spec.node_name.as_str()).filter(|name| !name.is_empty());
             if let Some(name) = bound.or(pod.spec.single_node.as_deref()) {
-                nodes.entry(name).or_insert_with(|| Placed { fit: None, pods: Vec::new() }).pods.push(pod);
+                nodes.entry(name).or_insert_with(|| NodePods { fit: None, pods: Vec::new() }).pods.push(pod);
             }
         }
         nodes
     }
 
-    pub(super) fn runs(&self) -> bool {
+    fn runs(&self) -> bool {
         self.fit.is_some_and(|fit| fit.runs)
     }
 }
 
 impl View<'_> {
-    pub(super) fn is_available(&self, pod: &Pod) -> bool {
+    fn is_available(&self, pod: &Pod) -> bool {
         pod.available_at(self.set.spec.min_ready_seconds).is_some_and(|at| at <= self.now)
     }
 
     /// Whether a pod has the current template.
-    pub(super) fn is_updated(&self, pod: &Pod) -> bool {
+    fn is_updated(&self, pod: &Pod) -> bool {
         let label = |name: &str| pod.labels().get(name).map(String::as_str);
         let generation = generation(self.set);
         label(HASH) == Some(self.hash) || generation.is_some() && label(GENERATION) == generation
     }
 
     /// The number of additional pods during an update if `total` nodes have a pod.
-    pub(super) fn surge(&self, total: i32) -> i32 {
+    fn surge(&self, total: i32) -> i32 {
         let strategy = &self.set.spec.update_strategy;
         let rolling = strategy.rolling_update.as_ref().filter(|_| strategy.r#type == "RollingUpdate");
         share_of(rolling.and_then(|rolling| rolling.max_surge.as_ref()), total, true)
@@ -120,12 +118,12 @@ impl View<'_> {
 }
 
 impl Plan {
-    pub(super) fn delete(&mut self, pod: &Pod) {
+    fn delete(&mut self, pod: &Pod) {
         self.delete.push((pod.metadata.name.clone(), pod.metadata.uid.clone()));
     }
 }
 
-fn plan_node(view: &View<'_>, name: &str, node: &Placed<'_>, plan: &mut Plan) {
+fn plan_node(view: &View<'_>, name: &str, node: &NodePods<'_>, plan: &mut Plan) {
     let pods = node.pods.iter().copied().filter(|pod| !pod.metadata.deleting());
     match node.fit {
         // The scheduler never places these pods. Others are deleted by the pod garbage collector.
@@ -154,7 +152,7 @@ fn replace_ended(view: &View<'_>, node: &str, pod: &Pod, plan: &mut Plan) -> boo
         return true;
     }
     if pod.terminal() {
-        plan.ended.push(Ended { node: node.to_owned(), pod: pod.metadata.name.clone(), has_failed });
+        plan.ended.push(EndedPod { node: node.to_owned(), pod: pod.metadata.name.clone(), has_failed });
         plan.delete(pod);
     }
     pod.terminal()
@@ -175,8 +173,8 @@ fn prune(view: &View<'_>, running: &[&Pod], plan: &mut Plan) {
     }
 }
 
-fn status(view: &View<'_>, nodes: &BTreeMap<&str, Placed<'_>>) -> DaemonSetStatus {
-    let count = |fits: &dyn Fn(&Placed<'_>) -> bool| {
+fn status(view: &View<'_>, nodes: &BTreeMap<&str, NodePods<'_>>) -> DaemonSetStatus {
+    let count = |fits: &dyn Fn(&NodePods<'_>) -> bool| {
         i32::try_from(nodes.values().filter(|node| node.fit.is_some() && fits(node)).count())
             .unwrap_or(i32::MAX)
     };

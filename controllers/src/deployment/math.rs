@@ -1,4 +1,6 @@
 //! The arithmetic of rolling updates and proportional scaling.
+//!
+//! Upstream: `pkg/controller/deployment/util`.
 
 use crate::views::workload::{DeploymentSpec, share_of};
 

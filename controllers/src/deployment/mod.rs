@@ -1,9 +1,10 @@
 //! Rolls out the template of Deployments and scales their ReplicaSets.
+//!
+//! Upstream: `pkg/controller/deployment`.
 
 mod math;
 mod plan;
 mod revision;
-mod status;
 
 #[cfg(test)]
 mod tests;
@@ -23,7 +24,7 @@ use self::revision::REVISION;
 use crate::ownership::{Claim, Claimer, claim};
 use crate::views::pod::{controlled_by, orphans_of};
 use crate::views::workload::DeploymentStatus;
-use crate::views::{Deployment, Pod, ReplicaSet, Text};
+use crate::views::{Deployment, Pod, ReplicaSet, WithText};
 use crate::{Starter, resources};
 
 const WORKERS: usize = 5;
@@ -33,8 +34,8 @@ const LAG_PAUSE: Duration = Duration::from_secs(1);
 struct Deployments {
     client: Client,
     recorder: Recorder,
-    deployments: Cache<Text<Deployment>>,
-    sets: Cache<Text<ReplicaSet>>,
+    deployments: Cache<WithText<Deployment>>,
+    sets: Cache<WithText<ReplicaSet>>,
     pods: Cache<Pod>,
     sets_written: Expectations,
     deployment_written: Expectations,
@@ -42,8 +43,8 @@ struct Deployments {
 
 pub(crate) fn start(
     starter: &mut Starter<'_>,
-    deployments: &Cache<Text<Deployment>>,
-    sets: &Cache<Text<ReplicaSet>>,
+    deployments: &Cache<WithText<Deployment>>,
+    sets: &Cache<WithText<ReplicaSet>>,
     pods: &Cache<Pod>,
 ) {
     let queue = Queue::new();
@@ -74,7 +75,10 @@ pub(crate) fn start(
     starter.work(controller, queue, WORKERS, vec![deployments.synced(), sets.synced(), pods.synced()]);
 }
 
-fn owners_of(change: &Change<'_, Text<ReplicaSet>>, deployments: &Cache<Text<Deployment>>) -> Vec<Key> {
+fn owners_of(
+    change: &Change<'_, WithText<ReplicaSet>>,
+    deployments: &Cache<WithText<Deployment>>,
+) -> Vec<Key> {
     let mut keys = Vec::new();
     for set in [change.old, change.new].into_iter().flatten() {
         let metadata = set.metadata();
@@ -100,8 +104,8 @@ fn owners_of(change: &Change<'_, Text<ReplicaSet>>, deployments: &Cache<Text<Dep
 /// after that.
 fn waiting_for_pod(
     change: &Change<'_, Pod>,
-    deployments: &Cache<Text<Deployment>>,
-    sets: &Cache<Text<ReplicaSet>>,
+    deployments: &Cache<WithText<Deployment>>,
+    sets: &Cache<WithText<ReplicaSet>>,
 ) -> Option<Key> {
     let gone = change.new.is_none_or(|pod| pod.terminal());
     let pod = change.old.filter(|_| gone)?;
@@ -158,7 +162,7 @@ impl Deployments {
     async fn selects_everything(
         &self,
         key: &Key,
-        deployment: &Text<Deployment>,
+        deployment: &WithText<Deployment>,
     ) -> Result<Next, kube::Error> {
         let text = "This deployment is selecting all pods. A non-empty selector is required.";
         self.event(deployment, Severity::Warning, "SelectingAll", text.to_owned());
@@ -172,9 +176,9 @@ impl Deployments {
 
     async fn claim(
         &self,
-        deployment: &Text<Deployment>,
+        deployment: &WithText<Deployment>,
         selector: &LabelSelector,
-    ) -> Result<Vec<Arc<Text<ReplicaSet>>>, kube::Error> {
+    ) -> Result<Vec<Arc<WithText<ReplicaSet>>>, kube::Error> {
         let metadata = deployment.metadata();
         let claimer = Claimer {
             client: &self.client,
@@ -208,7 +212,7 @@ impl Deployments {
         Ok(owned)
     }
 
-    fn running_pods(&self, sets: &[Arc<Text<ReplicaSet>>]) -> BTreeMap<String, usize> {
+    fn running_pods(&self, sets: &[Arc<WithText<ReplicaSet>>]) -> BTreeMap<String, usize> {
         let count =
             |uid: &str| self.pods.group(&controlled_by(uid)).iter().filter(|pod| !pod.terminal()).count();
         sets.iter().map(|set| (set.metadata().uid.clone(), count(&set.metadata().uid))).collect()
@@ -219,7 +223,7 @@ impl Deployments {
     async fn execute(
         &self,
         key: &Key,
-        deployment: &Text<Deployment>,
+        deployment: &WithText<Deployment>,
         action: &Action,
     ) -> Result<bool, kube::Error> {
         let sets = &resources::REPLICA_SETS;
@@ -256,7 +260,7 @@ impl Deployments {
     async fn not_created(
         &self,
         key: &Key,
-        deployment: &Text<Deployment>,
+        deployment: &WithText<Deployment>,
         name: &str,
         error: kube::Error,
     ) -> Result<bool, kube::Error> {
@@ -264,7 +268,7 @@ impl Deployments {
             return Ok(false);
         }
         if failure::is_already_exists(&error) {
-            let taken: Text<ReplicaSet> =
+            let taken: WithText<ReplicaSet> =
                 self.client.get(&resources::REPLICA_SETS, &key.namespace, name).await?;
             return match plan::name_taken(deployment, &taken) {
                 NameTaken::NewSet => {
@@ -288,7 +292,7 @@ impl Deployments {
     async fn write_status(
         &self,
         key: &Key,
-        deployment: &Text<Deployment>,
+        deployment: &WithText<Deployment>,
         plan: &Plan,
     ) -> Result<(), kube::Error> {
         let shown = deployment.metadata.annotations.get(REVISION);
@@ -303,7 +307,7 @@ impl Deployments {
     async fn put_status(
         &self,
         key: &Key,
-        deployment: &Text<Deployment>,
+        deployment: &WithText<Deployment>,
         status: &DeploymentStatus,
         revision: Option<&str>,
     ) -> Result<(), kube::Error> {

@@ -4,6 +4,8 @@
 //! So each rule sees the changes of the rules before it, and no set is written twice. The status is written
 //! last, because it describes the sets.
 
+mod status;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,19 +16,18 @@ use serde_json::{Value, json};
 
 use super::math::{Share, bounds, new_set_replicas, proportional};
 use super::revision::{DESIRED, HASH_LABEL, MAX, REVISION, inherit, revision, same_template, set_size, size};
-use super::status;
 use crate::hash::template_hash;
 use crate::views::workload::{DeploymentSpec, DeploymentStatus, ReplicaSetStatus};
-use crate::views::{Deployment, ReplicaSet, Text};
+use crate::views::{Deployment, ReplicaSet, WithText};
 
 /// Length limit of an object's name.
 const NAME_MAX: usize = 253;
 
 /// The input of a plan.
 pub(crate) struct View<'a> {
-    pub(crate) deployment: &'a Text<Deployment>,
+    pub(crate) deployment: &'a WithText<Deployment>,
     /// The sets that the deployment owns.
-    pub(crate) sets: &'a [Arc<Text<ReplicaSet>>],
+    pub(crate) sets: &'a [Arc<WithText<ReplicaSet>>],
     /// The number of pods that are not terminal, by the uid of their set.
     pub(crate) pods: &'a BTreeMap<String, usize>,
     pub(crate) now: Timestamp,
@@ -57,7 +58,7 @@ pub(crate) struct Plan {
 #[derive(Debug, Clone)]
 pub(crate) struct SetState<'a> {
     /// The original. `None` for a set that will be created.
-    from: Option<&'a Text<ReplicaSet>>,
+    from: Option<&'a WithText<ReplicaSet>>,
     name: String,
     tree: Value,
     annotations: BTreeMap<String, String>,
@@ -76,7 +77,7 @@ static NO_STATUS: ReplicaSetStatus = ReplicaSetStatus {
 };
 
 impl<'a> SetState<'a> {
-    fn of(set: &'a Text<ReplicaSet>) -> SetState<'a> {
+    fn of(set: &'a WithText<ReplicaSet>) -> SetState<'a> {
         SetState {
             from: Some(set),
             name: set.metadata.name.clone(),
@@ -482,12 +483,12 @@ impl<'a> Draft<'a> {
 }
 
 /// The template of an object.
-fn template_of<T>(object: &Text<T>) -> Value {
+fn template_of<T>(object: &WithText<T>) -> Value {
     object.tree()["spec"]["template"].take()
 }
 
 /// A set for a template that no set has yet.
-fn new_set<'a>(deployment: &Text<Deployment>, collisions: Option<i32>) -> SetState<'a> {
+fn new_set<'a>(deployment: &WithText<Deployment>, collisions: Option<i32>) -> SetState<'a> {
     let mut source = deployment.tree();
     let mut template = source["spec"]["template"].take();
     let hash = template_hash(&template, collisions);
@@ -525,7 +526,7 @@ pub(crate) enum NameTaken {
 }
 
 /// Compares the deployment with the set that has the name of the new one.
-pub(crate) fn name_taken(deployment: &Text<Deployment>, taken: &Text<ReplicaSet>) -> NameTaken {
+pub(crate) fn name_taken(deployment: &WithText<Deployment>, taken: &WithText<ReplicaSet>) -> NameTaken {
     let is_owned = taken.metadata.controller().is_some_and(|owner| owner.uid == deployment.metadata.uid);
     if is_owned && same_template(&template_of(taken), &template_of(deployment)) {
         return NameTaken::NewSet;

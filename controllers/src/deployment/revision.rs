@@ -1,4 +1,6 @@
 //! The annotations with the revisions and sizes of a deployment.
+//!
+//! Upstream: `pkg/controller/deployment/util`.
 
 use std::collections::BTreeMap;
 

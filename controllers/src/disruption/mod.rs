@@ -1,4 +1,6 @@
 //! Maintains the status of disruption budgets, from which the API server allows evictions.
+//!
+//! Upstream: `pkg/controller/disruption`.
 
 mod plan;
 
@@ -14,7 +16,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use self::plan::{Budget, View};
-use crate::views::{Pod, Whole};
+use crate::views::{Pod, WithTree};
 use crate::{Starter, resources};
 
 const WORKERS: usize = 2;
@@ -22,12 +24,12 @@ const WORKERS: usize = 2;
 struct Disruption {
     client: Client,
     recorder: Recorder,
-    budgets: Cache<Whole<Budget>>,
+    budgets: Cache<WithTree<Budget>>,
     pods: Cache<Pod>,
 }
 
 pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>) {
-    let budgets = Cache::<Whole<Budget>>::new();
+    let budgets = Cache::<WithTree<Budget>>::new();
     let queue = Queue::new();
     let changed = queue.clone();
     budgets.on_change(move |change| changed.add(change.latest().metadata().key()));
@@ -82,14 +84,14 @@ impl Reconcile for Disruption {
 /// The fields of a workload that the scale depends on.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Scaled {
+struct Workload {
     metadata: runtime::Metadata,
-    spec: ScaledSpec,
+    spec: WorkloadSpec,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct ScaledSpec {
+struct WorkloadSpec {
     replicas: i32,
 }
 
@@ -119,7 +121,7 @@ impl Disruption {
             if !seen.insert(owner.uid.clone()) {
                 continue;
             }
-            let scaled: Scaled = match self.client.get(resource, &key.namespace, &owner.name).await {
+            let scaled: Workload = match self.client.get(resource, &key.namespace, &owner.name).await {
                 Ok(scaled) => scaled,
                 Err(error) if failure::is_not_found(&error) => continue,
                 Err(error) => return Err(error),

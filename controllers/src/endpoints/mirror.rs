@@ -1,5 +1,7 @@
 //! Copies Endpoints objects that users or other components write to EndpointSlices, for Services without a
 //! selector.
+//!
+//! Upstream: `pkg/controller/endpointslicemirroring`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,7 +13,7 @@ use serde_json::{Value, json};
 use super::TRIGGER_TIME;
 use super::slices::{Action, MANAGED_BY};
 use crate::views::service::SERVICE_NAME;
-use crate::views::{EndpointSlice, Endpoints, Service, Whole};
+use crate::views::{EndpointSlice, Endpoints, Service, WithTree};
 
 /// Value of [`MANAGED_BY`] for this controller.
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
@@ -44,7 +46,7 @@ pub(super) fn is_managed(slice: &EndpointSlice) -> bool {
 pub(super) fn plan(
     endpoints: Option<&Endpoints>,
     service: Option<&Service>,
-    slices: &[Arc<Whole<EndpointSlice>>],
+    slices: &[Arc<WithTree<EndpointSlice>>],
 ) -> Plan {
     let wanted = endpoints.filter(|endpoints| {
         is_mirrored(endpoints) && service.is_some_and(|service| service.spec.selector.is_empty())
@@ -54,8 +56,8 @@ pub(super) fn plan(
     };
     let mut plan = Plan::default();
     let wanted = wanted_slices(endpoints, &mut plan);
-    let mut spare: Vec<&Arc<Whole<EndpointSlice>>> = Vec::new();
-    let mut kept: BTreeMap<String, &Arc<Whole<EndpointSlice>>> = BTreeMap::new();
+    let mut spare: Vec<&Arc<WithTree<EndpointSlice>>> = Vec::new();
+    let mut kept: BTreeMap<String, &Arc<WithTree<EndpointSlice>>> = BTreeMap::new();
     for slice in slices {
         let key = key_of(&slice.address_type, slice.ports.as_deref().unwrap_or_default());
         if wanted.contains_key(&key) && !kept.contains_key(&key) {
@@ -84,15 +86,15 @@ fn is_mirrored(endpoints: &Endpoints) -> bool {
 }
 
 /// The desired state of a slice.
-struct Wanted {
+struct DesiredSlice {
     family: &'static str,
     ports: Vec<Value>,
     /// By address and target, so that a comparison does not depend on their order.
     endpoints: BTreeMap<String, Value>,
 }
 
-fn wanted_slices(endpoints: &Endpoints, plan: &mut Plan) -> BTreeMap<String, Wanted> {
-    let mut slices = BTreeMap::<String, Wanted>::new();
+fn wanted_slices(endpoints: &Endpoints, plan: &mut Plan) -> BTreeMap<String, DesiredSlice> {
+    let mut slices = BTreeMap::<String, DesiredSlice>::new();
     for (ports, addresses) in subsets(endpoints, plan) {
         let (mut added, keys) = (0, ["IPv4", "IPv6"].map(|family| key_of(family, &ports)));
         for (address, ready) in addresses {
@@ -108,8 +110,10 @@ fn wanted_slices(endpoints: &Endpoints, plan: &mut Plan) -> BTreeMap<String, Wan
             let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
             let key = &keys[usize::from(ip.is_ipv6())];
             if !slices.contains_key(key) {
-                slices
-                    .insert(key.clone(), Wanted { family, ports: ports.clone(), endpoints: BTreeMap::new() });
+                slices.insert(
+                    key.clone(),
+                    DesiredSlice { family, ports: ports.clone(), endpoints: BTreeMap::new() },
+                );
             }
             let slice = slices.get_mut(key).expect("inserted above");
             let endpoint = endpoint(address, &ip.to_string(), ready);
@@ -217,7 +221,11 @@ fn labels_and_annotations(endpoints: &Endpoints) -> (BTreeMap<String, String>, B
 }
 
 /// The write that gives a slice its desired state, if it differs.
-fn write(endpoints: &Endpoints, wanted: &Wanted, old: Option<&Whole<EndpointSlice>>) -> Option<Action> {
+fn write(
+    endpoints: &Endpoints,
+    wanted: &DesiredSlice,
+    old: Option<&WithTree<EndpointSlice>>,
+) -> Option<Action> {
     let (labels, annotations) = labels_and_annotations(endpoints);
     let owner = OwnerReference::controlled_by("v1", "Endpoints", &endpoints.metadata);
     if let Some(old) = old {
@@ -262,7 +270,7 @@ fn prefix(name: &str) -> String {
     if name.len() > PREFIX_MAX { name.to_owned() } else { format!("{name}-") }
 }
 
-fn delete(slice: &Whole<EndpointSlice>) -> Action {
+fn delete(slice: &WithTree<EndpointSlice>) -> Action {
     Action::Delete { name: slice.metadata.name.clone(), uid: slice.metadata.uid.clone() }
 }
 
@@ -285,7 +293,7 @@ mod tests {
     }
 
     /// The slice as the server stores it.
-    fn stored(tree: &Value, name: &str) -> Arc<Whole<EndpointSlice>> {
+    fn stored(tree: &Value, name: &str) -> Arc<WithTree<EndpointSlice>> {
         let mut tree = tree.clone();
         tree["metadata"]["name"] = name.into();
         tree["metadata"]["uid"] = name.into();

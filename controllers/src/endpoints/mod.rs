@@ -1,4 +1,6 @@
 //! Publishes the endpoints of each Service as EndpointSlices and as an Endpoints object.
+//!
+//! Upstream: `pkg/controller/endpointslice`, `pkg/controller/endpoint`, `pkg/controller/endpointslicemirroring`.
 
 mod mirror;
 mod ports;
@@ -13,8 +15,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_objects::selector::includes;
 use futures::future::BoxFuture;
-use runtime::selector::includes;
 use runtime::{
     Cache, Change, Client, DeleteOptions, Expectations, Key, Next, Queue, Reconcile, Recorder, Regarding,
     Severity, Source, View as _, failure,
@@ -22,7 +24,7 @@ use runtime::{
 
 use self::trigger::Triggers;
 use crate::views::service::{SERVICE_NAME, slices_of};
-use crate::views::{EndpointSlice, Endpoints, Node, Pod, Service, Whole};
+use crate::views::{EndpointSlice, Endpoints, Node, Pod, Service, WithTree};
 use crate::{Starter, resources};
 
 /// Annotation with the time of the change that caused the last write.
@@ -42,8 +44,8 @@ struct Sources {
 
 pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
     let sources = Sources { services: Cache::new(), pods: pods.clone(), nodes: nodes.clone() };
-    let slices = Cache::<Whole<EndpointSlice>>::new();
-    let endpoints = Cache::<Whole<Endpoints>>::new();
+    let slices = Cache::<WithTree<EndpointSlice>>::new();
+    let endpoints = Cache::<WithTree<Endpoints>>::new();
     start_slices(starter, &sources, &slices);
     start_endpoints(starter, &sources, &endpoints);
     start_mirror(starter, &sources, &slices, &endpoints);
@@ -52,7 +54,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<
     starter.follow(&sources.services, Source::all(&resources::SERVICES));
 }
 
-fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<Whole<EndpointSlice>>) {
+fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<WithTree<EndpointSlice>>) {
     let queue = Queue::new();
     sources.feed(&queue);
     let touched = queue.clone();
@@ -76,7 +78,7 @@ fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<Who
     starter.work(controller, queue, WORKERS, sources.synced_and(slices.synced()));
 }
 
-fn start_endpoints(starter: &mut Starter<'_>, sources: &Sources, endpoints: &Cache<Whole<Endpoints>>) {
+fn start_endpoints(starter: &mut Starter<'_>, sources: &Sources, endpoints: &Cache<WithTree<Endpoints>>) {
     let queue = Queue::new();
     sources.feed(&queue);
     let touched = queue.clone();
@@ -103,8 +105,8 @@ fn start_endpoints(starter: &mut Starter<'_>, sources: &Sources, endpoints: &Cac
 fn start_mirror(
     starter: &mut Starter<'_>,
     sources: &Sources,
-    slices: &Cache<Whole<EndpointSlice>>,
-    endpoints: &Cache<Whole<Endpoints>>,
+    slices: &Cache<WithTree<EndpointSlice>>,
+    endpoints: &Cache<WithTree<Endpoints>>,
 ) {
     let queue = Queue::new();
     let changed = queue.clone();
@@ -142,7 +144,7 @@ impl Sources {
         vec![self.services.synced(), self.pods.synced(), self.nodes.synced(), written]
     }
 
-    /// Adds the Services to `queue` whose endpoints a change may affect.
+    /// Queues the Services whose endpoints a change may affect.
     fn feed(&self, queue: &Queue) {
         let changed = queue.clone();
         self.services.on_change(move |change| changed.add(change.latest().metadata().key()));
@@ -213,7 +215,7 @@ struct SliceController {
     triggers: Triggers,
     recorder: Recorder,
     sources: Sources,
-    slices: Cache<Whole<EndpointSlice>>,
+    slices: Cache<WithTree<EndpointSlice>>,
 }
 
 impl Reconcile for SliceController {
@@ -298,8 +300,8 @@ struct MirrorController {
     writer: SliceWriter,
     recorder: Recorder,
     services: Cache<Service>,
-    slices: Cache<Whole<EndpointSlice>>,
-    endpoints: Cache<Whole<Endpoints>>,
+    slices: Cache<WithTree<EndpointSlice>>,
+    endpoints: Cache<WithTree<Endpoints>>,
 }
 
 impl Reconcile for MirrorController {
@@ -371,7 +373,7 @@ struct EndpointsController {
     triggers: Triggers,
     recorder: Recorder,
     sources: Sources,
-    endpoints: Cache<Whole<Endpoints>>,
+    endpoints: Cache<WithTree<Endpoints>>,
     written: Expectations,
 }
 
@@ -432,7 +434,7 @@ impl Reconcile for EndpointsController {
 
 impl EndpointsController {
     /// Deletes the Endpoints object of a deleted Service.
-    async fn remove(&self, key: &Key, current: Option<&Whole<Endpoints>>) -> Result<Next, kube::Error> {
+    async fn remove(&self, key: &Key, current: Option<&WithTree<Endpoints>>) -> Result<Next, kube::Error> {
         let Some(current) = current else { return Ok(Next::Change) };
         let options = DeleteOptions::of(&current.metadata.uid);
         match self.client.delete(&resources::ENDPOINTS, &key.namespace, &key.name, &options).await {

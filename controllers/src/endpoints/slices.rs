@@ -2,6 +2,8 @@
 //!
 //! Endpoints stay in their slice. New ones are added first to slices that must be written anyway, then to
 //! other slices with room, and then to new slices.
+//!
+//! Upstream: `k8s.io/endpointslice`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +15,7 @@ use serde_json::{Value, json};
 use super::TRIGGER_TIME;
 use super::ports::{PORTS_MAX, address_of, has_hostname, is_endpoint, numbers, report_excess};
 use crate::views::service::SERVICE_NAME;
-use crate::views::{EndpointSlice, Pod, Service, Whole};
+use crate::views::{EndpointSlice, Pod, Service, WithTree};
 
 /// Number of endpoints in a slice, as upstream.
 const ENDPOINTS_MAX: usize = 100;
@@ -31,7 +33,7 @@ pub(crate) struct View<'a> {
     /// The zones of the nodes.
     pub(crate) zones: &'a BTreeMap<String, String>,
     /// The slices of the Service that this controller manages.
-    pub(crate) slices: &'a [Arc<Whole<EndpointSlice>>],
+    pub(crate) slices: &'a [Arc<WithTree<EndpointSlice>>],
     /// The time of the change that causes the writes.
     pub(crate) trigger: Option<Timestamp>,
 }
@@ -44,7 +46,7 @@ pub(crate) enum Action {
 }
 
 /// Endpoints by pod uid.
-type Wanted = BTreeMap<String, Value>;
+type DesiredEndpoints = BTreeMap<String, Value>;
 
 /// Whether this controller manages a slice.
 pub(super) fn is_managed(slice: &EndpointSlice) -> bool {
@@ -75,7 +77,7 @@ fn reused(view: &View<'_>, actions: Vec<Action>) -> Vec<Action> {
     let mut creations = writes.iter_mut().filter(|action| matches!(action, Action::Create(_)));
     deletions.retain(|deletion| {
         // The garbage collector deletes the slices of an earlier Service with this name.
-        let is_own = |slice: &&Arc<Whole<EndpointSlice>>| {
+        let is_own = |slice: &&Arc<WithTree<EndpointSlice>>| {
             slice.metadata.controller().is_some_and(|owner| owner.uid == view.service.metadata.uid)
         };
         let old = view.slices.iter().filter(is_own).find(|slice| delete(slice) == *deletion);
@@ -94,7 +96,7 @@ fn reused(view: &View<'_>, actions: Vec<Action>) -> Vec<Action> {
 
 fn plan_family(view: &View<'_>, ipv6: bool, family: &str) -> Vec<Action> {
     let (mut groups, mut actions) = (wanted(view, ipv6), Vec::new());
-    let slices: Vec<&Whole<EndpointSlice>> = view
+    let slices: Vec<&WithTree<EndpointSlice>> = view
         .slices
         .iter()
         .map(Arc::as_ref)
@@ -103,11 +105,11 @@ fn plan_family(view: &View<'_>, ipv6: bool, family: &str) -> Vec<Action> {
     if groups.is_empty() {
         // A Service without endpoints has one empty slice.
         let ports = slices.iter().map(|slice| slice.ports.clone().unwrap_or_default()).find(Vec::is_empty);
-        groups.insert(key_of(&ports.unwrap_or_default()), (Vec::new(), Wanted::new()));
+        groups.insert(key_of(&ports.unwrap_or_default()), (Vec::new(), DesiredEndpoints::new()));
     }
     let mut used = BTreeSet::new();
     for (key, (ports, endpoints)) in groups {
-        let own: Vec<&Whole<EndpointSlice>> = slices
+        let own: Vec<&WithTree<EndpointSlice>> = slices
             .iter()
             .copied()
             .filter(|slice| key_of(slice.ports.as_deref().unwrap_or_default()) == key)
@@ -122,8 +124,8 @@ fn plan_family(view: &View<'_>, ipv6: bool, family: &str) -> Vec<Action> {
 }
 
 /// The endpoints of an IP family, grouped by the ports of their pods.
-fn wanted(view: &View<'_>, ipv6: bool) -> BTreeMap<String, (Vec<Value>, Wanted)> {
-    let mut groups = BTreeMap::<Vec<Option<i32>>, Wanted>::new();
+fn wanted(view: &View<'_>, ipv6: bool) -> BTreeMap<String, (Vec<Value>, DesiredEndpoints)> {
+    let mut groups = BTreeMap::<Vec<Option<i32>>, DesiredEndpoints>::new();
     let (service, mut is_complete) = (view.service, true);
     for pod in view.pods.iter().filter(|pod| is_endpoint(pod, true)) {
         let Some(address) = address_of(pod, ipv6) else { continue };
@@ -202,7 +204,7 @@ fn endpoint(view: &View<'_>, pod: &Pod, address: &str) -> Value {
 }
 
 struct Draft<'a> {
-    slice: &'a Whole<EndpointSlice>,
+    slice: &'a WithTree<EndpointSlice>,
     endpoints: Vec<Value>,
     changed: bool,
 }
@@ -211,8 +213,8 @@ fn plan_group(
     view: &View<'_>,
     family: &str,
     ports: &[Value],
-    mut wanted: Wanted,
-    slices: &[&Whole<EndpointSlice>],
+    mut wanted: DesiredEndpoints,
+    slices: &[&WithTree<EndpointSlice>],
     actions: &mut Vec<Action>,
 ) {
     let mut drafts: Vec<Draft<'_>> = slices.iter().map(|slice| draft(view, slice, &mut wanted)).collect();
@@ -247,7 +249,11 @@ fn plan_group(
 }
 
 /// Updates the endpoints of a slice and removes them from `wanted`.
-fn draft<'a>(view: &View<'_>, slice: &'a Whole<EndpointSlice>, wanted: &mut Wanted) -> Draft<'a> {
+fn draft<'a>(
+    view: &View<'_>,
+    slice: &'a WithTree<EndpointSlice>,
+    wanted: &mut DesiredEndpoints,
+) -> Draft<'a> {
     let mut changed = slice.metadata.labels != labels(view.service);
     let mut endpoints = Vec::new();
     for old in slice.endpoints.iter().flatten() {
@@ -309,6 +315,6 @@ fn set_trigger(view: &View<'_>, tree: &mut Value) {
     }
 }
 
-fn delete(slice: &Whole<EndpointSlice>) -> Action {
+fn delete(slice: &WithTree<EndpointSlice>) -> Action {
     Action::Delete { name: slice.metadata.name.clone(), uid: slice.metadata.uid.clone() }
 }

@@ -1,5 +1,7 @@
 //! Decides the Endpoints object of a Service. It is the older form of the slices, which some clients still
 //! read.
+//!
+//! Upstream: `pkg/controller/endpoint`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use serde_json::{Map, Value, json};
 use super::TRIGGER_TIME;
 use super::ports::{PORTS_MAX, address_of, has_hostname, is_endpoint, numbers};
 use crate::views::service::ServicePort;
-use crate::views::{Endpoints, Pod, Service, Whole};
+use crate::views::{Endpoints, Pod, Service, WithTree};
 
 /// Number of addresses in an object. If there are more, an annotation marks the object as truncated.
 const ADDRESSES_MAX: usize = 1000;
@@ -34,7 +36,7 @@ pub(super) fn is_managed(endpoints: &Endpoints) -> bool {
 pub(crate) fn plan(
     service: &Service,
     pods: &[Arc<Pod>],
-    current: Option<&Whole<Endpoints>>,
+    current: Option<&WithTree<Endpoints>>,
     trigger: Option<Timestamp>,
 ) -> Option<Action> {
     let (subsets, truncated) = truncated(service, pods);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::{slices, subsets};
-use crate::views::{EndpointSlice, Pod, Service, Whole};
+use crate::views::{EndpointSlice, Pod, Service, WithTree};
 
 fn service(spec: Value) -> Service {
     let mut tree = json!({
@@ -71,7 +71,7 @@ fn apply(slices: &mut BTreeMap<String, Value>, actions: Vec<slices::Action>) -> 
 
 fn run(service: &Service, words: &str, slices: &mut BTreeMap<String, Value>) -> usize {
     let pods = pods(words);
-    let old: Vec<Arc<Whole<EndpointSlice>>> =
+    let old: Vec<Arc<WithTree<EndpointSlice>>> =
         slices.values().map(|tree| Arc::new(serde_json::from_value(tree.clone()).unwrap())).collect();
     let view = slices::View { service, pods: &pods, zones: &BTreeMap::new(), slices: &old, trigger: None };
     apply(slices, slices::plan(&view))

@@ -1,4 +1,6 @@
 //! Finds the change that causes a write, so that programs can measure the time until it has an effect.
+//!
+//! Upstream: `k8s.io/endpointslice/util`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,10 +12,10 @@ use crate::views::{Pod, Service};
 
 /// The changes that earlier writes contain, by Service.
 #[derive(Default)]
-pub(super) struct Triggers(Mutex<BTreeMap<Key, Seen>>);
+pub(super) struct Triggers(Mutex<BTreeMap<Key, ChangeTimes>>);
 
 #[derive(Default)]
-struct Seen {
+struct ChangeTimes {
     service: Option<Timestamp>,
     /// The last change of the readiness of each pod.
     pods: BTreeMap<String, Timestamp>,
@@ -33,7 +35,7 @@ impl Triggers {
         let created = service.metadata.creation_timestamp;
         let new = changes.iter().filter(|(name, at)| seen.pods.get(*name).is_none_or(|old| *at > old));
         let first = new.map(|(_, at)| *at).chain(created.filter(|_| created > seen.service)).min();
-        *seen = Seen { service: created, pods: changes };
+        *seen = ChangeTimes { service: created, pods: changes };
         first
     }
 

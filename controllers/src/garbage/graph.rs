@@ -56,14 +56,14 @@ pub(crate) struct Kind {
 /// An observed object. It shares the copy of the cache, because there is one item for every object of the
 /// cluster.
 #[derive(Debug, Clone)]
-pub(crate) struct Item {
+pub(crate) struct GraphNode {
     kind: Arc<Kind>,
     object: Arc<Ownership>,
 }
 
-impl Item {
-    pub(crate) fn new(kind: &Arc<Kind>, object: &Arc<Ownership>) -> Item {
-        Item { kind: Arc::clone(kind), object: Arc::clone(object) }
+impl GraphNode {
+    pub(crate) fn new(kind: &Arc<Kind>, object: &Arc<Ownership>) -> GraphNode {
+        GraphNode { kind: Arc::clone(kind), object: Arc::clone(object) }
     }
 
     pub(crate) fn identity(&self) -> Identity {
@@ -116,7 +116,7 @@ impl Item {
     }
 
     /// Whether the object has a namespace that differs from that of `other`.
-    fn is_in_other_namespace(&self, other: &Item) -> bool {
+    fn is_in_other_namespace(&self, other: &GraphNode) -> bool {
         !self.namespace().is_empty() && self.namespace() != other.namespace()
     }
 
@@ -130,31 +130,31 @@ impl Item {
 }
 
 /// Items are compared and found by their uid.
-impl Borrow<str> for Item {
+impl Borrow<str> for GraphNode {
     fn borrow(&self) -> &str {
         self.uid()
     }
 }
 
-impl Ord for Item {
+impl Ord for GraphNode {
     fn cmp(&self, other: &Self) -> Ordering {
         self.uid().cmp(other.uid())
     }
 }
 
-impl PartialOrd for Item {
+impl PartialOrd for GraphNode {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Item {
+impl PartialEq for GraphNode {
     fn eq(&self, other: &Self) -> bool {
         self.uid() == other.uid()
     }
 }
 
-impl Eq for Item {}
+impl Eq for GraphNode {}
 
 /// A reference to an owner in another namespace, which is invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -165,41 +165,41 @@ pub(crate) struct WrongNamespace {
 
 /// The consequences of an observation.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct Effects {
     pub(crate) work: Vec<Work>,
     pub(crate) wrong: Vec<WrongNamespace>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Graph {
-    items: BTreeSet<Item>,
+    items: BTreeSet<GraphNode>,
     dependents: BTreeMap<String, BTreeSet<String>>,
     absent: BTreeSet<Identity>,
     absent_order: VecDeque<Identity>,
 }
 
 impl Graph {
-    pub(crate) fn get(&self, uid: &str) -> Option<&Item> {
+    pub(crate) fn get(&self, uid: &str) -> Option<&GraphNode> {
         self.items.get(uid)
     }
 
     /// The observed dependents of an owner.
-    pub(crate) fn dependents(&self, owner: &str) -> Vec<&Item> {
+    pub(crate) fn dependents(&self, owner: &str) -> Vec<&GraphNode> {
         let uids = self.dependents.get(owner).into_iter().flatten();
         uids.filter_map(|uid| self.get(uid)).collect()
     }
 
     /// The dependents that must be deleted before the owner in a foreground deletion.
-    pub(crate) fn blocking(&self, owner: &str) -> Vec<&Item> {
+    pub(crate) fn blocking(&self, owner: &str) -> Vec<&GraphNode> {
         self.dependents(owner).into_iter().filter(|item| item.blocks(owner)).collect()
     }
 
     /// Records an object that was created or changed.
-    pub(crate) fn observe(&mut self, item: Item) -> Found {
-        let mut found = Found::default();
+    pub(crate) fn observe(&mut self, item: GraphNode) -> Effects {
+        let mut found = Effects::default();
         let uid = item.uid().to_owned();
         let old = self.items.take(uid.as_str());
-        let old_owners: &[OwnerReference] = old.as_ref().map_or(&[], Item::owners);
+        let old_owners: &[OwnerReference] = old.as_ref().map_or(&[], GraphNode::owners);
         self.unblock(old_owners, &item, &mut found);
         for reference in old_owners {
             self.unlink(&reference.uid, &uid);
@@ -224,12 +224,12 @@ impl Graph {
     }
 
     /// Removes an object after its deletion was observed, or after the server did not find it.
-    pub(crate) fn remove(&mut self, uid: &str) -> Found {
-        let mut found = Found::default();
+    pub(crate) fn remove(&mut self, uid: &str) -> Effects {
+        let mut found = Effects::default();
         let Some(item) = self.items.take(uid) else { return found };
         for reference in item.owners() {
             self.unlink(&reference.uid, uid);
-            if self.get(&reference.uid).is_some_and(Item::foreground) {
+            if self.get(&reference.uid).is_some_and(GraphNode::foreground) {
                 found.work.push(Work::Collect(reference.uid.clone()));
             }
         }
@@ -264,7 +264,7 @@ impl Graph {
     }
 
     /// Whether an owner reference may be invalid, so that the server must be asked.
-    fn is_doubtful(&self, dependent: &Item, reference: &OwnerReference, found: &mut Found) -> bool {
+    fn is_doubtful(&self, dependent: &GraphNode, reference: &OwnerReference, found: &mut Effects) -> bool {
         let Some(owner) = self.get(&reference.uid) else { return true };
         if owner.is_in_other_namespace(dependent) {
             let (dependent, reference) = (dependent.identity(), reference.clone());
@@ -275,7 +275,7 @@ impl Graph {
     }
 
     /// Checks the references to an owner that was observed after its dependents.
-    fn check_dependents(&self, owner: &Item, found: &mut Found) {
+    fn check_dependents(&self, owner: &GraphNode, found: &mut Effects) {
         for dependent in self.dependents(owner.uid()) {
             let references = dependent.owners().iter().filter(|reference| reference.uid == owner.uid());
             for reference in references {
@@ -292,7 +292,7 @@ impl Graph {
     }
 
     /// Adds the owners that no longer have to wait for this dependent.
-    fn unblock(&self, old_owners: &[OwnerReference], item: &Item, found: &mut Found) {
+    fn unblock(&self, old_owners: &[OwnerReference], item: &GraphNode, found: &mut Effects) {
         for reference in old_owners.iter().filter(|reference| reference.block_owner_deletion == Some(true)) {
             let known = self.items.contains(reference.uid.as_str());
             if known && !item.blocks(&reference.uid) {
@@ -301,13 +301,13 @@ impl Graph {
         }
     }
 
-    fn transitions(&self, old: Option<&Item>, item: &Item, found: &mut Found) {
+    fn transitions(&self, old: Option<&GraphNode>, item: &GraphNode, found: &mut Effects) {
         let uid = item.uid();
-        if item.orphaning() && !old.is_some_and(Item::orphaning) {
+        if item.orphaning() && !old.is_some_and(GraphNode::orphaning) {
             found.work.push(Work::Orphan(uid.to_owned()));
             return;
         }
-        if item.foreground() && !old.is_some_and(Item::foreground) {
+        if item.foreground() && !old.is_some_and(GraphNode::foreground) {
             let dependents = self.dependents.get(uid).into_iter().flatten();
             found.work.extend(dependents.cloned().map(Work::Collect));
             found.work.push(Work::Collect(uid.to_owned()));
@@ -363,7 +363,7 @@ mod tests {
         }
     }
 
-    fn item(step: &str) -> Item {
+    fn item(step: &str) -> GraphNode {
         let (step, namespace) = step.split_once('@').unwrap_or((step, "a"));
         let deleting_with =
             [('?', FOREGROUND), ('~', ORPHAN)].into_iter().find(|(mark, _)| step.ends_with(*mark));
@@ -380,7 +380,7 @@ mod tests {
             ..Metadata::default()
         };
         let kind = Kind { api_version: "v1".to_owned(), kind: "Thing".to_owned() };
-        Item::new(&Arc::new(kind), &Arc::new(Ownership { metadata }))
+        GraphNode::new(&Arc::new(kind), &Arc::new(Ownership { metadata }))
     }
 
     fn reference(part: &str) -> OwnerReference {

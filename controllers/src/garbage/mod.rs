@@ -3,6 +3,8 @@
 //! It follows the metadata of all resources that the server serves. It reads discovery again when a
 //! definition of resources changes, because definitions are followed as well, and when a reference contains
 //! an unknown kind.
+//!
+//! Upstream: `pkg/controller/garbagecollector`.
 
 mod graph;
 mod monitors;
@@ -21,12 +23,12 @@ use runtime::{
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use self::graph::{FOREGROUND, Found, Graph, Identity, Item, ORPHAN, Work};
+use self::graph::{Effects, FOREGROUND, Graph, GraphNode, Identity, ORPHAN, Work};
 use self::monitors::{Listeners, Monitors};
-use self::plan::{Dependents, Finalizers, OwnerState, Verdict};
+use self::plan::{Decision, Dependents, Finalizers, OwnerState};
 use crate::Starter;
-use crate::namespace::Emptied;
-use crate::quota::Freed;
+use crate::namespace::DeletionListener;
+use crate::quota::UsageListener;
 
 const NAME: &str = "garbage-collector";
 const WORKERS: usize = 20;
@@ -37,7 +39,7 @@ const OBSERVE_PAUSE: Duration = Duration::from_millis(500);
 
 /// The graph, the queue for its work, and the recorder for invalid references.
 #[derive(Clone)]
-struct Known {
+struct SharedGraph {
     graph: Arc<Mutex<Graph>>,
     /// Keys are made by [`queue_key`].
     queue: Queue,
@@ -48,17 +50,17 @@ struct Known {
 
 struct Collector {
     client: Client,
-    known: Known,
+    known: SharedGraph,
     monitors: Arc<Monitors>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, emptied: Emptied, freed: Freed) {
+pub(crate) fn start(starter: &mut Starter<'_>, emptied: DeletionListener, freed: UsageListener) {
     let client = starter.client("generic-garbage-collector");
     let recorder = starter.recorder(&client, "garbage-collector-controller");
     let (reader, metrics) = (starter.reader.clone(), starter.metrics.clone());
     // A graph that lacks a dependent would let an owner go too early, so it is built again after a panic.
     let start = move |attempt: CancellationToken| {
-        let known = Known {
+        let known = SharedGraph {
             graph: Arc::default(),
             queue: Queue::new(),
             recorder: recorder.clone(),
@@ -79,8 +81,8 @@ pub(crate) fn start(starter: &mut Starter<'_>, emptied: Emptied, freed: Freed) {
     starter.spawn(panics::restarting(NAME, starter.cancel.clone(), start).map(drop).boxed());
 }
 
-impl Known {
-    fn observe(&self, item: Item) {
+impl SharedGraph {
+    fn observe(&self, item: GraphNode) {
         let found = self.lock().observe(item);
         self.follow_up(found);
     }
@@ -90,7 +92,7 @@ impl Known {
         self.follow_up(found);
     }
 
-    fn follow_up(&self, found: Found) {
+    fn follow_up(&self, found: Effects) {
         for work in found.work {
             self.queue.add(queue_key(&work));
         }
@@ -202,9 +204,9 @@ impl Collector {
         let has = |name: &str| latest.finalizers.iter().any(|finalizer| finalizer == name);
         let finalizers = Finalizers { orphan: has(ORPHAN), foreground: has(FOREGROUND) };
         match plan::plan(&owners, finalizers, dependents) {
-            Verdict::Keep => return Ok(next),
-            Verdict::RemoveOwners(uids) => self.remove_owners(resource, identity, &uids).await?,
-            Verdict::DeleteForeground { unblock } => {
+            Decision::Keep => return Ok(next),
+            Decision::RemoveOwners(uids) => self.remove_owners(resource, identity, &uids).await?,
+            Decision::DeleteForeground { unblock } => {
                 if unblock {
                     self.unblock(resource, identity, &latest.owner_references).await?;
                     // The patch changed the resource version, which therefore cannot be a precondition.
@@ -212,7 +214,7 @@ impl Collector {
                 }
                 return self.delete(resource, identity, Some(latest), "Foreground").await;
             }
-            Verdict::Delete(policy) => return self.delete(resource, identity, Some(latest), policy).await,
+            Decision::Delete(policy) => return self.delete(resource, identity, Some(latest), policy).await,
         }
         Ok(next)
     }

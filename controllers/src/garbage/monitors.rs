@@ -9,11 +9,11 @@ use runtime::{Cache, Client, Resource, Source};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::Known;
-use super::graph::{Item, Kind};
+use super::SharedGraph;
+use super::graph::{GraphNode, Kind};
 use crate::catalog::Catalog;
-use crate::namespace::Emptied;
-use crate::quota::Freed;
+use crate::namespace::DeletionListener;
+use crate::quota::UsageListener;
 use crate::views::Ownership;
 
 /// Resources whose objects define other resources.
@@ -29,9 +29,9 @@ const SYNC_MAX: Duration = Duration::from_secs(30);
 /// The receivers of changes.
 #[derive(Clone)]
 pub(super) struct Listeners {
-    pub(super) known: Known,
-    pub(super) emptied: Emptied,
-    pub(super) freed: Freed,
+    pub(super) known: SharedGraph,
+    pub(super) emptied: DeletionListener,
+    pub(super) freed: UsageListener,
 }
 
 /// The followed resources.
@@ -175,7 +175,7 @@ impl Monitors {
                 listeners.freed.reduced(&group, &plural, &old.metadata.namespace);
             }
             if let Some(new) = change.new {
-                listeners.known.observe(Item::new(&kind, new));
+                listeners.known.observe(GraphNode::new(&kind, new));
             }
             if defines {
                 stale.notify_one();

@@ -31,7 +31,7 @@ pub(crate) enum Dependents {
 
 /// The decision about the object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Decision {
     Keep,
     /// Remove the references to the owners with these uids.
     RemoveOwners(Vec<String>),
@@ -49,23 +49,23 @@ pub(crate) fn plan(
     owners: &[(&OwnerReference, OwnerState)],
     finalizers: Finalizers,
     dependents: Dependents,
-) -> Verdict {
+) -> Decision {
     let has = |state| owners.iter().any(|(_, have)| *have == state);
     if owners.is_empty() {
-        return Verdict::Keep;
+        return Decision::Keep;
     }
     if has(OwnerState::Solid) {
         let lost = owners.iter().filter(|(_, state)| *state != OwnerState::Solid);
         let uids: Vec<String> = lost.map(|(reference, _)| reference.uid.clone()).collect();
-        return if uids.is_empty() { Verdict::Keep } else { Verdict::RemoveOwners(uids) };
+        return if uids.is_empty() { Decision::Keep } else { Decision::RemoveOwners(uids) };
     }
     if has(OwnerState::Waiting) && dependents != Dependents::None {
-        return Verdict::DeleteForeground { unblock: dependents == Dependents::SomeWaiting };
+        return Decision::DeleteForeground { unblock: dependents == Dependents::SomeWaiting };
     }
     match finalizers {
-        Finalizers { orphan: true, .. } => Verdict::Delete("Orphan"),
-        Finalizers { foreground: true, .. } => Verdict::Delete("Foreground"),
-        Finalizers { .. } => Verdict::Delete("Background"),
+        Finalizers { orphan: true, .. } => Decision::Delete("Orphan"),
+        Finalizers { foreground: true, .. } => Decision::Delete("Foreground"),
+        Finalizers { .. } => Decision::Delete("Background"),
     }
 }
 
@@ -75,7 +75,7 @@ mod tests {
 
     /// `owners` has a letter per owner: `s` solid, `d` dangling, `w` waiting. The uid of an owner is its
     /// index.
-    fn check(owners: &str, dependents: Dependents, finalizers: Finalizers, expect: &Verdict) {
+    fn check(owners: &str, dependents: Dependents, finalizers: Finalizers, expect: &Decision) {
         let references: Vec<OwnerReference> = (0..owners.len())
             .map(|at| OwnerReference { uid: at.to_string(), ..OwnerReference::default() })
             .collect();
@@ -97,19 +97,19 @@ mod tests {
     #[test]
     fn live_owners_keep_an_object() {
         let (none, orphan) = (Finalizers::default(), Finalizers { orphan: true, foreground: true });
-        check("", Dependents::None, none, &Verdict::Keep);
-        check("ss", Dependents::Some, none, &Verdict::Keep);
-        check("sdw", Dependents::Some, none, &Verdict::RemoveOwners(vec!["1".into(), "2".into()]));
-        check("dw", Dependents::Some, none, &Verdict::DeleteForeground { unblock: false });
-        check("w", Dependents::SomeWaiting, none, &Verdict::DeleteForeground { unblock: true });
-        check("w", Dependents::None, none, &Verdict::Delete("Background"));
-        check("dd", Dependents::SomeWaiting, none, &Verdict::Delete("Background"));
-        check("d", Dependents::None, orphan, &Verdict::Delete("Orphan"));
+        check("", Dependents::None, none, &Decision::Keep);
+        check("ss", Dependents::Some, none, &Decision::Keep);
+        check("sdw", Dependents::Some, none, &Decision::RemoveOwners(vec!["1".into(), "2".into()]));
+        check("dw", Dependents::Some, none, &Decision::DeleteForeground { unblock: false });
+        check("w", Dependents::SomeWaiting, none, &Decision::DeleteForeground { unblock: true });
+        check("w", Dependents::None, none, &Decision::Delete("Background"));
+        check("dd", Dependents::SomeWaiting, none, &Decision::Delete("Background"));
+        check("d", Dependents::None, orphan, &Decision::Delete("Orphan"));
         check(
             "d",
             Dependents::None,
             Finalizers { orphan: false, foreground: true },
-            &Verdict::Delete("Foreground"),
+            &Decision::Delete("Foreground"),
         );
     }
 }

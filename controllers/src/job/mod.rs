@@ -1,7 +1,7 @@
 //! Runs Jobs to completion, and deletes finished ones after their time to live.
+//!
+//! Upstream: `pkg/controller/job`, `pkg/controller/ttlafterfinished`.
 
-mod end;
-mod index_limits;
 mod indexes;
 mod plan;
 mod policy;
@@ -19,12 +19,12 @@ use runtime::{
 };
 use serde_json::{Value, json};
 
-use self::index_limits::{FAILURES, IGNORED};
+use self::plan::index_limits::{FAILURES, IGNORED};
 use self::plan::{FINALIZER, INDEX, NewPod, View};
 use crate::ownership::{claim_pods, owners_of, pod_of, write_status};
 use crate::podcontrol::{self, PodControl};
 use crate::views::batch::Job;
-use crate::views::{Pod, Text};
+use crate::views::{Pod, WithText};
 use crate::{Starter, resources};
 
 const WORKERS: usize = 5;
@@ -34,18 +34,18 @@ const LAG_PAUSE: Duration = Duration::from_secs(1);
 const MANAGER: &str = "kubernetes.io/job-controller";
 const NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 
-type TextJob = Text<Job>;
+type JobWithText = WithText<Job>;
 
 struct Jobs {
     control: PodControl,
     /// A client with the permission to delete jobs.
     cleaner: Client,
-    jobs: Cache<TextJob>,
+    jobs: Cache<JobWithText>,
     pods: Cache<Pod>,
     job_written: Expectations,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, jobs: &Cache<TextJob>, pods: &Cache<Pod>) {
+pub(crate) fn start(starter: &mut Starter<'_>, jobs: &Cache<JobWithText>, pods: &Cache<Pod>) {
     let queue = Queue::new();
     let changed = queue.clone();
     jobs.on_change(move |change| changed.add(change.latest().metadata().key()));
@@ -72,7 +72,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, jobs: &Cache<TextJob>, pods: &Cac
 
 /// The deleted job of a pod that still has the finalizer. The name is empty if the pod was released and its labels do not
 /// name a job.
-fn deleted_job(change: &Change<'_, Pod>, jobs: &Cache<TextJob>) -> Option<Key> {
+fn deleted_job(change: &Change<'_, Pod>, jobs: &Cache<JobWithText>) -> Option<Key> {
     let pod = change.new.filter(|pod| plan::tracked(pod))?;
     let name = job_name(pod)?;
     let key = Key::new(pod.metadata.namespace.clone(), name);
@@ -132,7 +132,7 @@ impl Reconcile for Jobs {
 impl Jobs {
     /// Executes a step. The status is written first, because it must contain the terminal pods before their
     /// finalizers are removed.
-    async fn execute(&self, job: &TextJob, step: plan::Step) -> Result<(), kube::Error> {
+    async fn execute(&self, job: &JobWithText, step: plan::Step) -> Result<(), kube::Error> {
         let key = job.metadata().key();
         if step.status != job.status {
             let written =
@@ -182,7 +182,7 @@ impl Jobs {
     /// Deletes a finished job if its time to live is over.
     async fn clean_up(
         &self,
-        job: &TextJob,
+        job: &JobWithText,
         finished: Timestamp,
         now: Timestamp,
     ) -> Result<Next, kube::Error> {
@@ -206,7 +206,7 @@ impl Jobs {
 }
 
 /// The pod that a job's template describes.
-fn common_pod(job: &TextJob) -> Value {
+fn common_pod(job: &JobWithText) -> Value {
     let mut pod = pod_of(&job.tree(), &resources::JOBS, job.metadata());
     let mut finalizers = pod["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
     finalizers.push(json!(FINALIZER));
@@ -215,7 +215,7 @@ fn common_pod(job: &TextJob) -> Value {
 }
 
 /// A pod of a job, with its index if the job is indexed.
-fn pod(mut pod: Value, job: &TextJob, new: &NewPod) -> Value {
+fn pod(mut pod: Value, job: &JobWithText, new: &NewPod) -> Value {
     let Some(index) = new.index else { return pod };
     let name = format!("{}-{index}", job.metadata().name);
     pod["metadata"]["generateName"] = json!(format!("{name}-"));

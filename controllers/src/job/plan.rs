@@ -4,18 +4,16 @@
 //! A pod has a finalizer until it has been counted. Three writes count a pod exactly once, even if the
 //! controller is interrupted in between: the first adds its uid to the status, the second removes its
 //! finalizer, and the third replaces the uid by a higher number.
-//!
-//! Import circle with `job::index_limits`: the limits of indexes are computed from the view of this module and are
-//! a part of its plan.
-//! Import circle with `job::end`: the end of a job is decided on the view of this module and is a part of its plan.
+
+mod end;
+pub(super) mod index_limits;
 
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 use runtime::Severity;
 
-use super::end;
-use super::index_limits::IndexLimits;
+use self::index_limits::IndexLimits;
 use super::indexes::Indexes;
 use super::policy::{self, Failure};
 use crate::views::Pod;
@@ -77,17 +75,17 @@ pub(super) struct Step {
 /// The next step of a job that is not finished.
 pub(super) fn plan(view: &View<'_>) -> Step {
     let tally = Tally::new(view);
-    let verdict = end::verdict(view, &tally);
+    let outcome = end::outcome(view, &tally);
     let mut step = Step { status: view.job.status.clone(), ..Step::default() };
-    tally.count(view, verdict.as_ref(), &mut step);
+    tally.count(view, outcome.as_ref(), &mut step);
     let deleting = view.job.metadata.deleting();
-    match (&verdict, deleting) {
+    match (&outcome, deleting) {
         (Some(_), _) => step.delete = all(&tally.active),
         (None, true) => {}
         (None, false) => manage(view, &tally, &mut step),
     }
     write_numbers(view, &tally, &mut step);
-    end::conclude(view, &tally, verdict, &mut step);
+    end::conclude(view, &tally, outcome, &mut step);
     step
 }
 
@@ -157,7 +155,7 @@ impl<'a> Tally<'a> {
     }
 
     /// Advances the count of each terminal pod by one of the three writes.
-    fn count(&self, view: &View<'_>, verdict: Option<&end::Verdict>, step: &mut Step) {
+    fn count(&self, view: &View<'_>, outcome: Option<&end::Outcome>, step: &mut Step) {
         let tracked_uids: BTreeSet<&str> =
             view.pods.iter().filter(|pod| tracked(pod)).map(|pod| pod.metadata.uid.as_str()).collect();
         let status = &mut step.status;
@@ -174,11 +172,11 @@ impl<'a> Tally<'a> {
         for pod in view.pods.iter().filter(|pod| tracked(pod)) {
             let uid = &pod.metadata.uid;
             let known = uncounted.succeeded.contains(uid) || uncounted.failed.contains(uid);
-            let ends_with_job = verdict.is_some_and(|verdict| !verdict.succeeds)
+            let ends_with_job = outcome.is_some_and(|outcome| !outcome.succeeds)
                 && !pod.terminal()
                 && in_range(view.job, pod);
             let fails = has_failed(view.job, pod) || ends_with_job;
-            let all_done = verdict.is_some() || view.job.metadata.deleting();
+            let all_done = outcome.is_some() || view.job.metadata.deleting();
             let is_needed = || self.limits.as_ref().is_some_and(|limits| limits.is_needed(pod));
             let done = all_done || ((pod.terminal() || fails) && !is_needed());
             if !done || room == 0 {

@@ -7,7 +7,7 @@ use runtime::{Cache, Change};
 use serde_json::{Value, json};
 
 use super::deleted_job;
-use super::index_limits::FAILURES;
+use super::plan::index_limits::FAILURES;
 use super::plan::{FINALIZER, INDEX, Step, View, plan};
 use crate::views::Pod;
 use crate::views::batch::{Job, JobStatus};

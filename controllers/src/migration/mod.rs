@@ -1,21 +1,23 @@
 //! Executes StorageVersionMigrations, one after the other. Each object gets an empty patch, which the server stores if the
 //! object has another version than new ones.
+//!
+//! Upstream: `pkg/controller/storageversionmigrator`.
 
 mod plan;
 
 use std::sync::Arc;
 
+use api_objects::tree::str_at;
 use futures::StreamExt as _;
 use jiff::SignedDuration;
 use kinds::storage::migration::{is, resource_of};
-use kinds::tree::str_at;
 use runtime::client::PartialObject;
 use runtime::{Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Resource, View as _, clock, failure};
 use serde_json::{Value, json};
 
 use crate::catalog::Catalog;
-use crate::gated::Gated;
-use crate::views::{Named, Whole};
+use crate::gated::GatedResources;
+use crate::views::{Named, WithTree};
 use crate::{Starter, resources};
 
 /// Number of patches at the same time.
@@ -23,8 +25,8 @@ const PATCHES_MAX: usize = 8;
 /// How long a migration waits for its resource, whose definition may be created with it.
 const UNKNOWN_MAX: SignedDuration = SignedDuration::from_mins(1);
 
-pub(crate) fn start(starter: &mut Starter<'_>, gated: &Gated) {
-    let (queue, migrations) = (Queue::new(), Cache::<Whole<Named>>::new());
+pub(crate) fn start(starter: &mut Starter<'_>, gated: &GatedResources) {
+    let (queue, migrations) = (Queue::new(), Cache::<WithTree<Named>>::new());
     let touched = queue.clone();
     migrations.on_change(move |change| {
         if let Some(new) = change.new.filter(|new| !plan::has_ended(&new.tree)) {
@@ -38,7 +40,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, gated: &Gated) {
 
 struct Migrator {
     client: Client,
-    migrations: Cache<Whole<Named>>,
+    migrations: Cache<WithTree<Named>>,
 }
 
 impl Reconcile for Migrator {
@@ -89,7 +91,7 @@ impl Migrator {
         self.client.update_whole(&resources::MIGRATIONS, ("", &key.name, "status"), migration).await
     }
 
-    /// Writes all objects. Returns why that cannot succeed, or an error if it may at another attempt.
+    /// Rewrites all objects. Returns the reason for a permanent failure, or an error if a retry may succeed.
     async fn migrate(
         &self,
         resource: &Resource,

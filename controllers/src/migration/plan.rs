@@ -1,8 +1,8 @@
 //! Decides the status of a migration, and that of the definition of its resource.
 
+use api_objects::tree::list_at;
 use jiff::Timestamp;
 use kinds::storage::migration::is;
-use kinds::tree::list_at;
 use serde_json::{Value, json};
 use values::time;
 

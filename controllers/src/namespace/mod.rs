@@ -1,7 +1,9 @@
 //! Deletes the contents of terminating namespaces and then removes their finalizer.
 //!
 //! The server checks within the transaction of each create request that the namespace is not terminating.
-//! Therefore the pause is not necessary with which upstream waits for its caches.
+//! This controller therefore does not need upstream's pause for its caches.
+//!
+//! Upstream: `pkg/controller/namespace`, `pkg/controller/namespace/deletion`.
 
 mod plan;
 
@@ -15,8 +17,8 @@ use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile, Resourc
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use self::plan::{FINALIZER, Left, Round, Step};
-use crate::catalog::{Catalog, Served};
+use self::plan::{DeletionAttempt, FINALIZER, RemainingObjects, Step};
+use crate::catalog::{Catalog, ServedResource};
 use crate::views::Namespace;
 use crate::{Starter, resources};
 
@@ -34,12 +36,12 @@ struct Namespaces {
 
 /// Tells the controller about deleted objects.
 #[derive(Clone)]
-pub(crate) struct Emptied {
+pub(crate) struct DeletionListener {
     queue: Queue,
     namespaces: Cache<Namespace>,
 }
 
-impl Emptied {
+impl DeletionListener {
     pub(crate) fn object_deleted(&self, namespace: &str) {
         let key = Key::new("", namespace);
         if self.namespaces.get(&key).is_some_and(|namespace| namespace.metadata.deleting()) {
@@ -48,9 +50,13 @@ impl Emptied {
     }
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, namespaces: &Cache<Namespace>, enabled: bool) -> Emptied {
+pub(crate) fn start(
+    starter: &mut Starter<'_>,
+    namespaces: &Cache<Namespace>,
+    enabled: bool,
+) -> DeletionListener {
     let queue = Queue::with_retry_max(RETRY_MAX);
-    let emptied = Emptied { queue: queue.clone(), namespaces: namespaces.clone() };
+    let emptied = DeletionListener { queue: queue.clone(), namespaces: namespaces.clone() };
     if !enabled {
         return emptied;
     }
@@ -121,14 +127,15 @@ impl Namespaces {
     }
 
     /// Deletes the pods, and everything else if none of them is left.
-    async fn empty(&self, namespace: &str, deleted_at: Timestamp) -> Result<Round, kube::Error> {
+    async fn empty(&self, namespace: &str, deleted_at: Timestamp) -> Result<DeletionAttempt, kube::Error> {
         let catalog = Catalog::read(&self.client).await?;
-        let mut round = Round { discovery_error: discovery_error(&catalog), ..Round::default() };
+        let mut round =
+            DeletionAttempt { discovery_error: discovery_error(&catalog), ..DeletionAttempt::default() };
         let served = catalog
             .served
             .into_iter()
             .filter(|served| served.preferred && served.resource.namespaced && served.can("delete"));
-        let (pods, others): (Vec<Served>, Vec<Served>) =
+        let (pods, others): (Vec<ServedResource>, Vec<ServedResource>) =
             served.partition(|served| served.resource == resources::PODS);
         for (resource, left, error) in self.empty_all(pods, namespace, deleted_at).await {
             let error =
@@ -149,14 +156,14 @@ impl Namespaces {
 
     async fn empty_all(
         &self,
-        served: Vec<Served>,
+        served: Vec<ServedResource>,
         namespace: &str,
         deleted_at: Timestamp,
-    ) -> Vec<(Resource, Left, Option<String>)> {
+    ) -> Vec<(Resource, RemainingObjects, Option<String>)> {
         let each = futures::stream::iter(served).map(|served| async move {
             let (left, error) = match self.empty_one(&served, namespace, deleted_at).await {
                 Ok(left) => plan::check(&served.resource, namespace, left),
-                Err(error) => (Left::default(), Some(failure::message(&error))),
+                Err(error) => (RemainingObjects::default(), Some(failure::message(&error))),
             };
             (served.resource, left, error)
         });
@@ -165,12 +172,12 @@ impl Namespaces {
 
     async fn empty_one(
         &self,
-        served: &Served,
+        served: &ServedResource,
         namespace: &str,
         deleted_at: Timestamp,
-    ) -> Result<Left, kube::Error> {
+    ) -> Result<RemainingObjects, kube::Error> {
         let resource = &served.resource;
-        let mut left = Left::default();
+        let mut left = RemainingObjects::default();
         if *resource == resources::PODS {
             left.estimate = self.pods_estimate(namespace, deleted_at).await?;
         }
@@ -194,7 +201,7 @@ impl Namespaces {
 
     async fn delete_each(
         &self,
-        served: &Served,
+        served: &ServedResource,
         namespace: &str,
         options: &DeleteOptions,
     ) -> Result<(), kube::Error> {

@@ -15,7 +15,7 @@ const FINALIZER_SECONDS: i64 = 15;
 
 /// The remaining objects of one resource after a delete request for its collection.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Left {
+pub(crate) struct RemainingObjects {
     pub(crate) remaining: usize,
     pub(crate) finalizers: BTreeMap<String, usize>,
     /// Estimated seconds until they are deleted, or 0 if unknown.
@@ -24,8 +24,8 @@ pub(crate) struct Left {
 
 /// The result of one attempt to empty a namespace.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Round {
-    pub(crate) left: Vec<(Resource, Left)>,
+pub(crate) struct DeletionAttempt {
+    pub(crate) left: Vec<(Resource, RemainingObjects)>,
     pub(crate) delete_errors: Vec<String>,
     pub(crate) discovery_error: Option<String>,
     /// Pods remain, and therefore no other resource was deleted.
@@ -45,7 +45,11 @@ pub(crate) enum Step {
 
 /// Estimates the time for the remaining objects of a resource. Returns an error if there is no known reason
 /// why they remain.
-pub(crate) fn check(resource: &Resource, namespace: &str, mut left: Left) -> (Left, Option<String>) {
+pub(crate) fn check(
+    resource: &Resource,
+    namespace: &str,
+    mut left: RemainingObjects,
+) -> (RemainingObjects, Option<String>) {
     if left.remaining == 0 {
         left.estimate = 0;
         return (left, None);
@@ -70,7 +74,7 @@ fn group_version(resource: &Resource) -> String {
 }
 
 /// The step after a round.
-pub(crate) fn next_step(round: &Round) -> Step {
+pub(crate) fn next_step(round: &DeletionAttempt) -> Step {
     if !round.delete_errors.is_empty() || round.discovery_error.is_some() {
         return Step::Retry;
     }
@@ -82,7 +86,7 @@ pub(crate) fn next_step(round: &Round) -> Step {
 }
 
 /// The conditions after a round. `None` if they do not change.
-pub(crate) fn conditions(old: &[Value], round: &Round, now: Timestamp) -> Option<Vec<Value>> {
+pub(crate) fn conditions(old: &[Value], round: &DeletionAttempt, now: Timestamp) -> Option<Vec<Value>> {
     let mut conditions = old.to_vec();
     let mut changed = false;
     for (kind, state) in states(round) {
@@ -129,7 +133,7 @@ fn state(failing: Option<(&'static str, String)>, fine: (&'static str, &str)) ->
     }
 }
 
-fn states(round: &Round) -> [(&'static str, State); 5] {
+fn states(round: &DeletionAttempt) -> [(&'static str, State); 5] {
     let discovery = round.discovery_error.clone().map(|error| ("DiscoveryFailed", error));
     let mut errors = round.delete_errors.clone();
     errors.sort();
@@ -173,7 +177,7 @@ fn states(round: &Round) -> [(&'static str, State); 5] {
     ]
 }
 
-fn totals(round: &Round) -> (Option<String>, Option<String>) {
+fn totals(round: &DeletionAttempt) -> (Option<String>, Option<String>) {
     let mut remaining = Vec::new();
     let mut finalizers = BTreeMap::<&str, usize>::new();
     for (resource, left) in round.left.iter().filter(|(_, left)| left.remaining > 0) {
@@ -201,13 +205,13 @@ mod tests {
     static MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
     static DEPLOYMENTS: Resource = Resource::namespaced("apps", "v1", "deployments", "Deployment");
 
-    fn left(remaining: usize, finalizers: &[&str]) -> Left {
+    fn left(remaining: usize, finalizers: &[&str]) -> RemainingObjects {
         let finalizers = finalizers.iter().map(|name| ((*name).to_owned(), 1)).collect();
-        Left { remaining, finalizers, estimate: 0 }
+        RemainingObjects { remaining, finalizers, estimate: 0 }
     }
 
     /// Compares the estimate or error for one resource.
-    fn assert_check(resource: &Resource, rest: Left, expect: &str) {
+    fn assert_check(resource: &Resource, rest: RemainingObjects, expect: &str) {
         let (left, error) = check(resource, "a", rest);
         let text = match error {
             Some(error) => format!("error {error}"),
@@ -235,7 +239,7 @@ mod tests {
     #[test]
     fn conditions_name_the_remaining_objects_and_finalizers() {
         let now = Timestamp::UNIX_EPOCH;
-        let mut held = Round::default();
+        let mut held = DeletionAttempt::default();
         held.left.push((MAPS.clone(), check(&MAPS, "a", left(1, &["example.com/hold"])).0));
         assert_eq!(next_step(&held), Step::Wait(8));
         let first = conditions(&[], &held, now).expect("conditions are new");
@@ -261,8 +265,8 @@ mod tests {
             ]
         );
         assert_eq!(conditions(&first, &held, now), None);
-        let free = conditions(&first, &Round::default(), now).expect("nothing remains");
+        let free = conditions(&first, &DeletionAttempt::default(), now).expect("nothing remains");
         assert_eq!(free[3]["reason"], "ContentRemoved");
-        assert_eq!(next_step(&Round::default()), Step::Finalize);
+        assert_eq!(next_step(&DeletionAttempt::default()), Step::Finalize);
     }
 }

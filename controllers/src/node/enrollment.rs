@@ -1,5 +1,7 @@
-//! What every node has that its agent does not write: old names of labels, and the time for which the agent may
-//! use a cached object.
+//! Computes the metadata that controllers add to every node: the old names of labels, and the annotation with the time
+//! for which its agent may use a cached object.
+//!
+//! Upstream: `pkg/controller/nodelifecycle`, `pkg/controller/ttl`.
 
 use runtime::Metadata;
 use serde_json::{Map, Value, json};

@@ -1,4 +1,6 @@
 //! Decides when a pod is evicted from a tainted node.
+//!
+//! Upstream: `pkg/controller/tainteviction`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,17 +16,17 @@ use crate::views::pod::Toleration;
 /// The time begins when this process sees the pod and the taint, as upstream. `timeAdded` of the taint is not used, because
 /// the time since then may include an outage, in which the node could not report.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Waits(BTreeMap<Wait, Instant>);
+pub(crate) struct TolerationTimers(BTreeMap<ToleratedTaint, Instant>);
 
 /// Uid of the pod, key and value of the taint.
-type Wait = (String, String, String);
+type ToleratedTaint = (String, String, String);
 
-impl Waits {
+impl TolerationTimers {
     /// Returns the time at which the pod is evicted; `None` if it may stay. `self` gets the waits of the pod, which keep
     /// their start from `before`.
     pub(crate) fn evict_at(
         &mut self,
-        before: &Waits,
+        before: &TolerationTimers,
         taints: &[Taint],
         pod: &Pod,
         now: Instant,
@@ -116,7 +118,12 @@ mod tests {
     fn pods_are_evicted_when_the_first_toleration_expires() {
         let now = Instant::now();
         let check = |on_node: &[&str], tolerated: &[&str], expect: Option<u64>| {
-            let at = Waits::default().evict_at(&Waits::default(), &taints(on_node), &pod(tolerated), now);
+            let at = TolerationTimers::default().evict_at(
+                &TolerationTimers::default(),
+                &taints(on_node),
+                &pod(tolerated),
+                now,
+            );
             assert_eq!(at.map(|at| (at - now).as_secs()), expect, "{on_node:?} {tolerated:?}");
         };
         check(&[], &[], None);
@@ -134,16 +141,16 @@ mod tests {
     fn a_wait_keeps_its_start_until_an_outage() {
         let (taints, pod, zero) = (taints(&["a"]), pod(&["a=30"]), Instant::now());
         let second = |second| zero + Duration::from_secs(second);
-        let mut before = Waits::default();
+        let mut before = TolerationTimers::default();
         for (now, outage_ended, expect) in [(0, 0, 30), (10, 0, 30), (31, 0, 30), (90, 80, 110)] {
-            let mut waits = Waits::default();
+            let mut waits = TolerationTimers::default();
             before.begin_after(second(outage_ended));
             assert_eq!(waits.evict_at(&before, &taints, &pod, second(now)), Some(second(expect)), "at {now}");
             before = waits;
         }
         // Without the taint, nothing remains of the wait.
         assert!(before.contains(&pod));
-        let mut waits = Waits::default();
+        let mut waits = TolerationTimers::default();
         assert_eq!(waits.evict_at(&before, &[], &pod, second(100)), None);
         assert!(!waits.contains(&pod));
         assert!(waits.is_empty());

@@ -1,5 +1,7 @@
 //! Deletes pods that no other component deletes: pods of deleted nodes, terminating pods that have no node or whose
 //! node is out of service, and the oldest terminal pods if there are too many.
+//!
+//! Upstream: `pkg/controller/podgc`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -28,20 +30,20 @@ struct PodGc {
     client: Client,
     nodes: Cache<Node>,
     pods: Cache<Pod>,
-    missing: Missing,
+    missing: MissingNodes,
     uptime: Uptime,
 }
 
 /// Since when the nodes that still have pods do not exist, by name.
-type Missing = Arc<Mutex<BTreeMap<String, Instant>>>;
+type MissingNodes = Arc<Mutex<BTreeMap<String, Instant>>>;
 
-fn lock(missing: &Missing) -> MutexGuard<'_, BTreeMap<String, Instant>> {
+fn lock(missing: &MissingNodes) -> MutexGuard<'_, BTreeMap<String, Instant>> {
     missing.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
     let queue = Queue::new();
-    let missing = Missing::default();
+    let missing = MissingNodes::default();
     let (deleted, all, absent) = (queue.clone(), pods.clone(), Arc::clone(&missing));
     nodes.on_change(move |change| {
         // A node that is deleted a second time gets the whole time again.

@@ -1,4 +1,6 @@
 //! Decides the conditions and taints of a node from its reports, or from their absence.
+//!
+//! Upstream: `pkg/controller/nodelifecycle`.
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};

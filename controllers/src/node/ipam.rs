@@ -2,6 +2,8 @@
 //!
 //! The pods of a node keep their addresses when its object is deleted. The range therefore stays reserved for a time, and a
 //! node that registers again gets the range that its pods use.
+//!
+//! Upstream: `pkg/controller/nodeipam/ipam`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -95,7 +97,7 @@ impl Pool {
 
 /// The ranges that this controller has assigned, which the cache may not contain yet.
 #[derive(Default)]
-struct Assigned {
+struct AssignedRanges {
     by_node: BTreeMap<String, Vec<String>>,
     ranges: BTreeSet<String>,
     /// For each pool, the position before which no range is free.
@@ -106,7 +108,7 @@ struct Assigned {
     deleted: BTreeMap<String, Instant>,
 }
 
-impl Assigned {
+impl AssignedRanges {
     /// For each pool, the range of the `addresses` that the pods of the node have, or else the first free one. `None` if a
     /// pool has no free range.
     fn allocate(
@@ -180,13 +182,13 @@ struct Ipam {
     pods: Cache<Pod>,
     uptime: Uptime,
     pools: Vec<Pool>,
-    assigned: Arc<Mutex<Assigned>>,
+    assigned: Arc<Mutex<AssignedRanges>>,
 }
 
 pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>, cidrs: &[String]) {
     let queue = Queue::new();
     let pools: Vec<Pool> = cidrs.iter().filter_map(|cidr| Pool::parse(cidr)).collect();
-    let assigned = Arc::<Mutex<Assigned>>::default();
+    let assigned = Arc::<Mutex<AssignedRanges>>::default();
     let (changed, known, observed) = (queue.clone(), pools.clone(), assigned.clone());
     nodes.on_change(move |change| {
         let key = change.latest().metadata().key();
@@ -265,7 +267,7 @@ impl Ipam {
     }
 }
 
-fn lock(assigned: &Mutex<Assigned>) -> std::sync::MutexGuard<'_, Assigned> {
+fn lock(assigned: &Mutex<AssignedRanges>) -> std::sync::MutexGuard<'_, AssignedRanges> {
     assigned.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -277,7 +279,7 @@ mod tests {
         let pools: Vec<Pool> = cidrs.iter().filter_map(|cidr| Pool::parse(cidr)).collect();
         let expect =
             expect.map(|ranges| ranges.iter().map(|range| (*range).to_owned()).collect::<Vec<String>>());
-        let (mut assigned, is_taken) = (Assigned::default(), |range: &str| taken.contains(&range));
+        let (mut assigned, is_taken) = (AssignedRanges::default(), |range: &str| taken.contains(&range));
         assigned.observe("other", &pools, &Vec::from_iter(taken.iter().map(|range| (*range).to_owned())));
         assert_eq!(assigned.allocate(("a", &[]), &pools, &is_taken), expect);
         assert!(expect.is_none() || assigned.allocate(("b", &[]), &pools, &is_taken) != expect);
@@ -301,8 +303,9 @@ mod tests {
     fn a_node_gets_the_range_of_its_pods_if_that_is_free() {
         let pools = ["10.244.0.0/16", "fd00:10:244::/56"].map(|cidr| Pool::parse(cidr).unwrap());
         let addresses = ["192.168.0.1", "10.244.7.9", "fd00:10:244:3::5"];
-        let ranges =
-            |taken: &str| Assigned::default().allocate(("a", &addresses), &pools, &|range| range == taken);
+        let ranges = |taken: &str| {
+            AssignedRanges::default().allocate(("a", &addresses), &pools, &|range| range == taken)
+        };
         assert_eq!(ranges("").unwrap(), ["10.244.7.0/24", "fd00:10:244:3::/64"]);
         assert_eq!(ranges("10.244.7.0/24").unwrap(), ["10.244.0.0/24", "fd00:10:244:3::/64"]);
     }

@@ -1,5 +1,7 @@
 //! Marks silent nodes as not ready, taints unhealthy nodes and evicts the pods that do not tolerate the
 //! taints.
+//!
+//! Upstream: `pkg/controller/nodelifecycle`, `pkg/controller/tainteviction`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,7 +17,7 @@ use tokio::time::Instant;
 use values::time;
 
 use super::enrollment;
-use super::eviction::Waits;
+use super::eviction::TolerationTimers;
 use super::health::{self, Plan, Readiness, View, may_evict};
 use crate::uptime::Uptime;
 use crate::views::node::Taint;
@@ -29,7 +31,7 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The reason why the pods of a node are not evicted yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Hold {
+enum EvictionHold {
     No,
     /// Too many nodes are not ready. A change of one of them queues the node again.
     ForCluster,
@@ -59,7 +61,7 @@ struct Lifecycle {
     pods: Cache<Pod>,
     reports: Mutex<BTreeMap<String, Report>>,
     /// By name of the node. Nodes without a NoExecute taint have no entry.
-    waits: Mutex<BTreeMap<String, Waits>>,
+    waits: Mutex<BTreeMap<String, TolerationTimers>>,
     next_eviction: Mutex<Timestamp>,
     /// Time without a report after which a node is not ready.
     grace: SignedDuration,
@@ -136,9 +138,14 @@ impl Reconcile for Lifecycle {
         let report = self.report(&node, now);
         // Nearly every call is for the heartbeat of a healthy node, which does not depend on the other nodes.
         let is_healthy = node.is_ready() && now.duration_since(report.at) < self.grace;
-        let hold = if is_healthy { Hold::No } else { self.hold(&node, now) };
-        let view =
-            View { node: &node, reported: report.at, grace: self.grace, may_evict: hold == Hold::No, now };
+        let hold = if is_healthy { EvictionHold::No } else { self.hold(&node, now) };
+        let view = View {
+            node: &node,
+            reported: report.at,
+            grace: self.grace,
+            may_evict: hold == EvictionHold::No,
+            now,
+        };
         let plan = health::plan(&view);
         self.write(&node, &plan).await?;
         // An agent that reports a problem itself is not silent.
@@ -158,7 +165,7 @@ impl Reconcile for Lifecycle {
         let taints = plan.taints.as_deref().unwrap_or(&node.spec.taints);
         let next_eviction = self.evict(&key.name, taints).await?;
         let turn = match hold {
-            Hold::Until(at) if plan.readiness != Readiness::Ready => Some(at),
+            EvictionHold::Until(at) if plan.readiness != Readiness::Ready => Some(at),
             _ => None,
         };
         let until = |at: Timestamp| Duration::try_from(at.duration_since(now)).unwrap_or_default();
@@ -223,22 +230,22 @@ impl Lifecycle {
     }
 
     /// Whether the eviction of the node's pods must wait for other nodes.
-    fn hold(&self, node: &Node, now: Timestamp) -> Hold {
+    fn hold(&self, node: &Node, now: Timestamp) -> EvictionHold {
         let all = self.nodes.all();
         if !may_evict(node, all.iter().map(Arc::as_ref)) {
-            return Hold::ForCluster;
+            return EvictionHold::ForCluster;
         }
         let is_evicting =
             |taint: &Taint| taint.effect == "NoExecute" && taint.key.starts_with("node.kubernetes.io/");
         if health::readiness(node) == Readiness::Ready || node.spec.taints.iter().any(is_evicting) {
-            return Hold::No;
+            return EvictionHold::No;
         }
         let mut next = self.next_eviction.lock().unwrap_or_else(PoisonError::into_inner);
         if now < *next {
-            return Hold::Until(*next);
+            return EvictionHold::Until(*next);
         }
         *next = now + EVICTION_PAUSE;
-        Hold::No
+        EvictionHold::No
     }
 
     /// Marks the pods of a node that is not ready as not ready, so that they are no longer endpoints.
@@ -265,7 +272,7 @@ impl Lifecycle {
         }
         before.begin_after(self.uptime.began());
         let (pods, now) = (self.pods.group(&on_node(node)), Instant::now());
-        let mut waits = Waits::default();
+        let mut waits = TolerationTimers::default();
         let mut ends: Vec<(&Arc<Pod>, Instant)> = Vec::new();
         for pod in pods.iter().filter(|pod| !pod.metadata.deleting()) {
             match waits.evict_at(&before, taints, pod, now) {

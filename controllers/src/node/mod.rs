@@ -1,4 +1,7 @@
 //! Controllers for nodes and for pods that are affected by the state of their node.
+//!
+//! Upstream: `pkg/controller/nodelifecycle`, `pkg/controller/tainteviction`, `pkg/controller/nodeipam`,
+//! `pkg/controller/podgc`.
 
 mod enrollment;
 mod eviction;

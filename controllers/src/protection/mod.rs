@@ -1,22 +1,25 @@
 //! Protects volumes, claims, volume attributes classes and pod groups in use from deletion. Each has a finalizer, which
 //! is removed when the object is being deleted and no longer used.
+//!
+//! Upstream: `pkg/controller/volume/pvcprotection`, `pkg/controller/volume/pvprotection`,
+//! `pkg/controller/volume/vacprotection`, `pkg/controller/scheduling/podgroupprotection`.
 
 mod plan;
 mod used;
 
 use std::sync::Arc;
 
-use kinds::core::directories;
+use api_objects::directories;
 use runtime::client::List;
 use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Resource, Source, View as _, failure};
 use serde_json::Value;
 
-use self::plan::Need;
-use crate::gated::Gated;
-use crate::views::{Named, Pod, Whole};
+use self::plan::FinalizerChange;
+use crate::gated::GatedResources;
+use crate::views::{Named, Pod, WithTree};
 use crate::{Starter, resources};
 
-type Object = Whole<Named>;
+type Object = WithTree<Named>;
 
 /// The caches that these controllers share with the volume binder.
 #[derive(Clone, Default)]
@@ -35,7 +38,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<P
 /// A volume without its finalizer. `None` if it has none.
 pub(crate) fn unprotected(volume: &Value) -> Option<Value> {
     let is_protected =
-        kinds::tree::strings_at(volume, "metadata.finalizers").contains(&plan::VOLUME_FINALIZER);
+        api_objects::tree::strings_at(volume, "metadata.finalizers").contains(&plan::VOLUME_FINALIZER);
     is_protected.then(|| plan::without_finalizer(volume, plan::VOLUME_FINALIZER))
 }
 
@@ -95,7 +98,7 @@ fn start_classes(starter: &mut Starter<'_>, storage: &Storage) {
     starter.work(Arc::new(Classes { protection, storage: storage.clone() }), queue, 1, ready);
 }
 
-pub(crate) fn start_groups(starter: &mut Starter<'_>, gated: &Gated, pods: &Cache<Pod>) {
+pub(crate) fn start_groups(starter: &mut Starter<'_>, gated: &GatedResources, pods: &Cache<Pod>) {
     let (queue, groups) = (Queue::new(), Cache::<Object>::new());
     let finalizer = kinds::scheduling::pod_group::FINALIZER;
     queue_on_change(&groups, &queue, finalizer);
@@ -115,7 +118,8 @@ pub(crate) fn start_groups(starter: &mut Starter<'_>, gated: &Gated, pods: &Cach
 fn queue_on_change(objects: &Cache<Object>, queue: &Queue, finalizer: &'static str) {
     let queue = queue.clone();
     objects.on_change(move |change| {
-        if let Some(object) = change.new.filter(|object| plan::need(&object.tree, finalizer) != Need::Nothing)
+        if let Some(object) =
+            change.new.filter(|object| plan::need(&object.tree, finalizer) != FinalizerChange::Nothing)
         {
             queue.add(object.metadata().key());
         }
@@ -136,11 +140,11 @@ impl Protection {
     async fn candidate(&self, key: &Key) -> Result<Option<Arc<Object>>, kube::Error> {
         let Some(object) = self.objects.get(key) else { return Ok(None) };
         match plan::need(&object.tree, self.finalizer) {
-            Need::Nothing => Ok(None),
-            Need::Add => {
+            FinalizerChange::Nothing => Ok(None),
+            FinalizerChange::Add => {
                 self.write(key, plan::with_finalizer(&object.tree, self.finalizer)).await.map(|()| None)
             }
-            Need::Remove => Ok(Some(object)),
+            FinalizerChange::Remove => Ok(Some(object)),
         }
     }
 

@@ -9,7 +9,7 @@ pub(super) const CLASS_FINALIZER: &str = "kubernetes.io/vac-protection";
 
 /// The change that an object needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum FinalizerChange {
     Nothing,
     /// Add the finalizer.
     Add,
@@ -17,13 +17,13 @@ pub(super) enum Need {
     Remove,
 }
 
-pub(super) fn need(object: &Value, finalizer: &str) -> Need {
+pub(super) fn need(object: &Value, finalizer: &str) -> FinalizerChange {
     let deleting = !object["metadata"]["deletionTimestamp"].is_null();
     let has_finalizer = finalizers(object).any(|have| have == finalizer);
     match (deleting, has_finalizer) {
-        (true, true) => Need::Remove,
-        (false, false) => Need::Add,
-        _ => Need::Nothing,
+        (true, true) => FinalizerChange::Remove,
+        (false, false) => FinalizerChange::Add,
+        _ => FinalizerChange::Nothing,
     }
 }
 
@@ -106,10 +106,10 @@ mod tests {
             object
         };
         for (deleting, finalizers, wanted) in [
-            (false, json!([]), Need::Add),
-            (false, json!(["f"]), Need::Nothing),
-            (true, json!(["other", "f"]), Need::Remove),
-            (true, json!(["other"]), Need::Nothing),
+            (false, json!([]), FinalizerChange::Add),
+            (false, json!(["f"]), FinalizerChange::Nothing),
+            (true, json!(["other", "f"]), FinalizerChange::Remove),
+            (true, json!(["other"]), FinalizerChange::Nothing),
         ] {
             assert_eq!(need(&object(deleting, finalizers.clone()), "f"), wanted, "{deleting} {finalizers}");
         }

@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use kinds::core::directories::{self, USED};
-use kinds::tree::str_at;
+use api_objects::directories::{self, USED};
+use api_objects::tree::str_at;
 use runtime::{Cache, Client, Key, Next, Queue, Reconcile, failure};
 
-use crate::views::{Named, Pod, Whole};
+use crate::views::{Named, Pod, WithTree};
 use crate::{Starter, resources};
 
-type Objects = Cache<Whole<Named>>;
+type Objects = Cache<WithTree<Named>>;
 
 struct Marker {
     client: Client,

@@ -4,17 +4,19 @@
 //! a quota is created or changed, when an object that it counts is deleted, and periodically. It reads the
 //! quota first and updates the status only if that version is still the latest. Objects that admission
 //! counted before are in the lists, and one that it counts in the meantime causes a conflict.
+//!
+//! Upstream: `pkg/controller/resourcequota`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kinds::quota::{self, Counted};
+use kinds::quota::{self, CountedObjects};
 use runtime::client::{List, PartialObject};
 use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Resource, Source, View as _, failure};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::views::{Named, Pod, Whole};
+use crate::views::{Named, Pod, WithTree};
 use crate::{Starter, resources};
 
 /// Longest time between two counts of a quota.
@@ -23,16 +25,16 @@ const RESYNC: Duration = Duration::from_secs(300);
 const SETTLE: Duration = Duration::from_millis(100);
 const WORKERS: usize = 5;
 
-type Quota = Whole<Named>;
+type Quota = WithTree<Named>;
 
 /// Tells the controller about deletions and about objects that use less.
 #[derive(Clone, Default)]
-pub(crate) struct Freed {
+pub(crate) struct UsageListener {
     queue: Queue,
     quotas: Cache<Quota>,
 }
 
-impl Freed {
+impl UsageListener {
     /// An object of this resource was deleted or uses less.
     pub(crate) fn reduced(&self, group: &str, plural: &str, namespace: &str) {
         if namespace.is_empty() {
@@ -51,8 +53,8 @@ struct Quotas {
     client: Client,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>) -> Freed {
-    let freed = Freed::default();
+pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>) -> UsageListener {
+    let freed = UsageListener::default();
     let changed = freed.queue.clone();
     freed.quotas.on_change(move |change| {
         let Some(quota) = change.new else { return };
@@ -107,8 +109,8 @@ impl Quotas {
     }
 
     /// Lists everything that the quota limits. The quota must have been read before.
-    async fn count_all(&self, key: &Key, quota: &Value) -> Result<Found, kube::Error> {
-        let mut found = Found::default();
+    async fn count_all(&self, key: &Key, quota: &Value) -> Result<NamespaceObjects, kube::Error> {
+        let mut found = NamespaceObjects::default();
         let names: Vec<&String> =
             quota["spec"]["hard"].as_object().into_iter().flatten().map(|(name, _)| name).collect();
         for (group, plural) in quota::measured() {
@@ -177,14 +179,14 @@ struct Version {
 
 /// The objects of a namespace.
 #[derive(Debug, Default)]
-struct Found {
+struct NamespaceObjects {
     /// Objects by group and plural name. There are few resources, so they are searched in order.
     objects: Vec<((String, String), Vec<Value>)>,
     /// Numbers of objects by group and plural name.
     counts: Vec<((String, String), Option<u64>)>,
 }
 
-impl Counted for Found {
+impl CountedObjects for NamespaceObjects {
     fn objects(&self, group: &str, plural: &str) -> Vec<&Value> {
         find(&self.objects, group, plural).into_iter().flatten().collect()
     }

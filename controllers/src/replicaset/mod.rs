@@ -1,4 +1,6 @@
 //! Maintains the number of pods of ReplicaSets and ReplicationControllers.
+//!
+//! Upstream: `pkg/controller/replicaset`, `pkg/controller/replication`.
 
 mod plan;
 
@@ -16,14 +18,14 @@ use crate::ownership::{claim_pods, owners_of, pod_of, write_status};
 use crate::podcontrol::{self, PodControl};
 use crate::views::pod::controlled_by;
 use crate::views::workload::ReplicaSetStatus;
-use crate::views::{Pod, ReplicaSet, Text};
+use crate::views::{Pod, ReplicaSet, WithText};
 use crate::{Starter, resources};
 
 const WORKERS: usize = 5;
 /// Pause until the next attempt if the cache lacks a write of this controller.
 const LAG_PAUSE: Duration = Duration::from_secs(1);
 
-type Set = Text<ReplicaSet>;
+type Set = WithText<ReplicaSet>;
 
 /// One of the two kinds, which have the same fields and the same plan.
 #[derive(Debug, Clone, Copy)]

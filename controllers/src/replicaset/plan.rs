@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use api_objects::selector::includes;
 use jiff::Timestamp;
-use runtime::selector::includes;
 
 use crate::views::Pod;
 use crate::views::workload::{ReplicaSet, ReplicaSetStatus, WorkloadCondition};

@@ -3,11 +3,14 @@
 //! All of them concern domains, which are the nodes with the same value of a label. A node is rejected by the number of
 //! pods in its domain. Pods can be added to the counts and removed from them, which keeps the counts current and answers what
 //! would happen without a pod.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/interpodaffinity`, `pkg/scheduler/framework/plugins/podtopologyspread`.
 
-use super::filter::Wanted;
+use super::filter::IncomingPod;
+use super::node_state::PlacedPod;
 use super::plugin::{Plugin, Rejection};
 use super::rules::Tally;
-use super::snapshot::{Placed, Snapshot};
+use super::snapshot::Snapshot;
 use super::spread::Spread;
 use super::view::Node;
 
@@ -26,19 +29,20 @@ pub(crate) struct Affinities {
 }
 
 impl Affinities {
-    pub(crate) fn of(wanted: &Wanted, snapshot: &Snapshot) -> Affinities {
-        let rules = &wanted.rules;
-        let may_be_first = rules.affinity.iter().all(|term| term.selects(&wanted.pod, snapshot.namespaces()));
+    pub(crate) fn of(incoming: &IncomingPod, snapshot: &Snapshot) -> Affinities {
+        let rules = &incoming.rules;
+        let may_be_first =
+            rules.affinity.iter().all(|term| term.selects(&incoming.pod, snapshot.namespaces()));
         let mut all = Affinities { may_be_first, ..Affinities::default() };
-        let count = |other| all.shift(wanted, snapshot, other, 1);
+        let count = |other| all.shift(incoming, snapshot, other, 1);
         if rules.affinity.is_empty() && rules.anti.is_empty() {
             // Only the rules of other pods matter.
             snapshot.ruled().for_each(count);
         } else {
             snapshot.pods().for_each(count);
         }
-        if wanted.profile.filters.has(Plugin::PodTopologySpread) {
-            all.spread = Spread::all(wanted, snapshot, true);
+        if incoming.profile.filters.has(Plugin::PodTopologySpread) {
+            all.spread = Spread::all(incoming, snapshot, true);
         }
         all
     }
@@ -46,12 +50,12 @@ impl Affinities {
     /// Counts a pod of a node `by` times more.
     pub(crate) fn shift(
         &mut self,
-        wanted: &Wanted,
+        incoming: &IncomingPod,
         snapshot: &Snapshot,
-        (placed, node): (&Placed, &Node),
+        (placed, node): (&PlacedPod, &Node),
         by: i64,
     ) {
-        let (other, rules, namespaces) = (&*placed.pod, &wanted.rules, snapshot.namespaces());
+        let (other, rules, namespaces) = (&*placed.pod, &incoming.rules, snapshot.namespaces());
         if rules.affinity.iter().all(|term| term.selects(other, namespaces)) {
             rules.affinity.iter().for_each(|term| self.near.add(&term.key, node, by));
         }
@@ -59,23 +63,23 @@ impl Affinities {
             self.avoided.add(&term.key, node, by);
         }
         for term in placed.rules.iter().flat_map(|rules| &rules.anti) {
-            if term.selects(&wanted.pod, namespaces) {
+            if term.selects(&incoming.pod, namespaces) {
                 self.avoiding.add(&term.key, node, by);
             }
         }
-        self.spread.iter_mut().for_each(|spread| spread.shift(&wanted.pod, other, node, by));
+        self.spread.iter_mut().for_each(|spread| spread.shift(&incoming.pod, other, node, by));
     }
 
     /// Whether no rule can reject a node.
-    pub(crate) fn is_empty(&self, wanted: &Wanted) -> bool {
-        wanted.rules.affinity.is_empty()
+    pub(crate) fn is_empty(&self, incoming: &IncomingPod) -> bool {
+        incoming.rules.affinity.is_empty()
             && self.avoided.is_empty()
             && self.avoiding.is_empty()
             && self.spread.is_empty()
     }
 
     /// Returns the first reason against a node.
-    pub(crate) fn reject(&self, wanted: &Wanted, node: &Node) -> Option<Rejection> {
+    pub(crate) fn reject(&self, incoming: &IncomingPod, node: &Node) -> Option<Rejection> {
         for spread in &self.spread {
             let Some(domain) = spread.domain(node) else {
                 let reason = "node(s) didn't match pod topology spread constraints (missing required label)";
@@ -87,8 +91,8 @@ impl Affinities {
             }
         }
         let is_first = self.may_be_first && self.near.is_empty();
-        let mut terms = wanted.rules.affinity.iter();
-        let (reason, unresolvable) = if !wanted.profile.filters.has(Plugin::InterPodAffinity) {
+        let mut terms = incoming.rules.affinity.iter();
+        let (reason, unresolvable) = if !incoming.profile.filters.has(Plugin::InterPodAffinity) {
             return None;
         } else if !terms.all(|term| self.near.get(&term.key, node).is_some_and(|pods| pods > 0 || is_first)) {
             ("node(s) didn't match pod affinity rules", true)

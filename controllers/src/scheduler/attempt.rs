@@ -3,9 +3,10 @@
 use super::devices::claims::DeviceClaims;
 use super::filter::filter;
 use super::memo::Class;
+use super::node_state::{NodeState, PlacedPod};
 use super::plugin::{Plugin, Rejection};
-use super::score::{Local, MAX, normalized};
-use super::snapshot::{NodeState, Placed, Snapshot};
+use super::score::{MAX, NodeScores, normalized};
+use super::snapshot::Snapshot;
 use super::storage::Claims;
 use super::view::{Node, Pod};
 
@@ -28,22 +29,22 @@ impl<'a> Attempt<'a> {
         snapshot: &'a Snapshot,
     ) -> Result<Attempt<'a>, (Plugin, String)> {
         let claims = Claims::of(pod, &snapshot.storage).map_err(|why| (Plugin::VolumeBinding, why))?;
-        let devices = DeviceClaims::of(pod, &class.wanted.by_devices, &snapshot.devices);
+        let devices = DeviceClaims::of(pod, &class.incoming.by_devices, &snapshot.devices);
         let devices = devices.map_err(|why| (Plugin::DynamicResources, why))?;
-        let is_local = claims.is_empty() && devices.is_empty() && class.affinities.is_empty(&class.wanted);
+        let is_local = claims.is_empty() && devices.is_empty() && class.affinities.is_empty(&class.incoming);
         Ok(Attempt { pod, snapshot, class, claims, devices, is_local })
     }
 
     /// Adds a pod to a copy of the state of a node.
-    pub(crate) fn with(&mut self, placed: &Placed, node: &Node, state: &mut NodeState) {
+    pub(crate) fn with(&mut self, placed: &PlacedPod, node: &Node, state: &mut NodeState) {
         state.put(placed.clone());
-        self.class.affinities.shift(&self.class.wanted, self.snapshot, (placed, node), 1);
+        self.class.affinities.shift(&self.class.incoming, self.snapshot, (placed, node), 1);
     }
 
     /// Removes a pod from a copy of the state of a node.
-    pub(crate) fn without(&mut self, placed: &Placed, node: &Node, state: &mut NodeState) {
+    pub(crate) fn without(&mut self, placed: &PlacedPod, node: &Node, state: &mut NodeState) {
         state.take(placed.uid());
-        self.class.affinities.shift(&self.class.wanted, self.snapshot, (placed, node), -1);
+        self.class.affinities.shift(&self.class.incoming, self.snapshot, (placed, node), -1);
     }
 
     /// Whether the results of the class for this node hold for this pod.
@@ -63,7 +64,7 @@ impl<'a> Attempt<'a> {
         }
         if self.class.rows[state.slot].filter.is_none() {
             let rejection = if state.nominated.is_empty() {
-                filter(&self.class.wanted, node, state)
+                filter(&self.class.incoming, node, state)
             } else {
                 self.reject_changed(node, state)
             };
@@ -84,7 +85,7 @@ impl<'a> Attempt<'a> {
             .nominated
             .iter()
             .filter(|other| other.uid() != pod.metadata.uid && other.pod.spec.priority >= pod.spec.priority);
-        let others: Vec<&Placed> = others.collect();
+        let others: Vec<&PlacedPod> = others.collect();
         if !others.is_empty() {
             let mut fuller = state.clone();
             for other in &others {
@@ -102,16 +103,16 @@ impl<'a> Attempt<'a> {
     }
 
     fn reject_plainly(&self, node: &Node, state: &NodeState) -> Option<Rejection> {
-        filter(&self.class.wanted, node, state).or_else(|| self.reject_by_cluster(node, state))
+        filter(&self.class.incoming, node, state).or_else(|| self.reject_by_cluster(node, state))
     }
 
     /// The reasons that depend on more than the node and its pods.
     fn reject_by_cluster(&self, node: &Node, state: &NodeState) -> Option<Rejection> {
-        let filters = self.class.wanted.profile.filters;
+        let filters = self.class.incoming.profile.filters;
         let original = self.snapshot.slot(state.slot).map_or(state, |(_, original)| original);
         self.claims
             .reject(filters, node, state, original)
-            .or_else(|| self.class.affinities.reject(&self.class.wanted, node))
+            .or_else(|| self.class.affinities.reject(&self.class.incoming, node))
             .or_else(|| {
                 filters
                     .has(Plugin::DynamicResources)
@@ -121,11 +122,13 @@ impl<'a> Attempt<'a> {
 
     /// The weighted score of each node, in the order of `fitting`.
     pub(crate) fn score(&mut self, fitting: &[(&Node, &NodeState)]) -> Vec<i64> {
-        let Class { wanted, preferences, rows, .. } = &mut *self.class;
-        let locals: Vec<Local> = fitting
+        let Class { incoming, preferences, rows, .. } = &mut *self.class;
+        let locals: Vec<NodeScores> = fitting
             .iter()
             .map(|(node, state)| {
-                *rows[state.slot].score.get_or_insert_with(|| Local::of(wanted, self.snapshot, node, state))
+                *rows[state.slot]
+                    .score
+                    .get_or_insert_with(|| NodeScores::of(incoming, self.snapshot, node, state))
             })
             .collect();
         let nodes: Vec<&Node> = fitting.iter().map(|(node, _)| *node).collect();
@@ -136,10 +139,10 @@ impl<'a> Attempt<'a> {
             (Plugin::TaintToleration, taints.into_iter().map(|score| MAX - score).collect()),
             (Plugin::NodeAffinity, normalized(locals.iter().map(|local| local.preference).collect())),
             (Plugin::InterPodAffinity, preferences.neighbors(&nodes)),
-            (Plugin::PodTopologySpread, preferences.spread(wanted, &nodes)),
+            (Plugin::PodTopologySpread, preferences.spread(incoming, &nodes)),
             (Plugin::DynamicResources, normalized(devices.collect())),
         ] {
-            let weight = wanted.profile.weight(plugin);
+            let weight = incoming.profile.weight(plugin);
             sums.iter_mut().zip(scores).for_each(|(sum, score)| *sum += weight * score);
         }
         sums

@@ -1,6 +1,6 @@
 //! Sends the bindings that become ready while earlier ones are under way as one transaction.
 
-use kinds::tree::str_at;
+use api_objects::tree::str_at;
 use runtime::Client;
 use runtime::panics::Attempts;
 use serde_json::{Value, json};
@@ -12,11 +12,11 @@ use crate::resources;
 const TRANSACTIONS: &str = "/kontiki/v1/transactions";
 
 /// A binding and the receiver of its result. The binding is returned if its transaction has failed.
-type Waiting = (Value, oneshot::Sender<Result<Result<(), kube::Error>, Value>>);
+type QueuedBinding = (Value, oneshot::Sender<Result<Result<(), kube::Error>, Value>>);
 
 pub(super) struct Batches {
     client: Client,
-    waiting: Option<mpsc::Sender<Waiting>>,
+    waiting: Option<mpsc::Sender<QueuedBinding>>,
 }
 
 impl Batches {
@@ -48,7 +48,7 @@ impl Batches {
     }
 }
 
-async fn run(client: &Client, receiver: &mut mpsc::Receiver<Waiting>) {
+async fn run(client: &Client, receiver: &mut mpsc::Receiver<QueuedBinding>) {
     let mut batch = Vec::new();
     while receiver.recv_many(&mut batch, BINDINGS_MAX).await > 0 {
         if batch.len() == 1

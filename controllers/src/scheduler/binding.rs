@@ -1,13 +1,17 @@
 //! Binds the claims of an assigned pod to the volumes that were chosen with its node.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/volumebinding`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_objects::directories::annotation;
 use runtime::{View as _, failure};
 
 use super::Scheduler;
-use super::storage::Choice;
+use super::storage::VolumeChoice;
 use crate::resources;
+use crate::volumes::claim::SELECTED_NODE;
 use crate::volumes::plan;
 
 impl Scheduler {
@@ -16,7 +20,7 @@ impl Scheduler {
     pub(super) async fn bind_volumes(
         &self,
         node: &str,
-        choices: &[Choice],
+        choices: &[VolumeChoice],
         patience: Duration,
     ) -> Result<(), String> {
         for choice in choices {
@@ -34,14 +38,14 @@ impl Scheduler {
         waited.unwrap_or_else(|_| Err("timed out waiting for the condition".to_owned()))
     }
 
-    async fn request_volume(&self, node: &str, choice: &Choice) -> Result<(), kube::Error> {
+    async fn request_volume(&self, node: &str, choice: &VolumeChoice) -> Result<(), kube::Error> {
         let claim = &choice.claim;
         let Some(volume) = &choice.volume else {
-            if plan::annotation(&claim.tree, plan::SELECTED_NODE) == Some(node) {
+            if annotation(&claim.tree, SELECTED_NODE) == Some(node) {
                 return Ok(());
             }
             let mut wanted = claim.tree.clone();
-            plan::annotate(&mut wanted, plan::SELECTED_NODE, node);
+            plan::annotate(&mut wanted, SELECTED_NODE, node);
             let metadata = claim.metadata();
             let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
             return self.client.update(&resources::CLAIMS, place, &wanted).await.map(drop);
@@ -57,7 +61,7 @@ impl Scheduler {
 
     /// An error if a claim cannot be bound any more, or has got a volume that the node cannot use. The pod then needs another
     /// node.
-    fn are_bound(&self, name: &str, choices: &[Choice]) -> Result<bool, String> {
+    fn are_bound(&self, name: &str, choices: &[VolumeChoice]) -> Result<bool, String> {
         let state = self.lock();
         let (node, _) = state.snapshot.node(name).ok_or_else(|| format!("node {name:?} was deleted"))?;
         let mut all = true;
@@ -72,10 +76,7 @@ impl Scheduler {
                 continue;
             }
             // A provisioner removes the annotation if it cannot create a volume for the node.
-            if choice.volume.is_none()
-                && seen
-                && plan::annotation(&claim.tree, plan::SELECTED_NODE) != Some(name)
-            {
+            if choice.volume.is_none() && seen && annotation(&claim.tree, SELECTED_NODE) != Some(name) {
                 return Err(format!("provisioning failed for PVC {:?}", old.name));
             }
             all = false;

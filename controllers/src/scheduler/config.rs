@@ -1,5 +1,7 @@
 //! Reads upstream's KubeSchedulerConfiguration. A field that would have no effect is refused, except for those that
 //! concern a scheduler in a process of its own.
+//!
+//! Upstream: `pkg/scheduler/apis/config/v1`, `pkg/scheduler/apis/config/validation`.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

@@ -8,10 +8,11 @@ use super::devices::claims::{Reservation, are_present, left_over};
 use super::devices::inventory::Object;
 use super::filter::named_nodes;
 use super::memo::Class;
+use super::node_state::NodeState;
 use super::plugin::{Plugin, Reasons, Rejection, available};
-use super::preempt::{Preemption, Rejected, candidates};
-use super::snapshot::{NodeState, Snapshot};
-use super::storage::Choice;
+use super::preempt::{Preemption, RejectedNode, candidates};
+use super::snapshot::Snapshot;
+use super::storage::VolumeChoice;
 use super::victims::Victims;
 use super::view::{Node, Pod};
 
@@ -40,19 +41,19 @@ pub(crate) enum Decision {
 #[derive(Debug)]
 pub(crate) struct Assignment {
     pub(crate) node: String,
-    pub(crate) volumes: Vec<Choice>,
+    pub(crate) volumes: Vec<VolumeChoice>,
     pub(crate) devices: Vec<Reservation>,
 }
 
 /// What a cycle would choose from: suitable nodes, or possible evictions if there is none.
 #[derive(Default)]
-pub(crate) struct Survey {
+pub(crate) struct Candidates {
     pub(crate) nodes: Vec<String>,
     pub(crate) victims: Vec<Arc<Victims>>,
 }
 
-/// What extenders said about a [`Survey`].
-pub(crate) struct Advice {
+/// What extenders said about a [`Candidates`].
+pub(crate) struct ExtenderResults {
     /// The accepted nodes with their additional points.
     pub(crate) scores: BTreeMap<String, i64>,
     /// The other nodes with the reason.
@@ -63,7 +64,7 @@ pub(crate) struct Advice {
 #[derive(Default)]
 struct Filtered<'a> {
     fitting: Vec<(&'a Node, &'a NodeState)>,
-    rejected: Vec<Rejected<'a>>,
+    rejected: Vec<RejectedNode<'a>>,
 }
 
 /// Chooses a node for a pod. `tie` selects the sample of nodes, and one of several nodes with the best score.
@@ -71,7 +72,7 @@ pub(crate) fn schedule(
     pod: &Pod,
     class: &mut Class,
     snapshot: &Snapshot,
-    advice: Option<&Advice>,
+    advice: Option<&ExtenderResults>,
     tie: usize,
 ) -> Decision {
     if !are_present(pod, &snapshot.devices) {
@@ -111,19 +112,19 @@ pub(crate) fn schedule(
 }
 
 /// The first half of [`schedule`], for extenders.
-pub(crate) fn survey(pod: &Pod, class: &mut Class, snapshot: &Snapshot, tie: usize) -> Survey {
-    let Ok(mut attempt) = Attempt::new(pod, class, snapshot) else { return Survey::default() };
+pub(crate) fn survey(pod: &Pod, class: &mut Class, snapshot: &Snapshot, tie: usize) -> Candidates {
+    let Ok(mut attempt) = Attempt::new(pod, class, snapshot) else { return Candidates::default() };
     let Filtered { fitting, rejected } = filtered(&mut attempt, None, tie);
     let victims = fitting.is_empty().then(|| candidates(&mut attempt, &rejected, tie).unwrap_or_default());
-    Survey {
+    Candidates {
         nodes: fitting.iter().map(|(node, _)| node.metadata.name.clone()).collect(),
         victims: victims.unwrap_or_default(),
     }
 }
 
 /// Examines nodes until enough of them are suitable.
-fn filtered<'a>(attempt: &mut Attempt<'a>, advice: Option<&Advice>, tie: usize) -> Filtered<'a> {
-    let (snapshot, profile) = (attempt.snapshot, &attempt.class.wanted.profile);
+fn filtered<'a>(attempt: &mut Attempt<'a>, advice: Option<&ExtenderResults>, tie: usize) -> Filtered<'a> {
+    let (snapshot, profile) = (attempt.snapshot, &attempt.class.incoming.profile);
     let enough = profile.sample(snapshot.count());
     let nodes: &mut dyn Iterator<Item = _> =
         match named_nodes(attempt.pod).filter(|_| profile.filters.has(Plugin::NodeAffinity)) {
@@ -144,7 +145,7 @@ fn filtered<'a>(attempt: &mut Attempt<'a>, advice: Option<&Advice>, tie: usize) 
     all
 }
 
-impl Advice {
+impl ExtenderResults {
     fn reject(&self, node: &Node) -> Option<Rejection> {
         let name = &node.metadata.name;
         let reasons = match self.rejected.get(name) {
@@ -185,8 +186,8 @@ fn without_eviction(message: String, plugins: BTreeSet<Plugin>, misplaced: Optio
 
 fn unschedulable(
     attempt: &mut Attempt<'_>,
-    rejected: &[Rejected<'_>],
-    advice: Option<&Advice>,
+    rejected: &[RejectedNode<'_>],
+    advice: Option<&ExtenderResults>,
     tie: usize,
 ) -> Decision {
     let total = attempt.snapshot.count();
@@ -208,7 +209,7 @@ fn unschedulable(
     }
     let devices =
         if attempt.devices.is_empty() { "no new claims to deallocate" } else { "still not schedulable" };
-    if !attempt.class.wanted.profile.preempts {
+    if !attempt.class.incoming.profile.preempts {
         return without_eviction(format!("{available} {devices}"), plugins, None);
     }
     let preemption = candidates(attempt, rejected, tie).map_or_else(std::convert::identity, |all| {

@@ -1,4 +1,6 @@
 //! Evicts the pods that make room for a waiting pod.
+//!
+//! Upstream: `pkg/scheduler/framework/preemption`.
 
 use std::sync::Arc;
 

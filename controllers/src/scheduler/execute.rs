@@ -1,29 +1,46 @@
 //! Carries out the decision for a pod: binds it, or reports why it waits.
+//!
+//! Upstream: `pkg/scheduler`, `pkg/scheduler/framework/plugins/defaultbinder`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kinds::tree::list_at;
+use api_objects::tree::list_at;
 use runtime::{Key, Regarding, Severity, failure, panics};
 use serde_json::{Value, json};
 use values::time;
 
 use super::cycle::{Assignment, Decision};
-use super::devices::claims::Target;
+use super::devices::claims::ReservedClaim;
 use super::preempt::Preemption;
 use super::profile::Profile;
 use super::queue::ClusterEvent;
 use super::view::Pod;
-use super::{COMPONENT, Scheduler, Try, contained};
+use super::{AttemptContext, COMPONENT, Scheduler, contained};
 use crate::metrics::Attempt;
 use crate::resources;
 
 /// Length limit of the message of an event in events.k8s.io/v1.
 const NOTE_MAX: usize = 1024;
 
+/// The reason why a pod was not bound to the node that was chosen for it.
+#[derive(Debug, thiserror::Error)]
+enum BindError {
+    #[error("the pod was deleted")]
+    PodDeleted,
+    /// A plugin or an extender failed. The text is upstream's, for the condition of the pod.
+    #[error("{0}")]
+    Failed(String),
+}
+
 impl Scheduler {
     /// Starts the requests for a decision as soon as few enough others are under way.
-    pub(super) async fn execute(self: &Arc<Self>, pod: Arc<Pod>, decision: Decision, attempt: Try) {
+    pub(super) async fn execute(
+        self: &Arc<Self>,
+        pod: Arc<Pod>,
+        decision: Decision,
+        attempt: AttemptContext,
+    ) {
         let permit = Arc::clone(&self.bindings).acquire_owned().await.expect("never closed");
         let scheduler = Arc::clone(self);
         let key = pod.metadata.key();
@@ -83,24 +100,25 @@ impl Scheduler {
         }
     }
 
-    async fn assign(&self, pod: &Pod, assignment: &Assignment, attempt: &Try) {
+    async fn assign(&self, pod: &Pod, assignment: &Assignment, attempt: &AttemptContext) {
         let mut reserved = Vec::new();
         let prepared = contained(pod, self.prepare(pod, assignment, &attempt.profile, &mut reserved)).await;
-        let mut bound = prepared.flatten().map_err(Some);
+        let mut bound = prepared.flatten().map_err(BindError::Failed);
         if bound.is_ok() {
             self.release(assignment, has_device_with(assignment, "shareID"));
-            bound = contained(pod, self.bind(pod, &assignment.node)).await.map_err(Some).flatten();
+            bound =
+                contained(pod, self.bind(pod, &assignment.node)).await.map_err(BindError::Failed).flatten();
         } else {
             self.release(assignment, true);
         }
         let scheduling = self.metrics.scheduling();
         scheduling
             .ended(if bound.is_ok() { Attempt::Scheduled } else { Attempt::Error }, attempt.began.elapsed());
-        if let Err(why) = bound {
+        if let Err(error) = bound {
             for claim in &reserved {
                 self.give_up(pod, claim).await;
             }
-            return self.unbind(pod, why).await;
+            return self.unbind(pod, error).await;
         }
         let waited = runtime::clock::now().duration_since(attempt.queued);
         scheduling.bound(attempt.attempts, Duration::try_from(waited).unwrap_or_default());
@@ -135,7 +153,7 @@ impl Scheduler {
         state.snapshot.storage.release(&assignment.volumes);
         for reservation in &assignment.devices {
             reservation.release(&mut state.snapshot.devices);
-            if let Target::Existing(claim) = &reservation.claim {
+            if let ReservedClaim::Existing(claim) = &reservation.claim {
                 state.pending.on_claim(&claim.metadata.key(), now);
             }
         }
@@ -145,12 +163,11 @@ impl Scheduler {
         self.changed.notify_one();
     }
 
-    /// The error has no reason if the pod was deleted.
-    async fn bind(&self, pod: &Pod, node: &str) -> Result<(), Option<String>> {
+    async fn bind(&self, pod: &Pod, node: &str) -> Result<(), BindError> {
         if let Some(extender) =
             self.extenders.iter().find(|one| !one.bind.is_empty() && one.is_interested(pod))
         {
-            return extender.bind(pod, node).await.map_err(Some);
+            return extender.bind(pod, node).await.map_err(BindError::Failed);
         }
         let (namespace, name) = (pod.metadata.namespace.as_str(), pod.metadata.name.as_str());
         let binding = json!({
@@ -160,13 +177,15 @@ impl Scheduler {
             "target": { "kind": "Node", "name": node },
         });
         self.batches.bind(binding).await.map_err(|error| {
-            (!failure::is_not_found(&error))
-                .then(|| format!("running Bind plugin \"DefaultBinder\": {}", failure::message(&error)))
+            if failure::is_not_found(&error) {
+                return BindError::PodDeleted;
+            }
+            BindError::Failed(format!("running Bind plugin \"DefaultBinder\": {}", failure::message(&error)))
         })
     }
 
-    /// Returns a pod to the queue, and reports the reason if there is one.
-    async fn unbind(&self, pod: &Pod, why: Option<String>) {
+    /// Returns a pod to the queue, and reports the error unless the pod was deleted.
+    async fn unbind(&self, pod: &Pod, error: BindError) {
         let uid = &pod.metadata.uid;
         let now = runtime::clock::now();
         let key = Key::new(pod.metadata.namespace.clone(), pod.metadata.name.clone());
@@ -187,7 +206,7 @@ impl Scheduler {
             }
         };
         self.changed.notify_one();
-        if let Some(text) = why.filter(|_| !is_done) {
+        if !is_done && let BindError::Failed(text) = error {
             self.warn(pod, &text);
             self.write_condition(pod, ("SchedulerError", &text), None).await;
         }
@@ -242,7 +261,9 @@ impl Scheduler {
 /// Whether the allocation of one of the devices has this field.
 fn has_device_with(assignment: &Assignment, field: &str) -> bool {
     let mut allocations = assignment.devices.iter().map(|reservation| match &reservation.claim {
-        Target::Existing(claim) if reservation.allocation.is_null() => &claim.tree["status"]["allocation"],
+        ReservedClaim::Existing(claim) if reservation.allocation.is_null() => {
+            &claim.tree["status"]["allocation"]
+        }
         _ => &reservation.allocation,
     });
     allocations.any(|allocation| {

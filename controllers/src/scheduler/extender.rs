@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_objects::tree::str_at;
 use futures::future::BoxFuture;
-use kinds::tree::str_at;
 use runtime::{Client, failure};
 use serde_json::{Value, json};
 
-use super::cycle::{Advice, Survey};
+use super::cycle::{Candidates, ExtenderResults};
 use super::victims::Victims;
 use super::view::Pod;
 use crate::resources;
@@ -50,9 +50,9 @@ pub(super) async fn advise(
     extenders: &[&Extender],
     client: &Client,
     pod: &Pod,
-    survey: Survey,
-) -> Result<Advice, String> {
-    let mut advice = Advice {
+    survey: Candidates,
+) -> Result<ExtenderResults, String> {
+    let mut advice = ExtenderResults {
         scores: survey.nodes.into_iter().map(|node| (node, 0)).collect(),
         rejected: BTreeMap::new(),
         victims: survey.victims,
@@ -95,7 +95,7 @@ impl Extender {
         self.post(&self.bind, &body).await.map(drop)
     }
 
-    async fn reject(&self, client: &Client, pod: &Value, advice: &mut Advice) -> Result<(), String> {
+    async fn reject(&self, client: &Client, pod: &Value, advice: &mut ExtenderResults) -> Result<(), String> {
         if self.filter.is_empty() {
             return Ok(());
         }
@@ -113,7 +113,7 @@ impl Extender {
         Ok(())
     }
 
-    async fn score(&self, client: &Client, pod: &Value, advice: &mut Advice) -> Result<(), String> {
+    async fn score(&self, client: &Client, pod: &Value, advice: &mut ExtenderResults) -> Result<(), String> {
         if self.prioritize.is_empty() || advice.scores.len() < 2 {
             return Ok(());
         }
@@ -161,7 +161,12 @@ impl Extender {
         Ok(())
     }
 
-    async fn arguments(&self, client: &Client, pod: &Value, advice: &Advice) -> Result<Value, String> {
+    async fn arguments(
+        &self,
+        client: &Client,
+        pod: &Value,
+        advice: &ExtenderResults,
+    ) -> Result<Value, String> {
         if self.knows_nodes {
             return Ok(json!({ "Pod": pod, "NodeNames": advice.scores.keys().collect::<Vec<_>>() }));
         }

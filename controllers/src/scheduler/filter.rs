@@ -1,20 +1,25 @@
 //! Rejects the nodes that are not suitable for a pod, with upstream's messages.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/nodeunschedulable`, `pkg/scheduler/framework/plugins/nodename`,
+//! `pkg/scheduler/framework/plugins/tainttoleration`, `pkg/scheduler/framework/plugins/nodeaffinity`,
+//! `pkg/scheduler/framework/plugins/nodeports`, `pkg/scheduler/framework/plugins/noderesources`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runtime::selector::includes;
+use api_objects::node_affinity::NAME_FIELD;
 
+use super::node_state::{HostPort, NodeState, host_ports};
 use super::plugin::{Plugin, Reasons, Rejection};
 use super::profile::Profile;
 use super::request::Request;
 use super::rules::Rules;
-use super::snapshot::{HostPort, NodeState, Snapshot, host_ports};
+use super::snapshot::Snapshot;
 use super::view::{Node, Pod};
 use crate::views::node::Taint;
 
-/// A pod with values that the filters need for each node.
-pub(crate) struct Wanted {
+/// The pod that is being scheduled, with the values that filters and scores need for each node.
+pub(crate) struct IncomingPod {
     pub(crate) pod: Arc<Pod>,
     pub(crate) profile: Arc<Profile>,
     pub(crate) request: Request,
@@ -24,8 +29,8 @@ pub(crate) struct Wanted {
     ports: Vec<HostPort>,
 }
 
-impl Wanted {
-    pub(crate) fn new(pod: &Arc<Pod>, profile: &Arc<Profile>, snapshot: &Snapshot) -> Wanted {
+impl IncomingPod {
+    pub(crate) fn new(pod: &Arc<Pod>, profile: &Arc<Profile>, snapshot: &Snapshot) -> IncomingPod {
         let request = Request::of(pod);
         let by_devices = request
             .exact
@@ -35,7 +40,7 @@ impl Wanted {
             .cloned()
             .collect();
         let rules = Rules::of(pod).unwrap_or_default();
-        Wanted {
+        IncomingPod {
             pod: Arc::clone(pod),
             profile: Arc::clone(profile),
             request,
@@ -47,8 +52,8 @@ impl Wanted {
 }
 
 /// Returns the first reason against a node that depends only on the node and its pods.
-pub(crate) fn filter(wanted: &Wanted, node: &Node, state: &NodeState) -> Option<Rejection> {
-    let (pod, profile) = (&*wanted.pod, &wanted.profile);
+pub(crate) fn filter(incoming: &IncomingPod, node: &Node, state: &NodeState) -> Option<Rejection> {
+    let (pod, profile) = (&*incoming.pod, &incoming.profile);
     let check = |plugin, rejects: bool, reason| {
         (rejects && profile.filters.has(plugin))
             .then(|| Rejection::new(plugin, reason, plugin != Plugin::NodePorts))
@@ -57,9 +62,9 @@ pub(crate) fn filter(wanted: &Wanted, node: &Node, state: &NodeState) -> Option<
         node.spec.unschedulable && !tolerated(pod, "node.kubernetes.io/unschedulable", "", "NoSchedule");
     let is_other = !pod.spec.node_name.is_empty() && pod.spec.node_name != node.metadata.name;
     let is_excluded =
-        profile.added_affinity.required.as_ref().is_some_and(|selector| !selector.selects(node));
+        profile.added_affinity.required.as_ref().is_some_and(|selector| !selector.matches(node.identity()));
     let taken = || state.pods.values().flat_map(|placed| &placed.ports);
-    let collides = wanted.ports.iter().any(|port| taken().any(|taken| port.collides(taken)));
+    let collides = incoming.ports.iter().any(|port| taken().any(|taken| port.collides(taken)));
     check(Plugin::NodeUnschedulable, is_cordoned, "node(s) were unschedulable")
         .or_else(|| check(Plugin::NodeName, is_other, "node(s) didn't match the requested node name"))
         .or_else(|| {
@@ -82,19 +87,19 @@ pub(crate) fn filter(wanted: &Wanted, node: &Node, state: &NodeState) -> Option<
         .or_else(|| {
             check(Plugin::NodePorts, collides, "node(s) didn't have free ports for the requested pod ports")
         })
-        .or_else(|| fit(wanted, state).filter(|_| profile.filters.has(Plugin::NodeResourcesFit)))
+        .or_else(|| fit(incoming, state).filter(|_| profile.filters.has(Plugin::NodeResourcesFit)))
 }
 
-fn fit(wanted: &Wanted, state: &NodeState) -> Option<Rejection> {
+fn fit(incoming: &IncomingPod, state: &NodeState) -> Option<Rejection> {
     let mut reasons = Vec::new();
     let mut unresolvable = false;
     let pods = i64::try_from(state.pods.len()).unwrap_or(i64::MAX);
     if pods + 1 > state.allocatable.get("pods") {
         reasons.push("Too many pods".to_owned());
     }
-    for name in in_order(&wanted.request).filter(|name| !wanted.profile.ignores(name)) {
-        let (requested, allocatable) = (wanted.request.exact.get(name), state.allocatable.get(name));
-        let is_device = allocatable == 0 && wanted.by_devices.iter().any(|other| other == name);
+    for name in in_order(&incoming.request).filter(|name| !incoming.profile.ignores(name)) {
+        let (requested, allocatable) = (incoming.request.exact.get(name), state.allocatable.get(name));
+        let is_device = allocatable == 0 && incoming.by_devices.iter().any(|other| other == name);
         if requested > 0 && !is_device && requested > allocatable - state.requested.get(name) {
             reasons.push(format!("Insufficient {name}"));
             unresolvable |= requested > allocatable;
@@ -126,9 +131,7 @@ pub(crate) fn untolerated<'a>(pod: &Pod, node: &'a Node) -> Option<&'a Taint> {
 
 /// Whether the node matches the pod's node selector and required node affinity.
 pub(crate) fn node_matches(pod: &Pod, node: &Node) -> bool {
-    let required = pod.spec.affinity.node_affinity.required.as_ref();
-    includes(&node.metadata.labels, &pod.spec.node_selector)
-        && required.is_none_or(|selector| selector.selects(node))
+    pod.spec.affinity.node_affinity.allows(&pod.spec.node_selector, node.identity())
 }
 
 /// The names of the nodes that the pod's affinity allows, if every term selects nodes by name.
@@ -138,7 +141,7 @@ pub(crate) fn named_nodes(pod: &Pod) -> Option<BTreeSet<&str>> {
     for term in terms {
         let mut named: Option<BTreeSet<&str>> = None;
         for field in
-            term.match_fields.iter().filter(|field| field.key == "metadata.name" && field.operator == "In")
+            term.match_fields.iter().filter(|field| field.key == NAME_FIELD && field.operator == "In")
         {
             let values: BTreeSet<&str> = field.values.iter().map(String::as_str).collect();
             named = Some(match named {

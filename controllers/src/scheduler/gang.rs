@@ -1,10 +1,12 @@
 //! Schedules the pods of a PodGroup. Those of a gang are placed in the snapshot one after the other, and taken out again
 //! before it is known whether enough of them fit.
+//!
+//! Upstream: `pkg/scheduler`, `pkg/scheduler/framework/plugins/gangscheduling`.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use kinds::tree::list_at;
+use api_objects::tree::list_at;
 use runtime::{Key, PatchKind, failure};
 use serde_json::json;
 use values::time;
@@ -14,11 +16,11 @@ use super::groups::{UNSCHEDULABLE, settle};
 use super::plugin::Plugin;
 use super::preempt::Preemption;
 use super::view::Pod;
-use super::{Scheduler, State, Try};
+use super::{AttemptContext, Scheduler, State};
 use crate::resources;
 
 /// A pod of a group with its attempt.
-type Member = (Arc<Pod>, Try);
+type Member = (Arc<Pod>, AttemptContext);
 
 impl Scheduler {
     /// Schedules a pod that was taken from the queue, with the other pods of its group if they need each other.

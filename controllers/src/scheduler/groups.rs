@@ -1,9 +1,11 @@
 //! The PodGroups and their pods, and what the decisions for the pods of a gang mean together. Pure.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/gangscheduling`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kinds::tree::int_at;
+use api_objects::tree::int_at;
 use runtime::Key;
 
 use super::cycle::Decision;

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use super::affinity::Affinities;
-use super::filter::Wanted;
+use super::filter::IncomingPod;
 use super::plugin::{Reasons, Rejection};
 use super::preferences::Preferences;
 use super::profile::Profile;
-use super::score::Local;
+use super::score::NodeScores;
 use super::snapshot::Snapshot;
 use super::victims::Victims;
 use super::view::Pod;
@@ -24,20 +24,20 @@ pub(crate) struct Memo(Vec<Class>);
 
 pub(crate) struct Class {
     /// The first pod, which stands for all.
-    pub(crate) wanted: Wanted,
+    pub(crate) incoming: IncomingPod,
     pub(crate) affinities: Affinities,
     pub(crate) preferences: Preferences,
     /// By the slot of the node.
-    pub(crate) rows: Vec<Row>,
+    pub(crate) rows: Vec<NodeResults>,
     /// Position in the journal of the snapshot up to which the results hold.
     position: u64,
 }
 
 /// The results that depend only on one node and its pods. Each is computed when it is needed.
 #[derive(Clone, Default)]
-pub(crate) struct Row {
+pub(crate) struct NodeResults {
     pub(crate) filter: Option<Result<(), Rejection>>,
-    pub(crate) score: Option<Local>,
+    pub(crate) score: Option<NodeScores>,
     pub(crate) victims: Option<Result<Arc<Victims>, Reasons>>,
 }
 
@@ -50,7 +50,7 @@ impl Memo {
         snapshot: &Snapshot,
     ) -> &mut Class {
         let known =
-            self.0.iter().rposition(|class| class.wanted.pod.is_like(pod)).map(|at| self.0.remove(at));
+            self.0.iter().rposition(|class| class.incoming.pod.is_like(pod)).map(|at| self.0.remove(at));
         let class = known
             .and_then(|class| class.updated(snapshot))
             .unwrap_or_else(|| Class::new(pod, profile, snapshot));
@@ -64,12 +64,12 @@ impl Memo {
 
 impl Class {
     fn new(pod: &Arc<Pod>, profile: &Arc<Profile>, snapshot: &Snapshot) -> Class {
-        let wanted = Wanted::new(pod, profile, snapshot);
+        let incoming = IncomingPod::new(pod, profile, snapshot);
         Class {
-            affinities: Affinities::of(&wanted, snapshot),
-            preferences: Preferences::of(&wanted, snapshot),
-            wanted,
-            rows: vec![Row::default(); snapshot.slots()],
+            affinities: Affinities::of(&incoming, snapshot),
+            preferences: Preferences::of(&incoming, snapshot),
+            incoming,
+            rows: vec![NodeResults::default(); snapshot.slots()],
             position: snapshot.position(),
         }
     }
@@ -77,10 +77,10 @@ impl Class {
     /// `None` if the snapshot has changed in other ways than its journal says.
     fn updated(mut self, snapshot: &Snapshot) -> Option<Class> {
         for moved in snapshot.since(self.position)? {
-            self.rows[moved.slot] = Row::default();
+            self.rows[moved.slot] = NodeResults::default();
             if let Some((node, _)) = snapshot.slot(moved.slot) {
-                self.affinities.shift(&self.wanted, snapshot, (&moved.placed, node), moved.by);
-                self.preferences.shift(&self.wanted, snapshot, (&moved.placed, node), moved.by);
+                self.affinities.shift(&self.incoming, snapshot, (&moved.placed, node), moved.by);
+                self.preferences.shift(&self.incoming, snapshot, (&moved.placed, node), moved.by);
             }
         }
         assert_eq!(self.rows.len(), snapshot.slots(), "a change of the slots ends the journal");

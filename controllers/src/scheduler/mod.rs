@@ -1,4 +1,4 @@
-//! Assigns each pod without a node to one.
+//! Assigns a node to each pod that has none.
 //!
 //! The scheduling cycle, the snapshot and the queue are pure. This shell feeds them from caches,
 //! schedules one pod at a time and binds in the background: the snapshot counts a pod on its node at once,
@@ -6,6 +6,8 @@
 //!
 //! A panic while a node is selected or a pod is bound fails that attempt of that pod. After a panic that may have left the
 //! snapshot half updated, the scheduler starts again with empty caches.
+//!
+//! Upstream: `pkg/scheduler`.
 
 mod affinity;
 mod attempt;
@@ -21,6 +23,7 @@ mod filter;
 mod gang;
 mod groups;
 mod memo;
+mod node_state;
 mod plugin;
 mod preempt;
 mod preferences;
@@ -54,7 +57,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use self::config::Config;
-use self::cycle::{Advice, Assignment, Decision, schedule, survey};
+use self::cycle::{Assignment, Decision, ExtenderResults, schedule, survey};
 use self::extender::Extender;
 pub use self::extender::{Connect, Transport};
 use self::memo::Memo;
@@ -99,7 +102,7 @@ struct Scheduler {
     changed: Notify,
     /// Changed with each claim.
     claims_changed: watch::Sender<()>,
-    /// Notified when a pod names a PodGroup. Only then the server must have them.
+    /// Notified when a pod names a PodGroup. The scheduler watches PodGroups only from then on.
     has_groups: Arc<Notify>,
     bindings: Arc<Semaphore>,
     batches: batch::Batches,
@@ -108,8 +111,8 @@ struct Scheduler {
     cancel: CancellationToken,
 }
 
-/// An attempt to schedule a pod.
-struct Try {
+/// The profile, random number and times of one attempt to schedule a pod.
+struct AttemptContext {
     profile: Arc<Profile>,
     /// A random number for the choices between nodes.
     tie: usize,
@@ -280,23 +283,27 @@ impl Scheduler {
         }
     }
 
-    fn next(&self) -> Option<(Arc<Pod>, Try)> {
+    fn next(&self) -> Option<(Arc<Pod>, AttemptContext)> {
         let mut state = self.lock();
         let next = state.pending.next(runtime::clock::now());
         self.metrics.scheduling().set_waiting(state.pending.waiting());
         self.attempt(&mut state, next?)
     }
 
-    fn attempt(&self, state: &mut State, pod: Arc<Pod>) -> Option<(Arc<Pod>, Try)> {
+    fn attempt(&self, state: &mut State, pod: Arc<Pod>) -> Option<(Arc<Pod>, AttemptContext)> {
         let (queued, attempts) = state.pending.history(&pod.metadata.uid)?;
         state.decisions = state.decisions.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let tie = usize::try_from(state.decisions >> 33).expect("31 bits fit");
         let profile = Arc::clone(&self.profile(&pod).expect("only pods with a profile are queued").0);
-        Some((pod, Try { began: Instant::now(), queued, attempts, profile, tie }))
+        Some((pod, AttemptContext { began: Instant::now(), queued, attempts, profile, tie }))
     }
 
-    /// What the extenders say, if one is interested in the pod.
-    async fn advice(&self, pod: &Arc<Pod>, attempt: &Try) -> Result<Option<Advice>, String> {
+    /// Asks the extenders that are interested in the pod. Returns `None` if none is.
+    async fn advice(
+        &self,
+        pod: &Arc<Pod>,
+        attempt: &AttemptContext,
+    ) -> Result<Option<ExtenderResults>, String> {
         let extenders: Vec<&Extender> =
             self.extenders.iter().filter(|extender| extender.is_interested(pod)).collect();
         if extenders.is_empty() {
@@ -311,12 +318,12 @@ impl Scheduler {
         contained(pod, extender::advise(&extenders, &self.client, pod, survey)).await?.map(Some)
     }
 
-    /// `None` if the pod was deleted or bound since it was taken from the queue.
+    /// Decides where the pod goes. Returns `None` if it was deleted or bound since it was taken from the queue.
     fn decide(
         &self,
         pod: &Arc<Pod>,
-        attempt: &Try,
-        advice: Result<Option<Advice>, String>,
+        attempt: &AttemptContext,
+        advice: Result<Option<ExtenderResults>, String>,
     ) -> Option<Decision> {
         let state = &mut *self.lock();
         let decision = self.choose(state, pod, attempt, advice)?;
@@ -328,8 +335,8 @@ impl Scheduler {
         &self,
         state: &mut State,
         pod: &Arc<Pod>,
-        attempt: &Try,
-        advice: Result<Option<Advice>, String>,
+        attempt: &AttemptContext,
+        advice: Result<Option<ExtenderResults>, String>,
     ) -> Option<Decision> {
         state.pending.history(&pod.metadata.uid)?;
         let State { memo, snapshot, .. } = state;

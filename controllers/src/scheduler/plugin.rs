@@ -1,4 +1,6 @@
 //! The names of upstream's scheduling plugins, and the reasons with which they reject nodes.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/names`.
 
 use std::sync::Arc;
 

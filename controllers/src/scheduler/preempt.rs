@@ -1,5 +1,7 @@
 //! Chooses the node on which evicting pods of a lower priority makes room for a pod, and the fewest and least
 //! important pods that must go. Disruption budgets are broken only if there is no other way.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/defaultpreemption`, `pkg/scheduler/framework/preemption`.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -7,8 +9,8 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use super::attempt::Attempt;
+use super::node_state::{NodeState, PlacedPod};
 use super::plugin::{Reasons, Rejection, available};
-use super::snapshot::{NodeState, Placed};
 use super::victims::Victims;
 use super::view::{Budget, Node, Pod};
 
@@ -17,7 +19,7 @@ pub(crate) const REASON: &str = "PreemptionByScheduler";
 pub(crate) const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 
 /// A node with the reason against it.
-pub(crate) type Rejected<'a> = (&'a Node, &'a NodeState, Rejection);
+pub(crate) type RejectedNode<'a> = (&'a Node, &'a NodeState, Rejection);
 
 /// The result for a pod that no node accepts.
 #[derive(Debug, Clone)]
@@ -33,14 +35,14 @@ pub(crate) enum Preemption {
 /// The evictions to choose from, or the reason why there is none. `random` selects the first of the nodes to examine.
 pub(crate) fn candidates(
     attempt: &mut Attempt<'_>,
-    rejected: &[Rejected<'_>],
+    rejected: &[RejectedNode<'_>],
     random: usize,
 ) -> Result<Vec<Arc<Victims>>, Preemption> {
     if let Some(reason) = ineligible(attempt, rejected) {
         return Err(Preemption::NotNow(reason.to_owned()));
     }
     let helpful: Vec<_> = rejected.iter().filter(|(_, _, rejection)| !rejection.unresolvable).collect();
-    let profile = &attempt.class.wanted.profile;
+    let profile = &attempt.class.incoming.profile;
     let enough = (helpful.len() * profile.candidates_percent / 100).max(profile.candidates_min);
     let (before, after) = helpful.split_at(random % helpful.len().max(1));
     let (mut candidates, mut reasons) = (Vec::new(), Vec::new());
@@ -68,7 +70,7 @@ fn ineligible(attempt: &Attempt<'_>, rejected: &[(&Node, &NodeState, Rejection)]
     }
     let nominated = &pod.status.nominated_node_name;
     let (_, state, rejection) = rejected.iter().find(|(node, _, _)| node.metadata.name == *nominated)?;
-    let leaving = |placed: &Placed| {
+    let leaving = |placed: &PlacedPod| {
         let condition = placed.pod.condition("DisruptionTarget");
         placed.pod.spec.priority < pod.spec.priority
             && placed.pod.metadata.deleting()
@@ -95,7 +97,7 @@ fn shared_victims(
 /// The pods that must go from a node, or the reasons why no eviction helps.
 fn victims(attempt: &mut Attempt<'_>, node: &Node, state: &NodeState) -> Result<Arc<Victims>, Reasons> {
     let priority = attempt.pod.spec.priority;
-    let mut lower: Vec<&Placed> =
+    let mut lower: Vec<&PlacedPod> =
         state.pods.values().filter(|placed| placed.pod.spec.priority < priority).collect();
     if lower.is_empty() {
         return Err(Reasons::Fixed("No preemption victims found for incoming pod"));
@@ -137,9 +139,9 @@ fn importance(pod: &Pod) -> (Reverse<i32>, bool, Option<Timestamp>) {
 
 /// Separates the pods whose eviction a disruption budget does not allow.
 fn by_budget<'a, 'b>(
-    pods: &[&'a Placed],
+    pods: &[&'a PlacedPod],
     budgets: impl Iterator<Item = &'b Budget>,
-) -> (Vec<&'a Placed>, Vec<&'a Placed>) {
+) -> (Vec<&'a PlacedPod>, Vec<&'a PlacedPod>) {
     let mut budgets: Vec<(&Budget, i64)> =
         budgets.map(|budget| (budget, budget.status.disruptions_allowed)).collect();
     pods.iter().copied().partition(|placed| {

@@ -1,11 +1,14 @@
 //! Scores that depend on other pods: preferred affinity and soft topology spread.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/interpodaffinity`, `pkg/scheduler/framework/plugins/podtopologyspread`.
 
 use std::collections::BTreeSet;
 
-use super::filter::Wanted;
+use super::filter::IncomingPod;
+use super::node_state::PlacedPod;
 use super::profile::HOSTNAME;
 use super::rules::Tally;
-use super::snapshot::{Placed, Snapshot};
+use super::snapshot::Snapshot;
 use super::spread::Spread;
 use super::view::Node;
 
@@ -18,35 +21,35 @@ pub(crate) struct Preferences {
 }
 
 impl Preferences {
-    pub(crate) fn of(wanted: &Wanted, snapshot: &Snapshot) -> Preferences {
+    pub(crate) fn of(incoming: &IncomingPod, snapshot: &Snapshot) -> Preferences {
         let mut all = Preferences { points: Tally::default(), spread: Vec::new() };
-        let count = |other| all.shift(wanted, snapshot, other, 1);
-        if wanted.rules.preferred.is_empty() {
+        let count = |other| all.shift(incoming, snapshot, other, 1);
+        if incoming.rules.preferred.is_empty() {
             snapshot.ruled().for_each(count)
         } else {
             snapshot.pods().for_each(count)
         }
-        Preferences { spread: Spread::all(wanted, snapshot, false), ..all }
+        Preferences { spread: Spread::all(incoming, snapshot, false), ..all }
     }
 
     /// Counts a pod of a node `by` times more.
     pub(crate) fn shift(
         &mut self,
-        wanted: &Wanted,
+        incoming: &IncomingPod,
         snapshot: &Snapshot,
-        (placed, node): (&Placed, &Node),
+        (placed, node): (&PlacedPod, &Node),
         by: i64,
     ) {
-        self.spread.iter_mut().for_each(|spread| spread.shift(&wanted.pod, &placed.pod, node, by));
-        let own = &wanted.rules.preferred;
+        self.spread.iter_mut().for_each(|spread| spread.shift(&incoming.pod, &placed.pod, node, by));
+        let own = &incoming.rules.preferred;
         for term in own.iter().filter(|term| term.selects(&placed.pod, snapshot.namespaces())) {
             self.points.add(&term.key, node, by * term.weight);
         }
-        let is_ignored = own.is_empty() && wanted.profile.ignores_preferences_of_others;
+        let is_ignored = own.is_empty() && incoming.profile.ignores_preferences_of_others;
         let Some(theirs) = placed.rules.as_ref().filter(|_| !is_ignored) else { return };
-        let required = theirs.affinity.iter().map(|term| (term, wanted.profile.hard_affinity_weight));
+        let required = theirs.affinity.iter().map(|term| (term, incoming.profile.hard_affinity_weight));
         for (term, weight) in required.chain(theirs.preferred.iter().map(|term| (term, term.weight))) {
-            if term.selects(&wanted.pod, snapshot.namespaces()) {
+            if term.selects(&incoming.pod, snapshot.namespaces()) {
                 self.points.add(&term.key, node, by * weight);
             }
         }
@@ -71,12 +74,12 @@ impl Preferences {
         clippy::cast_possible_truncation,
         reason = "counts of pods and nodes are small"
     )]
-    pub(crate) fn spread(&self, wanted: &Wanted, nodes: &[&Node]) -> Vec<i64> {
+    pub(crate) fn spread(&self, incoming: &IncomingPod, nodes: &[&Node]) -> Vec<i64> {
         if self.spread.is_empty() {
             return Vec::new();
         }
         // Nodes without the labels of explicit constraints get the lowest score.
-        let without_label = wanted.pod.spec.topology_spread_constraints.is_empty().then_some(0.0);
+        let without_label = incoming.pod.spec.topology_spread_constraints.is_empty().then_some(0.0);
         let mut costs = vec![Some(0.0); nodes.len()];
         for spread in &self.spread {
             let domains: Vec<Option<&str>> = nodes.iter().map(|node| spread.domain(node)).collect();

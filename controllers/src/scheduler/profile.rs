@@ -1,10 +1,14 @@
 //! The settings with which the pods that name one scheduler are placed. The defaults are upstream's.
+//!
+//! Upstream: `pkg/scheduler/profile`, `pkg/scheduler/apis/config/v1`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api_objects::node_affinity::NodeAffinity;
+
 use super::plugin::{Plugin, Plugins};
-use super::view::{NodeAffinity, SpreadConstraint};
+use super::view::SpreadConstraint;
 
 /// The scheduler of pods that name none.
 pub(crate) const DEFAULT_NAME: &str = "default-scheduler";

@@ -1,5 +1,7 @@
 //! Decides which pod is scheduled next, and which change of the cluster makes an unschedulable pod worth a
 //! retry. Pure: time is an argument.
+//!
+//! Upstream: `pkg/scheduler/backend/queue`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,9 +10,9 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 use runtime::Key;
 
+use super::node_state::NodeState;
 use super::plugin::Plugin;
 use super::request::Request;
-use super::snapshot::NodeState;
 use super::view::Pod;
 use crate::metrics::Waiting;
 
@@ -108,7 +110,7 @@ impl ClusterEvent {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Place {
+enum QueueState {
     /// Ready to be scheduled.
     Active,
     /// Ready at this time.
@@ -123,7 +125,7 @@ enum Place {
 struct Entry {
     pod: Arc<Pod>,
     request: Request,
-    place: Place,
+    place: QueueState,
     attempts: u32,
     queued: Timestamp,
     /// The end of the pause after the last attempt.
@@ -156,7 +158,8 @@ impl Pending {
         let uid = pod.metadata.uid.clone();
         let Some(mut entry) = self.take(&uid) else {
             let request = Request::of(&pod);
-            let entry = Entry { pod, request, place: Place::Active, attempts: 0, queued: now, rested: now };
+            let entry =
+                Entry { pod, request, place: QueueState::Active, attempts: 0, queued: now, rested: now };
             return self.keep(uid, entry);
         };
         let matters = entry.pod.metadata.generation != pod.metadata.generation
@@ -219,7 +222,7 @@ impl Pending {
         while let Some((at, uid)) = self.timed.first().cloned()
             && at <= now
         {
-            self.change(&uid, |entry| entry.place = Place::Active);
+            self.change(&uid, |entry| entry.place = QueueState::Active);
         }
         let (_, _, uid) = self.active.first().cloned()?;
         self.begin(&uid, now)
@@ -229,7 +232,7 @@ impl Pending {
     pub(crate) fn begin(&mut self, uid: &str, now: Timestamp) -> Option<Arc<Pod>> {
         let Backoff { first, max } = self.backoff;
         self.change(uid, |entry| {
-            entry.place = Place::Trying { changed: false };
+            entry.place = QueueState::Trying { changed: false };
             entry.attempts += 1;
             entry.rested = now + (first * (1 << (entry.attempts - 1).min(20))).min(max);
         });
@@ -244,8 +247,8 @@ impl Pending {
     /// Returns a pod for which no node is suitable.
     pub(crate) fn unschedulable(&mut self, uid: &str, plugins: BTreeSet<Plugin>, now: Timestamp) {
         self.change(uid, |entry| {
-            let changed = entry.place == (Place::Trying { changed: true });
-            entry.place = Place::Waiting { plugins, since: now };
+            let changed = entry.place == (QueueState::Trying { changed: true });
+            entry.place = QueueState::Waiting { plugins, since: now };
             if changed {
                 // The attempt used a snapshot from before the change.
                 entry.retry(now);
@@ -255,7 +258,7 @@ impl Pending {
 
     /// Returns a pod whose attempt failed for another reason.
     pub(crate) fn failed(&mut self, uid: &str) {
-        self.change(uid, |entry| entry.place = Place::Backoff(entry.rested));
+        self.change(uid, |entry| entry.place = QueueState::Backoff(entry.rested));
     }
 
     /// The next time at which a pod becomes ready without an event.
@@ -291,19 +294,19 @@ impl Pending {
     fn take(&mut self, uid: &str) -> Option<Entry> {
         let entry = self.entries.remove(uid)?;
         match &entry.place {
-            Place::Active => {
+            QueueState::Active => {
                 self.active.remove(&entry.turn(uid));
             }
-            Place::Trying { .. } => {
+            QueueState::Trying { .. } => {
                 self.trying.remove(uid);
             }
-            Place::Waiting { .. } => {
+            QueueState::Waiting { .. } => {
                 self.unschedulable -= 1;
                 for claim in entry.claims() {
                     self.claiming.remove(&(claim, uid.to_owned()));
                 }
             }
-            Place::Backoff(_) => {}
+            QueueState::Backoff(_) => {}
         }
         for plugin in entry.refused_by() {
             if let Some(uids) = self.waiting.get_mut(&plugin) {
@@ -318,17 +321,17 @@ impl Pending {
 
     fn keep(&mut self, uid: String, entry: Entry) {
         match &entry.place {
-            Place::Active => {
+            QueueState::Active => {
                 self.active.insert(entry.turn(&uid));
             }
-            Place::Trying { changed: false } => {
+            QueueState::Trying { changed: false } => {
                 self.trying.insert(uid.clone());
             }
-            Place::Waiting { .. } => {
+            QueueState::Waiting { .. } => {
                 self.unschedulable += 1;
                 self.claiming.extend(entry.claims().map(|claim| (claim, uid.clone())));
             }
-            Place::Backoff(_) | Place::Trying { changed: true } => {}
+            QueueState::Backoff(_) | QueueState::Trying { changed: true } => {}
         }
         for plugin in entry.refused_by() {
             self.waiting.entry(plugin).or_default().insert(uid.clone());
@@ -347,9 +350,9 @@ impl Entry {
 
     fn refused_by(&self) -> Vec<Option<Plugin>> {
         match &self.place {
-            Place::Waiting { plugins, .. } if plugins.is_empty() => vec![None],
-            Place::Waiting { plugins, .. } => plugins.iter().copied().map(Some).collect(),
-            Place::Active | Place::Backoff(_) | Place::Trying { .. } => Vec::new(),
+            QueueState::Waiting { plugins, .. } if plugins.is_empty() => vec![None],
+            QueueState::Waiting { plugins, .. } => plugins.iter().copied().map(Some).collect(),
+            QueueState::Active | QueueState::Backoff(_) | QueueState::Trying { .. } => Vec::new(),
         }
     }
 
@@ -360,20 +363,20 @@ impl Entry {
     /// Makes the pod ready as soon as the pause after its last attempt is over.
     fn retry(&mut self, now: Timestamp) {
         match self.place {
-            Place::Waiting { .. } => {
+            QueueState::Waiting { .. } => {
                 let at = self.rested;
-                self.place = if at > now { Place::Backoff(at) } else { Place::Active };
+                self.place = if at > now { QueueState::Backoff(at) } else { QueueState::Active };
             }
-            Place::Trying { .. } => self.place = Place::Trying { changed: true },
-            Place::Active | Place::Backoff(_) => {}
+            QueueState::Trying { .. } => self.place = QueueState::Trying { changed: true },
+            QueueState::Active | QueueState::Backoff(_) => {}
         }
     }
 
     fn due_at(&self) -> Option<Timestamp> {
         match &self.place {
-            Place::Backoff(at) => Some(*at),
-            Place::Waiting { since, .. } => Some(*since + WAITING_MAX),
-            Place::Active | Place::Trying { .. } => None,
+            QueueState::Backoff(at) => Some(*at),
+            QueueState::Waiting { since, .. } => Some(*since + WAITING_MAX),
+            QueueState::Active | QueueState::Trying { .. } => None,
         }
     }
 }

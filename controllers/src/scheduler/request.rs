@@ -1,7 +1,10 @@
 //! The resources that a pod requests from its node.
+//!
+//! Upstream: `pkg/scheduler/framework`, `pkg/scheduler/framework/plugins/noderesources`.
 
 use std::collections::BTreeMap;
 
+use api_objects::pod_resources::{self, InitContainer};
 use values::quantity;
 
 use super::view::{Container, Pod, ResourceList};
@@ -43,14 +46,6 @@ impl Amounts {
         self.combine(other, i64::wrapping_sub);
     }
 
-    fn include(&mut self, other: &Amounts) {
-        self.combine(other, i64::saturating_add);
-    }
-
-    fn raise_to(&mut self, other: &Amounts) {
-        self.combine(other, i64::max);
-    }
-
     fn combine(&mut self, other: &Amounts, with: impl Fn(i64, i64) -> i64) {
         for (name, amount) in &other.0 {
             let mine = self.0.entry(name.clone()).or_default();
@@ -84,31 +79,21 @@ fn with_defaults(container: &Container) -> Amounts {
     Amounts(pair.map(|(name, amount)| (name.to_owned(), amount)).into())
 }
 
-/// The larger of two sums: that of the containers, which run together, and that of the most demanding init
-/// container, which runs beside the sidecars started before it.
+/// The requests of the whole pod, if `requests` returns those of a container.
 fn total(pod: &Pod, requests: &dyn Fn(&Container) -> Amounts) -> Amounts {
-    let mut running = Amounts::default();
-    for container in &pod.spec.containers {
-        running.include(&requests(container));
-    }
-    let (mut sidecars, mut starting) = (Amounts::default(), Amounts::default());
-    for container in &pod.spec.init_containers {
-        let mut amount = requests(container);
-        if container.restart_policy == "Always" {
-            running.include(&amount);
-            sidecars.include(&amount);
-            amount = sidecars.clone();
-        } else {
-            amount.include(&sidecars);
-        }
-        starting.raise_to(&amount);
-    }
-    running.raise_to(&starting);
-    // Requests at the level of the pod replace those of its containers.
-    running.0.extend(Amounts::of(&pod.spec.resources.requests).0);
-    running.include(&Amounts::of(&pod.spec.overhead));
-    running.0.values_mut().for_each(|amount| *amount = REQUEST_MAX.min(*amount));
-    running
+    let spec = &pod.spec;
+    let containers = spec.containers.iter().map(|container| requests(container).0);
+    let init_containers = spec.init_containers.iter().map(|container| InitContainer {
+        amounts: requests(container).0,
+        is_sidecar: container.restart_policy == "Always",
+    });
+    let mut total = pod_resources::requests(
+        pod_resources::aggregate(containers, init_containers),
+        Amounts::of(&spec.resources.requests).0,
+        &Amounts::of(&spec.overhead).0,
+    );
+    total.values_mut().for_each(|amount| *amount = REQUEST_MAX.min(*amount));
+    Amounts(total)
 }
 
 #[cfg(test)]

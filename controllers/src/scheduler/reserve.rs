@@ -1,13 +1,15 @@
 //! Writes the devices that were chosen for a pod into its ResourceClaims, and reserves the claims for it.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/dynamicresources`.
 
 use std::time::Duration;
 
-use kinds::tree::{list_at, str_at, strings_at};
+use api_objects::tree::{list_at, str_at, strings_at};
 use runtime::{DeleteOptions, Key, PatchKind, failure};
 use serde_json::{Value, json};
 
 use super::Scheduler;
-use super::devices::claims::{Reservation, Target};
+use super::devices::claims::{Reservation, ReservedClaim};
 use super::view::Pod;
 use crate::claims::{EXTENDED, FINALIZER, generated_name, owned_by};
 use crate::resources::{PODS, RESOURCE_CLAIMS};
@@ -27,8 +29,8 @@ impl Scheduler {
     ) -> Result<(), String> {
         for reservation in all {
             let claim = match &reservation.claim {
-                Target::Existing(claim) => claim.tree.clone(),
-                Target::Extended { requests, mappings } => self
+                ReservedClaim::Existing(claim) => claim.tree.clone(),
+                ReservedClaim::Extended { requests, mappings } => self
                     .create_extended(pod, requests, mappings)
                     .await
                     .map_err(|error| failure::message(&error))?,

@@ -1,9 +1,11 @@
 //! The rules of a pod for the pods near it, in a form that is quickly compared with many pods.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/interpodaffinity`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use runtime::{LabelSelector, Requirement};
+use api_objects::selector::{LabelSelector, Requirement};
 
 use super::view::{Node, Pod, PodAffinityTerm};
 

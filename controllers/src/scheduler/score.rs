@@ -1,8 +1,12 @@
 //! The scores of upstream's plugins that depend only on a node and its pods.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/noderesources`, `pkg/scheduler/framework/plugins/tainttoleration`,
+//! `pkg/scheduler/framework/plugins/nodeaffinity`, `pkg/scheduler/framework/plugins/imagelocality`.
 
-use super::filter::Wanted;
+use super::filter::IncomingPod;
+use super::node_state::NodeState;
 use super::plugin::Plugin;
-use super::snapshot::{NodeState, Snapshot};
+use super::snapshot::Snapshot;
 use super::view::Node;
 
 pub(crate) const MAX: i64 = 100;
@@ -14,7 +18,7 @@ const IMAGES_MAX: i64 = 1000 * MIB;
 
 /// The scores of one node.
 #[derive(Clone, Copy)]
-pub(crate) struct Local {
+pub(crate) struct NodeScores {
     /// These two become scores by comparison with the other nodes.
     pub(crate) avoided_taints: i64,
     pub(crate) preference: i64,
@@ -22,15 +26,20 @@ pub(crate) struct Local {
     pub(crate) weighted: i64,
 }
 
-impl Local {
-    pub(crate) fn of(wanted: &Wanted, snapshot: &Snapshot, node: &Node, state: &NodeState) -> Local {
-        let weight = |plugin| wanted.profile.weight(plugin);
-        Local {
-            avoided_taints: avoided_taints(wanted, node),
-            preference: preference(wanted, node),
-            weighted: weight(Plugin::NodeResourcesFit) * allocated(wanted, state)
-                + weight(Plugin::NodeResourcesBalancedAllocation) * balanced(wanted, state)
-                + weight(Plugin::ImageLocality) * images(wanted, snapshot, node, snapshot.count()),
+impl NodeScores {
+    pub(crate) fn of(
+        incoming: &IncomingPod,
+        snapshot: &Snapshot,
+        node: &Node,
+        state: &NodeState,
+    ) -> NodeScores {
+        let weight = |plugin| incoming.profile.weight(plugin);
+        NodeScores {
+            avoided_taints: avoided_taints(incoming, node),
+            preference: preference(incoming, node),
+            weighted: weight(Plugin::NodeResourcesFit) * allocated(incoming, state)
+                + weight(Plugin::NodeResourcesBalancedAllocation) * balanced(incoming, state)
+                + weight(Plugin::ImageLocality) * images(incoming, snapshot, node, snapshot.count()),
         }
     }
 }
@@ -43,8 +52,8 @@ pub(crate) fn normalized(scores: Vec<i64>) -> Vec<i64> {
     }
 }
 
-fn avoided_taints(wanted: &Wanted, node: &Node) -> i64 {
-    let tolerations = &wanted.pod.spec.tolerations;
+fn avoided_taints(incoming: &IncomingPod, node: &Node) -> i64 {
+    let tolerations = &incoming.pod.spec.tolerations;
     let avoided = node.spec.taints.iter().filter(|taint| {
         taint.effect == "PreferNoSchedule"
             && !tolerations
@@ -54,30 +63,25 @@ fn avoided_taints(wanted: &Wanted, node: &Node) -> i64 {
     i64::try_from(avoided.count()).unwrap_or(i64::MAX)
 }
 
-fn preference(wanted: &Wanted, node: &Node) -> i64 {
-    let preferred = &wanted.pod.spec.affinity.node_affinity.preferred;
-    let matching = preferred.iter().chain(&wanted.profile.added_affinity.preferred).filter(|preferred| {
-        let term = &preferred.preference;
-        // An empty preference matches every node, unlike an empty required term.
-        (term.match_expressions.is_empty() && term.match_fields.is_empty()) || term.selects(node)
-    });
-    matching.map(|preferred| preferred.weight).sum()
+fn preference(incoming: &IncomingPod, node: &Node) -> i64 {
+    let node = node.identity();
+    incoming.pod.spec.affinity.node_affinity.score(node) + incoming.profile.added_affinity.score(node)
 }
 
 /// Whether a resource counts for the scores: the node has it, and the pod requests it if it is an extended one.
-fn counts(wanted: &Wanted, state: &NodeState, name: &str) -> bool {
-    state.allocatable.get(name) > 0 && (!name.contains('/') || wanted.request.exact.get(name) > 0)
+fn counts(incoming: &IncomingPod, state: &NodeState, name: &str) -> bool {
+    state.allocatable.get(name) > 0 && (!name.contains('/') || incoming.request.exact.get(name) > 0)
 }
 
 /// The profile's score for the share of the resources that would be requested with the pod.
-fn allocated(wanted: &Wanted, state: &NodeState) -> i64 {
+fn allocated(incoming: &IncomingPod, state: &NodeState) -> i64 {
     let (mut sum, mut weights) = (0, 0);
-    for (name, weight) in wanted.profile.scored.iter().filter(|(name, _)| counts(wanted, state, name)) {
+    for (name, weight) in incoming.profile.scored.iter().filter(|(name, _)| counts(incoming, state, name)) {
         let requested = match name.as_str() {
-            "cpu" | "memory" => state.nonzero.get(name) + wanted.request.nonzero.get(name),
-            _ => state.requested.get(name) + wanted.request.exact.get(name),
+            "cpu" | "memory" => state.nonzero.get(name) + incoming.request.nonzero.get(name),
+            _ => state.requested.get(name) + incoming.request.exact.get(name),
         };
-        sum += weight * shaped(&wanted.profile.shape, requested, state.allocatable.get(name));
+        sum += weight * shaped(&incoming.profile.shape, requested, state.allocatable.get(name));
         weights += weight;
     }
     sum / i64::max(weights, 1)
@@ -96,8 +100,8 @@ fn shaped(points: &[(i64, i64)], part: i64, whole: i64) -> i64 {
 }
 
 /// Higher if the pod makes the usage of the resources more balanced.
-fn balanced(wanted: &Wanted, state: &NodeState) -> i64 {
-    let (exact, names) = (&wanted.request.exact, wanted.profile.balanced.iter().map(|(name, _)| name));
+fn balanced(incoming: &IncomingPod, state: &NodeState) -> i64 {
+    let (exact, names) = (&incoming.request.exact, incoming.profile.balanced.iter().map(|(name, _)| name));
     if names.clone().all(|name| exact.get(name) == 0) {
         return 0;
     }
@@ -105,7 +109,8 @@ fn balanced(wanted: &Wanted, state: &NodeState) -> i64 {
         let share = |name: &String| {
             ratio(state.requested.get(name) + pods * exact.get(name), state.allocatable.get(name)).min(1.0)
         };
-        let shares: Vec<f64> = names.clone().filter(|name| counts(wanted, state, name)).map(share).collect();
+        let shares: Vec<f64> =
+            names.clone().filter(|name| counts(incoming, state, name)).map(share).collect();
         let each = ratio(1, i64::try_from(shares.len()).unwrap_or(1).max(1));
         let mean = shares.iter().sum::<f64>() * each;
         percent(1.0 - (shares.iter().map(|share| (share - mean).powi(2)).sum::<f64>() * each).sqrt())
@@ -114,8 +119,8 @@ fn balanced(wanted: &Wanted, state: &NodeState) -> i64 {
 }
 
 /// Higher the more of the pod's images the node already has.
-fn images(wanted: &Wanted, snapshot: &Snapshot, node: &Node, total: usize) -> i64 {
-    let spec = &wanted.pod.spec;
+fn images(incoming: &IncomingPod, snapshot: &Snapshot, node: &Node, total: usize) -> i64 {
+    let spec = &incoming.pod.spec;
     let mut sum = 0;
     for container in spec.init_containers.iter().chain(&spec.containers) {
         let name = tagged(&container.image);

@@ -1,129 +1,27 @@
 //! The nodes with the pods and resources counted on them. Each change of the cluster updates it in place.
 //!
-//! Import circle with `scheduler::storage`: the claims of a pod are compared with the pods of a node in the snapshot, which
-//! contains the storage objects.
+//! Upstream: `pkg/scheduler/backend/cache`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use runtime::selector::includes;
+use api_objects::selector::includes;
 use runtime::{Key, LabelSelector};
 
 use super::devices::inventory::Inventory;
-use super::request::{Amounts, Request};
-use super::rules::{Namespaces, Rules};
+use super::node_state::{NodeState, PlacedPod};
+use super::request::Amounts;
+use super::rules::Namespaces;
 use super::storage::Storage;
 use super::view::{Budget, Node, Pod};
 
 /// Number of moves that the journal keeps. A class that was not used for longer counts all pods again.
 const JOURNAL_MAX: usize = 1024;
 
-/// A port that a pod uses on its node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct HostPort {
-    pub(crate) ip: String,
-    pub(crate) protocol: String,
-    pub(crate) port: i32,
-}
-
-impl HostPort {
-    /// Whether the two ports cannot be used on the same node.
-    pub(crate) fn collides(&self, other: &HostPort) -> bool {
-        let same = self.port == other.port && self.protocol == other.protocol;
-        same && (self.ip == other.ip || any(&self.ip) || any(&other.ip))
-    }
-}
-
-fn any(ip: &str) -> bool {
-    ip.is_empty() || ip == "0.0.0.0" || ip == "::"
-}
-
-/// The ports that a pod needs on its node.
-pub(crate) fn host_ports(pod: &Pod) -> Vec<HostPort> {
-    let sidecars = pod.spec.init_containers.iter().filter(|container| container.restart_policy == "Always");
-    let ports = pod.spec.containers.iter().chain(sidecars).flat_map(|container| &container.ports);
-    ports
-        .filter(|port| port.host_port > 0)
-        .map(|port| HostPort {
-            ip: port.host_ip.clone(),
-            protocol: port.protocol.clone(),
-            port: port.host_port,
-        })
-        .collect()
-}
-
-/// A pod that is counted on a node.
-#[derive(Debug, Clone)]
-pub(crate) struct Placed {
-    pub(crate) pod: Arc<Pod>,
-    pub(crate) request: Arc<Request>,
-    pub(crate) ports: Vec<HostPort>,
-    pub(crate) rules: Option<Arc<Rules>>,
-}
-
-impl Placed {
-    pub(crate) fn new(pod: Arc<Pod>) -> Placed {
-        Placed { request: Arc::new(Request::of(&pod)), ports: host_ports(&pod), rules: Rules::of(&pod), pod }
-    }
-
-    pub(crate) fn uid(&self) -> &str {
-        &self.pod.metadata.uid
-    }
-}
-
-/// A node with its pods.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct NodeState {
-    /// `None` if pods are assigned to a node that does not exist.
-    pub(crate) node: Option<Arc<Node>>,
-    pub(crate) allocatable: Amounts,
-    pub(crate) requested: Amounts,
-    pub(crate) nonzero: Amounts,
-    /// Number of claims that the pods refer to.
-    pub(crate) volumes: usize,
-    /// Pods by uid.
-    pub(crate) pods: BTreeMap<String, Placed>,
-    /// Waiting pods for which other pods of the node were evicted.
-    pub(crate) nominated: Vec<Placed>,
-    /// Position in the snapshot, and in the results of each class.
-    pub(crate) slot: usize,
-}
-
-impl NodeState {
-    pub(crate) fn put(&mut self, placed: Placed) {
-        self.requested.add(&placed.request.exact);
-        self.volumes += placed.pod.claims().count();
-        self.nonzero.add(&placed.request.nonzero);
-        self.pods.insert(placed.pod.metadata.uid.clone(), placed);
-    }
-
-    /// Whether a pod fits if pods of a lower priority are evicted.
-    pub(crate) fn has_room(&self, priority: i32, request: &Request) -> bool {
-        let lower = self.pods.values().filter(|placed| placed.pod.spec.priority < priority);
-        let mut used = self.requested.clone();
-        lower.for_each(|placed| used.subtract(&placed.request.exact));
-        let fits = |(name, amount): (&String, &i64)| {
-            // Devices or an extender may provide a resource that the node does not report.
-            self.allocatable.get(name) == 0
-                || *amount == 0
-                || *amount <= self.allocatable.get(name) - used.get(name)
-        };
-        request.exact.0.iter().all(fits)
-    }
-
-    pub(crate) fn take(&mut self, uid: &str) -> Option<Placed> {
-        let placed = self.pods.remove(uid)?;
-        self.requested.subtract(&placed.request.exact);
-        self.volumes -= placed.pod.claims().count();
-        self.nonzero.subtract(&placed.request.nonzero);
-        Some(placed)
-    }
-}
-
 /// A pod that is counted `by` times more on a node. With zero, its nomination has changed.
 #[derive(Debug)]
-pub(crate) struct Move {
-    pub(crate) placed: Placed,
+pub(crate) struct PlacementChange {
+    pub(crate) placed: PlacedPod,
     pub(crate) slot: usize,
     pub(crate) by: i64,
 }
@@ -138,7 +36,7 @@ pub(crate) struct Snapshot {
     /// Number of nodes that exist.
     count: usize,
     /// The latest moves. Every other change that filters or scores depend on empties it.
-    journal: VecDeque<Move>,
+    journal: VecDeque<PlacementChange>,
     /// Number of all changes.
     position: u64,
     /// Node of each counted pod, by uid.
@@ -196,7 +94,7 @@ impl Snapshot {
     }
 
     /// The moves after a position. `None` if they are not all that has changed.
-    pub(crate) fn since(&self, position: u64) -> Option<impl Iterator<Item = &Move>> {
+    pub(crate) fn since(&self, position: u64) -> Option<impl Iterator<Item = &PlacementChange>> {
         let first = self.journal.len().checked_sub(usize::try_from(self.position - position).ok()?)?;
         Some(self.journal.range(first..))
     }
@@ -207,21 +105,21 @@ impl Snapshot {
         self.position += 1;
     }
 
-    fn record(&mut self, placed: Placed, slot: usize, by: i64) {
+    fn record(&mut self, placed: PlacedPod, slot: usize, by: i64) {
         if self.journal.len() == JOURNAL_MAX {
             self.journal.pop_front();
         }
-        self.journal.push_back(Move { placed, slot, by });
+        self.journal.push_back(PlacementChange { placed, slot, by });
         self.position += 1;
     }
 
     /// All counted pods, and their nodes.
-    pub(crate) fn pods(&self) -> impl Iterator<Item = (&Placed, &Node)> {
+    pub(crate) fn pods(&self) -> impl Iterator<Item = (&PlacedPod, &Node)> {
         self.nodes().flat_map(|(node, state)| state.pods.values().map(move |placed| (placed, node)))
     }
 
     /// The counted pods with rules for other pods, and their nodes.
-    pub(crate) fn ruled(&self) -> impl Iterator<Item = (&Placed, &Node)> {
+    pub(crate) fn ruled(&self) -> impl Iterator<Item = (&PlacedPod, &Node)> {
         self.ruled.iter().filter_map(|uid| {
             let (node, state) = self.node(self.placed.get(uid)?)?;
             Some((state.pods.get(uid)?, node))
@@ -235,7 +133,7 @@ impl Snapshot {
     }
 
     /// The waiting pods that are nominated for a node.
-    pub(crate) fn nominated(&self, node: &str) -> impl Iterator<Item = &Placed> {
+    pub(crate) fn nominated(&self, node: &str) -> impl Iterator<Item = &PlacedPod> {
         self.node(node).into_iter().flat_map(|(_, state)| &state.nominated)
     }
 
@@ -249,7 +147,7 @@ impl Snapshot {
             self.drop_if_empty(&before);
         }
         if !node.is_empty() {
-            let (slot, placed) = (self.slot_for(node), Placed::new(Arc::clone(pod)));
+            let (slot, placed) = (self.slot_for(node), PlacedPod::new(Arc::clone(pod)));
             self.states[slot].nominated.push(placed.clone());
             self.nominated.insert(uid.clone(), node.to_owned());
             self.record(placed, slot, 0);
@@ -363,7 +261,7 @@ impl Snapshot {
             return false;
         }
         self.unplace(&uid);
-        let (slot, placed) = (self.slot_for(node), Placed::new(pod));
+        let (slot, placed) = (self.slot_for(node), PlacedPod::new(pod));
         if placed.rules.is_some() {
             self.ruled.insert(uid.clone());
         }
@@ -376,7 +274,7 @@ impl Snapshot {
     }
 
     /// A pod that is counted on a node.
-    pub(crate) fn placed(&self, uid: &str) -> Option<&Placed> {
+    pub(crate) fn placed(&self, uid: &str) -> Option<&PlacedPod> {
         self.states[self.slots[self.placed.get(uid)?]].pods.get(uid)
     }
 
@@ -393,7 +291,7 @@ impl Snapshot {
         Some(node)
     }
 
-    fn count_owned(&mut self, placed: &Placed, node: &str, by: i64) {
+    fn count_owned(&mut self, placed: &PlacedPod, node: &str, by: i64) {
         let metadata = &placed.pod.metadata;
         let Some(owner) = metadata.controller().filter(|_| !metadata.deleting()) else { return };
         let nodes = self.owned.entry(owner.uid.clone()).or_default();

@@ -1,10 +1,12 @@
 //! Counts the pods that a topology spread constraint selects in each domain.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/podtopologyspread`.
 
 use std::collections::BTreeMap;
 
 use runtime::LabelSelector;
 
-use super::filter::{Wanted, node_matches, untolerated};
+use super::filter::{IncomingPod, node_matches, untolerated};
 use super::rules::with_label_keys;
 use super::snapshot::Snapshot;
 use super::view::{Node, Pod, SpreadConstraint};
@@ -34,8 +36,8 @@ enum Members {
 impl Spread {
     /// The hard or the soft constraints of a pod. Without any, the replicas of an owner and the endpoints of a Service get
     /// those of the profile.
-    pub(crate) fn all(wanted: &Wanted, snapshot: &Snapshot, hard: bool) -> Vec<Spread> {
-        let pod = &*wanted.pod;
+    pub(crate) fn all(incoming: &IncomingPod, snapshot: &Snapshot, hard: bool) -> Vec<Spread> {
+        let pod = &*incoming.pod;
         let own = &pod.spec.topology_spread_constraints;
         let members = |constraint: &SpreadConstraint| {
             if !own.is_empty() {
@@ -52,7 +54,7 @@ impl Spread {
                 None => snapshot.services_selector(pod).map(|selector| Members::Selected(Some(selector))),
             }
         };
-        let constraints = if own.is_empty() { &wanted.profile.default_spread } else { own };
+        let constraints = if own.is_empty() { &incoming.profile.default_spread } else { own };
         let constraints = constraints.iter().filter(|constraint| constraint.is_hard() == hard);
         constraints
             .filter_map(|constraint| Some(Spread::new(constraint, members(constraint)?, pod, snapshot)))

@@ -1,24 +1,30 @@
 //! What the claims of a pod require from its node, and the volumes that they can be bound to.
 //!
 //! Claims and volumes are JSON trees, as for the controller that binds them.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/volumebinding`, `pkg/scheduler/framework/plugins/volumerestrictions`,
+//! `pkg/scheduler/framework/plugins/volumezone`, `pkg/scheduler/framework/plugins/nodevolumelimits`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use kinds::tree::{at, list_at, str_at, strings_at};
+use api_objects::directories::annotation;
+use api_objects::node_affinity::NodeSelector;
+use api_objects::tree::{at, list_at, str_at, strings_at};
 use runtime::{Key, LabelSelector, View as _};
 use serde_json::Value;
 use values::quantity;
 
+use super::node_state::NodeState;
 use super::plugin::{Plugin, Plugins, Rejection};
-use super::snapshot::NodeState;
-use super::view::{Node, NodeSelector, Pod};
+use super::view::{Node, Pod};
 use crate::ephemeral;
-use crate::views::{Named, Whole};
+use crate::views::{Named, WithTree};
+use crate::volumes::claim::SELECTED_NODE;
 use crate::volumes::{plan, provision};
 
 /// A claim, volume, storage class or CSINode.
-pub(crate) type Object = Whole<Named>;
+pub(crate) type Object = WithTree<Named>;
 
 const ZONE_LABELS: [&str; 4] = [
     "topology.kubernetes.io/zone",
@@ -94,7 +100,7 @@ impl Storage {
     }
 
     /// Keeps chosen volumes for their claims until [`Storage::release`].
-    pub(crate) fn reserve(&mut self, choices: &[Choice]) {
+    pub(crate) fn reserve(&mut self, choices: &[VolumeChoice]) {
         for choice in choices {
             if let Some(volume) = &choice.volume {
                 self.reserved.insert(volume.metadata.name.clone(), choice.claim.metadata().key());
@@ -102,7 +108,7 @@ impl Storage {
         }
     }
 
-    pub(crate) fn release(&mut self, choices: &[Choice]) {
+    pub(crate) fn release(&mut self, choices: &[VolumeChoice]) {
         for volume in choices.iter().filter_map(|choice| choice.volume.as_ref()) {
             self.reserved.remove(&volume.metadata.name);
         }
@@ -127,7 +133,7 @@ impl Storage {
 
 /// How an unbound claim gets its volume.
 #[derive(Debug, Clone)]
-pub(crate) struct Choice {
+pub(crate) struct VolumeChoice {
     pub(crate) claim: Arc<Object>,
     /// `None` if a provisioner creates the volume.
     pub(crate) volume: Option<Arc<Object>>,
@@ -146,12 +152,12 @@ impl Candidate<'_> {
     }
 
     fn usable(&self, node: &Node) -> bool {
-        self.nodes.as_ref().is_none_or(|nodes| nodes.selects(node))
+        self.nodes.as_ref().is_none_or(|nodes| nodes.matches(node.identity()))
     }
 }
 
 /// An unbound claim whose volume is chosen together with the node.
-struct Wanted<'a> {
+struct UnboundClaim<'a> {
     claim: &'a Arc<Object>,
     class: Option<&'a Arc<Object>>,
     /// The node on which a provisioner may already be creating the volume. No other node is suitable then.
@@ -162,14 +168,14 @@ struct Wanted<'a> {
     room: Option<Vec<LabelSelector>>,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> UnboundClaim<'a> {
     /// Whether the built-in provisioner creates the volume if there is no free one.
     fn is_local(&self) -> bool {
         self.class.is_some_and(|class| str_at(&class.tree, "provisioner") == provision::PROVISIONER)
     }
 
     /// The best volume on a node that is not one of the `choices`.
-    fn free(&self, node: &Node, choices: &[Choice]) -> Option<&Candidate<'a>> {
+    fn free(&self, node: &Node, choices: &[VolumeChoice]) -> Option<&Candidate<'a>> {
         self.candidates.iter().find(|candidate| {
             let name = &candidate.volume.metadata.name;
             let mut chosen = choices.iter().filter_map(|choice| choice.volume.as_ref());
@@ -184,7 +190,7 @@ pub(crate) struct Claims<'a> {
     bound: Vec<Candidate<'a>>,
     /// A claim refers to a volume that does not exist.
     is_lost: bool,
-    wanted: Vec<Wanted<'a>>,
+    unbound: Vec<UnboundClaim<'a>>,
     /// Claims that only one pod may use.
     exclusive: Vec<Key>,
     /// See [`Storage::handle`].
@@ -200,7 +206,7 @@ impl<'a> Claims<'a> {
             storage,
             bound: Vec::new(),
             is_lost: false,
-            wanted: Vec::new(),
+            unbound: Vec::new(),
             exclusive: Vec::new(),
             handles: Vec::new(),
             provisioned: BTreeMap::new(),
@@ -226,7 +232,7 @@ impl<'a> Claims<'a> {
             all.handles.extend(storage.handle(claim));
             all.add(claim)?;
         }
-        if all.wanted.iter().any(Wanted::is_local) {
+        if all.unbound.iter().any(UnboundClaim::is_local) {
             for volume in storage.volumes.values().filter(|volume| provision::is_own(&volume.tree)) {
                 let size = bytes(&volume.tree, "spec.capacity.storage");
                 *all.provisioned.entry(provision::hostname(&volume.tree)).or_default() += size;
@@ -238,15 +244,16 @@ impl<'a> Claims<'a> {
     /// Whether the node has too little storage for the volumes that it would have to provide.
     fn is_full(&self, node: &Node) -> bool {
         let mut rooms = self
-            .wanted
+            .unbound
             .iter()
-            .filter(|wanted| wanted.free(node, &[]).is_none())
-            .filter_map(|wanted| wanted.room.as_ref());
+            .filter(|unbound| unbound.free(node, &[]).is_none())
+            .filter_map(|unbound| unbound.room.as_ref());
         if rooms.any(|room| !room.iter().any(|nodes| nodes.matches(&node.metadata.labels))) {
             return true;
         }
-        let new = self.wanted.iter().filter(|wanted| wanted.is_local() && wanted.free(node, &[]).is_none());
-        let new: i64 = new.map(|wanted| bytes(&wanted.claim.tree, "spec.resources.requests.storage")).sum();
+        let new =
+            self.unbound.iter().filter(|unbound| unbound.is_local() && unbound.free(node, &[]).is_none());
+        let new: i64 = new.map(|unbound| bytes(&unbound.claim.tree, "spec.resources.requests.storage")).sum();
         let capacity = (new > 0).then(|| node.status.allocatable.get("ephemeral-storage")).flatten();
         let Some(capacity) = capacity.and_then(|size| quantity::whole(size)) else {
             return false;
@@ -270,20 +277,25 @@ impl<'a> Claims<'a> {
         if !waits || !volume.is_empty() {
             return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
         }
-        let (reserved, selected) =
-            (&self.storage.reserved, plan::annotation(&claim.tree, plan::SELECTED_NODE));
+        let (reserved, selected) = (&self.storage.reserved, annotation(&claim.tree, SELECTED_NODE));
         let free = self.storage.volumes.values().filter(|volume| {
             selected.is_none()
                 && reserved.get(&volume.metadata.name).is_none_or(|owner| *owner == claim.metadata().key())
         });
         let matching = plan::matching(&claim.tree, free, |volume| &volume.tree);
         let candidates = matching.into_iter().map(Candidate::of).collect();
-        self.wanted.push(Wanted { claim, class, selected, candidates, room: self.storage.room(claim) });
+        self.unbound.push(UnboundClaim {
+            claim,
+            class,
+            selected,
+            candidates,
+            room: self.storage.room(claim),
+        });
         Ok(())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.bound.is_empty() && self.wanted.is_empty() && !self.is_lost
+        self.bound.is_empty() && self.unbound.is_empty() && !self.is_lost
     }
 
     /// Returns the first reason against a node. `original` is the state in which the pods of the node are
@@ -352,18 +364,18 @@ impl<'a> Claims<'a> {
     }
 
     /// A volume for each unbound claim on a node. `None` if there is none for one of them.
-    pub(crate) fn choose(&self, node: &Node) -> Option<Vec<Choice>> {
-        let mut choices: Vec<Choice> = Vec::new();
-        for wanted in &self.wanted {
-            if wanted.selected.is_some_and(|name| name != node.metadata.name) {
+    pub(crate) fn choose(&self, node: &Node) -> Option<Vec<VolumeChoice>> {
+        let mut choices: Vec<VolumeChoice> = Vec::new();
+        for unbound in &self.unbound {
+            if unbound.selected.is_some_and(|name| name != node.metadata.name) {
                 return None;
             }
-            let free = wanted.free(node, &choices);
-            if free.is_none() && !wanted.class.is_some_and(|class| provisions(&class.tree, node)) {
+            let free = unbound.free(node, &choices);
+            if free.is_none() && !unbound.class.is_some_and(|class| provisions(&class.tree, node)) {
                 return None;
             }
             let volume = free.map(|candidate| Arc::clone(candidate.volume));
-            choices.push(Choice { claim: Arc::clone(wanted.claim), volume });
+            choices.push(VolumeChoice { claim: Arc::clone(unbound.claim), volume });
         }
         Some(choices)
     }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use api_objects::node_affinity::{NodeAffinity, NodeIdentity};
 use jiff::Timestamp;
-use runtime::{Key, LabelSelector, Metadata, Requirement, View};
+use runtime::{Key, LabelSelector, Metadata, View};
 use serde::Deserialize;
 
 use crate::views::node::Taint;
@@ -101,35 +102,6 @@ pub(crate) struct Affinity {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
-pub(crate) struct NodeAffinity {
-    #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
-    pub(crate) required: Option<NodeSelector>,
-    #[serde(rename = "preferredDuringSchedulingIgnoredDuringExecution")]
-    pub(crate) preferred: Vec<PreferredNode>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct NodeSelector {
-    pub(crate) node_selector_terms: Vec<NodeSelectorTerm>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct NodeSelectorTerm {
-    pub(crate) match_expressions: Vec<Requirement>,
-    pub(crate) match_fields: Vec<Requirement>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub(crate) struct PreferredNode {
-    pub(crate) weight: i64,
-    pub(crate) preference: NodeSelectorTerm,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(default)]
 pub(crate) struct PodAffinity {
     #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
     pub(crate) required: Vec<PodAffinityTerm>,
@@ -178,24 +150,6 @@ pub(crate) struct PodStatus {
     pub(crate) extended_resource_claim_status: Option<Box<DeviceClaim>>,
     #[serde(deserialize_with = "runtime::exact")]
     pub(crate) conditions: Vec<Condition>,
-}
-
-impl NodeSelector {
-    pub(crate) fn selects(&self, node: &Node) -> bool {
-        self.node_selector_terms.iter().any(|term| term.selects(node))
-    }
-}
-
-impl NodeSelectorTerm {
-    /// An empty term selects no node.
-    pub(crate) fn selects(&self, node: &Node) -> bool {
-        // The only field is the name, with the operator In or NotIn.
-        let has_name =
-            |field: &Requirement| field.values.contains(&node.metadata.name) == (field.operator == "In");
-        !(self.match_expressions.is_empty() && self.match_fields.is_empty())
-            && self.match_expressions.iter().all(|requirement| requirement.matches(&node.metadata.labels))
-            && self.match_fields.iter().all(has_name)
-    }
 }
 
 impl SpreadConstraint {
@@ -350,6 +304,13 @@ pub(crate) struct NodeStatus {
 pub(crate) struct Image {
     pub(crate) names: Vec<String>,
     pub(crate) size_bytes: i64,
+}
+
+impl Node {
+    /// The parts that node selectors read.
+    pub(crate) fn identity(&self) -> NodeIdentity<'_> {
+        NodeIdentity { name: &self.metadata.name, labels: &self.metadata.labels }
+    }
 }
 
 impl View for Node {

@@ -17,16 +17,20 @@ use crate::resources;
 use crate::views::{Named, Service};
 
 /// Tasks, and futures that end when the first lists have been read.
-type Started = (Vec<JoinHandle<()>>, Vec<BoxFuture<'static, ()>>);
+type StartedWatches = (Vec<JoinHandle<()>>, Vec<BoxFuture<'static, ()>>);
 
 struct Watches<'a> {
     scheduler: &'a Arc<Scheduler>,
     client: &'a Client,
     cancel: &'a CancellationToken,
-    started: Started,
+    started: StartedWatches,
 }
 
-pub(super) fn start(scheduler: &Arc<Scheduler>, client: &Client, cancel: &CancellationToken) -> Started {
+pub(super) fn start(
+    scheduler: &Arc<Scheduler>,
+    client: &Client,
+    cancel: &CancellationToken,
+) -> StartedWatches {
     let mut all = Watches { scheduler, client, cancel, started: (Vec::new(), Vec::new()) };
     let on_pod = Arc::downgrade(scheduler);
     scheduler.pods.on_change(move |change| {

@@ -1,5 +1,7 @@
 //! Protects ServiceCIDRs with a finalizer, maintains their condition `Ready`, and removes the finalizer of a
 //! deleted one when no address needs it.
+//!
+//! Upstream: `pkg/controller/servicecidrs`.
 
 mod plan;
 

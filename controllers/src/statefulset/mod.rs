@@ -1,4 +1,6 @@
 //! Maintains the pods of StatefulSets, which have stable names and volumes.
+//!
+//! Upstream: `pkg/controller/statefulset`.
 
 mod identity;
 mod plan;
@@ -19,7 +21,7 @@ use self::plan::{Action, Plan, View};
 use crate::history::{History, Revision, Revisions};
 use crate::ownership::{claim_members, owners_of, write_status};
 use crate::podcontrol::{self, PodControl};
-use crate::views::{Named, Pod, StatefulSet, Text, Whole};
+use crate::views::{Named, Pod, StatefulSet, WithText, WithTree};
 use crate::{Starter, resources};
 
 const WORKERS: usize = 5;
@@ -30,8 +32,8 @@ const NAME: &str = "statefulset-controller";
 /// The API's default for the number of old revisions.
 const HISTORY_DEFAULT: i32 = 10;
 
-type Set = Text<StatefulSet>;
-type Claim = Whole<Named>;
+type Set = WithText<StatefulSet>;
+type Claim = WithTree<Named>;
 
 struct StatefulSets {
     control: PodControl,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use api_objects::tree::str_at;
 use http::{Method, Request, Response};
-use kinds::tree::str_at;
 use kube::client::Body;
 use serde_json::{Value, json};
 use tokio::sync::watch;

@@ -1,6 +1,6 @@
 //! A disk is on one node, and stays there for as long as it may be mounted.
 
-use kinds::tree::str_at;
+use api_objects::tree::str_at;
 use serde_json::{Value, json};
 
 use super::{Api, add_node, lead, pass, using};

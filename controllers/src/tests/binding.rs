@@ -5,7 +5,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Api, add_node, pass, using};
 use crate::scheduler::{Config, run};
-use crate::volumes::plan::SELECTED_NODE;
+use crate::volumes::claim::SELECTED_NODE;
 
 const CLAIMS: &str = "persistentvolumeclaims";
 

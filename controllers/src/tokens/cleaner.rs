@@ -9,7 +9,7 @@ use runtime::{Client, DeleteOptions, Key, View as _, failure};
 use serde_json::{Value, json};
 
 use super::Caches;
-use super::plan::{self, Fate};
+use super::plan::{self, CleanupAction};
 use crate::views::ConfigMap;
 use crate::{Starter, resources};
 
@@ -61,12 +61,12 @@ impl Cleaner {
             let account = account.as_ref().map(|account| &***account);
             // The pods are listed only if the token would be marked or deleted otherwise.
             let mut fate = plan::fate(&secret, account, false, now, UNUSED_MAX);
-            if fate != Fate::Keep && self.is_mounted(&metadata.namespace, &metadata.name).await? {
-                fate = Fate::Keep;
+            if fate != CleanupAction::Keep && self.is_mounted(&metadata.namespace, &metadata.name).await? {
+                fate = CleanupAction::Keep;
             }
             match fate {
-                Fate::Keep => {}
-                Fate::Mark(day) => {
+                CleanupAction::Keep => {}
+                CleanupAction::Mark(day) => {
                     let label =
                         json!({"metadata": {"uid": metadata.uid, "labels": {plan::INVALID_SINCE: day}}});
                     let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
@@ -74,7 +74,7 @@ impl Cleaner {
                         self.client.patch(&resources::SECRETS, place, PatchKind::Merge, &label).await;
                     ignore_outdated(answer.map(drop))?;
                 }
-                Fate::Delete => {
+                CleanupAction::Delete => {
                     let mut options = DeleteOptions::of(&metadata.uid);
                     if let Some(preconditions) = &mut options.preconditions {
                         preconditions.resource_version = Some(metadata.resource_version.clone());

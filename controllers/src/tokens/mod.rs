@@ -2,6 +2,8 @@
 //! of deleted accounts, and removes tokens that were not used for a long time ([`cleaner`]).
 //!
 //! The signing key is outside of this crate, behind the trait [`Tokens`].
+//!
+//! Upstream: `pkg/controller/serviceaccount`.
 
 mod cleaner;
 mod plan;
@@ -12,10 +14,10 @@ use std::sync::Arc;
 use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile, Source, View, failure};
 
 use self::plan::{Account, Action, Secret};
-use crate::views::Whole;
+use crate::views::WithTree;
 use crate::{Starter, resources};
 
-/// Signs the tokens.
+/// Signs the tokens of service accounts.
 pub trait Tokens: fmt::Debug + Send + Sync {
     /// Returns the token for a Secret of an account, given by name and uid. `None` if there is no key yet.
     fn token(&self, namespace: &str, account: (&str, &str), secret: &str) -> Option<String>;
@@ -31,8 +33,8 @@ const WORKERS: usize = 5;
 /// The caches that controller and cleaner share.
 #[derive(Clone, Default)]
 struct Caches {
-    secrets: Cache<Whole<Secret>>,
-    accounts: Cache<Whole<Account>>,
+    secrets: Cache<WithTree<Secret>>,
+    accounts: Cache<WithTree<Account>>,
 }
 
 impl Caches {
@@ -93,9 +95,9 @@ impl Controller {
 
     /// Deletes the Secret if its account does not exist. The server is asked, because the cache may lag
     /// behind.
-    async fn check_account(&self, secret: &Whole<Secret>) -> Result<Next, kube::Error> {
+    async fn check_account(&self, secret: &WithTree<Secret>) -> Result<Next, kube::Error> {
         let metadata = secret.metadata();
-        let read: Result<Whole<Account>, _> =
+        let read: Result<WithTree<Account>, _> =
             self.client.get(&resources::SERVICE_ACCOUNTS, &metadata.namespace, secret.account()).await;
         match read {
             Ok(account) if secret.is_of(&account) => self.fill(secret, Some(&account)).await,
@@ -113,8 +115,8 @@ impl Controller {
 
     async fn fill(
         &self,
-        secret: &Whole<Secret>,
-        account: Option<&Whole<Account>>,
+        secret: &WithTree<Secret>,
+        account: Option<&WithTree<Account>>,
     ) -> Result<Next, kube::Error> {
         let Some(account) = account else { return Ok(Next::Change) };
         let metadata = secret.metadata();

@@ -11,7 +11,7 @@ use runtime::{Metadata, View};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::views::Whole;
+use crate::views::WithTree;
 
 /// The type of the Secrets.
 pub(super) const TYPE: &str = "kubernetes.io/service-account-token";
@@ -108,7 +108,7 @@ pub(super) enum Action {
     Fill,
 }
 
-pub(super) fn plan(secret: &Secret, account: Option<&Whole<Account>>, root_ca: &str) -> Action {
+pub(super) fn plan(secret: &Secret, account: Option<&WithTree<Account>>, root_ca: &str) -> Action {
     match account {
         _ if secret.account().is_empty() => Action::Nothing,
         Some(account) if secret.is_of(account) => {
@@ -123,7 +123,7 @@ pub(super) fn plan(secret: &Secret, account: Option<&Whole<Account>>, root_ca: &
 }
 
 /// The Secret as if it had no token yet.
-pub(super) fn without_token(secret: &Whole<Secret>) -> Option<Whole<Secret>> {
+pub(super) fn without_token(secret: &WithTree<Secret>) -> Option<WithTree<Secret>> {
     let mut tree = secret.tree.clone();
     tree["data"][TOKEN] = "".into();
     serde_json::from_value(tree).ok()
@@ -131,7 +131,7 @@ pub(super) fn without_token(secret: &Whole<Secret>) -> Option<Whole<Secret>> {
 
 /// The Secret with its missing data. `None` if no token can be created yet.
 pub(super) fn filled(
-    secret: &Whole<Secret>,
+    secret: &WithTree<Secret>,
     account: &Account,
     root_ca: &str,
     token: impl FnOnce() -> Option<String>,
@@ -154,7 +154,7 @@ pub(super) fn filled(
 
 /// The decision about a token that may be unused.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum CleanupAction {
     Keep,
     /// Mark it as invalid from this day on.
     Mark(String),
@@ -169,7 +169,7 @@ pub(super) fn fate(
     mounted: bool,
     now: Timestamp,
     unused_max: SignedDuration,
-) -> Fate {
+) -> CleanupAction {
     let day = |time: Timestamp| time.strftime("%Y-%m-%d").to_string();
     let edge = day(now - unused_max);
     let label = |name: &str| secret.metadata.labels.get(name).map(String::as_str);
@@ -179,12 +179,12 @@ pub(super) fn fate(
     let is_listed =
         account.is_some_and(|account| secret.is_of(account) && account.lists(&secret.metadata.name));
     if !is_old || is_used || secret.metadata.deleting() || !is_listed || mounted {
-        return Fate::Keep;
+        return CleanupAction::Keep;
     }
     match label(INVALID_SINCE).filter(|since| is_day(since)) {
-        None => Fate::Mark(day(now)),
-        Some(since) if since >= edge.as_str() => Fate::Keep,
-        Some(_) => Fate::Delete,
+        None => CleanupAction::Mark(day(now)),
+        Some(since) if since >= edge.as_str() => CleanupAction::Keep,
+        Some(_) => CleanupAction::Delete,
     }
 }
 
@@ -222,12 +222,12 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn secret(annotations: Value, data: Value) -> Whole<Secret> {
+    fn secret(annotations: Value, data: Value) -> WithTree<Secret> {
         let metadata = json!({"name": "s", "namespace": "ns", "uid": "u", "annotations": annotations});
         serde_json::from_value(json!({"metadata": metadata, "data": data})).expect("a Secret")
     }
 
-    fn account(uid: &str) -> Whole<Account> {
+    fn account(uid: &str) -> WithTree<Account> {
         let metadata = json!({"name": "a", "namespace": "ns", "uid": uid});
         serde_json::from_value(json!({"metadata": metadata, "secrets": [{"name": "s"}]})).expect("an account")
     }
@@ -240,7 +240,7 @@ mod tests {
         assert_eq!(plan(&secret(json!({}), json!({})), None, "CA"), Action::Nothing);
         let filled = filled(&bare, &account("1"), "CA", || Some("T".to_owned())).expect("a token");
         assert_eq!(filled["data"], json!({"ca.crt": "Q0E=", "namespace": "bnM=", "token": "VA=="}));
-        let done: Whole<Secret> = serde_json::from_value(filled).expect("a Secret");
+        let done: WithTree<Secret> = serde_json::from_value(filled).expect("a Secret");
         assert_eq!(plan(&done, Some(&account("1")), "CA"), Action::Nothing);
         assert_eq!(plan(&done, Some(&account("1")), "other"), Action::Fill);
         assert_eq!(
@@ -256,7 +256,7 @@ mod tests {
     fn an_unused_token_is_marked_and_later_deleted() {
         let now: Timestamp = "2026-06-15T12:00:00Z".parse().expect("a time");
         let year = SignedDuration::from_hours(365 * 24);
-        let check = |labels: Value, created: &str, listed: bool, mounted: bool, want: Fate| {
+        let check = |labels: Value, created: &str, listed: bool, mounted: bool, want: CleanupAction| {
             let metadata = json!({
                 "name": "s", "namespace": "ns", "labels": labels, "creationTimestamp": created,
                 "annotations": {ACCOUNT_NAME: "a"},
@@ -267,17 +267,17 @@ mod tests {
             assert_eq!(fate(&secret, account, mounted, now, year), want, "{labels} {created}");
         };
         let (old, new) = ("2024-01-01T00:00:00Z", "2025-07-01T00:00:00Z");
-        let marked = Fate::Mark("2026-06-15".to_owned());
+        let marked = CleanupAction::Mark("2026-06-15".to_owned());
         check(json!({}), old, true, false, marked.clone());
-        check(json!({}), new, true, false, Fate::Keep);
-        check(json!({}), old, false, false, Fate::Keep);
-        check(json!({}), old, true, true, Fate::Keep);
-        check(json!({LAST_USED: "2025-06-15"}), old, true, false, Fate::Keep);
+        check(json!({}), new, true, false, CleanupAction::Keep);
+        check(json!({}), old, false, false, CleanupAction::Keep);
+        check(json!({}), old, true, true, CleanupAction::Keep);
+        check(json!({LAST_USED: "2025-06-15"}), old, true, false, CleanupAction::Keep);
         check(json!({LAST_USED: "2025-06-14"}), old, true, false, marked.clone());
-        check(json!({LAST_USED: "lately"}), old, true, false, Fate::Keep);
+        check(json!({LAST_USED: "lately"}), old, true, false, CleanupAction::Keep);
         check(json!({INVALID_SINCE: "whenever"}), old, true, false, marked);
-        check(json!({INVALID_SINCE: "2025-06-15"}), old, true, false, Fate::Keep);
-        check(json!({INVALID_SINCE: "2025-06-14"}), old, true, false, Fate::Delete);
+        check(json!({INVALID_SINCE: "2025-06-15"}), old, true, false, CleanupAction::Keep);
+        check(json!({INVALID_SINCE: "2025-06-14"}), old, true, false, CleanupAction::Delete);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Jobs and CronJobs. Controllers update whole objects of both, so caches keep them as [`super::Text`].
+//! Jobs and CronJobs. Controllers update whole objects of both, so caches keep them as [`super::WithText`].
 
 use jiff::Timestamp;
 use runtime::{LabelSelector, Metadata, View};

@@ -1,17 +1,14 @@
 //! The fields of pods that controllers read.
-//!
-//! Import circle with `views::sets`: pods and sets contain parts of each other's specifications.
 
 use std::collections::BTreeMap;
 
+use api_objects::node_affinity::{NAME_FIELD, NodeAffinity};
+use api_objects::tree::str_at;
 use jiff::{SignedDuration, Timestamp};
-use kinds::tree::str_at;
 use runtime::{Metadata, View};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
-
-use super::sets::PlacedAffinity;
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
@@ -38,7 +35,7 @@ pub(crate) struct PodSpec {
     pub(crate) tolerations: Vec<Toleration>,
     /// Only the volumes with claims.
     #[serde(deserialize_with = "claimed")]
-    pub(crate) volumes: Box<[Claimed]>,
+    pub(crate) volumes: Box<[ClaimVolume]>,
     pub(crate) resource_claims: Box<[DeviceClaim]>,
     pub(crate) scheduling_group: Option<Box<SchedulingGroup>>,
 }
@@ -57,7 +54,7 @@ impl SchedulingGroup {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum Claimed {
+pub(crate) enum ClaimVolume {
     /// The name of a claim.
     Persistent(String),
     /// The name of a volume that has a claim of its own.
@@ -85,12 +82,32 @@ impl DeviceClaim {
     }
 }
 
-fn single_node<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<str>>, D::Error> {
-    let affinity = Option::<PlacedAffinity>::deserialize(deserializer)?;
-    Ok(affinity.and_then(|affinity| affinity.node_affinity.single_node().map(Box::from)))
+/// The part of `spec.affinity` that concerns nodes.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Affinity {
+    pub(crate) node_affinity: NodeAffinity,
 }
 
-fn claimed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<[Claimed]>, D::Error> {
+impl Affinity {
+    /// The name of the node to which the controller of a DaemonSet has bound a pod.
+    fn single_node(&self) -> Option<&str> {
+        let terms = self.node_affinity.required.iter().flat_map(|required| &required.node_selector_terms);
+        let mut fields = terms.flat_map(|term| &term.match_fields);
+        let field = fields.find(|field| field.key == NAME_FIELD && field.operator == "In")?;
+        match field.values.as_slice() {
+            [name] => Some(name),
+            _ => None,
+        }
+    }
+}
+
+fn single_node<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<str>>, D::Error> {
+    let affinity = Option::<Affinity>::deserialize(deserializer)?;
+    Ok(affinity.and_then(|affinity| affinity.single_node().map(Box::from)))
+}
+
+fn claimed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<[ClaimVolume]>, D::Error> {
     #[derive(Default, Deserialize)]
     #[serde(rename_all = "camelCase", default)]
     struct Volume {
@@ -99,8 +116,8 @@ fn claimed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<[Claimed]>,
         persistent_volume_claim: Value,
     }
     let claimed = |volume: Volume| match volume.persistent_volume_claim["claimName"].as_str() {
-        Some(claim) => Some(Claimed::Persistent(claim.to_owned())),
-        None => volume.ephemeral.map(|_| Claimed::Ephemeral(volume.name)),
+        Some(claim) => Some(ClaimVolume::Persistent(claim.to_owned())),
+        None => volume.ephemeral.map(|_| ClaimVolume::Ephemeral(volume.name)),
     };
     Ok(Option::<Vec<Volume>>::deserialize(deserializer)?.into_iter().flatten().filter_map(claimed).collect())
 }
@@ -216,8 +233,8 @@ impl Pod {
     /// The names of the claims of the pod's volumes.
     pub(crate) fn claims(&self) -> impl Iterator<Item = String> {
         self.spec.volumes.iter().map(|volume| match volume {
-            Claimed::Persistent(claim) => claim.clone(),
-            Claimed::Ephemeral(volume) => format!("{}-{volume}", self.metadata.name),
+            ClaimVolume::Persistent(claim) => claim.clone(),
+            ClaimVolume::Ephemeral(volume) => format!("{}-{volume}", self.metadata.name),
         })
     }
 

@@ -1,12 +1,12 @@
-//! StatefulSets and DaemonSets. Controllers update whole objects of both, so caches keep them as [`super::Text`].
+//! StatefulSets and DaemonSets. Controllers update whole objects of both, so caches keep them as [`super::WithText`].
 
 use std::collections::BTreeMap;
 
-use runtime::{LabelSelector, Metadata, Requirement, View};
+use runtime::{LabelSelector, Metadata, View};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::pod::Toleration;
+use super::pod::{Affinity, Toleration};
 use super::workload::{IntOrPercent, Strategy};
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -117,48 +117,9 @@ pub(crate) struct PlacedTemplate {
 pub(crate) struct Placement {
     pub(crate) node_name: String,
     pub(crate) node_selector: BTreeMap<String, String>,
-    pub(crate) affinity: PlacedAffinity,
+    pub(crate) affinity: Affinity,
     pub(crate) tolerations: Vec<Toleration>,
     pub(crate) host_network: bool,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct PlacedAffinity {
-    pub(crate) node_affinity: RequiredNodes,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub(crate) struct RequiredNodes {
-    #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
-    pub(crate) required: Option<NodeTerms>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct NodeTerms {
-    pub(crate) node_selector_terms: Vec<NodeTerm>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct NodeTerm {
-    pub(crate) match_expressions: Vec<Requirement>,
-    pub(crate) match_fields: Vec<Requirement>,
-}
-
-impl RequiredNodes {
-    /// The name of the node to which the controller of a DaemonSet has bound a pod.
-    pub(crate) fn single_node(&self) -> Option<&str> {
-        let terms = self.required.iter().flat_map(|required| &required.node_selector_terms);
-        let mut fields = terms.flat_map(|term| &term.match_fields);
-        let field = fields.find(|field| field.key == "metadata.name" && field.operator == "In")?;
-        match field.values.as_slice() {
-            [name] => Some(name),
-            _ => None,
-        }
-    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -7,26 +7,26 @@ use runtime::{Metadata, View};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use super::{Named, Whole};
+use super::{Named, WithTree};
 
 /// Computes the groups of an object.
 pub(crate) trait Index: Send + Sync + 'static {
     fn groups(tree: &Value) -> Vec<String>;
 }
 
-pub(crate) struct Indexed<I>(Whole<Named>, PhantomData<I>);
+pub(crate) struct Indexed<I>(WithTree<Named>, PhantomData<I>);
 
 impl<I> Deref for Indexed<I> {
-    type Target = Whole<Named>;
+    type Target = WithTree<Named>;
 
-    fn deref(&self) -> &Whole<Named> {
+    fn deref(&self) -> &WithTree<Named> {
         &self.0
     }
 }
 
 impl<'de, I> Deserialize<'de> for Indexed<I> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Whole::deserialize(deserializer).map(|whole| Indexed(whole, PhantomData))
+        WithTree::deserialize(deserializer).map(|whole| Indexed(whole, PhantomData))
     }
 }
 

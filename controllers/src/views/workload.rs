@@ -1,5 +1,5 @@
 //! Deployments and ReplicaSets. Controllers update whole objects of both, so caches keep them as
-//! [`super::Text`].
+//! [`super::WithText`].
 
 use std::collections::BTreeMap;
 

@@ -2,7 +2,10 @@
 //! provisioner is to create its volume.
 //!
 //! It creates and deletes the volumes of the built-in provisioner. Other storage is the task of its drivers.
+//!
+//! Upstream: `pkg/controller/volume/persistentvolume`.
 
+pub(crate) mod claim;
 pub(crate) mod plan;
 pub(crate) mod provision;
 mod reclaim;
@@ -10,24 +13,24 @@ mod reclaim;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kinds::core::directories;
-use kinds::tree::{at, str_at};
+use api_objects::directories;
+use api_objects::tree::{at, str_at};
 use runtime::{
     Cache, Client, DeleteOptions, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Resource,
     Severity, Source, View as _, failure,
 };
 use serde_json::Value;
 
-use self::plan::{ClaimStep, Note, Objects, VolumeStep};
+use self::plan::{ClaimStep, Event, Objects, VolumeStep};
 pub use self::provision::storage_class as local_storage_class;
 use self::reclaim::Reclaim;
 use crate::protection::{self, Storage};
-use crate::views::{Named, Whole};
+use crate::views::{Named, WithTree};
 use crate::{Starter, resources};
 
-type Object = Whole<Named>;
+type Object = WithTree<Named>;
 
-/// Time between two looks at a node that sets aside the data of a volume.
+/// Interval at which the controller checks whether a node has set aside the data of a volume.
 const RECLAIM_PAUSE: Duration = Duration::from_secs(2);
 
 struct Binder {
@@ -158,7 +161,7 @@ impl Binder {
         }
     }
 
-    /// Asks the server. A claim and its volume that come back together reach their caches one after the other.
+    /// Reads from the server, because a claim and its volume that are restored together reach their caches one after the other.
     async fn has_volume(&self, claim: &Object) -> Result<bool, kube::Error> {
         let name = str_at(&claim.tree, "spec.volumeName");
         let volume = if name.is_empty() { None } else { self.read(&resources::VOLUMES, "", name).await? };
@@ -216,7 +219,7 @@ impl Binder {
         let Some(node) = node else {
             // The scheduler accepts no other node until its choice is removed.
             let mut free = claim.tree.clone();
-            free["metadata"]["annotations"].as_object_mut().map(|all| all.remove(plan::SELECTED_NODE));
+            free["metadata"]["annotations"].as_object_mut().map(|all| all.remove(claim::SELECTED_NODE));
             return self.write(&resources::CLAIMS, &free, "").await.map(drop);
         };
         let volume = provision::volume(&claim.tree, &class.tree, &node);
@@ -343,7 +346,7 @@ impl Binder {
         self.client.update_whole(resource, place, tree).await
     }
 
-    fn event(&self, resource: &'static Resource, object: &Object, note: Option<&Note>) {
+    fn event(&self, resource: &'static Resource, object: &Object, note: Option<&Event>) {
         if let Some(note) = note {
             let regarding = Regarding::new(resource, object.metadata());
             self.recorder.event(regarding, note.severity, note.reason, note.message.clone());

@@ -5,39 +5,38 @@
 
 use std::collections::BTreeSet;
 
+use api_objects::directories::{PROVISIONED_BY, annotation};
+use api_objects::tree::{at, carry_over, map_at, remove, set, str_at, strings_at};
 use kinds::core::claims;
-pub(super) use kinds::core::directories::PROVISIONED_BY;
-use kinds::tree::{at, carry_over, map_at, remove, set, str_at, strings_at};
 use runtime::{LabelSelector, Severity};
 use serde_json::{Value, json};
 use values::quantity;
 
+use super::claim::{SELECTED_NODE, has_source, reference};
 use super::provision;
 
 /// Annotation of a claim: the references of both sides have been written.
 const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// Annotation of either: the controller chose the other side, not the author of the object.
 const BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// Annotation of a claim: the scheduler has chosen a node, so that a volume may be created.
-pub(crate) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// Annotations of a claim: the provisioner that is to create the volume.
 const PROVISIONERS: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
 
 /// An event about an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Note {
+pub(super) struct Event {
     pub(super) severity: Severity,
     pub(super) reason: &'static str,
     pub(super) message: String,
 }
 
-fn normal(reason: &'static str, message: impl Into<String>) -> Note {
-    Note { severity: Severity::Normal, reason, message: message.into() }
+fn normal(reason: &'static str, message: impl Into<String>) -> Event {
+    Event { severity: Severity::Normal, reason, message: message.into() }
 }
 
-fn warning(reason: &'static str, message: impl Into<String>) -> Note {
-    Note { severity: Severity::Warning, reason, message: message.into() }
+fn warning(reason: &'static str, message: impl Into<String>) -> Event {
+    Event { severity: Severity::Warning, reason, message: message.into() }
 }
 
 /// The next step for a claim.
@@ -46,13 +45,13 @@ pub(super) enum ClaimStep {
     /// Bind the claim to the volume of this name.
     Bind(String),
     /// Update the claim, which gets a storage class or the name of a provisioner.
-    Write(Value, Option<Note>),
+    Write(Value, Option<Event>),
     /// Create a directory on this node as the claim's volume.
     Provision(String),
     /// The claim stays pending.
-    Wait(Option<Note>),
+    Wait(Option<Event>),
     /// The volume was deleted or belongs to another claim.
-    Lost(Note),
+    Lost(Event),
 }
 
 /// The objects that the step of a claim depends on.
@@ -119,17 +118,17 @@ fn claim_for(claim: &Value, volume: Option<&Value>) -> ClaimStep {
 }
 
 fn mismatch(volume: &Value, claim: &Value) -> Option<String> {
+    if at(volume, "metadata.deletionTimestamp").is_some() {
+        return Some(format!("the volume is marked for deletion {:?}", str_at(volume, "metadata.name")));
+    }
     let reasons = [
-        (at(volume, "metadata.deletionTimestamp").is_some(), "the volume is marked for deletion"),
         (size(volume) < claims::requested(claim), "requested PV is too small"),
         (class_of(volume) != class_of(claim), "storageClassName does not match"),
         (attributes_class(volume) != attributes_class(claim), "volumeAttributesClassName does not match"),
         (mode(volume) != mode(claim), "incompatible volumeMode"),
         (!allows(volume, claim), "incompatible accessMode"),
     ];
-    let (_, text) = reasons.iter().find(|(wrong, _)| *wrong)?;
-    let marked = *text == reasons[0].1;
-    Some(if marked { format!("{text} {:?}", str_at(volume, "metadata.name")) } else { (*text).to_owned() })
+    reasons.into_iter().find(|(wrong, _)| *wrong).map(|(_, text)| text.to_owned())
 }
 
 /// A claim that accepts any matching volume.
@@ -234,11 +233,6 @@ pub(crate) fn matching<'a, V: ?Sized>(
     found
 }
 
-/// Whether the claim asks for the content of something else. A free volume does not have that content.
-pub(super) fn has_source(claim: &Value) -> bool {
-    at(claim, "spec.dataSource").or(at(claim, "spec.dataSourceRef")).is_some()
-}
-
 fn labels(object: &Value) -> std::collections::BTreeMap<String, String> {
     let entries = map_at(object, "metadata.labels").into_iter().flatten();
     entries.map(|(key, value)| (key.clone(), value.as_str().unwrap_or("").to_owned())).collect()
@@ -274,15 +268,6 @@ fn is_bound_to(volume: &Value, claim: &Value) -> bool {
         && same("name")
         && same("namespace")
         && (str_at(volume, "spec.claimRef.uid").is_empty() || same("uid"))
-}
-
-/// A reference to a claim.
-pub(super) fn reference(claim: &Value) -> Value {
-    let mut reference = json!({"kind": "PersistentVolumeClaim", "apiVersion": "v1"});
-    for name in ["namespace", "name", "uid", "resourceVersion"] {
-        reference[name] = json!(str_at(claim, &format!("metadata.{name}")));
-    }
-    reference
 }
 
 /// The volume with a reference to the claim. `None` if it has one.
@@ -349,7 +334,7 @@ pub(super) fn growth(claim: &Value) -> Option<String> {
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum VolumeStep {
     /// Set the phase, with an event if there is one.
-    Phase(&'static str, Option<Note>),
+    Phase(&'static str, Option<Event>),
     /// Update the volume, which no longer refers to the claim, or only by its name.
     Unbind(Value),
     /// Reconcile the claim.
@@ -414,7 +399,7 @@ fn unbound(volume: &Value) -> Value {
 }
 
 /// The volume with a phase and a message. `None` if it has the phase.
-pub(super) fn volume_status(volume: &Value, phase: &str, note: Option<&Note>) -> Option<Value> {
+pub(super) fn volume_status(volume: &Value, phase: &str, note: Option<&Event>) -> Option<Value> {
     if str_at(volume, "status.phase") == phase {
         return None;
     }
@@ -427,10 +412,6 @@ pub(super) fn volume_status(volume: &Value, phase: &str, note: Option<&Note>) ->
         None => drop(remove(&mut wanted, "status.message")),
     }
     Some(wanted)
-}
-
-pub(crate) fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
-    at(object, "metadata.annotations")?.get(key)?.as_str()
 }
 
 pub(crate) fn annotate(object: &mut Value, key: &str, value: &str) {

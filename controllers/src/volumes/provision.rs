@@ -1,14 +1,11 @@
 //! Creates volumes that are directories of a node, after the scheduler has chosen the node. Pure functions over JSON trees.
-//!
-//! Import circle with `volumes::plan`: a created volume refers to its claim as a bound one, and creating it is a step of the
-//! plan for the claim.
 
-use kinds::core::directories::ROOT;
-pub(crate) use kinds::core::directories::{HOSTNAME, PROVISIONER, hostname, is_own};
-use kinds::tree::{at, str_at, strings_at};
+pub(crate) use api_objects::directories::{HOSTNAME, PROVISIONER, hostname, is_own};
+use api_objects::directories::{PROVISIONED_BY, ROOT, annotation};
+use api_objects::tree::{at, str_at, strings_at};
 use serde_json::{Value, json};
 
-use super::plan::{self, PROVISIONED_BY, SELECTED_NODE, annotation};
+use super::claim::{SELECTED_NODE, has_source, reference};
 
 /// The default storage class of clusters whose nodes provide the volumes.
 pub fn storage_class() -> Value {
@@ -49,7 +46,7 @@ pub(super) fn volume(claim: &Value, class: &Value, node: &Value) -> Value {
             "volumeMode": "Filesystem",
             "hostPath": { "path": format!("{ROOT}/{name}"), "type": "DirectoryOrCreate" },
             "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [is_there] }] } },
-            "claimRef": plan::reference(claim),
+            "claimRef": reference(claim),
         },
     })
 }
@@ -62,7 +59,7 @@ pub(super) fn refusal(claim: &Value) -> Option<&'static str> {
     if strings_at(claim, "spec.accessModes").iter().any(|mode| mode.ends_with("Many")) {
         return Some("the volume exists on one node; use accessMode ReadWriteOnce");
     }
-    plan::has_source(claim).then_some(
+    has_source(claim).then_some(
         "directories cannot be filled from a data source; remove it and copy the files, or use a CSI driver",
     )
 }

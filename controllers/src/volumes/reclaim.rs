@@ -1,11 +1,11 @@
 //! Decides the next step to delete a volume of the built-in provisioner. Pure functions over JSON trees;
-//! `kinds::core::directories` describes the order.
+//! `api_objects::directories` describes the order.
 //!
 //! Each step follows from the volume's present reference and policy, and each write requires the version that was read.
 
+use api_objects::directories::{self, RECLAIMING, RELEASED, UNUSED, annotation};
+use api_objects::tree::str_at;
 use jiff::{SignedDuration, Timestamp};
-use kinds::core::directories::{self, RECLAIMING, RELEASED, UNUSED, annotation};
-use kinds::tree::str_at;
 use serde_json::{Value, json};
 
 /// Time after its release for which a volume waits for a missing Node object, which a running agent creates again.
@@ -85,7 +85,7 @@ fn listed(node: &Value, name: &str, is_wanted: bool) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
-    use kinds::tree::set;
+    use api_objects::tree::set;
 
     use super::*;
     use crate::volumes::provision;

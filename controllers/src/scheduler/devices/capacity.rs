@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use kinds::tree::{at, list_at};
+use api_objects::tree::{at, list_at};
 use serde_json::Value;
 use values::quantity::{self, Format, Quantity};
 
 /// Thousandths of each capacity, by its name.
-pub(super) type Consumed = BTreeMap<String, i128>;
+pub(super) type ConsumedCapacity = BTreeMap<String, i128>;
 
 /// A quantity in thousandths; zero if it is missing.
 pub(super) fn amount(quantity: &Value) -> i128 {
@@ -26,8 +26,8 @@ pub(super) fn suffices(capacities: &Value, requests: &Value) -> bool {
 }
 
 /// What a request takes from a shared device. `None` if a policy of the device does not allow the request.
-pub(super) fn consumed(capacities: &Value, requests: &Value) -> Option<Consumed> {
-    let mut consumed = Consumed::new();
+pub(super) fn consumed(capacities: &Value, requests: &Value) -> Option<ConsumedCapacity> {
+    let mut consumed = ConsumedCapacity::new();
     for (name, capacity) in entries(capacities) {
         let taken = match requests.get(name) {
             Some(wanted) => rounded(amount(wanted), &capacity["requestPolicy"])?,

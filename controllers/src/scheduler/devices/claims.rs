@@ -3,15 +3,15 @@
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 
-use kinds::tree::{at, list_at};
+use api_objects::tree::{at, list_at};
 use serde_json::Value;
 
-use super::extended::{Translated, translate};
+use super::extended::{ExtendedRequests, translate};
 use super::inventory::{Inventory, Object};
 use super::request::{Alternative, Request};
 use super::result::allocation;
-use super::search::{Miss, Pick, search};
-use super::slice::Reach;
+use super::search::{ChosenDevice, SearchError, search};
+use super::slice::NodeScope;
 use crate::scheduler::plugin::{Plugin, Rejection};
 use crate::scheduler::request::Amounts;
 use crate::scheduler::view::{Node, Pod};
@@ -25,7 +25,7 @@ const ALTERNATIVES_MAX: usize = 8;
 pub(crate) struct DeviceClaims<'a> {
     pod: &'a Pod,
     inventory: &'a Inventory,
-    allocated: Vec<(&'a Arc<Object>, Reach)>,
+    allocated: Vec<(&'a Arc<Object>, NodeScope)>,
     unallocated: Vec<&'a Arc<Object>>,
     requests: Vec<Request<'a>>,
     extended: Vec<Extended<'a>>,
@@ -39,20 +39,20 @@ pub(crate) struct DeviceClaims<'a> {
 /// An extended resource. Devices serve it on the nodes that do not report it themselves.
 struct Extended<'a> {
     resource: String,
-    translated: Translated,
+    translated: ExtendedRequests,
     requests: Vec<Request<'a>>,
 }
 
 /// A claim that is reserved for a pod before the pod is bound.
 #[derive(Debug, Clone)]
 pub(crate) struct Reservation {
-    pub(crate) claim: Target,
+    pub(crate) claim: ReservedClaim,
     /// The new allocation, or null if the claim has one.
     pub(crate) allocation: Value,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum Target {
+pub(crate) enum ReservedClaim {
     Existing(Arc<Object>),
     /// A claim that the scheduler creates for extended resources.
     Extended {
@@ -77,7 +77,7 @@ impl Reservation {
 
     fn allocated_uid(&self) -> Option<&String> {
         match &self.claim {
-            Target::Existing(claim) if !self.allocation.is_null() => Some(&claim.metadata.uid),
+            ReservedClaim::Existing(claim) if !self.allocation.is_null() => Some(&claim.metadata.uid),
             _ => None,
         }
     }
@@ -138,7 +138,7 @@ impl<'a> DeviceClaims<'a> {
             if self.other_users(claim) >= CONSUMERS_MAX {
                 return Err("resourceclaim in use".to_owned());
             }
-            self.allocated.push((claim, Reach::of(allocation)));
+            self.allocated.push((claim, NodeScope::of(allocation)));
             return Ok(());
         }
         if self.inventory.allocating.contains(&claim.metadata.uid) {
@@ -170,9 +170,9 @@ impl<'a> DeviceClaims<'a> {
             return None;
         }
         let reason = match self.search(node, allocatable, &self.retreats) {
-            Err(Miss::Unavailable) => "cannot allocate all claims",
-            Err(Miss::TooHard) => "timed out trying to allocate devices",
-            Err(Miss::Selector(why)) => {
+            Err(SearchError::Unavailable) => "cannot allocate all claims",
+            Err(SearchError::TooHard) => "timed out trying to allocate devices",
+            Err(SearchError::Selector(why)) => {
                 self.failure.get_or_init(|| why);
                 "cannot allocate all claims"
             }
@@ -202,11 +202,11 @@ impl<'a> DeviceClaims<'a> {
     pub(crate) fn choose(&self, node: &Node, allocatable: &Amounts) -> Option<Vec<Reservation>> {
         let picks = self.search(node, allocatable, &Cell::new(0)).ok()?;
         let of_claim = |at: usize, owner: &str, configs: &[Value]| {
-            let picks: Vec<&Pick<'_>> = picks.iter().filter(|pick| pick.claim == at).collect();
+            let picks: Vec<&ChosenDevice<'_>> = picks.iter().filter(|pick| pick.claim == at).collect();
             allocation(&picks, owner, configs, &node.metadata.name)
         };
         let existing = |claim: &Arc<Object>, allocation| Reservation {
-            claim: Target::Existing(Arc::clone(claim)),
+            claim: ReservedClaim::Existing(Arc::clone(claim)),
             allocation,
         };
         let mut all: Vec<Reservation> =
@@ -224,7 +224,7 @@ impl<'a> DeviceClaims<'a> {
         }
         if !requests.is_empty() {
             let allocation = of_claim(self.unallocated.len(), &self.pod.metadata.uid, &[]);
-            all.push(Reservation { claim: Target::Extended { requests, mappings }, allocation });
+            all.push(Reservation { claim: ReservedClaim::Extended { requests, mappings }, allocation });
         }
         Some(all)
     }
@@ -234,7 +234,7 @@ impl<'a> DeviceClaims<'a> {
         node: &Node,
         allocatable: &Amounts,
         retreats: &Cell<usize>,
-    ) -> Result<Vec<Pick<'_>>, Miss> {
+    ) -> Result<Vec<ChosenDevice<'_>>, SearchError> {
         let extended = self.extended.iter().filter(|extended| allocatable.get(&extended.resource) == 0);
         let requests: Vec<&Request<'_>> =
             self.requests.iter().chain(extended.flat_map(|extended| &extended.requests)).collect();

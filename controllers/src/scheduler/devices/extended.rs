@@ -8,7 +8,7 @@ use crate::scheduler::view::Pod;
 
 /// The requests for one resource, and which container uses which.
 #[derive(Default)]
-pub(super) struct Translated {
+pub(super) struct ExtendedRequests {
     pub(super) requests: Vec<Value>,
     pub(super) mappings: Vec<Value>,
 }
@@ -24,7 +24,7 @@ struct Demand<'a> {
 
 /// An init container borrows the devices of the containers that start after it. All init containers share one request for
 /// what they need beyond that.
-pub(super) fn translate(pod: &Pod, resource: &str, class: &str) -> Translated {
+pub(super) fn translate(pod: &Pod, resource: &str, class: &str) -> ExtendedRequests {
     let demands = demands(pod, resource);
     // No node can serve one request more than a claim has devices. Further ones would only multiply the mappings.
     let staying: Vec<(usize, &Demand<'_>)> =
@@ -36,7 +36,7 @@ pub(super) fn translate(pod: &Pod, resource: &str, class: &str) -> Translated {
         (demand, later(at).fold(demand.count, |rest, other| rest.saturating_sub(other.count)))
     });
     let extra = lacking.rev().filter(|(_, lacks)| *lacks > 0).max_by_key(|(_, lacks)| *lacks);
-    let mut all = Translated::default();
+    let mut all = ExtendedRequests::default();
     for (demand, count) in extra.into_iter().chain(later(0).map(|demand| (demand, demand.count))) {
         let exactly = json!({ "deviceClassName": class, "allocationMode": "ExactCount", "count": count });
         all.requests.push(json!({ "name": demand.request, "exactly": exactly }));

@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use api_objects::tree::{list_at, str_at};
 use kinds::resource_claims::DeviceSelector;
-use kinds::tree::{list_at, str_at};
 use runtime::Key;
 use serde_json::Value;
 
-use super::capacity::{Consumed, amount, entries};
+use super::capacity::{ConsumedCapacity, amount, entries};
 use super::slice::{Device, PoolId, Selector, Slice};
-use crate::views::{Named, Whole};
+use crate::views::{Named, WithTree};
 
 /// A ResourceClaim or a DeviceClass.
-pub(crate) type Object = Whole<Named>;
+pub(crate) type Object = WithTree<Named>;
 
 /// Number of compiled expressions that are kept.
 const SELECTORS_MAX: usize = 256;
@@ -40,15 +40,15 @@ pub(super) struct Pool {
     /// The slices of the latest generation. Empty while some are missing or two devices have the same name.
     pub(super) current: Vec<Arc<Slice>>,
     /// The allocated devices by name.
-    pub(super) used: BTreeMap<String, Use>,
+    pub(super) used: BTreeMap<String, DeviceUsage>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Use {
+pub(super) struct DeviceUsage {
     /// Number of allocations of the whole device. One that is being written counts twice for a moment.
     pub(super) whole: i64,
     shares: i64,
-    pub(super) consumed: Consumed,
+    pub(super) consumed: ConsumedCapacity,
 }
 
 impl Inventory {

@@ -3,6 +3,8 @@
 //! `inventory` has the devices of the cluster and their use, `request` compiles what a claim asks for, `search` finds
 //! devices on one node, and `result` describes them in the form of the API. `claims` combines these for a pod. All are pure;
 //! `scheduler::reserve` writes the result.
+//!
+//! Upstream: `pkg/scheduler/framework/plugins/dynamicresources`, `k8s.io/dynamic-resource-allocation/structured`.
 
 mod capacity;
 pub(super) mod claims;

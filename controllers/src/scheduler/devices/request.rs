@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kinds::tree::{at, list_at, str_at, strings_at};
+use api_objects::tree::{at, list_at, str_at, strings_at};
 use runtime::Key;
 use serde_json::Value;
 

@@ -1,14 +1,14 @@
 //! Describes chosen devices as `status.allocation` of their claim.
 
-use kinds::tree::list_at;
+use api_objects::tree::list_at;
 use serde_json::{Value, json};
 
 use super::capacity;
-use super::search::Pick;
-use super::slice::Reach;
+use super::search::ChosenDevice;
+use super::slice::NodeScope;
 
 /// `owner` is the uid of the claim or its pod, and `configs` are the claim's configurations.
-pub(super) fn allocation(picks: &[&Pick<'_>], owner: &str, configs: &[Value], node: &str) -> Value {
+pub(super) fn allocation(picks: &[&ChosenDevice<'_>], owner: &str, configs: &[Value], node: &str) -> Value {
     let results: Vec<Value> = picks.iter().map(|pick| result(pick, owner)).collect();
     let mut allocation =
         json!({ "devices": { "results": results, "config": configuration(picks, configs) } });
@@ -18,7 +18,7 @@ pub(super) fn allocation(picks: &[&Pick<'_>], owner: &str, configs: &[Value], no
     allocation
 }
 
-fn result(pick: &Pick<'_>, owner: &str) -> Value {
+fn result(pick: &ChosenDevice<'_>, owner: &str) -> Value {
     let ((driver, pool), device, option) = (pick.offer.id, pick.offer.device, pick.option);
     let mut result = json!({ "request": option.name, "driver": driver, "pool": pool, "device": device.name });
     if option.is_admin {
@@ -48,10 +48,10 @@ fn share_id(share: &str) -> String {
 }
 
 /// The configurations of the classes, and then those of the claim, which take precedence in drivers.
-fn configuration(picks: &[&Pick<'_>], configs: &[Value]) -> Vec<Value> {
+fn configuration(picks: &[&ChosenDevice<'_>], configs: &[Value]) -> Vec<Value> {
     let mut all = Vec::new();
     for (at, pick) in picks.iter().enumerate() {
-        let same_class = |other: &&&Pick<'_>| std::ptr::eq(other.option.class, pick.option.class);
+        let same_class = |other: &&&ChosenDevice<'_>| std::ptr::eq(other.option.class, pick.option.class);
         if picks[..at].iter().any(|other| same_class(&other)) {
             continue;
         }
@@ -73,15 +73,15 @@ fn configuration(picks: &[&Pick<'_>], configs: &[Value]) -> Vec<Value> {
 }
 
 /// A term for the nodes that can use all devices. `None` if every node can.
-fn nodes(picks: &[&Pick<'_>], node: &str) -> Option<Value> {
+fn nodes(picks: &[&ChosenDevice<'_>], node: &str) -> Option<Value> {
     let mut term = Value::Null;
     for device in picks.iter().map(|pick| pick.offer.device) {
-        if matches!(device.reach, Reach::Node(_)) || device.tree["bindsToNode"] == true {
+        if matches!(device.reach, NodeScope::Node(_)) || device.tree["bindsToNode"] == true {
             return Some(
                 json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": [node] }] }),
             );
         }
-        let Reach::Selected(_, selector) = &device.reach else { continue };
+        let NodeScope::Selected(_, selector) = &device.reach else { continue };
         for field in ["matchExpressions", "matchFields"] {
             // The selector of a slice has exactly one term.
             for requirement in list_at(&selector["nodeSelectorTerms"][0], field) {

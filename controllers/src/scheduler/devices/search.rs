@@ -1,12 +1,14 @@
 //! Finds devices for requests on one node. It takes the first devices that fit, and goes back if a later request then
 //! has none.
+//!
+//! Upstream: `k8s.io/dynamic-resource-allocation/structured`.
 
 use std::cell::Cell;
 
-use kinds::tree::{list_at, str_at};
+use api_objects::tree::{list_at, str_at};
 use serde_json::Value;
 
-use super::capacity::{self, Consumed, amount, entries};
+use super::capacity::{self, ConsumedCapacity, amount, entries};
 use super::inventory::{Inventory, Pool};
 use super::request::{Alternative, Request};
 use super::slice::{Device, PoolId};
@@ -23,23 +25,23 @@ const POD_RETREATS_MAX: usize = 200_000;
 
 /// A device that a node can use.
 #[derive(Clone, Copy)]
-pub(super) struct Offer<'a> {
+pub(super) struct CandidateDevice<'a> {
     pub(super) id: &'a PoolId,
     pool: &'a Pool,
     pub(super) device: &'a Device,
 }
 
 /// A device that was chosen for a request.
-pub(super) struct Pick<'a> {
+pub(super) struct ChosenDevice<'a> {
     pub(super) claim: usize,
     pub(super) option: &'a Alternative<'a>,
-    pub(super) offer: Offer<'a>,
+    pub(super) offer: CandidateDevice<'a>,
     /// Empty unless the device is shared.
-    pub(super) consumed: Consumed,
+    pub(super) consumed: ConsumedCapacity,
 }
 
 /// Why a search found no devices.
-pub(super) enum Miss {
+pub(super) enum SearchError {
     Unavailable,
     /// The search was given up.
     TooHard,
@@ -48,10 +50,10 @@ pub(super) enum Miss {
 }
 
 struct Search<'a> {
-    offers: Vec<Offer<'a>>,
+    offers: Vec<CandidateDevice<'a>>,
     /// Whether the driver of each pool has published all its devices.
     is_complete: bool,
-    picks: Vec<Pick<'a>>,
+    picks: Vec<ChosenDevice<'a>>,
     retreats_left: usize,
 }
 
@@ -61,22 +63,22 @@ pub(super) fn search<'a>(
     node: &Node,
     requests: &[&'a Request<'a>],
     retreats: &Cell<usize>,
-) -> Result<Vec<Pick<'a>>, Miss> {
+) -> Result<Vec<ChosenDevice<'a>>, SearchError> {
     let allowed = NODE_RETREATS_MAX.min(POD_RETREATS_MAX - retreats.get());
     let mut search =
         Search { offers: Vec::new(), is_complete: true, picks: Vec::new(), retreats_left: allowed };
     for (id, pool) in inventory.pools(&node.metadata.name) {
         search.is_complete &= !pool.current.is_empty();
         let devices = pool.devices().filter(|device| device.reach.includes(node));
-        search.offers.extend(devices.map(|device| Offer { id, pool, device }));
+        search.offers.extend(devices.map(|device| CandidateDevice { id, pool, device }));
     }
     let found = search.serve(requests);
     retreats.set(retreats.get() + allowed - search.retreats_left);
-    if found? { Ok(search.picks) } else { Err(Miss::Unavailable) }
+    if found? { Ok(search.picks) } else { Err(SearchError::Unavailable) }
 }
 
 impl<'a> Search<'a> {
-    fn serve(&mut self, requests: &[&'a Request<'a>]) -> Result<bool, Miss> {
+    fn serve(&mut self, requests: &[&'a Request<'a>]) -> Result<bool, SearchError> {
         let Some(request) = requests.first() else { return Ok(true) };
         for option in &request.options {
             // If nothing else depends on the choice, the first free devices are as good as any.
@@ -86,7 +88,7 @@ impl<'a> Search<'a> {
                 if is_independent && !interfere && Some(free.len()) == option.count {
                     break;
                 }
-                if option.selects(&offer.id.0, offer.device).map_err(Miss::Selector)? {
+                if option.selects(&offer.id.0, offer.device).map_err(SearchError::Selector)? {
                     matching += 1;
                     interfere |= offer.device.tree.get("consumesCounters").is_some();
                     free.extend(self.pick(request, option, *offer).map(|pick| pick.offer));
@@ -107,9 +109,9 @@ impl<'a> Search<'a> {
         &mut self,
         requests: &[&'a Request<'a>],
         option: &'a Alternative<'a>,
-        free: &[Offer<'a>],
+        free: &[CandidateDevice<'a>],
         count: usize,
-    ) -> Result<bool, Miss> {
+    ) -> Result<bool, SearchError> {
         if count == 0 {
             return self.serve(&requests[1..]);
         }
@@ -120,13 +122,18 @@ impl<'a> Search<'a> {
                 return Ok(true);
             }
             self.picks.pop();
-            self.retreats_left = self.retreats_left.checked_sub(1).ok_or(Miss::TooHard)?;
+            self.retreats_left = self.retreats_left.checked_sub(1).ok_or(SearchError::TooHard)?;
         }
         Ok(false)
     }
 
     /// `None` if the device cannot be added to those that are chosen.
-    fn pick(&self, request: &Request<'_>, option: &'a Alternative<'a>, offer: Offer<'a>) -> Option<Pick<'a>> {
+    fn pick(
+        &self,
+        request: &Request<'_>,
+        option: &'a Alternative<'a>,
+        offer: CandidateDevice<'a>,
+    ) -> Option<ChosenDevice<'a>> {
         let device = offer.device;
         let used = offer.pool.used.get(&device.name).filter(|_| !option.is_admin);
         let picked = self.picks.iter().filter(|pick| {
@@ -140,7 +147,7 @@ impl<'a> Search<'a> {
         {
             return None;
         }
-        let mut consumed = Consumed::new();
+        let mut consumed = ConsumedCapacity::new();
         if device.is_shared {
             let capacities = &device.tree["capacity"];
             consumed = capacity::consumed(capacities, &option.capacity)?;
@@ -153,14 +160,14 @@ impl<'a> Search<'a> {
                 }
             }
         }
-        let pick = Pick { claim: request.claim, option, offer, consumed };
+        let pick = ChosenDevice { claim: request.claim, option, offer, consumed };
         let fits = (is_used || option.is_admin || self.has_counters(offer))
             && request.constraints.iter().all(|constraint| self.fulfills(constraint, &pick));
         fits.then_some(pick)
     }
 
     /// Whether the counters that the device shares with other partitions of the same hardware suffice.
-    fn has_counters(&self, offer: Offer<'_>) -> bool {
+    fn has_counters(&self, offer: CandidateDevice<'_>) -> bool {
         let is_taken = |device: &&Device| {
             std::ptr::eq(*device, offer.device)
                 || offer.pool.used.contains_key(&device.name)
@@ -186,13 +193,13 @@ impl<'a> Search<'a> {
         })
     }
 
-    fn fulfills(&self, constraint: &Value, new: &Pick<'a>) -> bool {
+    fn fulfills(&self, constraint: &Value, new: &ChosenDevice<'a>) -> bool {
         if !new.option.is_named_by(constraint) {
             return true;
         }
         let must_match = constraint.get("matchAttribute").is_some();
         let name = str_at(constraint, if must_match { "matchAttribute" } else { "distinctAttribute" });
-        let value = |pick: &Pick<'a>| pick.offer.device.attribute(&pick.offer.id.0, name);
+        let value = |pick: &ChosenDevice<'a>| pick.offer.device.attribute(&pick.offer.id.0, name);
         let mut others =
             self.picks.iter().filter(|pick| pick.claim == new.claim && pick.option.is_named_by(constraint));
         value(new).is_some() && others.all(|other| (value(other) == value(new)) == must_match)

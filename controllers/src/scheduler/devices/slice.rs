@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
+use api_objects::node_affinity::NodeSelector;
+use api_objects::tree::{at, list_at, str_at};
 use kinds::resource_claims::DeviceSelector;
-use kinds::tree::{at, list_at, str_at};
 use runtime::{Metadata, View};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::scheduler::view::{Node, NodeSelector};
-use crate::views::{Named, Whole};
+use crate::scheduler::view::Node;
+use crate::views::{Named, WithTree};
 
 /// Number of selectors whose results a device remembers. A cluster has a few for each class.
 const RESULTS_MAX: usize = 64;
@@ -35,7 +36,7 @@ pub(crate) struct Slice {
 pub(crate) struct Device {
     pub(crate) name: String,
     pub(crate) tree: Value,
-    pub(super) reach: Reach,
+    pub(super) reach: NodeScope,
     pub(super) is_shared: bool,
     /// Results by the number of the selector.
     results: Mutex<BTreeMap<u64, bool>>,
@@ -43,7 +44,7 @@ pub(crate) struct Device {
 
 /// The nodes that can use a device.
 #[derive(Debug)]
-pub(super) enum Reach {
+pub(super) enum NodeScope {
     Node(String),
     Selected(NodeSelector, Value),
     All,
@@ -64,16 +65,16 @@ impl View for Slice {
 
 impl<'de> Deserialize<'de> for Slice {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Whole::<Named>::deserialize(deserializer).map(|whole| Slice::of(&whole))
+        WithTree::<Named>::deserialize(deserializer).map(|whole| Slice::of(&whole))
     }
 }
 
 impl Slice {
-    fn of(whole: &Whole<Named>) -> Slice {
+    fn of(whole: &WithTree<Named>) -> Slice {
         let spec = &whole.tree["spec"];
         let device = |tree: &Value| Device {
             name: str_at(tree, "name").to_owned(),
-            reach: Reach::of(if spec["perDeviceNodeSelection"] == true { tree } else { spec }),
+            reach: NodeScope::of(if spec["perDeviceNodeSelection"] == true { tree } else { spec }),
             is_shared: tree["allowMultipleAllocations"] == true,
             tree: tree.clone(),
             results: Mutex::default(),
@@ -111,23 +112,23 @@ impl Device {
     }
 }
 
-impl Reach {
+impl NodeScope {
     /// Reads the fields `nodeName` and `nodeSelector` of a slice, a device or an allocation.
-    pub(super) fn of(tree: &Value) -> Reach {
+    pub(super) fn of(tree: &Value) -> NodeScope {
         match (str_at(tree, "nodeName"), at(tree, "nodeSelector")) {
-            ("", None) => Reach::All,
+            ("", None) => NodeScope::All,
             ("", Some(nodes)) => {
-                Reach::Selected(serde_json::from_value(nodes.clone()).unwrap_or_default(), nodes.clone())
+                NodeScope::Selected(serde_json::from_value(nodes.clone()).unwrap_or_default(), nodes.clone())
             }
-            (name, _) => Reach::Node(name.to_owned()),
+            (name, _) => NodeScope::Node(name.to_owned()),
         }
     }
 
     pub(super) fn includes(&self, node: &Node) -> bool {
         match self {
-            Reach::Node(name) => *name == node.metadata.name,
-            Reach::Selected(nodes, _) => nodes.selects(node),
-            Reach::All => true,
+            NodeScope::Node(name) => *name == node.metadata.name,
+            NodeScope::Selected(nodes, _) => nodes.matches(node.identity()),
+            NodeScope::All => true,
         }
     }
 }

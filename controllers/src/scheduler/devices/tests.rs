@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kinds::tree::{list_at, str_at};
+use api_objects::tree::{list_at, str_at};
 use runtime::Key;
 use serde_json::{Value, from_value, json};
 

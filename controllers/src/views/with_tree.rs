@@ -10,13 +10,13 @@ use serde_json::Value;
 
 /// A view and the tree of the object.
 #[derive(Debug, Clone)]
-pub(crate) struct Whole<T> {
+pub(crate) struct WithTree<T> {
     /// The whole object without `managedFields`.
     pub(crate) tree: Value,
     view: T,
 }
 
-impl<T> Deref for Whole<T> {
+impl<T> Deref for WithTree<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -24,7 +24,7 @@ impl<T> Deref for Whole<T> {
     }
 }
 
-impl<'de, T: DeserializeOwned> Deserialize<'de> for Whole<T> {
+impl<'de, T: DeserializeOwned> Deserialize<'de> for WithTree<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut tree = Value::deserialize(deserializer)?;
         // They are half of many objects. An update without them does not change them.
@@ -32,11 +32,11 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Whole<T> {
             metadata.remove("managedFields");
         }
         let view = T::deserialize(&tree).map_err(D::Error::custom)?;
-        Ok(Whole { tree, view })
+        Ok(WithTree { tree, view })
     }
 }
 
-impl<T: View> View for Whole<T> {
+impl<T: View> View for WithTree<T> {
     fn metadata(&self) -> &Metadata {
         self.view.metadata()
     }

@@ -1,12 +1,12 @@
-//! Decides which pods of a DaemonSet a rolling update replaces. All nodes have their pods before.
+//! Decides which pods of a DaemonSet a rolling update replaces. It runs only when every node has its pod.
 
 use std::collections::BTreeMap;
 
-use super::plan::{Placed, Plan, View};
+use super::{NodePods, Plan, View};
 use crate::views::Pod;
 use crate::views::workload::share_of;
 
-pub(super) fn plan(view: &View<'_>, nodes: &BTreeMap<&str, Placed<'_>>, plan: &mut Plan) {
+pub(super) fn plan(view: &View<'_>, nodes: &BTreeMap<&str, NodePods<'_>>, plan: &mut Plan) {
     let desired = nodes.values().filter(|node| node.runs()).count();
     let total = i32::try_from(desired).unwrap_or(i32::MAX);
     let count = |number: i32| usize::try_from(number).unwrap_or(0);
@@ -20,15 +20,15 @@ pub(super) fn plan(view: &View<'_>, nodes: &BTreeMap<&str, Placed<'_>>, plan: &m
 }
 
 /// The pod with the current template, and the one with an old template.
-struct Pair<'a> {
+struct NewAndOldPod<'a> {
     new: Option<&'a Pod>,
     old: Option<&'a Pod>,
 }
 
-impl<'a> Pair<'a> {
+impl<'a> NewAndOldPod<'a> {
     /// Returns `None` if there are several pods of a template. The next plan deletes the superfluous ones.
-    fn of(view: &View<'_>, node: &Placed<'a>) -> Option<Self> {
-        let mut pair = Pair { new: None, old: None };
+    fn of(view: &View<'_>, node: &NodePods<'a>) -> Option<Self> {
+        let mut pair = NewAndOldPod { new: None, old: None };
         for pod in node.pods.iter().copied().filter(|pod| !pod.metadata.deleting()) {
             let place = if view.is_updated(pod) { &mut pair.new } else { &mut pair.old };
             if place.replace(pod).is_some() {
@@ -40,13 +40,13 @@ impl<'a> Pair<'a> {
 }
 
 /// Deletes old pods. At most `bound` nodes may have no available pod.
-fn replace(view: &View<'_>, nodes: &BTreeMap<&str, Placed<'_>>, bound: usize, plan: &mut Plan) {
+fn replace(view: &View<'_>, nodes: &BTreeMap<&str, NodePods<'_>>, bound: usize, plan: &mut Plan) {
     let (mut unavailable, mut available) = (0, Vec::new());
     for node in nodes.values().filter(|node| node.runs() || !node.pods.is_empty()) {
-        match Pair::of(view, node) {
-            Some(Pair { new: Some(new), old: None }) if view.is_available(new) => {}
-            Some(Pair { new: None, old: Some(old) }) if view.is_available(old) => available.push(old),
-            Some(Pair { new: None, old: Some(old) }) => {
+        match NewAndOldPod::of(view, node) {
+            Some(NewAndOldPod { new: Some(new), old: None }) if view.is_available(new) => {}
+            Some(NewAndOldPod { new: None, old: Some(old) }) if view.is_available(old) => available.push(old),
+            Some(NewAndOldPod { new: None, old: Some(old) }) => {
                 // Its deletion makes no further node unavailable.
                 plan.delete(old);
                 unavailable += 1;
@@ -61,14 +61,14 @@ fn replace(view: &View<'_>, nodes: &BTreeMap<&str, Placed<'_>>, bound: usize, pl
 /// Creates new pods beside old ones. At most `surge` nodes may have a new pod that is not available yet.
 fn add(
     view: &View<'_>,
-    nodes: &BTreeMap<&str, Placed<'_>>,
+    nodes: &BTreeMap<&str, NodePods<'_>>,
     (surge, desired): (usize, usize),
     plan: &mut Plan,
 ) {
     let (mut starting, mut available) = (0, 0);
     let (mut candidates, mut leaving) = (Vec::new(), Vec::new());
     for (name, node) in nodes {
-        let Some(Pair { new, old }) = Pair::of(view, node) else {
+        let Some(NewAndOldPod { new, old }) = NewAndOldPod::of(view, node) else {
             starting += 1;
             continue;
         };

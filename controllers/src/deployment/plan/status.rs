@@ -1,12 +1,9 @@
 //! The status of a deployment: the numbers of pods and the conditions of its rollout.
-//!
-//! Import circle with `deployment::plan`: the status is computed from the planned state of the ReplicaSets and is a
-//! part of the plan.
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::math::bounds;
-use super::plan::SetState;
+use super::SetState;
+use crate::deployment::math::bounds;
 use crate::views::workload::{Deployment, DeploymentSpec, DeploymentStatus, WorkloadCondition};
 
 const PROGRESSING: &str = "Progressing";

@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
-use super::indexes::Indexes;
-use super::plan::{self, NewPod, View};
-use super::policy::{self, Failure};
+use super::{NewPod, View, ended_at, has_failed, in_range, index_of, pause};
+use crate::job::indexes::Indexes;
+use crate::job::policy::{self, Failure};
 use crate::views::Pod;
 
 /// Annotation with the previous failures of the index that count towards the limit.
-pub(super) const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
+pub(crate) const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 /// Annotation with the previous failures that a policy ignores.
-pub(super) const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
+pub(crate) const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
 /// The failures of the indexes of a job.
 #[derive(Default)]
@@ -31,11 +31,11 @@ impl<'a> IndexLimits<'a> {
     pub(super) fn new(view: &View<'a>, limit: i32, before: Indexes, succeeded: &Indexes) -> IndexLimits<'a> {
         let mut limits = IndexLimits { failed: before, last: BTreeMap::new() };
         let failed_pods = || {
-            let failed = view.pods.iter().copied().filter(|pod| plan::has_failed(view.job, pod));
-            failed.filter(|pod| plan::in_range(view.job, pod))
+            let failed = view.pods.iter().copied().filter(|pod| has_failed(view.job, pod));
+            failed.filter(|pod| in_range(view.job, pod))
         };
         for pod in failed_pods() {
-            let Some(index) = plan::index_of(pod) else { continue };
+            let Some(index) = index_of(pod) else { continue };
             let failure = policy::failure(view.job, pod);
             let counts = failure != Failure::Ignored && annotation(pod, FAILURES) >= limit;
             if counts || failure == Failure::FailsIndex {
@@ -44,13 +44,13 @@ impl<'a> IndexLimits<'a> {
         }
         limits.failed = limits.failed.without(succeeded);
         let active: BTreeSet<i32> =
-            view.pods.iter().filter(|pod| pod.active()).filter_map(|pod| plan::index_of(pod)).collect();
+            view.pods.iter().filter(|pod| pod.active()).filter_map(|pod| index_of(pod)).collect();
         for pod in failed_pods() {
-            let Some(index) = plan::index_of(pod) else { continue };
+            let Some(index) = index_of(pod) else { continue };
             if succeeded.contains(index) || limits.failed.contains(index) || active.contains(&index) {
                 continue;
             }
-            let order = |pod: &Pod| (count(pod), plan::ended_at(pod));
+            let order = |pod: &Pod| (count(pod), ended_at(pod));
             let last = limits.last.entry(index).or_insert(pod);
             if order(pod) >= order(last) {
                 *last = pod;
@@ -78,9 +78,9 @@ impl<'a> IndexLimits<'a> {
     /// The time before which no pod is created for an index, because the last ones failed.
     pub(super) fn backoff_until(&self, view: &View<'_>, index: i32) -> Option<Timestamp> {
         let last = self.last.get(&index)?;
-        let ended = plan::ended_at(last)?;
+        let ended = ended_at(last)?;
         let failures = usize::try_from(count(last)).unwrap_or_default() + 1;
-        ended.checked_add(plan::pause(failures)).ok().filter(|until| *until > view.now)
+        ended.checked_add(pause(failures)).ok().filter(|until| *until > view.now)
     }
 }
 

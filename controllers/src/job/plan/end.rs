@@ -4,68 +4,68 @@
 use jiff::{SignedDuration, Timestamp};
 use runtime::Severity;
 
-use super::plan::{Event, Step, Tally, View, condition, is_indexed, number};
-use super::policy::{self, Failure};
+use super::{Event, Step, Tally, View, condition, is_indexed, number};
+use crate::job::policy::{self, Failure};
 use crate::views::Pod;
 use crate::views::batch::JobCondition;
 
 /// The result of a job and its reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Verdict {
+pub(super) struct Outcome {
     pub(super) succeeds: bool,
     reason: String,
     message: String,
 }
 
-impl Verdict {
-    fn fails(reason: &str, message: impl Into<String>) -> Option<Verdict> {
-        Some(Verdict { succeeds: false, reason: reason.to_owned(), message: message.into() })
+impl Outcome {
+    fn fails(reason: &str, message: impl Into<String>) -> Option<Outcome> {
+        Some(Outcome { succeeds: false, reason: reason.to_owned(), message: message.into() })
     }
 
-    fn succeeds(reason: &str, message: impl Into<String>) -> Option<Verdict> {
-        Some(Verdict { succeeds: true, reason: reason.to_owned(), message: message.into() })
+    fn succeeds(reason: &str, message: impl Into<String>) -> Option<Outcome> {
+        Some(Outcome { succeeds: true, reason: reason.to_owned(), message: message.into() })
     }
 
-    fn of(condition: &JobCondition, succeeds: bool) -> Verdict {
-        Verdict { succeeds, reason: condition.reason.clone(), message: condition.message.clone() }
+    fn of(condition: &JobCondition, succeeds: bool) -> Outcome {
+        Outcome { succeeds, reason: condition.reason.clone(), message: condition.message.clone() }
     }
 }
 
 /// The result of the job, if it ends. A result in the conditions is final.
-pub(super) fn verdict(view: &View<'_>, tally: &Tally<'_>) -> Option<Verdict> {
+pub(super) fn outcome(view: &View<'_>, tally: &Tally<'_>) -> Option<Outcome> {
     let job = view.job;
     if let Some(condition) = job.condition("FailureTarget") {
-        return Some(Verdict::of(condition, false));
+        return Some(Outcome::of(condition, false));
     }
     if let Some(condition) = job.condition("SuccessCriteriaMet") {
-        return Some(Verdict::of(condition, true));
+        return Some(Outcome::of(condition, true));
     }
     failure(view, tally).or_else(|| success(view, tally))
 }
 
-fn failure(view: &View<'_>, tally: &Tally<'_>) -> Option<Verdict> {
+fn failure(view: &View<'_>, tally: &Tally<'_>) -> Option<Outcome> {
     let job = view.job;
     let by_policy = tally.newly_failed.iter().find_map(|(_, failure)| match failure {
         Failure::FailsJob(message) => Some(message.clone()),
         _ => None,
     });
     if let Some(message) = by_policy {
-        return Verdict::fails("PodFailurePolicy", message);
+        return Outcome::fails("PodFailurePolicy", message);
     }
     if tally.failed > job.spec.backoff_limit || restarts_exceed(view, tally) {
-        return Verdict::fails("BackoffLimitExceeded", "Job has reached the specified backoff limit");
+        return Outcome::fails("BackoffLimitExceeded", "Job has reached the specified backoff limit");
     }
     if deadline(view).is_some_and(|deadline| deadline <= view.now) {
-        return Verdict::fails("DeadlineExceeded", "Job was active longer than specified deadline");
+        return Outcome::fails("DeadlineExceeded", "Job was active longer than specified deadline");
     }
     let failed = number(tally.failed_indexes.len());
     if job.spec.max_failed_indexes.is_some_and(|most| failed > most) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
-        return Verdict::fails("MaxFailedIndexesExceeded", message);
+        return Outcome::fails("MaxFailedIndexesExceeded", message);
     }
     let ended = failed + number(tally.succeeded_indexes.len());
     if failed > 0 && job.spec.completions.is_some_and(|completions| ended >= completions) {
-        return Verdict::fails("FailedIndexes", "Job has failed indexes");
+        return Outcome::fails("FailedIndexes", "Job has failed indexes");
     }
     None
 }
@@ -90,12 +90,12 @@ fn deadline(view: &View<'_>) -> Option<Timestamp> {
     job.status.start_time?.checked_add(SignedDuration::from_secs(seconds)).ok()
 }
 
-fn success(view: &View<'_>, tally: &Tally<'_>) -> Option<Verdict> {
+fn success(view: &View<'_>, tally: &Tally<'_>) -> Option<Outcome> {
     let job = view.job;
     if is_indexed(job)
         && let Some(message) = policy::success(job, &tally.succeeded_indexes)
     {
-        return Verdict::succeeds("SuccessPolicy", message);
+        return Outcome::succeeds("SuccessPolicy", message);
     }
     let enough = match job.spec.completions {
         None => tally.succeeded > 0 && tally.active.is_empty(),
@@ -104,13 +104,13 @@ fn success(view: &View<'_>, tally: &Tally<'_>) -> Option<Verdict> {
     if !enough || job.metadata.deleting() {
         return None;
     }
-    Verdict::succeeds("CompletionsReached", "Reached expected number of succeeded pods")
+    Outcome::succeeds("CompletionsReached", "Reached expected number of succeeded pods")
 }
 
 /// Sets the conditions of a step and adds their events.
-pub(super) fn conclude(view: &View<'_>, tally: &Tally<'_>, verdict: Option<Verdict>, step: &mut Step) {
-    match verdict {
-        Some(verdict) => end(view, tally, &verdict, step),
+pub(super) fn conclude(view: &View<'_>, tally: &Tally<'_>, outcome: Option<Outcome>, step: &mut Step) {
+    match outcome {
+        Some(outcome) => end(view, tally, &outcome, step),
         None if view.job.metadata.deleting() => {}
         None => {
             suspend(view, step);
@@ -120,12 +120,12 @@ pub(super) fn conclude(view: &View<'_>, tally: &Tally<'_>, verdict: Option<Verdi
     }
 }
 
-fn end(view: &View<'_>, tally: &Tally<'_>, verdict: &Verdict, step: &mut Step) {
+fn end(view: &View<'_>, tally: &Tally<'_>, outcome: &Outcome, step: &mut Step) {
     let (target, terminal) =
-        if verdict.succeeds { ("SuccessCriteriaMet", "Complete") } else { ("FailureTarget", "Failed") };
+        if outcome.succeeds { ("SuccessCriteriaMet", "Complete") } else { ("FailureTarget", "Failed") };
     let conditions = &mut step.status.conditions;
     if view.job.condition(target).is_none() {
-        conditions.push(condition(target, "True", &verdict.reason, &verdict.message, view.now));
+        conditions.push(condition(target, "True", &outcome.reason, &outcome.message, view.now));
     }
     let uncounted = step.status.uncounted_terminated_pods.clone().unwrap_or_default();
     let all_counted =
@@ -134,13 +134,13 @@ fn end(view: &View<'_>, tally: &Tally<'_>, verdict: &Verdict, step: &mut Step) {
         return;
     }
     let conditions = &mut step.status.conditions;
-    conditions.push(condition(terminal, "True", &verdict.reason, &verdict.message, view.now));
+    conditions.push(condition(terminal, "True", &outcome.reason, &outcome.message, view.now));
     step.status.start_time.get_or_insert(view.now);
-    if verdict.succeeds {
+    if outcome.succeeds {
         step.status.completion_time = Some(view.now);
         add_event(step, Severity::Normal, "Completed", "Job completed");
     } else {
-        add_event(step, Severity::Warning, &verdict.reason, &verdict.message);
+        add_event(step, Severity::Warning, &outcome.reason, &outcome.message);
     }
 }
 

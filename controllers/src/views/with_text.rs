@@ -14,12 +14,12 @@ const DEPTH_MAX: usize = 127;
 
 /// A view and the text of the object.
 #[derive(Debug, Clone)]
-pub(crate) struct Text<T> {
+pub(crate) struct WithText<T> {
     text: Box<RawValue>,
     view: T,
 }
 
-impl<T> Text<T> {
+impl<T> WithText<T> {
     /// The whole object without `managedFields`. An update without this field does not change it.
     pub(crate) fn tree(&self) -> Value {
         let mut tree: Value = serde_json::from_str(self.text.get()).expect("the text was parsed before");
@@ -30,7 +30,7 @@ impl<T> Text<T> {
     }
 }
 
-impl<T> Deref for Text<T> {
+impl<T> Deref for WithText<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -38,18 +38,18 @@ impl<T> Deref for Text<T> {
     }
 }
 
-impl<'de, T: DeserializeOwned> Deserialize<'de> for Text<T> {
+impl<'de, T: DeserializeOwned> Deserialize<'de> for WithText<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = Box::<RawValue>::deserialize(deserializer)?;
         if is_too_deep(text.get()) {
             return Err(D::Error::custom("recursion limit exceeded"));
         }
         let view = serde_json::from_str(text.get()).map_err(D::Error::custom)?;
-        Ok(Text { text, view })
+        Ok(WithText { text, view })
     }
 }
 
-/// Whether [`Text::tree`] would fail. The view skips unknown fields at any depth.
+/// Whether [`WithText::tree`] would fail. The view skips unknown fields at any depth.
 fn is_too_deep(text: &str) -> bool {
     let containers = text.bytes().filter(|byte| matches!(byte, b'{' | b'[')).count();
     containers > DEPTH_MAX && depth(text) > DEPTH_MAX
@@ -69,7 +69,7 @@ fn depth(text: &str) -> usize {
     deepest
 }
 
-impl<T: View> View for Text<T> {
+impl<T: View> View for WithText<T> {
     fn metadata(&self) -> &Metadata {
         self.view.metadata()
     }
@@ -95,7 +95,7 @@ mod tests {
                 "[".repeat(levels - 1),
                 "]".repeat(levels - 1)
             );
-            serde_json::from_str::<Text<Deployment>>(&text)
+            serde_json::from_str::<WithText<Deployment>>(&text)
         };
         assert!(nested(DEPTH_MAX).expect("a Deployment").tree().is_object());
         assert!(nested(DEPTH_MAX + 1).is_err());
@@ -104,13 +104,14 @@ mod tests {
     #[test]
     fn the_tree_has_all_fields_except_managed_fields() {
         let event = r#"{"type":"ADDED","object":{"metadata":{"name":"web","managedFields":[{"manager":"m"}]},"spec":{"replicas":3,"x":1.50}}}"#;
-        let Ok(WatchEvent::Added(read)) = serde_json::from_str::<WatchEvent<Box<Text<Deployment>>>>(event)
+        let Ok(WatchEvent::Added(read)) =
+            serde_json::from_str::<WatchEvent<Box<WithText<Deployment>>>>(event)
         else {
             panic!("an event");
         };
         assert_eq!((read.metadata().name.as_str(), read.spec.replicas), ("web", 3));
         assert_eq!(read.tree(), json!({"metadata": {"name": "web"}, "spec": {"replicas": 3, "x": 1.5}}));
-        let from_tree: Text<Deployment> = serde_json::from_value(read.tree()).expect("a Deployment");
+        let from_tree: WithText<Deployment> = serde_json::from_value(read.tree()).expect("a Deployment");
         assert_eq!(from_tree.tree(), read.tree());
     }
 }

@@ -16,9 +16,9 @@ struct Pause {
 
 /// The pauses by the uid of the DaemonSet and the name of the node.
 #[derive(Debug, Default)]
-pub(super) struct Pauses(Mutex<BTreeMap<(String, String), Pause>>);
+pub(super) struct FailureBackoff(Mutex<BTreeMap<(String, String), Pause>>);
 
-impl Pauses {
+impl FailureBackoff {
     /// The end of the pause on a node.
     pub(super) fn end(&self, set: &str, node: &str) -> Option<Timestamp> {
         let pauses = self.lock();
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn pauses_grow_until_the_pods_have_run_for_long() {
-        let pauses = Pauses::default();
+        let pauses = FailureBackoff::default();
         let at = |second| Timestamp::from_second(second).expect("a time");
         assert_eq!(pauses.end("set", "node"), None);
         let check = |now: i64, end: i64| {
