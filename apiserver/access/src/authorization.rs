@@ -1,5 +1,7 @@
 //! `AuthorizationConfiguration`: the authorizers and their order. The file has upstream's format
 //! (`apiserver.config.k8s.io/v1`), and errors in it are reported with upstream's messages.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/apis/apiserver/validation`.
 
 mod webhook;
 

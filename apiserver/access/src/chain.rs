@@ -1,5 +1,7 @@
 //! The chain of authorizers: members of `system:masters` are always allowed; then Node and RBAC decide, or the
 //! authorizers that are configured.
+//!
+//! Upstream: `pkg/kubeapiserver/authorizer`, `k8s.io/apiserver/pkg/authorization/union`.
 
 use crate::node::{self, Graph, Relations};
 use crate::rbac::{self, Attributes, Decision, Forbidden, Roles, Verdict};
@@ -33,7 +35,7 @@ impl Mode {
 
 /// Why a request is allowed, from the widest reason to the narrowest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Basis {
+pub enum GrantScope {
     /// The user has the permission in the whole cluster.
     Cluster,
     /// A RoleBinding in the namespace of the request grants it.
@@ -103,7 +105,7 @@ impl<'a> Authorizer<'a> {
     }
 
     /// Returns the widest reason for which the request is allowed; `None` if it is not.
-    pub fn basis(&self, user: &UserInfo, attributes: &Attributes) -> Option<Basis> {
+    pub fn basis(&self, user: &UserInfo, attributes: &Attributes) -> Option<GrantScope> {
         let is_webhook = |mode: Mode| matches!(mode, Mode::Webhook(_));
         // A webhook may deny in one namespace what a role grants in all.
         let has_webhooks = self.modes.iter().any(|mode| is_webhook(*mode));
@@ -115,15 +117,15 @@ impl<'a> Authorizer<'a> {
                 || (has_webhooks && self.first(user, attributes, |mode| mode != Mode::Node).is_allowed())
         };
         if user.is_privileged() || is_granted(&attributes.clone().in_namespace("")) {
-            Some(Basis::Cluster)
+            Some(GrantScope::Cluster)
         } else if is_granted(attributes) {
-            Some(Basis::Namespace)
+            Some(GrantScope::Namespace)
         } else if !self.authorize(user, attributes).is_allowed() {
             None
         } else if node::authorize(&Relations::default(), user, attributes).is_allowed() {
-            Some(Basis::Node)
+            Some(GrantScope::Node)
         } else {
-            Some(Basis::Relation)
+            Some(GrantScope::Relation)
         }
     }
 

@@ -1,4 +1,6 @@
 //! The CEL expressions of the files for authentication and authorization.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/authentication/cel`, `k8s.io/apiserver/pkg/authorization/cel`.
 
 use std::collections::BTreeMap;
 
@@ -6,39 +8,39 @@ use cel_k8s::{Environment, Program, Type, Value, Variables, limits};
 
 use crate::Tree;
 
-/// The place of an expression in its file, which determines its variable and its result.
+/// The use of an expression, which determines its variable and the type of its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Place {
+pub(crate) enum ExpressionKind {
     ClaimMapping,
     ClaimRule,
     UserRule,
     MatchCondition,
 }
 
-/// Compiled expressions by their place and source.
+/// Compiled expressions by their kind and source.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Programs(BTreeMap<Place, BTreeMap<String, Program>>);
+pub(crate) struct Programs(BTreeMap<ExpressionKind, BTreeMap<String, Program>>);
 
 impl Programs {
     /// Compiles and keeps an expression. The error says what is wrong with it.
-    pub(crate) fn add(&mut self, place: Place, source: &str) -> Result<(), String> {
-        let environment = Environment::new().with(place.variable(), place.declared());
+    pub(crate) fn add(&mut self, kind: ExpressionKind, source: &str) -> Result<(), String> {
+        let environment = Environment::new().with(kind.variable(), kind.declared());
         let program = environment.compile(source).map_err(|error| error.to_string())?;
-        if place != Place::ClaimMapping && !matches!(program.result_type(), Type::Bool | Type::Dyn) {
+        if kind != ExpressionKind::ClaimMapping && !matches!(program.result_type(), Type::Bool | Type::Dyn) {
             return Err("must evaluate to bool".to_owned());
         }
-        self.0.entry(place).or_default().insert(source.to_owned(), program);
+        self.0.entry(kind).or_default().insert(source.to_owned(), program);
         Ok(())
     }
 
     /// Evaluates an expression. A result that is neither null, a boolean, a text nor a list is an empty object.
-    pub(crate) fn evaluate(&self, place: Place, source: &str, input: &Tree) -> Result<Tree, String> {
-        let program = self.0.get(&place).and_then(|programs| programs.get(source));
+    pub(crate) fn evaluate(&self, kind: ExpressionKind, source: &str, input: &Tree) -> Result<Tree, String> {
+        let program = self.0.get(&kind).and_then(|programs| programs.get(source));
         let program = program.ok_or_else(|| format!("expression '{source}' is not compiled"))?;
         // Names such as `a.b` may be written as `a__dot__b`.
         let escaped = source.contains("__").then(|| with_escaped_keys(input));
         let variables =
-            Variables::new().with(place.variable(), Value::json(escaped.as_ref().unwrap_or(input)));
+            Variables::new().with(kind.variable(), Value::json(escaped.as_ref().unwrap_or(input)));
         let result = program.evaluate(&variables, limits::EXPRESSION).result.and_then(|value| match value {
             Value::Null | Value::Bool(_) | Value::String(_) | Value::List(_) => value.to_json(),
             _ => Ok(Tree::Object(serde_json::Map::new())),
@@ -47,7 +49,7 @@ impl Programs {
     }
 }
 
-impl Place {
+impl ExpressionKind {
     fn variable(self) -> &'static str {
         match self {
             Self::ClaimMapping | Self::ClaimRule => "claims",

@@ -6,6 +6,8 @@
 //!
 //! This crate neither reads the store nor answers requests. State is passed in as pinned views and traits, time and
 //! randomness as arguments.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/authentication`, `k8s.io/apiserver/pkg/authorization`.
 
 pub mod authn;
 mod authorization;
@@ -23,8 +25,11 @@ pub mod tokens;
 mod user;
 
 pub use authorization::{Authorizers, WebhookConfiguration, authorizers};
-pub use chain::{Authorizer, Basis, Mode, Webhooks};
+pub use chain::{Authorizer, GrantScope, Mode, Webhooks};
 pub use user::{UserInfo, groups, users};
 
 /// One Kubernetes object as a JSON tree.
 pub type Tree = serde_json::Value;
+
+#[doc(hidden)]
+pub use self::GrantScope as Basis;

@@ -64,14 +64,14 @@ pub enum SealError {
 /// Identifies the object that sealed data belongs to. It is the associated data of the cipher.
 #[derive(Clone, Copy, Debug)]
 #[allow(missing_docs, reason = "the fields are the parts of an object's identity")]
-pub struct Bond<'a> {
+pub struct AssociatedData<'a> {
     pub resource: &'a str,
     pub namespace: &'a str,
     pub name: &'a str,
     pub uid: &'a str,
 }
 
-impl Bond<'_> {
+impl AssociatedData<'_> {
     /// Encodes the parts with their lengths, so that two different objects never have the same bytes.
     fn bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -172,7 +172,7 @@ impl Keyring {
     }
 
     /// Encrypts an object.
-    pub fn seal(&self, bond: Bond<'_>, plain: &[u8], random: &mut dyn Random) -> Vec<u8> {
+    pub fn seal(&self, bond: AssociatedData<'_>, plain: &[u8], random: &mut dyn Random) -> Vec<u8> {
         let keys = self.keys();
         let key = &keys[0];
         let mut nonce = [0; NONCE_LEN];
@@ -189,7 +189,7 @@ impl Keyring {
     }
 
     /// Decrypts an object that was encrypted with the same `bond`.
-    pub fn open(&self, bond: Bond<'_>, envelope: &[u8]) -> Result<Vec<u8>, SealError> {
+    pub fn open(&self, bond: AssociatedData<'_>, envelope: &[u8]) -> Result<Vec<u8>, SealError> {
         let rest = envelope.strip_prefix(MAGIC).ok_or(SealError::NotSealed)?;
         let colon = rest.iter().position(|byte| *byte == b':').ok_or(SealError::NotSealed)?;
         let (id, rest) = (&rest[..colon], &rest[colon + 1..]);
@@ -223,11 +223,15 @@ fn parse_key(line: &str) -> Option<Key> {
     is_id.then(|| Key::new(id.to_owned(), secret))
 }
 
+#[doc(hidden)]
+pub use self::AssociatedData as Bond;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const BOND: Bond<'_> = Bond { resource: "secrets", namespace: "default", name: "a", uid: "1" };
+    const BOND: AssociatedData<'_> =
+        AssociatedData { resource: "secrets", namespace: "default", name: "a", uid: "1" };
 
     /// Fills buffers with increasing numbers, so that a test can see that the nonce comes from this generator.
     fn counter() -> impl FnMut(&mut [u8]) {
@@ -250,10 +254,10 @@ mod tests {
         assert_ne!(keyring.seal(BOND, b"canary", &mut random), sealed, "another nonce");
 
         for other in [
-            Bond { uid: "2", ..BOND },
-            Bond { name: "b", ..BOND },
-            Bond { namespace: "defaul", name: "ta", ..BOND },
-            Bond { resource: "configmaps", ..BOND },
+            AssociatedData { uid: "2", ..BOND },
+            AssociatedData { name: "b", ..BOND },
+            AssociatedData { namespace: "defaul", name: "ta", ..BOND },
+            AssociatedData { resource: "configmaps", ..BOND },
         ] {
             assert!(matches!(keyring.open(other, &sealed), Err(SealError::Forged)), "{other:?}");
         }

@@ -24,7 +24,7 @@ pub struct Sighting {
 
 /// A sighting with its times. Servers record sightings in any order, so only the times say which one is later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Noted {
+pub struct TimedSighting {
     /// The client and its credential.
     #[serde(flatten)]
     pub sighting: Sighting,
@@ -37,27 +37,27 @@ pub struct Noted {
 
 /// The last sighting of each client with each signer. Clones share them.
 #[derive(Clone, Default)]
-pub struct Sightings(Arc<Mutex<BTreeMap<(String, String), Noted>>>);
+pub struct Sightings(Arc<Mutex<BTreeMap<(String, String), TimedSighting>>>);
 
 impl Sightings {
     /// Notes that a client works with a credential.
     pub fn note(&self, sighting: Sighting) {
         let now = Timestamp::now();
-        self.merge(Noted { sighting, shown: now, used: Some(now) });
+        self.merge(TimedSighting { sighting, shown: now, used: Some(now) });
     }
 
     /// Notes that a client is connected with a credential. That does not show that it has given up another one.
     pub fn note_connected(&self, sighting: Sighting) {
-        self.merge(Noted { sighting, shown: Timestamp::now(), used: None });
+        self.merge(TimedSighting { sighting, shown: Timestamp::now(), used: None });
     }
 
     /// Returns the sightings since the last call.
-    pub fn take(&self) -> Vec<Noted> {
+    pub fn take(&self) -> Vec<TimedSighting> {
         std::mem::take(&mut *self.known()).into_values().collect()
     }
 
     /// Gives back sightings that were taken and not used. Later ones of the same clients stay.
-    pub fn put_back(&self, taken: Vec<Noted>) {
+    pub fn put_back(&self, taken: Vec<TimedSighting>) {
         taken.into_iter().for_each(|noted| self.merge(noted));
     }
 
@@ -71,7 +71,7 @@ impl Sightings {
         self.known().is_empty()
     }
 
-    fn merge(&self, noted: Noted) {
+    fn merge(&self, noted: TimedSighting) {
         let key = (noted.sighting.client.clone(), noted.sighting.signer.clone());
         let mut known = self.known();
         if let Some(before) = known.get_mut(&key) {
@@ -85,10 +85,13 @@ impl Sightings {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<(String, String), Noted>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<(String, String), TimedSighting>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
+
+#[doc(hidden)]
+pub use self::TimedSighting as Noted;
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,6 @@
 //! The user that a request acts as.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/authentication/user`, `k8s.io/apiserver/pkg/authentication/serviceaccount`.
 
 use std::collections::BTreeMap;
 

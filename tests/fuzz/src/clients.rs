@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use access::tokens::{BoundObjects, Claims, Key, Signer, Stored, Verifier};
+use access::tokens::{BoundObject, BoundObjects, Claims, Key, Signer, Verifier};
 use apiserver::untrusted;
 use nodeagent::server::{identity::Identity, query};
 use schema::Tree;
@@ -96,19 +96,19 @@ pub fn token(data: &[u8]) {
 struct NoObjects;
 
 impl BoundObjects for NoObjects {
-    fn service_account(&self, _: &str, _: &str) -> Option<Stored> {
+    fn service_account(&self, _: &str, _: &str) -> Option<BoundObject> {
         None
     }
 
-    fn pod(&self, _: &str, _: &str) -> Option<Stored> {
+    fn pod(&self, _: &str, _: &str) -> Option<BoundObject> {
         None
     }
 
-    fn secret(&self, _: &str, _: &str) -> Option<Stored> {
+    fn secret(&self, _: &str, _: &str) -> Option<BoundObject> {
         None
     }
 
-    fn node(&self, _: &str) -> Option<Stored> {
+    fn node(&self, _: &str) -> Option<BoundObject> {
         None
     }
 }

@@ -1,4 +1,6 @@
 //! Anonymous requests: requests without a credential.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/authentication/request/anonymous`.
 
 use serde::Deserialize;
 

@@ -1,4 +1,6 @@
 //! Bearer tokens in the headers of a request.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/authentication/request/bearertoken`, `k8s.io/apiserver/pkg/authentication/request/websocket`.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -1,5 +1,7 @@
 //! Bootstrap tokens `ID.SECRET`, with which a new node authenticates before it has a certificate. Each token is stored
 //! in a Secret in kube-system.
+//!
+//! Upstream: `plugin/pkg/auth/authenticator/token/bootstrap`.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::Engine;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use aws_lc_rs::digest;
 use jiff::{SignedDuration, Timestamp};
 
-use crate::tokens::Signed;
+use crate::tokens::SignedClaims;
 use crate::user::UserInfo;
 
 /// How long a token stays in the cache. After a signing key is removed, its tokens are accepted for at most this long.
@@ -26,18 +26,18 @@ pub(super) fn key(token: &str) -> Key {
 }
 
 /// A token with a valid signature.
-pub(super) struct Checked {
+pub(super) struct CachedToken {
     /// The claims of the token.
-    pub(super) signed: Signed,
+    pub(super) signed: SignedClaims,
     /// The user that the token identifies.
     pub(super) user: Arc<UserInfo>,
 }
 
-impl From<Signed> for Checked {
-    fn from(signed: Signed) -> Self {
+impl From<SignedClaims> for CachedToken {
+    fn from(signed: SignedClaims) -> Self {
         let user = match &signed {
-            Signed::Bound(claims) => claims.user(),
-            Signed::Kept(claims) => claims.user(),
+            SignedClaims::Bound(claims) => claims.user(),
+            SignedClaims::Legacy(claims) => claims.user(),
         };
         Self { signed, user: Arc::new(user) }
     }
@@ -45,17 +45,17 @@ impl From<Signed> for Checked {
 
 #[derive(Default)]
 pub(super) struct Cache {
-    tokens: Mutex<HashMap<Key, (Timestamp, Arc<Checked>)>>,
+    tokens: Mutex<HashMap<Key, (Timestamp, Arc<CachedToken>)>>,
 }
 
 impl Cache {
-    pub(super) fn get(&self, key: &Key, now: Timestamp) -> Option<Arc<Checked>> {
+    pub(super) fn get(&self, key: &Key, now: Timestamp) -> Option<Arc<CachedToken>> {
         let tokens = self.lock();
         let (at, checked) = tokens.get(key)?;
         is_fresh(*at, now).then(|| checked.clone())
     }
 
-    pub(super) fn put(&self, key: Key, checked: Arc<Checked>, now: Timestamp) {
+    pub(super) fn put(&self, key: Key, checked: Arc<CachedToken>, now: Timestamp) {
         let mut tokens = self.lock();
         if tokens.len() >= TOKENS_MAX {
             tokens.retain(|_, (at, _)| is_fresh(*at, now));
@@ -66,7 +66,7 @@ impl Cache {
         tokens.insert(key, (now, checked));
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<Key, (Timestamp, Arc<Checked>)>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Key, (Timestamp, Arc<CachedToken>)>> {
         // A panic cannot leave an entry half written, so that the cache stays usable.
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,4 +1,6 @@
 //! The user that a client certificate identifies.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/authentication/request/x509`.
 
 use x509_parser::der_parser::oid;
 use x509_parser::prelude::{FromDer, X509Certificate};

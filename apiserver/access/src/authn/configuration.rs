@@ -3,6 +3,8 @@
 //!
 //! The file has upstream's format (`apiserver.config.k8s.io/v1`), and errors in it are reported with upstream's
 //! messages.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/apis/apiserver/validation`.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +13,7 @@ use values::go::quote;
 
 use super::Anonymous;
 use crate::Tree;
-use crate::expression::{Place, Programs};
+use crate::expression::{ExpressionKind, Programs};
 use crate::user;
 
 const GROUP: &str = "apiserver.config.k8s.io";
@@ -263,21 +265,25 @@ impl JwtConfiguration {
                 errors.push(invalid(&format!("{path}.{field}"), source, &why));
             }
         };
-        add(Place::ClaimMapping, "claimMappings.username.expression", &mappings.username.expression);
-        add(Place::ClaimMapping, "claimMappings.groups.expression", &mappings.groups.expression);
-        add(Place::ClaimMapping, "claimMappings.uid.expression", &mappings.uid.expression);
+        add(ExpressionKind::ClaimMapping, "claimMappings.username.expression", &mappings.username.expression);
+        add(ExpressionKind::ClaimMapping, "claimMappings.groups.expression", &mappings.groups.expression);
+        add(ExpressionKind::ClaimMapping, "claimMappings.uid.expression", &mappings.uid.expression);
         for (at, extra) in mappings.extra.iter().enumerate() {
             add(
-                Place::ClaimMapping,
+                ExpressionKind::ClaimMapping,
                 &format!("claimMappings.extra[{at}].valueExpression"),
                 &extra.value_expression,
             );
         }
         for (at, rule) in self.claim_validation_rules.iter().enumerate() {
-            add(Place::ClaimRule, &format!("claimValidationRules[{at}].expression"), &rule.expression);
+            add(
+                ExpressionKind::ClaimRule,
+                &format!("claimValidationRules[{at}].expression"),
+                &rule.expression,
+            );
         }
         for (at, rule) in self.user_validation_rules.iter().enumerate() {
-            add(Place::UserRule, &format!("userValidationRules[{at}].expression"), &rule.expression);
+            add(ExpressionKind::UserRule, &format!("userValidationRules[{at}].expression"), &rule.expression);
         }
         programs
     }

@@ -5,6 +5,8 @@
 //! `impersonate:serviceaccount`, `impersonate:arbitrary-node`, `impersonate:associated-node`) also need a permission
 //! for the kind of the request itself. The first mode that allows the request is used. If none does, the response has
 //! the error of the mode that the requester used last, or else of the first mode that applies.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/endpoints/filters/impersonation`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};

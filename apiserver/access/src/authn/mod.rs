@@ -6,6 +6,8 @@
 //!
 //! This module verifies tokens of service accounts and bootstrap tokens. The API server checks other tokens itself,
 //! because it has to fetch the issuer's keys ([`jwt`]) or ask a webhook.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/authentication`, `pkg/kubeapiserver/authenticator`.
 
 mod anonymous;
 mod bearer;
@@ -31,10 +33,10 @@ use serde_json::json;
 use values::go;
 
 use crate::Tree;
-use crate::tokens::kept::{Kept, SecretObjects};
-use crate::tokens::{BoundObjects, Signed, Verifier, VerifyError};
+use crate::tokens::legacy::{SecretObjects, TokenSecret};
+use crate::tokens::{BoundObjects, SignedClaims, Verifier, VerifyError, check_legacy};
 use crate::user::UserInfo;
-use cache::{Cache, Checked};
+use cache::{Cache, CachedToken};
 
 /// The credentials in a request.
 #[derive(Clone, Copy)]
@@ -49,13 +51,13 @@ pub struct Credentials<'a> {
 
 /// The user of a verified token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identified {
+pub struct TokenIdentity {
     /// The user.
     pub user: Arc<UserInfo>,
     /// The audiences that are both in the token and accepted.
     pub audiences: Vec<String>,
     /// The Secret that contains the token, if there is one. The caller records there when the token was last used.
-    pub kept: Option<Kept>,
+    pub kept: Option<TokenSecret>,
 }
 
 /// A pinned view of the objects that tokens refer to.
@@ -99,8 +101,8 @@ impl Authenticator {
         credentials: Credentials<'_>,
         now: Timestamp,
         objects: &dyn Objects,
-    ) -> Result<Identified, Unauthorized> {
-        let plain = |user| Identified { user: Arc::new(user), audiences: Vec::new(), kept: None };
+    ) -> Result<TokenIdentity, Unauthorized> {
+        let plain = |user| TokenIdentity { user: Arc::new(user), audiences: Vec::new(), kept: None };
         if let Some(der) = credentials.certificate {
             let user = user_of_certificate(der).ok_or(Unauthorized::Certificate)?;
             if !user.name.is_empty() {
@@ -121,7 +123,7 @@ impl Authenticator {
         audiences: &[String],
         now: Timestamp,
         objects: &dyn Objects,
-    ) -> Result<Identified, VerifyError> {
+    ) -> Result<TokenIdentity, VerifyError> {
         let error = match self.verify(token, audiences, now, objects) {
             Ok(identified) => return Ok(identified),
             Err(error) => error,
@@ -132,7 +134,7 @@ impl Authenticator {
             let stored = objects.whole_secret(BOOTSTRAP_NAMESPACE, &token.secret_name())?;
             token.user(&stored, now)
         });
-        user.map(|user| Identified { user: Arc::new(user), audiences, kept: None }).ok_or(error)
+        user.map(|user| TokenIdentity { user: Arc::new(user), audiences, kept: None }).ok_or(error)
     }
 
     /// Returns the audiences of a token that names none. Such a token is valid for the API server's own audiences, as
@@ -153,36 +155,36 @@ impl Authenticator {
         audiences: &[String],
         now: Timestamp,
         objects: &dyn Objects,
-    ) -> Result<Identified, VerifyError> {
+    ) -> Result<TokenIdentity, VerifyError> {
         let key = cache::key(token);
         let checked = match self.cache.get(&key, now) {
             Some(checked) => checked,
             None => {
-                let checked = Arc::new(Checked::from(self.verifier.check_signature(token)?));
+                let checked = Arc::new(CachedToken::from(self.verifier.check_signature(token)?));
                 self.cache.put(key, checked.clone(), now);
                 checked
             }
         };
         let user = checked.user.clone();
         match &checked.signed {
-            Signed::Bound(claims) => {
+            SignedClaims::Bound(claims) => {
                 let audiences = self.verifier.check_claims(claims, audiences, now, objects)?;
-                Ok(Identified { user, audiences, kept: None })
+                Ok(TokenIdentity { user, audiences, kept: None })
             }
-            Signed::Kept(claims) => {
+            SignedClaims::Legacy(claims) => {
                 let named = claims.audiences().unwrap_or_else(|| self.verifier.audiences().to_vec());
                 let audiences = self.verifier.common(&named, audiences)?;
-                let kept = claims.check(token, objects)?;
-                Ok(Identified { user, audiences, kept: Some(kept) })
+                let secret = check_legacy(claims, token, objects)?;
+                Ok(TokenIdentity { user, audiences, kept: Some(secret) })
             }
         }
     }
 }
 
 /// Returns the status of a TokenReview.
-pub fn review_status(identified: Result<Identified, Vec<String>>) -> Tree {
+pub fn review_status(identified: Result<TokenIdentity, Vec<String>>) -> Tree {
     match identified {
-        Ok(Identified { user, audiences, .. }) => {
+        Ok(TokenIdentity { user, audiences, .. }) => {
             json!({"authenticated": true, "user": user.to_tree(), "audiences": audiences})
         }
         Err(errors) => {
@@ -191,6 +193,9 @@ pub fn review_status(identified: Result<Identified, Vec<String>>) -> Tree {
         }
     }
 }
+
+#[doc(hidden)]
+pub use self::TokenIdentity as Identified;
 
 #[cfg(test)]
 mod tests;

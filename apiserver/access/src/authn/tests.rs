@@ -12,7 +12,7 @@ use crate::bootstrap;
 use crate::chain::Authorizer;
 use crate::node::Relations;
 use crate::rbac::{Attributes, Index};
-use crate::tokens::{BoundTo, Claims, DEFAULT_ISSUER, Key, Reference, Signer, Stored};
+use crate::tokens::{BoundObject, BoundTo, Claims, DEFAULT_ISSUER, Key, Reference, Signer};
 
 fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
     let mut headers = HeaderMap::new();
@@ -55,16 +55,16 @@ struct Objects {
 }
 
 impl BoundObjects for Objects {
-    fn service_account(&self, _: &str, _: &str) -> Option<Stored> {
-        Some(Stored { uid: "1".to_owned(), deleted: None })
+    fn service_account(&self, _: &str, _: &str) -> Option<BoundObject> {
+        Some(BoundObject { uid: "1".to_owned(), deleted: None })
     }
-    fn pod(&self, _: &str, _: &str) -> Option<Stored> {
-        self.pod.then(|| Stored { uid: "2".to_owned(), deleted: None })
+    fn pod(&self, _: &str, _: &str) -> Option<BoundObject> {
+        self.pod.then(|| BoundObject { uid: "2".to_owned(), deleted: None })
     }
-    fn secret(&self, _: &str, _: &str) -> Option<Stored> {
+    fn secret(&self, _: &str, _: &str) -> Option<BoundObject> {
         None
     }
-    fn node(&self, _: &str) -> Option<Stored> {
+    fn node(&self, _: &str) -> Option<BoundObject> {
         None
     }
 }
@@ -193,7 +193,7 @@ fn a_signature_is_cached_for_ten_seconds() {
         bound: BoundTo::Account,
         warn_after: None,
     };
-    cache.put(key, Arc::new(Checked::from(Signed::Bound(claims))), at(0));
+    cache.put(key, Arc::new(CachedToken::from(SignedClaims::Bound(claims))), at(0));
     assert!(cache.get(&key, at(10)).is_some());
     assert!(cache.get(&key, at(10) + SignedDuration::from_millis(1)).is_none());
     assert!(cache.get(&key, at(-1)).is_none(), "the clock was set back");

@@ -1,4 +1,6 @@
 //! The token file, with one line per token: `TOKEN,USER,UID[,"GROUP1,GROUP2"]`. It is read once.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/authentication/token/tokenfile`.
 
 use std::collections::HashMap;
 

@@ -1,5 +1,7 @@
 //! An authorization webhook: its settings, the reviews that it gets, and the meaning of its answers. The caller sends the
 //! reviews.
+//!
+//! Upstream: `k8s.io/apiserver/plugin/pkg/authorizer/webhook`.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -11,7 +13,7 @@ use values::go;
 
 use crate::Tree;
 use crate::authn::configuration::{duplicate, invalid, required};
-use crate::expression::{Place, Programs};
+use crate::expression::{ExpressionKind, Programs};
 use crate::rbac::{Attributes, Operator, Requirement, Verdict};
 use crate::user::UserInfo;
 
@@ -42,7 +44,7 @@ pub struct WebhookConfiguration {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Written {
+struct RawConfiguration {
     timeout: String,
     #[serde(rename = "authorizedTTL")]
     authorized_ttl: String,
@@ -72,8 +74,9 @@ impl WebhookConfiguration {
             errors.push(required(path, "required when type=Webhook"));
             return None;
         }
-        let written =
-            Written::deserialize(tree).map_err(|error| errors.push(format!("{path}: {error}"))).ok()?;
+        let written = RawConfiguration::deserialize(tree)
+            .map_err(|error| errors.push(format!("{path}: {error}")))
+            .ok()?;
         let mut time = |field: &str, text: &str| {
             let time = values::duration::parse(if text.is_empty() { "0s" } else { text });
             let time = time.ok().and_then(|time| Duration::try_from(time).ok());
@@ -123,7 +126,7 @@ impl WebhookConfiguration {
                 errors.push(required(&path, ""));
             } else if !seen.insert(source) {
                 errors.push(duplicate(&path, source));
-            } else if let Err(why) = self.programs.add(Place::MatchCondition, source) {
+            } else if let Err(why) = self.programs.add(ExpressionKind::MatchCondition, source) {
                 errors.push(invalid(&path, source, &why));
             }
         }
@@ -137,7 +140,7 @@ impl WebhookConfiguration {
         let mut spec = specification(user, attributes);
         let mut errors = Vec::new();
         for source in &self.conditions {
-            match self.programs.evaluate(Place::MatchCondition, source, &spec) {
+            match self.programs.evaluate(ExpressionKind::MatchCondition, source, &spec) {
                 Ok(Tree::Bool(true)) => {}
                 Ok(Tree::Bool(false)) => return Err(Verdict::default()),
                 Ok(_) => {
@@ -191,7 +194,7 @@ impl WebhookConfiguration {
     }
 }
 
-impl Written {
+impl RawConfiguration {
     fn check_choices(&self, path: &str, errors: &mut Vec<String>) {
         let mut choice = |field: &str, value: &str, known: &[&str]| {
             if value.is_empty() {

@@ -2,6 +2,8 @@
 //!
 //! They are listed in a table ([`policy.txt`](../../src/bootstrap/policy.txt)). This module converts the table into
 //! objects and compares them with the stored ones. It does not write to the store.
+//!
+//! Upstream: `plugin/pkg/auth/authorizer/rbac/bootstrappolicy`.
 
 mod reconcile;
 mod table;

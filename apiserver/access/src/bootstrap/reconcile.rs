@@ -2,6 +2,8 @@
 //!
 //! Only what is missing is added, so that rules and subjects added by an administrator remain. An object with the
 //! annotation `autoupdate: "false"` is not changed.
+//!
+//! Upstream: `k8s.io/component-helpers/auth/rbac/reconciliation`.
 
 use crate::Tree;
 use crate::rbac::{Rule, covers};

@@ -3,6 +3,8 @@
 //! [`authorize`] decides before the object is known. [`restriction`] decides later, with the object. Both are pure
 //! functions over a pinned view ([`Graph`], [`restriction::Objects`]). They have no opinion about requests of other
 //! users.
+//!
+//! Upstream: `plugin/pkg/auth/authorizer/node`.
 
 mod references;
 mod relations;
@@ -22,7 +24,7 @@ const SETTINGS: &str = "kontiki-settings";
 
 /// The kinds of objects that can be related to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Related {
+pub enum RelatedKind {
     /// A pod that is bound to the node.
     Pod,
     /// A Secret that a pod refers to, directly or through the volume of its claim.
@@ -46,7 +48,7 @@ pub enum Related {
 /// A pinned view of the relations between nodes and objects.
 pub trait Graph {
     /// Returns whether the object is related to `node`. The namespace is empty for cluster-scoped kinds.
-    fn relates(&self, node: &str, kind: Related, namespace: &str, name: &str) -> bool;
+    fn relates(&self, node: &str, kind: RelatedKind, namespace: &str, name: &str) -> bool;
 }
 
 /// Returns the name of the node if the user is a node's agent. The name is empty if the user name lacks it.
@@ -61,25 +63,25 @@ pub fn authorize(graph: &dyn Graph, user: &UserInfo, request: &Attributes) -> De
         return no_opinion(&format!("unknown node for user {}", values::go::quote(&user.name)));
     }
 
-    let asked = Asked { graph, node, request };
+    let asked = NodeRequest { graph, node, request };
     if !request.is_resource {
         return asked.by_fixed_rules();
     }
     match (request.group.as_str(), request.resource.as_str()) {
-        ("", "secrets") => asked.read_one(Related::Secret),
+        ("", "secrets") => asked.read_one(RelatedKind::Secret),
         ("", "configmaps")
             if request.verb == "get" && request.namespace == "kube-system" && request.name == SETTINGS =>
         {
             allow()
         }
-        ("", "configmaps") => asked.read_one(Related::ConfigMap),
+        ("", "configmaps") => asked.read_one(RelatedKind::ConfigMap),
         ("", "persistentvolumeclaims") if request.subresource == "status" => {
-            asked.write_status(Related::VolumeClaim)
+            asked.write_status(RelatedKind::VolumeClaim)
         }
-        ("", "persistentvolumeclaims") => asked.get(Related::VolumeClaim),
-        ("", "persistentvolumes") => asked.get(Related::Volume),
-        ("resource.k8s.io", "resourceclaims") => asked.get(Related::ResourceClaim),
-        ("storage.k8s.io", "volumeattachments") => asked.get(Related::VolumeAttachment),
+        ("", "persistentvolumeclaims") => asked.get(RelatedKind::VolumeClaim),
+        ("", "persistentvolumes") => asked.get(RelatedKind::Volume),
+        ("resource.k8s.io", "resourceclaims") => asked.get(RelatedKind::ResourceClaim),
+        ("storage.k8s.io", "volumeattachments") => asked.get(RelatedKind::VolumeAttachment),
         ("", "serviceaccounts") => asked.service_account(),
         ("coordination.k8s.io", "leases") => asked.lease(),
         ("storage.k8s.io", "csinodes") => asked.csi_node(),
@@ -100,13 +102,13 @@ fn allow() -> Decision {
 }
 
 /// A request of a node's agent.
-struct Asked<'a> {
+struct NodeRequest<'a> {
     graph: &'a dyn Graph,
     node: &'a str,
     request: &'a Attributes,
 }
 
-impl Asked<'_> {
+impl NodeRequest<'_> {
     fn verb_in(&self, verbs: &[&str]) -> bool {
         verbs.contains(&self.request.verb.as_str())
     }
@@ -117,7 +119,7 @@ impl Asked<'_> {
         if allowed { allow() } else { no_opinion("") }
     }
 
-    fn related(&self, kind: Related) -> Decision {
+    fn related(&self, kind: RelatedKind) -> Decision {
         let Attributes { namespace, name, .. } = self.request;
         if name.is_empty() {
             return no_opinion("No Object name found");
@@ -128,7 +130,7 @@ impl Asked<'_> {
         no_opinion(&format!("no relationship found between node '{}' and this object", self.node))
     }
 
-    fn get(&self, kind: Related) -> Decision {
+    fn get(&self, kind: RelatedKind) -> Decision {
         if self.request.verb != "get" {
             return no_opinion("can only get individual resources of this type");
         }
@@ -138,7 +140,7 @@ impl Asked<'_> {
         self.related(kind)
     }
 
-    fn read_one(&self, kind: Related) -> Decision {
+    fn read_one(&self, kind: RelatedKind) -> Decision {
         if !self.verb_in(&["get", "list", "watch"]) {
             return no_opinion("can only read resources of this type");
         }
@@ -151,7 +153,7 @@ impl Asked<'_> {
         self.related(kind)
     }
 
-    fn write_status(&self, kind: Related) -> Decision {
+    fn write_status(&self, kind: RelatedKind) -> Decision {
         if !self.verb_in(&["update", "patch"]) {
             return no_opinion("can only get/update/patch this type");
         }
@@ -161,7 +163,7 @@ impl Asked<'_> {
     fn service_account(&self) -> Decision {
         let request = self.request;
         if request.verb == "get" && request.subresource.is_empty() {
-            return self.read_one(Related::ServiceAccount);
+            return self.read_one(RelatedKind::ServiceAccount);
         }
         if request.verb != "create" || request.name.is_empty() {
             return no_opinion("can only create tokens for individual service accounts");
@@ -169,7 +171,7 @@ impl Asked<'_> {
         if request.subresource != "token" {
             return no_opinion("can only create token subresource of serviceaccount");
         }
-        self.related(Related::ServiceAccount)
+        self.related(RelatedKind::ServiceAccount)
     }
 
     fn lease(&self) -> Decision {
@@ -204,7 +206,7 @@ impl Asked<'_> {
         }
         match self.request.verb.as_str() {
             "create" => allow(),
-            "get" | "update" | "patch" | "delete" => self.related(Related::ResourceSlice),
+            "get" | "update" | "patch" | "delete" => self.related(RelatedKind::ResourceSlice),
             "watch" | "list" | "deletecollection"
                 if self.request.requires_field("spec.nodeName", self.node) =>
             {
@@ -238,9 +240,9 @@ impl Asked<'_> {
 
     fn pod(&self) -> Decision {
         match (self.request.subresource.as_str(), self.request.verb.as_str()) {
-            ("", "get") => self.related(Related::Pod),
+            ("", "get") => self.related(RelatedKind::Pod),
             ("", "list" | "watch") if self.request.requires_field("spec.nodeName", self.node) => allow(),
-            ("", "list" | "watch") if !self.request.name.is_empty() => self.related(Related::Pod),
+            ("", "list" | "watch") if !self.request.name.is_empty() => self.related(RelatedKind::Pod),
             ("", "list" | "watch") => {
                 no_opinion("can only list/watch pods with spec.nodeName field selector")
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Related;
+use super::RelatedKind;
 use crate::Tree;
 
 /// Marks a mirror pod, which represents a static pod from a file on the node.
@@ -19,10 +19,10 @@ pub(super) fn of_pod(pod: &Tree) -> BTreeSet<(RelatedKey, String)> {
         return BTreeSet::new();
     }
     let spec = &pod["spec"];
-    let mut found = Found::default();
-    found.add(Related::ServiceAccount, &spec["serviceAccountName"]);
+    let mut found = References::default();
+    found.add(RelatedKind::ServiceAccount, &spec["serviceAccountName"]);
     for secret in items(&spec["imagePullSecrets"]) {
-        found.add(Related::Secret, &secret["name"]);
+        found.add(RelatedKind::Secret, &secret["name"]);
     }
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         items(&spec[list]).iter().for_each(|container| found.container(container));
@@ -74,23 +74,26 @@ pub(super) enum RelatedKey {
 
 impl RelatedKey {
     /// Returns `None` for a kind that a pod cannot refer to.
-    pub(super) fn of(kind: Related) -> Option<RelatedKey> {
+    pub(super) fn of(kind: RelatedKind) -> Option<RelatedKey> {
         match kind {
-            Related::Secret => Some(RelatedKey::Secret),
-            Related::ConfigMap => Some(RelatedKey::ConfigMap),
-            Related::ServiceAccount => Some(RelatedKey::ServiceAccount),
-            Related::VolumeClaim => Some(RelatedKey::VolumeClaim),
-            Related::ResourceClaim => Some(RelatedKey::ResourceClaim),
-            Related::Pod | Related::Volume | Related::VolumeAttachment | Related::ResourceSlice => None,
+            RelatedKind::Secret => Some(RelatedKey::Secret),
+            RelatedKind::ConfigMap => Some(RelatedKey::ConfigMap),
+            RelatedKind::ServiceAccount => Some(RelatedKey::ServiceAccount),
+            RelatedKind::VolumeClaim => Some(RelatedKey::VolumeClaim),
+            RelatedKind::ResourceClaim => Some(RelatedKey::ResourceClaim),
+            RelatedKind::Pod
+            | RelatedKind::Volume
+            | RelatedKind::VolumeAttachment
+            | RelatedKind::ResourceSlice => None,
         }
     }
 }
 
 #[derive(Default)]
-struct Found(BTreeSet<(RelatedKey, String)>);
+struct References(BTreeSet<(RelatedKey, String)>);
 
-impl Found {
-    fn add(&mut self, kind: Related, name: &Tree) {
+impl References {
+    fn add(&mut self, kind: RelatedKind, name: &Tree) {
         let key = RelatedKey::of(kind);
         if let (Some(key), Some(name)) = (key, name.as_str().filter(|name| !name.is_empty())) {
             self.0.insert((key, name.to_owned()));
@@ -99,50 +102,53 @@ impl Found {
 
     fn container(&mut self, container: &Tree) {
         for source in items(&container["envFrom"]) {
-            self.add(Related::Secret, &source["secretRef"]["name"]);
-            self.add(Related::ConfigMap, &source["configMapRef"]["name"]);
+            self.add(RelatedKind::Secret, &source["secretRef"]["name"]);
+            self.add(RelatedKind::ConfigMap, &source["configMapRef"]["name"]);
         }
         for variable in items(&container["env"]) {
-            self.add(Related::Secret, &variable["valueFrom"]["secretKeyRef"]["name"]);
-            self.add(Related::ConfigMap, &variable["valueFrom"]["configMapKeyRef"]["name"]);
+            self.add(RelatedKind::Secret, &variable["valueFrom"]["secretKeyRef"]["name"]);
+            self.add(RelatedKind::ConfigMap, &variable["valueFrom"]["configMapKeyRef"]["name"]);
         }
     }
 
     fn volume(&mut self, volume: &Tree) {
-        self.add(Related::Secret, &volume["secret"]["secretName"]);
-        self.add(Related::Secret, &volume["azureFile"]["secretName"]);
-        self.add(Related::Secret, &volume["csi"]["nodePublishSecretRef"]["name"]);
-        self.add(Related::ConfigMap, &volume["configMap"]["name"]);
+        self.add(RelatedKind::Secret, &volume["secret"]["secretName"]);
+        self.add(RelatedKind::Secret, &volume["azureFile"]["secretName"]);
+        self.add(RelatedKind::Secret, &volume["csi"]["nodePublishSecretRef"]["name"]);
+        self.add(RelatedKind::ConfigMap, &volume["configMap"]["name"]);
         for source in VOLUMES_WITH_SECRET_REF {
-            self.add(Related::Secret, &volume[source]["secretRef"]["name"]);
+            self.add(RelatedKind::Secret, &volume[source]["secretRef"]["name"]);
         }
         for source in items(&volume["projected"]["sources"]) {
-            self.add(Related::Secret, &source["secret"]["name"]);
-            self.add(Related::ConfigMap, &source["configMap"]["name"]);
+            self.add(RelatedKind::Secret, &source["secret"]["name"]);
+            self.add(RelatedKind::ConfigMap, &source["configMap"]["name"]);
         }
     }
 
     /// Adds the claims of a volume. The claim of an ephemeral volume is named after the pod and the volume.
     fn claim(&mut self, volume: &Tree, pod: &str) {
-        self.add(Related::VolumeClaim, &volume["persistentVolumeClaim"]["claimName"]);
+        self.add(RelatedKind::VolumeClaim, &volume["persistentVolumeClaim"]["claimName"]);
         if volume["ephemeral"].is_object() {
             let name = format!("{pod}-{}", text(&volume["name"]));
-            self.add(Related::VolumeClaim, &name.into());
+            self.add(RelatedKind::VolumeClaim, &name.into());
         }
     }
 
     /// Adds the device claims. The name of a claim created from a template is in the pod's status.
     fn resource_claims(&mut self, pod: &Tree) {
         for claim in items(&pod["spec"]["resourceClaims"]) {
-            self.add(Related::ResourceClaim, &claim["resourceClaimName"]);
+            self.add(RelatedKind::ResourceClaim, &claim["resourceClaimName"]);
             let made = items(&pod["status"]["resourceClaimStatuses"])
                 .iter()
                 .find(|status| status["name"] == claim["name"]);
             if let Some(status) = made.filter(|_| claim["resourceClaimTemplateName"].is_string()) {
-                self.add(Related::ResourceClaim, &status["resourceClaimName"]);
+                self.add(RelatedKind::ResourceClaim, &status["resourceClaimName"]);
             }
         }
-        self.add(Related::ResourceClaim, &pod["status"]["extendedResourceClaimStatus"]["resourceClaimName"]);
+        self.add(
+            RelatedKind::ResourceClaim,
+            &pod["status"]["extendedResourceClaimStatus"]["resourceClaimName"],
+        );
     }
 }
 

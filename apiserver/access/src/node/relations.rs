@@ -10,7 +10,7 @@ use std::sync::Arc;
 use imbl::{HashMap, HashSet};
 
 use super::references::{self, RelatedKey};
-use super::{Graph, Related};
+use super::{Graph, RelatedKind};
 use crate::Tree;
 
 /// The prefix of the names that the built-in provisioner gives to volumes.
@@ -153,19 +153,22 @@ impl Relations {
 }
 
 impl Graph for Relations {
-    fn relates(&self, node: &str, kind: Related, namespace: &str, name: &str) -> bool {
+    fn relates(&self, node: &str, kind: RelatedKind, namespace: &str, name: &str) -> bool {
         let key: Key = (namespace.into(), name.into());
         match kind {
-            Related::Pod => self.pods.get(&key).is_some_and(|pod| &*pod.node == node),
-            Related::Volume => self.has_volume(node, name) || self.may_have_directory(node, name),
-            Related::VolumeAttachment => self.attachments.get(name).is_some_and(|on| &**on == node),
-            Related::ResourceSlice => self.slices.get(name).is_some_and(|on| &**on == node),
-            Related::Secret if self.is_named(node, RelatedKey::Secret, key.clone()) => true,
-            Related::Secret => {
+            RelatedKind::Pod => self.pods.get(&key).is_some_and(|pod| &*pod.node == node),
+            RelatedKind::Volume => self.has_volume(node, name) || self.may_have_directory(node, name),
+            RelatedKind::VolumeAttachment => self.attachments.get(name).is_some_and(|on| &**on == node),
+            RelatedKind::ResourceSlice => self.slices.get(name).is_some_and(|on| &**on == node),
+            RelatedKind::Secret if self.is_named(node, RelatedKey::Secret, key.clone()) => true,
+            RelatedKind::Secret => {
                 let volumes = self.volumes_by_secret.get(&key);
                 volumes.is_some_and(|volumes| volumes.iter().any(|volume| self.has_volume(node, volume)))
             }
-            Related::ConfigMap | Related::ServiceAccount | Related::VolumeClaim | Related::ResourceClaim => {
+            RelatedKind::ConfigMap
+            | RelatedKind::ServiceAccount
+            | RelatedKind::VolumeClaim
+            | RelatedKind::ResourceClaim => {
                 let kind = RelatedKey::of(kind).expect("a kind that pods name");
                 self.is_named(node, kind, key)
             }

@@ -2,6 +2,8 @@
 //!
 //! The authorizer allows a node to create a Node without knowing its name, for example. This step checks the object. It
 //! runs for creates, updates (including patches) and deletes by nodes.
+//!
+//! Upstream: `plugin/pkg/admission/noderestriction`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

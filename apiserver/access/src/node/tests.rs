@@ -163,13 +163,13 @@ fn listing_pods_needs_a_selector_for_the_node() {
 #[test]
 fn relations_are_updated_with_the_objects() {
     let mut relations = relations();
-    let relates = |relations: &Relations| relations.relates("n1", Related::Secret, "ns", "own-secret");
+    let relates = |relations: &Relations| relations.relates("n1", RelatedKind::Secret, "ns", "own-secret");
     let other = pod("other", "n1", json!({"imagePullSecrets": [{"name": "own-secret"}]}));
     relations.upsert(&other);
     relations.upsert(&other);
     relations.remove(&pod("own", "", json!({})));
     assert!(relates(&relations), "another pod refers to it");
-    assert!(!relations.relates("n1", Related::Volume, "", "pv"), "the pod with the claim was deleted");
+    assert!(!relations.relates("n1", RelatedKind::Volume, "", "pv"), "the pod with the claim was deleted");
     relations.remove(&other);
     assert!(!relates(&relations));
     relations.remove(&other);

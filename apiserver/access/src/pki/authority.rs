@@ -32,19 +32,19 @@ pub enum Purpose {
 
 /// A certificate with its private key.
 #[derive(Clone, Debug)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The certificate.
     pub certificate: CertificateDer<'static>,
     /// The private key in PKCS #8 format.
     key: Vec<u8>,
 }
 
-impl Issued {
+impl IssuedCertificate {
     /// Reads a certificate and its key from PEM. Returns `None` if one of them cannot be parsed.
-    pub fn from_pem(certificate: &[u8], key: &[u8]) -> Option<Issued> {
+    pub fn from_pem(certificate: &[u8], key: &[u8]) -> Option<IssuedCertificate> {
         let (certificate, key) = (decode(certificate).ok()?, decode(key).ok()?);
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
-        Some(Issued { certificate, key: pkcs8(&key)? })
+        Some(IssuedCertificate { certificate, key: pkcs8(&key)? })
     }
 
     /// Returns the certificate in PEM format.
@@ -86,7 +86,7 @@ pub(crate) fn pkcs8(pem: &str) -> Option<Vec<u8>> {
 
 /// A certificate authority with its private key.
 pub struct Authority {
-    issued: Issued,
+    issued: IssuedCertificate,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -95,7 +95,7 @@ impl Authority {
     pub fn create(name: &str, now: Timestamp) -> Result<Authority, PkiError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = authority_params(name, now)?.self_signed(&key)?;
-        let issued = Issued { certificate: certificate.der().clone(), key: key.serialize_der() };
+        let issued = IssuedCertificate { certificate: certificate.der().clone(), key: key.serialize_der() };
         Authority::from_issued(issued)
     }
 
@@ -109,14 +109,14 @@ impl Authority {
     }
 
     /// Creates an authority from an existing certificate and key.
-    pub fn from_issued(issued: Issued) -> Result<Authority, PkiError> {
+    pub fn from_issued(issued: IssuedCertificate) -> Result<Authority, PkiError> {
         let key = KeyPair::try_from(issued.key.as_slice())?;
         let issuer = Issuer::from_ca_cert_der(&issued.certificate, key)?;
         Ok(Authority { issued, issuer })
     }
 
     /// Returns the authority's certificate with its key.
-    pub fn issued(&self) -> &Issued {
+    pub fn issued(&self) -> &IssuedCertificate {
         &self.issued
     }
 
@@ -139,22 +139,37 @@ impl Authority {
     }
 
     /// Issues a client certificate. `name` is the user and `group` the only group.
-    pub fn client(&self, name: &str, group: Option<&str>, now: Timestamp) -> Result<Issued, PkiError> {
+    pub fn client(
+        &self,
+        name: &str,
+        group: Option<&str>,
+        now: Timestamp,
+    ) -> Result<IssuedCertificate, PkiError> {
         self.issue(Purpose::Client, name, group, &[], now)
     }
 
     /// Issues a server certificate for `names`, which are host names and IP addresses.
-    pub fn server(&self, name: &str, names: &[String], now: Timestamp) -> Result<Issued, PkiError> {
+    pub fn server(
+        &self,
+        name: &str,
+        names: &[String],
+        now: Timestamp,
+    ) -> Result<IssuedCertificate, PkiError> {
         self.issue(Purpose::Server, name, None, names, now)
     }
 
     /// Issues the client certificate of a node's agent.
-    pub fn node_client(&self, node: &str, now: Timestamp) -> Result<Issued, PkiError> {
+    pub fn node_client(&self, node: &str, now: Timestamp) -> Result<IssuedCertificate, PkiError> {
         self.client(&format!("system:node:{node}"), Some(crate::groups::NODES), now)
     }
 
     /// Issues the server certificate of a node's agent.
-    pub fn node_server(&self, node: &str, names: &[String], now: Timestamp) -> Result<Issued, PkiError> {
+    pub fn node_server(
+        &self,
+        node: &str,
+        names: &[String],
+        now: Timestamp,
+    ) -> Result<IssuedCertificate, PkiError> {
         self.issue(Purpose::Server, &format!("system:node:{node}"), Some(crate::groups::NODES), names, now)
     }
 
@@ -166,7 +181,7 @@ impl Authority {
         organization: Option<&str>,
         names: &[String],
         now: Timestamp,
-    ) -> Result<Issued, PkiError> {
+    ) -> Result<IssuedCertificate, PkiError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = params(name, organization, now, LEAF_DAYS);
         // States explicitly that this is not an authority. Otherwise rcgen does not write the subject key identifier.
@@ -180,7 +195,7 @@ impl Authority {
         };
         params.subject_alt_names = alternative_names(names)?;
         let certificate = params.signed_by(&key, &self.issuer)?;
-        Ok(Issued { certificate: certificate.der().clone(), key: key.serialize_der() })
+        Ok(IssuedCertificate { certificate: certificate.der().clone(), key: key.serialize_der() })
     }
 }
 

@@ -10,7 +10,7 @@ use rcgen::{
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::parse_x509_certificate;
 
-use super::{Issued, PkiError, pem};
+use super::{IssuedCertificate, PkiError, pem};
 use crate::private_file;
 
 /// The beginning of 2026, before Kubernetes 1.36 existed, and of 2100. A host without a battery starts in 1970 or 2000,
@@ -24,7 +24,7 @@ pub fn is_plausible(now: Timestamp) -> bool {
     PLAUSIBLE_SECONDS.contains(&now.as_second())
 }
 
-impl Issued {
+impl IssuedCertificate {
     /// Whether the certificate was issued while a clock was ahead, and is not valid yet. An implausible `now` says nothing
     /// about the certificate.
     pub fn is_early(&self, now: Timestamp) -> bool {
@@ -35,7 +35,11 @@ impl Issued {
 /// Lets the certificate of an authority begin before `now` if it is not valid yet. The key, the name and the end stay, so
 /// the old and the new certificate verify the same ones. A file with several certificates, and an authority that another
 /// program has made, stay as they are.
-pub(super) fn redate(path: &Path, authority: Issued, now: Timestamp) -> Result<Issued, PkiError> {
+pub(super) fn redate(
+    path: &Path,
+    authority: IssuedCertificate,
+    now: Timestamp,
+) -> Result<IssuedCertificate, PkiError> {
     let failed = |source| PkiError::File { path: path.to_owned(), source };
     if !authority.is_early(now)
         || std::fs::read(path).map_err(failed)? != authority.certificate_pem().as_bytes()
@@ -47,7 +51,7 @@ pub(super) fn redate(path: &Path, authority: Issued, now: Timestamp) -> Result<I
     Ok(redated)
 }
 
-fn redated(authority: &Issued, from: Timestamp) -> Option<Issued> {
+fn redated(authority: &IssuedCertificate, from: Timestamp) -> Option<IssuedCertificate> {
     let (_, old) = parse_x509_certificate(&authority.certificate).ok()?;
     let name = old.subject().iter_common_name().next()?.as_str().ok()?;
     let key_id = old.iter_extensions().find_map(|extension| match extension.parsed_extension() {
@@ -78,7 +82,7 @@ fn redated(authority: &Issued, from: Timestamp) -> Option<Issued> {
         && new.public_key().raw == old.public_key().raw
         && new.extensions().len() == old.extensions().len();
     let text = is_same.then(|| pem("CERTIFICATE", signed.der()))?;
-    Issued::from_pem(text.as_bytes(), authority.key_pem().as_bytes())
+    IssuedCertificate::from_pem(text.as_bytes(), authority.key_pem().as_bytes())
 }
 
 #[cfg(test)]

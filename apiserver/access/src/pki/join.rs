@@ -13,11 +13,11 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use rustls::{CertificateError, ClientConfig, Error};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
+use super::handshake::signature_checks;
 use super::trust::Trust;
 use super::{Authority, Lineage, PkiError, hex, provider};
 use crate::private_file;
@@ -166,7 +166,7 @@ impl fmt::Debug for JoinToken {
 
 /// The TLS configuration of a client that knows only the hash of the authority's public key.
 fn pinned(pin: &str) -> Result<ClientConfig, PkiError> {
-    let verifier = Arc::new(PinVerifier { pin: pin.to_owned(), provider: provider() });
+    let verifier = Arc::new(PinVerifier { pin: pin.to_owned() });
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
@@ -185,7 +185,6 @@ fn pin(authority: &Authority) -> Result<String, PkiError> {
 #[derive(Debug)]
 struct PinVerifier {
     pin: String,
-    provider: Arc<CryptoProvider>,
 }
 
 impl PinVerifier {
@@ -211,29 +210,7 @@ impl ServerCertVerifier for PinVerifier {
         trust.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
+    signature_checks!();
 }
 
 #[cfg(test)]
@@ -271,7 +248,7 @@ mod tests {
         let leaf = new.server("kube-apiserver", &["localhost".to_owned()], now).expect("a certificate");
         let (name, issuers) = (ServerName::try_from("localhost").expect("a name"), lineage.server_issuers());
         for token in [before, after] {
-            let verifier = PinVerifier { pin: token.pin, provider: provider() };
+            let verifier = PinVerifier { pin: token.pin };
             verifier
                 .verify_server_cert(&leaf.certificate, &issuers, &name, &[], UnixTime::now())
                 .expect("valid");
@@ -283,7 +260,7 @@ mod tests {
         let now = jiff::Timestamp::now();
         let (ours, theirs) = (authority(), authority());
         let token = JoinToken::generate(&ours).expect("a token");
-        let verifier = PinVerifier { pin: token.pin.clone(), provider: provider() };
+        let verifier = PinVerifier { pin: token.pin.clone() };
         let check = |issuer: &Authority, shown: &Authority| {
             let leaf =
                 issuer.server("kube-apiserver", &["localhost".to_owned()], now).expect("a certificate");

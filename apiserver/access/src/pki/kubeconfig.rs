@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::Issued;
+use super::IssuedCertificate;
 
 /// The content of a kubeconfig.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +17,7 @@ pub struct Kubeconfig<'a> {
     /// The certificate of the authority in PEM format.
     pub authority_pem: &'a str,
     /// The client's certificate and key.
-    pub client: &'a Issued,
+    pub client: &'a IssuedCertificate,
 }
 
 /// Returns the content of the file. Names are quoted, so that they may contain any character.

@@ -17,7 +17,7 @@ use rustls_pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 use x509_parser::parse_x509_certificate;
 
-use super::{Authority, Issued, PkiError, hex};
+use super::{Authority, IssuedCertificate, PkiError, hex};
 
 /// Number of predecessors to which the chain of a server leads. Verifiers limit the length of a chain to about six.
 const LINKS_MAX: usize = 3;
@@ -62,7 +62,7 @@ pub enum Phase {
 
 impl Generation {
     /// The generation of an existing authority.
-    pub fn of(authority: &Issued) -> Self {
+    pub fn of(authority: &IssuedCertificate) -> Self {
         Self {
             id: key_id(&authority.certificate).unwrap_or_default(),
             certificate: authority.certificate_pem(),
@@ -85,7 +85,7 @@ impl Generation {
     /// # Errors
     /// The generation has no certificate or no key.
     pub fn authority(&self) -> Result<Authority, PkiError> {
-        let issued = Issued::from_pem(self.certificate.as_bytes(), self.key.as_bytes());
+        let issued = IssuedCertificate::from_pem(self.certificate.as_bytes(), self.key.as_bytes());
         Authority::from_issued(issued.ok_or(PkiError::Request)?)
     }
 

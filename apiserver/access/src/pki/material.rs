@@ -9,7 +9,9 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 
 use super::dates::redate;
-use super::{Authority, Generation, Issued, Lineage, PkiError, Purpose, Renewable, Succession};
+use super::{
+    Authority, Generation, IssuedCertificate, Lineage, PkiError, Purpose, RenewableCertificate, Succession,
+};
 use crate::private_file;
 use crate::user::{groups, users};
 
@@ -32,15 +34,15 @@ pub struct Material {
     /// The same authority with its predecessors, and with the other one that is trusted during a rotation.
     pub lineage: Lineage,
     /// The certificate of the API server.
-    pub serving: Issued,
+    pub serving: IssuedCertificate,
     /// The client certificate of the administrator.
-    pub admin: Issued,
+    pub admin: IssuedCertificate,
     /// The client certificate of the controllers.
-    pub controller_manager: Issued,
+    pub controller_manager: IssuedCertificate,
     /// The client certificate of the scheduler.
-    pub scheduler: Issued,
+    pub scheduler: IssuedCertificate,
     /// The client certificate with which the API server calls node agents.
-    pub kubelet_client: Issued,
+    pub kubelet_client: IssuedCertificate,
 }
 
 /// The parts of the certificates that depend on the kind of cluster.
@@ -131,11 +133,12 @@ impl Material {
         node: &str,
         names: &[String],
         now: Timestamp,
-    ) -> Result<Issued, PkiError> {
+    ) -> Result<IssuedCertificate, PkiError> {
         let Some(directory) = directory else { return self.authority.node_server(node, names, now) };
         let name = format!("system:node:{node}");
         let authority = self.authority.certificate();
-        let wanted = Wanted { file: NODE, authority, name: &name, group: Some(groups::NODES), names };
+        let wanted =
+            CertificateSpec { file: NODE, authority, name: &name, group: Some(groups::NODES), names };
         if let Some(issued) = wanted.stored(directory, now)? {
             return Ok(issued);
         }
@@ -148,10 +151,10 @@ impl Material {
         authority: Authority,
         identity: &Identity,
         now: Timestamp,
-        obtain: &mut Obtain<'_>,
+        obtain: &mut ObtainCertificate<'_>,
     ) -> Result<Material, PkiError> {
         let mut get = |file, purpose, name: &str, group: Option<&str>, names: &[String]| {
-            let wanted = Wanted { file, authority: authority.certificate(), name, group, names };
+            let wanted = CertificateSpec { file, authority: authority.certificate(), name, group, names };
             obtain(&wanted, &mut || authority.issue(purpose, name, group, names, now))
         };
         let serving = get("apiserver", Purpose::Server, "kube-apiserver", None, &identity.serving_names)?;
@@ -171,11 +174,14 @@ impl Material {
     }
 }
 
-type Obtain<'a> =
-    dyn FnMut(&Wanted<'_>, &mut dyn FnMut() -> Result<Issued, PkiError>) -> Result<Issued, PkiError> + 'a;
+type ObtainCertificate<'a> = dyn FnMut(
+        &CertificateSpec<'_>,
+        &mut dyn FnMut() -> Result<IssuedCertificate, PkiError>,
+    ) -> Result<IssuedCertificate, PkiError>
+    + 'a;
 
 /// The required content of a stored certificate. If it differs, a new certificate is issued.
-pub(super) struct Wanted<'a> {
+pub(super) struct CertificateSpec<'a> {
     pub(super) file: &'static str,
     pub(super) authority: &'a [u8],
     pub(super) name: &'a str,
@@ -183,15 +189,19 @@ pub(super) struct Wanted<'a> {
     pub(super) names: &'a [String],
 }
 
-impl Wanted<'_> {
+impl CertificateSpec<'_> {
     /// Returns the certificate in `directory`, unless it has to be replaced. It stays there until its successor is written,
     /// so other processes always find one.
-    pub(super) fn stored(&self, directory: &Path, now: Timestamp) -> Result<Option<Issued>, PkiError> {
+    pub(super) fn stored(
+        &self,
+        directory: &Path,
+        now: Timestamp,
+    ) -> Result<Option<IssuedCertificate>, PkiError> {
         if is_rotated(directory, &paths(directory, self.file).0) {
             return Ok(None);
         }
         // After a crash between the two writes of a renewal, the key is that of the successor.
-        let is_pair = |issued: &Issued| Renewable::of(issued).is_ok();
+        let is_pair = |issued: &IssuedCertificate| RenewableCertificate::of(issued).is_ok();
         match load(directory, self.file) {
             Ok(found) => Ok(found.filter(|issued| self.is_met_by(issued, now) && is_pair(issued))),
             Err(PkiError::Malformed { .. } | PkiError::Unpaired { .. } | PkiError::KeyAlone { .. }) => {
@@ -201,7 +211,7 @@ impl Wanted<'_> {
         }
     }
 
-    fn is_met_by(&self, issued: &Issued, now: Timestamp) -> bool {
+    fn is_met_by(&self, issued: &IssuedCertificate, now: Timestamp) -> bool {
         let parsed = x509_parser::parse_x509_certificate(&issued.certificate);
         let authority = x509_parser::parse_x509_certificate(self.authority);
         let (Ok((_, certificate)), Ok((_, authority))) = (parsed, authority) else { return false };
@@ -252,14 +262,14 @@ fn paths(directory: &Path, name: &str) -> (PathBuf, PathBuf) {
     (directory.join(format!("{name}.crt")), directory.join(format!("{name}.key")))
 }
 
-pub(super) fn load(directory: &Path, name: &str) -> Result<Option<Issued>, PkiError> {
+pub(super) fn load(directory: &Path, name: &str) -> Result<Option<IssuedCertificate>, PkiError> {
     let (certificate_path, key_path) = paths(directory, name);
     let read = |path: &PathBuf| {
         private_file::read(path).map_err(|source| PkiError::File { path: path.clone(), source })
     };
     match (read(&certificate_path)?, read(&key_path)?) {
         (Some(certificate), Some(key)) => {
-            Issued::from_pem(&certificate, &key).map(Some).ok_or(PkiError::Malformed {
+            IssuedCertificate::from_pem(&certificate, &key).map(Some).ok_or(PkiError::Malformed {
                 path: certificate_path,
                 expected: "certificate with its PKCS #8 key",
             })
@@ -270,7 +280,7 @@ pub(super) fn load(directory: &Path, name: &str) -> Result<Option<Issued>, PkiEr
     }
 }
 
-pub(super) fn save(directory: &Path, name: &str, issued: &Issued) -> Result<(), PkiError> {
+pub(super) fn save(directory: &Path, name: &str, issued: &IssuedCertificate) -> Result<(), PkiError> {
     let (certificate_path, key_path) = paths(directory, name);
     for (path, content) in [(key_path, issued.key_pem()), (certificate_path, issued.certificate_pem())] {
         private_file::write(&path, content.as_bytes()).map_err(|source| PkiError::File { path, source })?;
@@ -279,7 +289,7 @@ pub(super) fn save(directory: &Path, name: &str, issued: &Issued) -> Result<(), 
 }
 
 /// When a certificate is renewed. One that cannot be read is renewed at once.
-pub(super) fn renewal_of(issued: &Issued) -> Timestamp {
+pub(super) fn renewal_of(issued: &IssuedCertificate) -> Timestamp {
     issued.validity().map_or(Timestamp::UNIX_EPOCH, |(_, until)| renewal(until))
 }
 

@@ -7,7 +7,7 @@
 
 mod authority;
 mod dates;
-mod described;
+mod handshake;
 mod join;
 mod kubeconfig;
 mod lineage;
@@ -18,15 +18,15 @@ mod request;
 mod roots;
 mod sign;
 mod succession;
+mod summary;
 mod tls;
 mod trust;
 mod unverified;
 
 pub(crate) use authority::pkcs8;
-pub use authority::{Authority, Issued, Purpose};
+pub use authority::{Authority, IssuedCertificate, Purpose};
 pub(crate) use authority::{hex, pem};
 pub use dates::is_plausible;
-pub use described::Described;
 pub use join::{AgentToken, JoinToken};
 pub use kubeconfig::{Kubeconfig, kubeconfig};
 pub use lineage::{
@@ -34,10 +34,11 @@ pub use lineage::{
 };
 pub use material::{Identity, Material, ROTATE, any_rotated, is_rotated, renewal, serving_names};
 pub use peer::{PeerMaterial, cluster_id};
-pub use renewable::Renewable;
+pub use renewable::RenewableCertificate;
 pub use request::{CertificateRequest, RequestKey};
 pub use roots::Roots;
 pub use succession::Succession;
+pub use summary::CertificateSummary;
 pub use tls::{client_config, server_config};
 pub use trust::{ClientIdentity, connect_error, trusting};
 pub use unverified::unverified;
@@ -109,6 +110,15 @@ pub enum PkiError {
     #[error("cannot verify client certificates")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
 }
+
+#[doc(hidden)]
+pub use self::IssuedCertificate as Issued;
+
+#[doc(hidden)]
+pub use self::RenewableCertificate as Renewable;
+
+#[doc(hidden)]
+pub use self::CertificateSummary as Described;
 
 #[cfg(test)]
 mod tests;

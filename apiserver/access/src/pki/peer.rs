@@ -11,9 +11,11 @@ use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::CertificateDer;
 
 use super::lineage::{certificates, subject_name};
-use super::material::{Wanted, load, renewal_of, save};
+use super::material::{CertificateSpec, load, renewal_of, save};
 use super::provider;
-use super::{Authority, Generation, Lineage, PkiError, Purpose, Renewable, Roots, Succession, hex};
+use super::{
+    Authority, Generation, Lineage, PkiError, Purpose, RenewableCertificate, Roots, Succession, hex,
+};
 
 /// The name of an authority that a rotation has created is `kontiki-peers.CLUSTER.TIME`, so the id of the cluster stays.
 const SUCCESSOR: &str = "kontiki-peers.";
@@ -22,7 +24,7 @@ const SUCCESSOR: &str = "kontiki-peers.";
 pub struct PeerMaterial {
     cluster: String,
     roots: Roots,
-    member: Renewable,
+    member: RenewableCertificate,
     /// When the certificate has to be renewed.
     due: Timestamp,
 }
@@ -43,7 +45,7 @@ impl PeerMaterial {
             }
         };
         let names = [name.to_owned()];
-        let wanted = Wanted {
+        let wanted = CertificateSpec {
             file: "peer",
             authority: authority.certificate(),
             name: "kontiki-peer",
@@ -62,7 +64,7 @@ impl PeerMaterial {
         let lineage = Succession::peers(directory)?;
         let chain = [vec![member.certificate.clone()], lineage.client_issuers()].concat();
         let (cluster, roots) = (cluster_of(authority.certificate()), Roots::new(&lineage.roots()));
-        Ok(PeerMaterial { cluster, roots, member: Renewable::new(chain, member.key())?, due })
+        Ok(PeerMaterial { cluster, roots, member: RenewableCertificate::new(chain, member.key())?, due })
     }
 
     /// When [`PeerMaterial::renew`] has to be called for the first time.

@@ -8,13 +8,13 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::{Issued, PkiError, provider};
+use super::{IssuedCertificate, PkiError, provider};
 
 /// A certificate with its chain and key. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Renewable(Arc<RwLock<Arc<CertifiedKey>>>);
+pub struct RenewableCertificate(Arc<RwLock<Arc<CertifiedKey>>>);
 
-impl Renewable {
+impl RenewableCertificate {
     /// Uses a certificate chain, which starts with the leaf, and the key of the leaf.
     ///
     /// # Errors
@@ -22,34 +22,34 @@ impl Renewable {
     pub fn new(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
-    ) -> Result<Renewable, PkiError> {
+    ) -> Result<RenewableCertificate, PkiError> {
         let certified = CertifiedKey::from_der(chain, key, &provider())?;
-        Ok(Renewable(Arc::new(RwLock::new(Arc::new(certified)))))
+        Ok(RenewableCertificate(Arc::new(RwLock::new(Arc::new(certified)))))
     }
 
     /// Uses a certificate without intermediate ones.
     ///
     /// # Errors
-    /// See [`Renewable::new`].
-    pub fn of(issued: &Issued) -> Result<Renewable, PkiError> {
-        Renewable::new(vec![issued.certificate.clone()], issued.key())
+    /// See [`RenewableCertificate::new`].
+    pub fn of(issued: &IssuedCertificate) -> Result<RenewableCertificate, PkiError> {
+        RenewableCertificate::new(vec![issued.certificate.clone()], issued.key())
     }
 
     /// Replaces the leaf and its key. The rest of the chain stays.
     ///
     /// # Errors
-    /// See [`Renewable::new`]. The present certificate stays in use.
-    pub fn replace(&self, issued: &Issued) -> Result<(), PkiError> {
+    /// See [`RenewableCertificate::new`]. The present certificate stays in use.
+    pub fn replace(&self, issued: &IssuedCertificate) -> Result<(), PkiError> {
         self.replace_chain(issued, &self.current().cert[1..])
     }
 
     /// Replaces the leaf, its key and the rest of the chain.
     ///
     /// # Errors
-    /// See [`Renewable::replace`].
+    /// See [`RenewableCertificate::replace`].
     pub fn replace_chain(
         &self,
-        issued: &Issued,
+        issued: &IssuedCertificate,
         issuers: &[CertificateDer<'static>],
     ) -> Result<(), PkiError> {
         let chain = [&issued.certificate].into_iter().chain(issuers).cloned().collect();
@@ -63,13 +63,13 @@ impl Renewable {
     }
 }
 
-impl ResolvesServerCert for Renewable {
+impl ResolvesServerCert for RenewableCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.current())
     }
 }
 
-impl ResolvesClientCert for Renewable {
+impl ResolvesClientCert for RenewableCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.current())
     }
@@ -91,11 +91,11 @@ mod tests {
         let issue = || authority.server("a", &["a".to_owned()], now).expect("a certificate");
         let (first, second) = (issue(), issue());
         let chain = vec![first.certificate.clone(), authority.certificate().clone()];
-        let renewable = Renewable::new(chain, first.key()).expect("a certificate with its key");
+        let renewable = RenewableCertificate::new(chain, first.key()).expect("a certificate with its key");
         let shared = renewable.clone();
         renewable.replace(&second).expect("a certificate with its key");
         assert_eq!(shared.current().cert, [second.certificate.clone(), authority.certificate().clone()]);
         let chain = vec![first.certificate.clone()];
-        assert!(Renewable::new(chain, second.key()).is_err(), "the key of another certificate");
+        assert!(RenewableCertificate::new(chain, second.key()).is_err(), "the key of another certificate");
     }
 }

@@ -9,7 +9,7 @@ use x509_parser::prelude::FromDer as _;
 
 use super::authority::alternative_names;
 use super::material::has_names;
-use super::{Issued, PkiError, hex, pem, pkcs8};
+use super::{IssuedCertificate, PkiError, hex, pem, pkcs8};
 
 /// A certificate request with its private key, both in PEM format.
 pub struct CertificateRequest {
@@ -86,7 +86,7 @@ impl CertificateRequest {
     }
 }
 
-impl Issued {
+impl IssuedCertificate {
     /// Returns when the certificate becomes valid and when it expires. `None` if it cannot be parsed.
     pub fn validity(&self) -> Option<(Timestamp, Timestamp)> {
         let (_, parsed) = x509_parser::parse_x509_certificate(&self.certificate).ok()?;

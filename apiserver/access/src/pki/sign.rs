@@ -2,6 +2,8 @@
 //!
 //! The DER encoding is written here, because the subject and the public key are copied unchanged from the request,
 //! whatever attributes the subject has. The caller decides whether to sign.
+//!
+//! Upstream: `pkg/controller/certificates/authority`.
 
 use std::net::IpAddr;
 

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::lineage::{Generation, Lineage, certificates, key_id};
-use super::{Issued, PkiError};
+use super::{IssuedCertificate, PkiError};
 use crate::private_file;
 use crate::tokens::Key;
 
@@ -50,7 +50,7 @@ impl Succession {
     ///
     /// # Errors
     /// The authority or the key cannot be read.
-    pub fn first(directory: &Path, front_proxy: &Issued) -> Result<Self, PkiError> {
+    pub fn first(directory: &Path, front_proxy: &IssuedCertificate) -> Result<Self, PkiError> {
         let path = directory.join(TOKEN_KEY);
         let key = read(&path)?.and_then(|text| Key::from_pem(&text)?.generation().ok());
         Ok(Self {
@@ -131,8 +131,10 @@ fn outdated_authority(
     let text = String::from_utf8_lossy(&read(&path)?.unwrap_or_default()).into_owned();
     let is_current = is_signing(lineage, certificates(&text).first().and_then(key_id), &path)?;
     let Generation { certificate, key, .. } = lineage.signing.clone();
-    let stored =
-        Issued::from_pem(certificate.as_bytes(), &read(&directory.join(&key_name))?.unwrap_or_default());
+    let stored = IssuedCertificate::from_pem(
+        certificate.as_bytes(),
+        &read(&directory.join(&key_name))?.unwrap_or_default(),
+    );
     let has_key = stored.is_some_and(|stored| stored.key_pem() == key);
     let files =
         [(!has_key).then_some((key_name, key)), (!is_current).then_some((certificate_name, certificate))];
@@ -151,7 +153,8 @@ fn is_signing(lineage: &Lineage, id: Option<String>, path: &Path) -> Result<bool
 
 fn single(directory: &Path, name: &str) -> Result<Lineage, PkiError> {
     let (path, key) = (directory.join(format!("{name}.crt")), read(&directory.join(format!("{name}.key")))?);
-    let issued = read(&path)?.zip(key).and_then(|(certificate, key)| Issued::from_pem(&certificate, &key));
+    let issued =
+        read(&path)?.zip(key).and_then(|(certificate, key)| IssuedCertificate::from_pem(&certificate, &key));
     let issued = issued.ok_or(PkiError::Malformed { path, expected: "certificate with its key" })?;
     Ok(Lineage::new(Generation::of(&issued)))
 }

@@ -49,7 +49,7 @@ fn describe(certificate: &X509Certificate<'_>) -> Vec<String> {
 #[test]
 fn certificates_have_the_extensions_that_strict_verifiers_require() {
     let authority = Authority::create("kubernetes", now()).expect("an authority");
-    let check = |issued: &Issued, want: &[&str]| {
+    let check = |issued: &IssuedCertificate, want: &[&str]| {
         let (_, certificate) = X509Certificate::from_der(&issued.certificate).expect("a certificate");
         assert_eq!(describe(&certificate), want);
     };
@@ -135,7 +135,7 @@ fn a_renewal_that_was_interrupted_after_the_key_is_repeated() {
     std::fs::write(directory.path().join("apiserver.key"), first.admin.key_pem()).expect("written");
     let second = load().expect("material");
     assert_ne!(second.serving.certificate, first.serving.certificate);
-    Renewable::of(&second.serving).expect("the key belongs to the certificate");
+    RenewableCertificate::of(&second.serving).expect("the key belongs to the certificate");
 }
 
 #[test]
@@ -173,8 +173,10 @@ fn a_kubeconfig_contains_the_certificates() {
     assert!(text.contains("current-context: \"kontiki\""));
     assert!(text.contains("    server: \"https://127.0.0.1:6443\""));
     assert!(text.contains("client-key-data: "));
-    let parsed =
-        Issued::from_pem(material.admin.certificate_pem().as_bytes(), material.admin.key_pem().as_bytes());
+    let parsed = IssuedCertificate::from_pem(
+        material.admin.certificate_pem().as_bytes(),
+        material.admin.key_pem().as_bytes(),
+    );
     assert_eq!(parsed.expect("PEM of our own").certificate, material.admin.certificate);
 }
 
@@ -210,7 +212,7 @@ fn tls_accepts_only_certificates_of_the_authority() {
     let ours = Authority::create("kubernetes", now()).expect("an authority");
     let other = Authority::create("kubernetes", now()).expect("an authority");
     let serving = ours.server("kube-apiserver", &names(), now()).expect("issued");
-    let check = |authority: &Authority, identity: Option<Issued>| {
+    let check = |authority: &Authority, identity: Option<IssuedCertificate>| {
         let server = server_config(ours.certificate(), &serving).expect("a server");
         let mut client = client_config(authority.certificate(), identity.as_ref()).expect("a client");
         client.alpn_protocols = vec![b"h2".to_vec()];

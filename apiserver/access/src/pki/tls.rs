@@ -6,13 +6,13 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::CertificateDer;
 
-use super::{Issued, PkiError, provider, trusting};
+use super::{IssuedCertificate, PkiError, provider, trusting};
 
 /// Returns the configuration of a server with the certificate `identity`. Clients may connect without a certificate,
 /// because they may have a token. A certificate of another authority is refused.
 pub fn server_config(
     authority: &CertificateDer<'static>,
-    identity: &Issued,
+    identity: &IssuedCertificate,
 ) -> Result<ServerConfig, PkiError> {
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(authority)?), provider())
         .allow_unauthenticated()
@@ -29,7 +29,7 @@ pub fn server_config(
 /// certificate.
 pub fn client_config(
     authority: &CertificateDer<'static>,
-    identity: Option<&Issued>,
+    identity: Option<&IssuedCertificate>,
 ) -> Result<ClientConfig, PkiError> {
     let client = identity.map(|identity| (vec![identity.certificate.clone()], identity.key()));
     trusting([authority.clone()], client)

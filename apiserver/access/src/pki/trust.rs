@@ -6,23 +6,23 @@
 //! - Any other certificate needs a chain to a trusted authority.
 //! - The host is compared with the subject alternative names only, never with the common name.
 //! - An expired certificate is refused, also that of an authority.
+//!
+//! Upstream: `crypto/x509`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::CryptoProvider;
 use rustls::server::ParsedCertificate;
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme,
-};
+use rustls::{CertificateError, ClientConfig, Error, OtherError, RootCertStore};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use x509_parser::certificate::{Validity, X509Certificate};
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
+use super::handshake::{ALGORITHMS, signature_checks};
 use super::{PkiError, provider};
 
 /// A certificate chain, starting with the leaf, and the key of the leaf.
@@ -91,7 +91,6 @@ enum Cause {
 pub(super) struct Trust {
     roots: Vec<CertificateDer<'static>>,
     anchors: RootCertStore,
-    provider: Arc<CryptoProvider>,
 }
 
 impl Trust {
@@ -99,7 +98,7 @@ impl Trust {
         let roots: Vec<_> = roots.into_iter().collect();
         let mut anchors = RootCertStore::empty();
         anchors.add_parsable_certificates(roots.iter().cloned());
-        Self { roots, anchors, provider: provider() }
+        Self { roots, anchors }
     }
 
     fn check(
@@ -132,7 +131,7 @@ impl Trust {
             return self.check_authority_as_leaf(leaf, now);
         }
         let parsed = ParsedCertificate::try_from(der).map_err(Cause::Other)?;
-        let algorithms = self.provider.signature_verification_algorithms.all;
+        let algorithms = ALGORITHMS.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.anchors, intermediates, now, algorithms)
             .map_err(|error| self.chain_cause(error, leaf))?;
         self.check_root_dates(leaf, intermediates, now)
@@ -278,29 +277,7 @@ impl ServerCertVerifier for Trust {
         checked.map(|()| ServerCertVerified::assertion()).map_err(|error| refused(error).into())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
+    signature_checks!();
 }
 
 #[cfg(test)]

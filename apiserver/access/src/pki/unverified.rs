@@ -4,11 +4,11 @@
 
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use rustls::{ClientConfig, Error};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
+use super::handshake::signature_checks;
 use super::{ClientIdentity, provider};
 
 /// The configuration of a client that accepts every certificate, and sends its own if the server asks for one.
@@ -16,12 +16,11 @@ use super::{ClientIdentity, provider};
 /// # Errors
 /// The key does not belong to the certificate of the client.
 pub fn unverified(client: Option<ClientIdentity>) -> Result<ClientConfig, Error> {
-    let provider = provider();
-    let builder = ClientConfig::builder_with_provider(provider.clone())
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the provider supports the default versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AcceptAll(provider)));
+        .with_custom_certificate_verifier(Arc::new(AcceptAll));
     match client {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key),
         None => Ok(builder.with_no_client_auth()),
@@ -29,7 +28,7 @@ pub fn unverified(client: Option<ClientIdentity>) -> Result<ClientConfig, Error>
 }
 
 #[derive(Debug)]
-struct AcceptAll(Arc<CryptoProvider>);
+struct AcceptAll;
 
 impl ServerCertVerifier for AcceptAll {
     fn verify_server_cert(
@@ -43,25 +42,5 @@ impl ServerCertVerifier for AcceptAll {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
+    signature_checks!();
 }

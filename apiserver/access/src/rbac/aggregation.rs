@@ -1,4 +1,6 @@
 //! The rules of an aggregated ClusterRole: the union of the rules of the roles that its selectors match.
+//!
+//! Upstream: `pkg/controller/clusterroleaggregation`.
 
 use super::Rule;
 use crate::Tree;

@@ -1,4 +1,6 @@
 //! The attributes of a request that authorizers use, and the message of a refusal.
+//!
+//! Upstream: `k8s.io/apiserver/pkg/authorization/authorizer`.
 
 use values::go;
 

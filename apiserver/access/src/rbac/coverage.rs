@@ -2,6 +2,8 @@
 //!
 //! A rule stands for the product of its lists, so a few kilobytes can name billions of permissions. They are never built: the search
 //! narrows the rules that are held for one list after the other, and it can be limited.
+//!
+//! Upstream: `k8s.io/component-helpers/auth/rbac/validation`.
 
 use super::Rule;
 use super::rule::path_matches;

@@ -3,13 +3,15 @@
 //! To write a role, a user needs all permissions of its rules, or the verb `escalate` on the role. To write a binding,
 //! a user needs all permissions of the role, or the verb `bind` on the role. Members of `system:masters` are not
 //! checked.
+//!
+//! Upstream: `pkg/registry/rbac`, `pkg/registry/rbac/validation`.
 
 use std::collections::BTreeSet;
 
 use values::go;
 
 use super::coverage::{TooLarge, first_missing};
-use super::{Attributes, Forbidden, Found, GROUP, Roles, Rule, missing_role};
+use super::{Attributes, BindingItem, Forbidden, GROUP, Roles, Rule, missing_role};
 use crate::Tree;
 use crate::chain::Authorizer;
 use crate::user::UserInfo;
@@ -133,8 +135,8 @@ fn confirm(roles: &dyn Roles, user: &UserInfo, namespace: &str, wanted: &[Rule])
     let mut errors = Vec::new();
     roles.visit(user, namespace, &mut |found| {
         match found {
-            Found::Rule { rule, .. } => held.push(rule.clone()),
-            Found::Missing { kind, name } => errors.push(missing_role(kind, name)),
+            BindingItem::Rule { rule, .. } => held.push(rule.clone()),
+            BindingItem::Missing { kind, name } => errors.push(missing_role(kind, name)),
         }
         true
     });

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use imbl::HashMap;
 
-use super::{Binding, Found, Roles, Rule, Subject, text};
+use super::{Binding, BindingItem, Roles, Rule, Subject, text};
 use crate::Tree;
 use crate::user::{self, UserInfo};
 
@@ -90,18 +90,18 @@ impl Index {
         &self,
         binding: &Arc<Binding>,
         user: &UserInfo,
-        visit: &mut dyn FnMut(Found<'_>) -> bool,
+        visit: &mut dyn FnMut(BindingItem<'_>) -> bool,
     ) -> bool {
         let subject = binding.subject_of(user).expect("looked up by one of the user's subjects");
         let Some(rules) = self.rules(&binding.role_kind, &binding.role, &binding.namespace) else {
-            return visit(Found::Missing { kind: &binding.role_kind, name: &binding.role });
+            return visit(BindingItem::Missing { kind: &binding.role_kind, name: &binding.role });
         };
-        rules.iter().all(|rule| visit(Found::Rule { rule, binding, subject }))
+        rules.iter().all(|rule| visit(BindingItem::Rule { rule, binding, subject }))
     }
 }
 
 impl Roles for Index {
-    fn visit(&self, user: &UserInfo, namespace: &str, visit: &mut dyn FnMut(Found<'_>) -> bool) {
+    fn visit(&self, user: &UserInfo, namespace: &str, visit: &mut dyn FnMut(BindingItem<'_>) -> bool) {
         let namespaced = Some(namespace).filter(|namespace| !namespace.is_empty());
         for scope in [""].into_iter().chain(namespaced).filter_map(|namespace| self.scopes.get(namespace)) {
             for binding in scope.bindings_of(user) {

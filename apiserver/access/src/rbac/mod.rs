@@ -3,6 +3,8 @@
 //! The decision uses [`Roles`], a pinned view of roles and bindings; the server's implementation is [`Index`]. A
 //! request is never *denied* here: without a matching rule there is no opinion, and the request is refused if no other
 //! authorizer allows it.
+//!
+//! Upstream: `plugin/pkg/auth/authorizer/rbac`, `pkg/registry/rbac/validation`.
 
 mod aggregation;
 mod attributes;
@@ -21,7 +23,7 @@ pub use coverage::covers;
 pub use escalation::{Refusal, RoleRef, changes_only_collection, check_binding, check_role};
 pub use index::Index;
 pub use review::{
-    Resolved, Specification, parse_fields, parse_labels, rules_for, rules_review_status, specification,
+    Specification, UserRules, parse_fields, parse_labels, rules_for, rules_review_status, specification,
     status,
 };
 pub use review_faults::{Fault, FaultKind, review_faults};
@@ -107,9 +109,9 @@ impl Decision {
     }
 }
 
-/// An item found in the bindings of a user.
+/// A rule that the bindings of a user grant, or a role that they lack.
 #[derive(Clone, Copy, Debug)]
-pub enum Found<'a> {
+pub enum BindingItem<'a> {
     /// A rule with the binding that it comes from.
     Rule {
         /// The rule.
@@ -145,7 +147,7 @@ pub trait Roles {
     /// Calls `visit` for every rule that applies to `user` in `namespace`, which is empty for cluster-scoped requests,
     /// until `visit` returns false. The ClusterRoleBindings come before the RoleBindings of the namespace, each ordered
     /// by name.
-    fn visit(&self, user: &UserInfo, namespace: &str, visit: &mut dyn FnMut(Found<'_>) -> bool);
+    fn visit(&self, user: &UserInfo, namespace: &str, visit: &mut dyn FnMut(BindingItem<'_>) -> bool);
 
     /// Returns the rules of a role that a binding in `namespace` refers to. The namespace is empty for a
     /// ClusterRoleBinding.
@@ -157,14 +159,14 @@ pub fn authorize(roles: &dyn Roles, user: &UserInfo, attributes: &Attributes) ->
     let mut allowed = None;
     let mut errors = Vec::new();
     roles.visit(user, &attributes.namespace, &mut |found| match found {
-        Found::Rule { rule, binding, subject } => {
+        BindingItem::Rule { rule, binding, subject } => {
             let allows = rule.allows(attributes);
             if allows {
                 allowed = Some(Source::new(binding, subject));
             }
             !allows
         }
-        Found::Missing { kind, name } => {
+        BindingItem::Missing { kind, name } => {
             errors.push(missing_role(kind, name));
             true
         }

@@ -1,10 +1,12 @@
 //! SubjectAccessReview and SelfSubjectRulesReview: converts the spec into the attributes of a request, and the decision
 //! into the status. The spec has been validated before.
+//!
+//! Upstream: `pkg/registry/authorization`.
 
 use serde_json::{Map, json};
 use values::go;
 
-use super::{Attributes, Decision, Found, Operator, Requirement, Roles, Rule, missing_role};
+use super::{Attributes, BindingItem, Decision, Operator, Requirement, Roles, Rule, missing_role};
 use crate::Tree;
 use crate::node;
 use crate::user::UserInfo;
@@ -85,7 +87,7 @@ pub fn status(specification: &Specification, decision: &Decision) -> Tree {
 
 /// All rules of a user in a namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Resolved {
+pub struct UserRules {
     /// The rules in the order in which they are checked.
     pub rules: Vec<Rule>,
     /// Errors of bindings whose role was not found.
@@ -95,16 +97,16 @@ pub struct Resolved {
 }
 
 /// Returns the rules that apply to `user` in `namespace`. The node authorizer cannot list what it allows.
-pub fn rules_for(roles: &dyn Roles, user: &UserInfo, namespace: &str) -> Resolved {
-    let mut resolved = Resolved::default();
+pub fn rules_for(roles: &dyn Roles, user: &UserInfo, namespace: &str) -> UserRules {
+    let mut resolved = UserRules::default();
     if node::identity(user).is_some() {
         resolved.incomplete = true;
         resolved.errors.push("node authorizer does not support user rule resolution".to_owned());
     }
     roles.visit(user, namespace, &mut |found| {
         match found {
-            Found::Rule { rule, .. } => resolved.rules.push(rule.clone()),
-            Found::Missing { kind, name } => resolved.errors.push(missing_role(kind, name)),
+            BindingItem::Rule { rule, .. } => resolved.rules.push(rule.clone()),
+            BindingItem::Missing { kind, name } => resolved.errors.push(missing_role(kind, name)),
         }
         true
     });

@@ -1,4 +1,6 @@
 //! Validation of access reviews. Unlike for other objects, the Status with the errors contains no kind.
+//!
+//! Upstream: `pkg/apis/authorization/validation`.
 
 use crate::Tree;
 

@@ -1,4 +1,6 @@
 //! Policy rules, and whether they match a request.
+//!
+//! Upstream: `pkg/apis/rbac/v1`.
 
 use serde::{Deserialize, Serialize};
 use values::go;

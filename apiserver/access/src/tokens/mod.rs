@@ -1,13 +1,15 @@
 //! Tokens of service accounts: JSON web tokens signed with RS256.
 //!
 //! [`Signer`] has the signing key. [`Verifier`] verifies tokens and checks that the objects they are bound to exist.
-//! [`request`] answers TokenRequests, [`discovery`] publishes the public key, and [`kept`] handles tokens stored in
+//! [`request`] answers TokenRequests, [`discovery`] publishes the public key, and [`legacy`] handles tokens stored in
 //! Secrets. The current time is always an argument.
+//!
+//! Upstream: `pkg/serviceaccount`.
 
 mod claims;
 pub mod discovery;
 mod jws;
-pub mod kept;
+pub mod legacy;
 pub mod request;
 mod signer;
 mod verifier;
@@ -16,11 +18,14 @@ pub(crate) use claims::peek_issuer;
 pub use claims::{BoundTo, Claims, Reference};
 pub(crate) use jws::Compact;
 pub use signer::{Key, Signer, SignerError};
-pub(crate) use verifier::Signed;
-pub use verifier::{BoundObjects, Stored, Verified, Verifier, VerifyError};
+pub use verifier::{BoundObject, BoundObjects, VerifiedToken, Verifier, VerifyError};
+pub(crate) use verifier::{SignedClaims, check_legacy};
 
 /// The default issuer, which is also the default audience.
 pub const DEFAULT_ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
+
+#[doc(hidden)]
+pub use self::{BoundObject as Stored, legacy as kept};
 
 #[cfg(test)]
 mod tests;

@@ -2,6 +2,8 @@
 //!
 //! The API server calls [`prepare`], then runs admission, then calls [`grant`]. Both functions use only their
 //! arguments.
+//!
+//! Upstream: `pkg/registry/core/serviceaccount/storage`.
 
 use jiff::{SignedDuration, Timestamp};
 use values::go;
@@ -73,7 +75,7 @@ pub trait Bindable {
 
 /// The values that the server adds to a request.
 #[derive(Clone, Copy, Debug)]
-pub struct Terms<'a> {
+pub struct IssueOptions<'a> {
     /// The issuer of the token.
     pub issuer: &'a str,
     /// The API server's own audiences, which are the default.
@@ -104,7 +106,7 @@ pub fn default(request: &mut Tree) {
 
 /// Completes a request for `account`, the stored ServiceAccount, and validates it: uid, audiences and lifetime. Call
 /// [`check_names`] before reading the account.
-pub fn prepare(request: &mut Tree, account: &Tree, terms: &Terms<'_>) -> Result<(), RequestError> {
+pub fn prepare(request: &mut Tree, account: &Tree, terms: &IssueOptions<'_>) -> Result<(), RequestError> {
     let stored = &account["metadata"];
     let uid = text(&stored["uid"]);
     let wanted = text(&request["metadata"]["uid"]);
@@ -170,7 +172,7 @@ pub fn grant(
     request: &Tree,
     account: &Tree,
     objects: &dyn Bindable,
-    terms: &Terms<'_>,
+    terms: &IssueOptions<'_>,
 ) -> Result<Grant, RequestError> {
     let metadata = &account["metadata"];
     let namespace = text(&metadata["namespace"]);
@@ -280,3 +282,6 @@ fn strings(tree: &Tree) -> Vec<String> {
     let items = tree.as_array().map(Vec::as_slice).unwrap_or_default();
     items.iter().filter_map(Tree::as_str).map(str::to_owned).collect()
 }
+
+#[doc(hidden)]
+pub use self::IssueOptions as Terms;

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use super::claims::Claims;
 use super::jws;
-use super::kept::SecretClaims;
+use super::legacy::SecretClaims;
 use crate::pki::{Generation, Lineage, pem};
 use crate::private_file;
 use crate::sightings::Sightings;

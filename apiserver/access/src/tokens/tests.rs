@@ -8,7 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use super::request::{Bindable, Terms, check_names, grant, prepare};
+use super::request::{Bindable, IssueOptions, check_names, grant, prepare};
 use super::*;
 use crate::Tree;
 
@@ -32,7 +32,7 @@ fn api() -> Vec<String> {
 }
 
 /// The stored objects by `kind/name`.
-struct Objects(HashMap<&'static str, Stored>);
+struct Objects(HashMap<&'static str, BoundObject>);
 
 impl Objects {
     fn all() -> Objects {
@@ -40,27 +40,27 @@ impl Objects {
         Objects(
             names
                 .into_iter()
-                .map(|name| (name, Stored { uid: format!("uid-{name}"), deleted: None }))
+                .map(|name| (name, BoundObject { uid: format!("uid-{name}"), deleted: None }))
                 .collect(),
         )
     }
 
-    fn get(&self, key: &str) -> Option<Stored> {
+    fn get(&self, key: &str) -> Option<BoundObject> {
         self.0.get(key).cloned()
     }
 }
 
 impl BoundObjects for Objects {
-    fn service_account(&self, _: &str, name: &str) -> Option<Stored> {
+    fn service_account(&self, _: &str, name: &str) -> Option<BoundObject> {
         self.get(&format!("sa/{name}"))
     }
-    fn pod(&self, _: &str, name: &str) -> Option<Stored> {
+    fn pod(&self, _: &str, name: &str) -> Option<BoundObject> {
         self.get(&format!("pod/{name}"))
     }
-    fn secret(&self, _: &str, name: &str) -> Option<Stored> {
+    fn secret(&self, _: &str, name: &str) -> Option<BoundObject> {
         self.get(&format!("secret/{name}"))
     }
-    fn node(&self, name: &str) -> Option<Stored> {
+    fn node(&self, name: &str) -> Option<BoundObject> {
         self.get(&format!("node/{name}"))
     }
 }
@@ -286,7 +286,8 @@ impl Bindable for Store {
 /// Returns the response to a TokenRequest with this spec for the account `name`.
 fn ask(name: &str, spec: Value) -> Result<request::Grant, String> {
     let audiences = api();
-    let terms = Terms { issuer: DEFAULT_ISSUER, audiences: &audiences, now: at(0), id: "j", extends: true };
+    let terms =
+        IssueOptions { issuer: DEFAULT_ISSUER, audiences: &audiences, now: at(0), id: "j", extends: true };
     let account = json!({"metadata": {"namespace": "ns", "name": name, "uid": "sa-uid"}});
     let mut body = json!({"spec": spec});
     prepare(&mut body, &account, &terms).map_err(|error| error.to_string())?;
@@ -358,12 +359,12 @@ fn requests_are_refused_with_the_message_of_upstream() {
 }
 
 /// The Secret `ns/s` and the account `ns/a`, which tests modify.
-struct Kept {
+struct LegacyObjects {
     secret: Value,
     account: Value,
 }
 
-impl kept::SecretObjects for Kept {
+impl legacy::SecretObjects for LegacyObjects {
     fn whole_secret(&self, namespace: &str, name: &str) -> Option<Tree> {
         ((namespace, name) == ("ns", "s") && !self.secret.is_null()).then(|| self.secret.clone())
     }
@@ -375,7 +376,7 @@ impl kept::SecretObjects for Kept {
 #[test]
 fn a_token_in_a_secret_has_the_format_of_upstream() {
     let account = Reference { name: "a".to_owned(), uid: "1".to_owned() };
-    let payload = String::from_utf8(kept::SecretClaims::new("ns", &account, "s").payload()).expect("text");
+    let payload = String::from_utf8(legacy::SecretClaims::new("ns", &account, "s").payload()).expect("text");
     assert_eq!(
         payload,
         concat!(
@@ -390,20 +391,20 @@ fn a_token_in_a_secret_has_the_format_of_upstream() {
 #[test]
 fn a_token_is_valid_while_its_secret_contains_it() {
     let account = Reference { name: "a".to_owned(), uid: "1".to_owned() };
-    let token = key().sign_kept(&kept::SecretClaims::new("ns", &account, "s"));
-    let check = |change: fn(&mut Kept), want: Result<bool, &str>| {
+    let token = key().sign_kept(&legacy::SecretClaims::new("ns", &account, "s"));
+    let check = |change: fn(&mut LegacyObjects), want: Result<bool, &str>| {
         let data = base64::engine::general_purpose::STANDARD.encode(&token);
-        let mut objects = Kept {
-            secret: json!({"metadata": {"labels": {kept::LAST_USED: "2026-01-01"}}, "data": {"token": data}}),
+        let mut objects = LegacyObjects {
+            secret: json!({"metadata": {"labels": {legacy::LAST_USED: "2026-01-01"}}, "data": {"token": data}}),
             account: json!({"metadata": {"uid": "1"}}),
         };
         change(&mut objects);
-        let Ok(Signed::Kept(claims)) =
+        let Ok(SignedClaims::Legacy(claims)) =
             Verifier::new(signer(), DEFAULT_ISSUER, &api()).check_signature(&token)
         else {
             panic!("one of ours")
         };
-        let checked = claims.check(&token, &objects).map(|kept| kept.auto_generated);
+        let checked = check_legacy(&claims, &token, &objects).map(|secret| secret.auto_generated);
         assert_eq!(checked.map_err(|error| error.to_string()), want.map_err(str::to_owned));
     };
     check(|_| {}, Ok(false));
@@ -427,7 +428,7 @@ fn a_token_is_valid_while_its_secret_contains_it() {
         Err("ServiceAccount ns/a has been deleted"),
     );
     check(
-        |objects| objects.secret["metadata"]["labels"][kept::INVALID_SINCE] = "2025-01-01".into(),
+        |objects| objects.secret["metadata"]["labels"][legacy::INVALID_SINCE] = "2025-01-01".into(),
         Err(
             "the token in secret ns/s for service account ns/a has been marked invalid. Use tokens from the TokenRequest API or manually created secret-based tokens, or remove the 'kubernetes.io/legacy-token-invalid-since' label from the secret to temporarily allow use of this token",
         ),
@@ -436,15 +437,15 @@ fn a_token_is_valid_while_its_secret_contains_it() {
 
 #[test]
 fn the_use_of_a_token_in_a_secret_is_recorded_once_a_day() {
-    let kept = |last_used: &str| kept::Kept {
+    let secret = |last_used: &str| legacy::TokenSecret {
         namespace: "ns".to_owned(),
         name: "s".to_owned(),
         auto_generated: false,
         last_used: last_used.to_owned(),
     };
     let now: Timestamp = "2026-03-31T23:59:59Z".parse().expect("a time");
-    assert_eq!(kept("").day_to_note(now).as_deref(), Some("2026-03-31"));
-    assert_eq!(kept("2026-03-30").day_to_note(now).as_deref(), Some("2026-03-31"));
-    assert_eq!(kept("2026-03-31").day_to_note(now), None);
-    assert_eq!(kept("2026-04-01").day_to_note(now), None);
+    assert_eq!(secret("").day_to_note(now).as_deref(), Some("2026-03-31"));
+    assert_eq!(secret("2026-03-30").day_to_note(now).as_deref(), Some("2026-03-31"));
+    assert_eq!(secret("2026-03-31").day_to_note(now), None);
+    assert_eq!(secret("2026-04-01").day_to_note(now), None);
 }

@@ -5,9 +5,11 @@ use values::go;
 
 use super::claims::{self, BoundTo, Claims, Reference};
 use super::jws::Compact;
-use super::kept::{self, Kept, SecretClaims};
+use super::legacy::{self, SecretClaims, SecretObjects, TokenSecret};
 use super::signer::Signer;
+use crate::Tree;
 use crate::sightings::Sighting;
+use crate::user::split_service_account;
 
 /// Allowed difference between clocks. A token also remains valid for this long after its object was marked for
 /// deletion.
@@ -94,10 +96,10 @@ pub enum VerifyError {
         claimed: String,
     },
     /// The token in a Secret was marked as invalid because it had not been used for a long time.
-    #[error("the token in secret {}/{} for service account {}/{account} has been marked invalid. Use tokens from the TokenRequest API or manually created secret-based tokens, or remove the '{}' label from the secret to temporarily allow use of this token", kept.namespace, kept.name, kept.namespace, kept::INVALID_SINCE)]
+    #[error("the token in secret {}/{} for service account {}/{account} has been marked invalid. Use tokens from the TokenRequest API or manually created secret-based tokens, or remove the '{}' label from the secret to temporarily allow use of this token", kept.namespace, kept.name, kept.namespace, legacy::INVALID_SINCE)]
     MarkedInvalid {
         /// The Secret with the token.
-        kept: Box<Kept>,
+        kept: Box<TokenSecret>,
         /// The name of the service account.
         account: String,
     },
@@ -114,23 +116,23 @@ pub enum VerifyError {
 
 /// A token with a verified signature.
 #[derive(Clone, Debug)]
-pub(crate) enum Signed {
+pub(crate) enum SignedClaims {
     /// A token that expires.
     Bound(Claims),
     /// A token that is stored in a Secret.
-    Kept(SecretClaims),
+    Legacy(SecretClaims),
 }
 
-/// The fields of a stored object that decide about a token.
+/// The fields of a stored object that decide whether a token bound to it is valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stored {
+pub struct BoundObject {
     /// The uid of the object.
     pub uid: String,
     /// The `deletionTimestamp` of the object.
     pub deleted: Option<Timestamp>,
 }
 
-impl Stored {
+impl BoundObject {
     fn is_gone(&self, now: Timestamp) -> bool {
         self.deleted.is_some_and(|deleted| deleted < now - LEEWAY)
     }
@@ -139,18 +141,18 @@ impl Stored {
 /// A pinned view of the objects that tokens are bound to.
 pub trait BoundObjects {
     /// Returns a service account.
-    fn service_account(&self, namespace: &str, name: &str) -> Option<Stored>;
+    fn service_account(&self, namespace: &str, name: &str) -> Option<BoundObject>;
     /// Returns a pod.
-    fn pod(&self, namespace: &str, name: &str) -> Option<Stored>;
+    fn pod(&self, namespace: &str, name: &str) -> Option<BoundObject>;
     /// Returns a Secret.
-    fn secret(&self, namespace: &str, name: &str) -> Option<Stored>;
+    fn secret(&self, namespace: &str, name: &str) -> Option<BoundObject>;
     /// Returns a node.
-    fn node(&self, name: &str) -> Option<Stored>;
+    fn node(&self, name: &str) -> Option<BoundObject>;
 }
 
 /// A valid token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerifiedToken {
     /// The claims of the token.
     pub claims: Claims,
     /// The audiences that are both in the token and accepted.
@@ -190,13 +192,13 @@ impl Verifier {
         wanted: &[String],
         now: Timestamp,
         objects: &dyn BoundObjects,
-    ) -> Result<Verified, VerifyError> {
+    ) -> Result<VerifiedToken, VerifyError> {
         match self.check_signature(token)? {
-            Signed::Bound(claims) => {
+            SignedClaims::Bound(claims) => {
                 let audiences = self.check_claims(&claims, wanted, now, objects)?;
-                Ok(Verified { claims, audiences })
+                Ok(VerifiedToken { claims, audiences })
             }
-            Signed::Kept(_) => Err(VerifyError::NotOurs),
+            SignedClaims::Legacy(_) => Err(VerifyError::NotOurs),
         }
     }
 
@@ -227,11 +229,11 @@ impl Verifier {
     }
 
     /// Verifies the signature, which depends only on the token and the key.
-    pub(crate) fn check_signature(&self, token: &str) -> Result<Signed, VerifyError> {
+    pub(crate) fn check_signature(&self, token: &str) -> Result<SignedClaims, VerifyError> {
         let token = Compact::parse(token).ok_or(VerifyError::NotOurs)?;
         let issuer = claims::peek_issuer(&token.payload).unwrap_or_default();
-        let is_kept = issuer == kept::ISSUER;
-        if (!self.issuers.contains(&issuer) && !is_kept)
+        let is_legacy = issuer == legacy::ISSUER;
+        if (!self.issuers.contains(&issuer) && !is_legacy)
             || token.header.alg != "RS256"
             || !token.header.crit.is_empty()
         {
@@ -242,12 +244,12 @@ impl Verifier {
         keys.retain(|key| token.header.kid.is_empty() || key.id() == token.header.kid);
         let key = keys.iter().find(|key| key.verify(token.signed, &token.signature));
         let key = key.ok_or(if keys.is_empty() { VerifyError::NoKey } else { VerifyError::Signature })?;
-        let signed = if is_kept {
-            SecretClaims::from_payload(&token.payload).map(Signed::Kept)
+        let signed = if is_legacy {
+            SecretClaims::from_payload(&token.payload).map(SignedClaims::Legacy)
         } else {
-            Claims::from_payload(&token.payload).map(Signed::Bound)
+            Claims::from_payload(&token.payload).map(SignedClaims::Bound)
         };
-        if is_rotating && let Some(Signed::Bound(claims)) = &signed {
+        if is_rotating && let Some(SignedClaims::Bound(claims)) = &signed {
             self.signer.sightings().note(sighting(claims, key.id()));
         }
         signed.ok_or(VerifyError::NotOurs)
@@ -287,7 +289,7 @@ fn check_bound(claims: &Claims, now: Timestamp, objects: &dyn BoundObjects) -> R
         return Err(VerifyError::AccountDeleted { namespace: namespace.clone(), name: account.name.clone() });
     }
 
-    let check = |kind, claim, stored: Option<Stored>, reference: &Reference| {
+    let check = |kind, claim, stored: Option<BoundObject>, reference: &Reference| {
         let stored = stored.ok_or(VerifyError::Invalidated)?;
         same_uid(kind, claim, &stored, reference)?;
         if stored.is_gone(now) { Err(VerifyError::Invalidated) } else { Ok(()) }
@@ -310,11 +312,76 @@ fn check_bound(claims: &Claims, now: Timestamp, objects: &dyn BoundObjects) -> R
 fn same_uid(
     kind: &'static str,
     claim: &'static str,
-    stored: &Stored,
+    stored: &BoundObject,
     reference: &Reference,
 ) -> Result<(), VerifyError> {
     if stored.uid == reference.uid {
         return Ok(());
     }
     Err(VerifyError::OtherUid { kind, claim, stored: stored.uid.clone(), claimed: reference.uid.clone() })
+}
+
+/// Checks that the Secret contains this legacy token and that the service account has not been replaced.
+pub(crate) fn check_legacy(
+    claims: &SecretClaims,
+    token: &str,
+    objects: &dyn SecretObjects,
+) -> Result<TokenSecret, VerifyError> {
+    check_legacy_claims(claims)?;
+    let secret = objects.whole_secret(&claims.namespace, &claims.secret).filter(|secret| !is_deleted(secret));
+    let secret = secret.ok_or(VerifyError::SecretGone)?;
+    if !holds(&secret, token) {
+        return Err(VerifyError::SecretDiffers);
+    }
+    let account = objects.whole_account(&claims.namespace, &claims.account);
+    let account = account.ok_or_else(|| VerifyError::AccountNotFound { name: claims.account.clone() })?;
+    if is_deleted(&account) {
+        let (namespace, name) = (claims.namespace.clone(), claims.account.clone());
+        return Err(VerifyError::AccountBeingDeleted { namespace, name });
+    }
+    let uid = account["metadata"]["uid"].as_str().unwrap_or_default();
+    if uid != claims.uid {
+        return Err(VerifyError::AccountReplaced { stored: uid.to_owned(), claimed: claims.uid.clone() });
+    }
+    let label = |name: &str| secret["metadata"]["labels"][name].as_str().unwrap_or_default().to_owned();
+    let listed = account["secrets"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let token_secret = TokenSecret {
+        namespace: claims.namespace.clone(),
+        name: claims.secret.clone(),
+        auto_generated: listed.iter().any(|reference| reference["name"] == claims.secret.as_str()),
+        last_used: label(legacy::LAST_USED),
+    };
+    if label(legacy::INVALID_SINCE).is_empty() {
+        return Ok(token_secret);
+    }
+    Err(VerifyError::MarkedInvalid { kept: Box::new(token_secret), account: claims.account.clone() })
+}
+
+fn check_legacy_claims(claims: &SecretClaims) -> Result<(), VerifyError> {
+    let missing = [
+        (&claims.sub, "sub"),
+        (&claims.namespace, "namespace"),
+        (&claims.secret, "secretName"),
+        (&claims.account, "serviceAccountName"),
+        (&claims.uid, "serviceAccountUID"),
+    ];
+    if let Some((_, claim)) = missing.iter().find(|(value, _)| value.is_empty()) {
+        return Err(VerifyError::MissingClaim { claim });
+    }
+    match split_service_account(&claims.sub) {
+        Some((namespace, name)) if namespace == claims.namespace && name == claims.account => Ok(()),
+        _ => Err(VerifyError::WrongSubject),
+    }
+}
+
+fn is_deleted(object: &Tree) -> bool {
+    !object["metadata"]["deletionTimestamp"].is_null()
+}
+
+fn holds(secret: &Tree, token: &str) -> bool {
+    use aws_lc_rs::constant_time::verify_slices_are_equal;
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+    let stored = STANDARD.decode(secret["data"]["token"].as_str().unwrap_or_default()).unwrap_or_default();
+    verify_slices_are_equal(&stored, token.as_bytes()).is_ok()
 }

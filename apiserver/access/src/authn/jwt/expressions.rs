@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::Tree;
 use crate::authn::configuration::{ClaimMappings, JwtConfiguration};
-use crate::expression::{Place, Programs};
+use crate::expression::{ExpressionKind, Programs};
 use crate::user::UserInfo;
 
 /// Completes a user, and fails unless all rules hold.
@@ -19,7 +19,7 @@ pub(super) fn apply(
     map(&configuration.claim_mappings, programs, &claims, &mut user)?;
     for rule in configuration.claim_validation_rules.iter().filter(|rule| !rule.expression.is_empty()) {
         holds(
-            programs.evaluate(Place::ClaimRule, &rule.expression, &claims),
+            programs.evaluate(ExpressionKind::ClaimRule, &rule.expression, &claims),
             &rule.expression,
             &rule.message,
         )
@@ -27,8 +27,12 @@ pub(super) fn apply(
     }
     let shown = json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
     for rule in &configuration.user_validation_rules {
-        holds(programs.evaluate(Place::UserRule, &rule.expression, &shown), &rule.expression, &rule.message)
-            .map_err(|why| format!("error evaluating user info validation rule: {why}"))?;
+        holds(
+            programs.evaluate(ExpressionKind::UserRule, &rule.expression, &shown),
+            &rule.expression,
+            &rule.message,
+        )
+        .map_err(|why| format!("error evaluating user info validation rule: {why}"))?;
     }
     Ok(user)
 }
@@ -39,7 +43,7 @@ fn map(
     claims: &Tree,
     user: &mut UserInfo,
 ) -> Result<(), String> {
-    let evaluate = |source: &str| programs.evaluate(Place::ClaimMapping, source, claims);
+    let evaluate = |source: &str| programs.evaluate(ExpressionKind::ClaimMapping, source, claims);
     let failed = |what: &str, why: String| format!("error evaluating {what} claim expression: {why}");
     let text = |what: &str, source: &str| match evaluate(source).map_err(|why| failed(what, why))? {
         Tree::String(text) => Ok(text),

@@ -19,11 +19,11 @@ pub struct KeySet {
 #[derive(Debug)]
 struct Key {
     id: String,
-    public: Public,
+    public: PublicKey,
 }
 
 #[derive(Debug)]
-enum Public {
+enum PublicKey {
     Rsa {
         modulus: Vec<u8>,
         exponent: Vec<u8>,
@@ -80,11 +80,11 @@ impl KeySet {
     }
 }
 
-fn public(key: &WebKey) -> Option<Public> {
+fn public(key: &WebKey) -> Option<PublicKey> {
     let decode = |text: &str| URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok();
     match (key.kty.as_str(), key.crv.as_str()) {
         ("RSA", _) => {
-            Some(Public::Rsa { modulus: stripped(decode(&key.n)?), exponent: stripped(decode(&key.e)?) })
+            Some(PublicKey::Rsa { modulus: stripped(decode(&key.n)?), exponent: stripped(decode(&key.e)?) })
         }
         ("EC", "P-256") => point(Curve::P256, 32, &decode(&key.x)?, &decode(&key.y)?),
         ("EC", "P-384") => point(Curve::P384, 48, &decode(&key.x)?, &decode(&key.y)?),
@@ -99,7 +99,7 @@ fn stripped(number: Vec<u8>) -> Vec<u8> {
     number[zeros..].to_vec()
 }
 
-fn point(curve: Curve, bytes: usize, x: &[u8], y: &[u8]) -> Option<Public> {
+fn point(curve: Curve, bytes: usize, x: &[u8], y: &[u8]) -> Option<PublicKey> {
     if x.len() > bytes || y.len() > bytes {
         return None;
     }
@@ -108,17 +108,17 @@ fn point(curve: Curve, bytes: usize, x: &[u8], y: &[u8]) -> Option<Public> {
         point.resize(point.len() + bytes - coordinate.len(), 0);
         point.extend(coordinate);
     }
-    Some(Public::Point { curve, point })
+    Some(PublicKey::Point { curve, point })
 }
 
-impl Public {
+impl PublicKey {
     fn verify(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
         match self {
-            Public::Rsa { modulus, exponent } => rsa(algorithm).is_some_and(|parameters| {
+            PublicKey::Rsa { modulus, exponent } => rsa(algorithm).is_some_and(|parameters| {
                 let key = PublicKeyComponents { n: modulus, e: exponent };
                 key.verify(parameters, message, signature).is_ok()
             }),
-            Public::Point { curve, point } => ecdsa(algorithm, *curve).is_some_and(|scheme| {
+            PublicKey::Point { curve, point } => ecdsa(algorithm, *curve).is_some_and(|scheme| {
                 UnparsedPublicKey::new(scheme, point).verify(message, signature).is_ok()
             }),
         }

@@ -2,6 +2,8 @@
 //!
 //! This module does no I/O. The caller fetches the issuer's keys, and fetches them again if no key verifies a signature
 //! ([`JwtError::Signature`]).
+//!
+//! Upstream: `k8s.io/apiserver/plugin/pkg/authenticator/token/oidc`.
 
 mod expressions;
 mod keys;

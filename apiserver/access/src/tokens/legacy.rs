@@ -1,15 +1,12 @@
-//! Tokens that are stored in Secrets of type `kubernetes.io/service-account-token`. They do not expire. Such a token is
-//! valid as long as the Secret contains it and the service account exists.
-//!
-//! Import circle with `tokens::verifier`: the verifier checks tokens of both forms and has one error type for them.
+//! Legacy tokens, which are stored in Secrets of type `kubernetes.io/service-account-token`. They do not expire. Such a
+//! token is valid as long as the Secret contains it and the service account exists.
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::claims::Reference;
-use super::verifier::VerifyError;
 use crate::Tree;
-use crate::user::{UserInfo, service_account_username, split_service_account};
+use crate::user::{UserInfo, service_account_username};
 
 /// The issuer of these tokens.
 pub const ISSUER: &str = "kubernetes/serviceaccount";
@@ -26,14 +23,14 @@ pub const AUTO_GENERATED: &str = "Use tokens from the TokenRequest API or manual
 pub struct SecretClaims {
     iss: String,
     #[serde(rename = "kubernetes.io/serviceaccount/namespace")]
-    namespace: String,
+    pub(super) namespace: String,
     #[serde(rename = "kubernetes.io/serviceaccount/secret.name")]
-    secret: String,
+    pub(super) secret: String,
     #[serde(rename = "kubernetes.io/serviceaccount/service-account.name")]
-    account: String,
+    pub(super) account: String,
     #[serde(rename = "kubernetes.io/serviceaccount/service-account.uid")]
-    uid: String,
-    sub: String,
+    pub(super) uid: String,
+    pub(super) sub: String,
     /// Tokens of this server have no audience. Tokens signed by other software may have some.
     #[serde(skip_serializing)]
     aud: Option<Tree>,
@@ -48,7 +45,7 @@ impl Default for SecretClaims {
 /// The Secret of a verified token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the name of the Secret needs no explanation")]
-pub struct Kept {
+pub struct TokenSecret {
     pub namespace: String,
     pub name: String,
     /// Whether the service account lists the Secret, as it does for tokens that were created automatically.
@@ -57,7 +54,7 @@ pub struct Kept {
     pub last_used: String,
 }
 
-impl Kept {
+impl TokenSecret {
     /// Returns the day (`YYYY-MM-DD`) to store as the last use, unless it is stored already. A stored day of tomorrow
     /// is accepted, because the clocks of servers may differ.
     pub fn day_to_note(&self, now: Timestamp) -> Option<String> {
@@ -114,65 +111,7 @@ impl SecretClaims {
         };
         Some(named).filter(|named| !named.is_empty())
     }
-
-    /// Checks that the Secret contains this token and that the service account has not been replaced.
-    pub(crate) fn check(&self, token: &str, objects: &dyn SecretObjects) -> Result<Kept, VerifyError> {
-        self.check_claims()?;
-        let secret = objects.whole_secret(&self.namespace, &self.secret).filter(|secret| !is_deleted(secret));
-        let secret = secret.ok_or(VerifyError::SecretGone)?;
-        if !holds(&secret, token) {
-            return Err(VerifyError::SecretDiffers);
-        }
-        let account = objects.whole_account(&self.namespace, &self.account);
-        let account = account.ok_or_else(|| VerifyError::AccountNotFound { name: self.account.clone() })?;
-        if is_deleted(&account) {
-            let (namespace, name) = (self.namespace.clone(), self.account.clone());
-            return Err(VerifyError::AccountBeingDeleted { namespace, name });
-        }
-        let uid = account["metadata"]["uid"].as_str().unwrap_or_default();
-        if uid != self.uid {
-            return Err(VerifyError::AccountReplaced { stored: uid.to_owned(), claimed: self.uid.clone() });
-        }
-        let label = |name: &str| secret["metadata"]["labels"][name].as_str().unwrap_or_default().to_owned();
-        let listed = account["secrets"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let kept = Kept {
-            namespace: self.namespace.clone(),
-            name: self.secret.clone(),
-            auto_generated: listed.iter().any(|reference| reference["name"] == self.secret.as_str()),
-            last_used: label(LAST_USED),
-        };
-        if label(INVALID_SINCE).is_empty() {
-            return Ok(kept);
-        }
-        Err(VerifyError::MarkedInvalid { kept: Box::new(kept), account: self.account.clone() })
-    }
-
-    fn check_claims(&self) -> Result<(), VerifyError> {
-        let missing = [
-            (&self.sub, "sub"),
-            (&self.namespace, "namespace"),
-            (&self.secret, "secretName"),
-            (&self.account, "serviceAccountName"),
-            (&self.uid, "serviceAccountUID"),
-        ];
-        if let Some((_, claim)) = missing.iter().find(|(value, _)| value.is_empty()) {
-            return Err(VerifyError::MissingClaim { claim });
-        }
-        match split_service_account(&self.sub) {
-            Some((namespace, name)) if namespace == self.namespace && name == self.account => Ok(()),
-            _ => Err(VerifyError::WrongSubject),
-        }
-    }
 }
 
-fn is_deleted(object: &Tree) -> bool {
-    !object["metadata"]["deletionTimestamp"].is_null()
-}
-
-fn holds(secret: &Tree, token: &str) -> bool {
-    use aws_lc_rs::constant_time::verify_slices_are_equal;
-    use base64::Engine;
-    use base64::engine::general_purpose::STANDARD;
-    let stored = STANDARD.decode(secret["data"]["token"].as_str().unwrap_or_default()).unwrap_or_default();
-    verify_slices_are_equal(&stored, token.as_bytes()).is_ok()
-}
+#[doc(hidden)]
+pub use self::TokenSecret as Kept;

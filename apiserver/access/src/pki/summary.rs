@@ -1,4 +1,4 @@
-//! What a certificate says, for administrators.
+//! The name, purpose and validity of a certificate, as commands show them to administrators.
 
 use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
@@ -9,7 +9,7 @@ use super::Purpose;
 
 /// The content of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Described {
+pub struct CertificateSummary {
     /// The common name of the subject.
     pub name: String,
     /// What the certificate is used for; `None` for an authority.
@@ -20,9 +20,9 @@ pub struct Described {
     pub until: Timestamp,
 }
 
-impl Described {
+impl CertificateSummary {
     /// Reads the first certificate in a text in PEM format. Returns `None` if there is none.
-    pub fn from_pem(pem: &[u8]) -> Option<Described> {
+    pub fn from_pem(pem: &[u8]) -> Option<CertificateSummary> {
         let certificate = CertificateDer::from_pem_slice(pem).ok()?;
         let (_, parsed) = x509_parser::parse_x509_certificate(&certificate).ok()?;
         let usage = parsed.extended_key_usage().ok().flatten();
@@ -37,7 +37,7 @@ impl Described {
         let name = parsed.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
         let time = |at: ASN1Time| Timestamp::from_second(at.timestamp()).ok();
         let (from, until) = (time(parsed.validity().not_before)?, time(parsed.validity().not_after)?);
-        Some(Described { name, purpose, from, until })
+        Some(CertificateSummary { name, purpose, from, until })
     }
 }
 
@@ -50,7 +50,7 @@ mod tests {
     fn certificates_are_described() {
         let now = Timestamp::now();
         let authority = Authority::create("kubernetes", now).expect("an authority");
-        let described = |pem: String| Described::from_pem(pem.as_bytes()).expect("a certificate");
+        let described = |pem: String| CertificateSummary::from_pem(pem.as_bytes()).expect("a certificate");
         assert_eq!(described(authority.certificate_pem()).purpose, None);
         for purpose in [Purpose::Client, Purpose::Server, Purpose::Peer] {
             let issued = authority.issue(purpose, "a", None, &[], now).expect("a certificate");
@@ -58,6 +58,6 @@ mod tests {
             assert_eq!((found.name.as_str(), found.purpose), ("a", Some(purpose)));
             assert!(found.from < now && found.until > now);
         }
-        assert_eq!(Described::from_pem(b"no certificate"), None);
+        assert_eq!(CertificateSummary::from_pem(b"no certificate"), None);
     }
 }
