@@ -1,6 +1,9 @@
-//! Creates a compressed table with the descriptions of definitions and fields. They come from the doc comments of the
-//! k8s-openapi crate, which contain the texts of upstream's specification. Only definitions in the tables of this crate
-//! are included.
+//! Passes the Kubernetes release in `VERSION` to the compiler, and creates a compressed table with the descriptions of
+//! the definitions and fields in the tables of this crate.
+//!
+//! The descriptions are upstream's texts and are not part of this repository. They are read from the doc comments in
+//! the sources of the locked k8s-openapi crate. The only interface of that crate to them is its feature `schemars`,
+//! which lacks the descriptions of lists and adds more than a minute to each first build.
 //!
 //! A row is `definition TAB field TAB text`. The rows are sorted like those of the other tables. The row of the
 //! definition itself has the field `-`. In the text, a backslash, a newline and a tab are written as `\\`, `\n` and `\t`.
@@ -20,8 +23,8 @@ const LOCK: &str = "../../Cargo.lock";
 const FIELDS: &str = "tables/openapi-fields.tsv";
 /// The definition in the crate with the common fields of all lists.
 const LIST: &str = "io.k8s.List";
-/// The folder of the Kubernetes version that is served.
-const VERSION_FOLDER: &str = "src/v1_36";
+/// The file with the Kubernetes release that is served.
+const VERSION: &str = "VERSION";
 
 /// Descriptions by definition and field.
 type Rows = BTreeMap<(String, String), String>;
@@ -30,13 +33,33 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed={FIELDS}");
     println!("cargo::rerun-if-changed=Cargo.toml");
+    println!("cargo::rerun-if-changed={VERSION}");
+    let feature = export_version(fs::read_to_string(VERSION)?.trim())?;
+    write_descriptions(&format!("src/{feature}"))
+}
+
+/// Sets the variables that `version.rs` reads, and returns the feature of k8s-openapi for this release.
+fn export_version(release: &str) -> Result<String, Box<dyn Error>> {
+    let [major, minor, _] = release.splitn(3, '.').collect::<Vec<_>>()[..] else {
+        return Err(format!("{VERSION} must contain MAJOR.MINOR.PATCH, not {release:?}").into());
+    };
+    let (major, minor): (u32, u32) = (major.parse()?, minor.parse()?);
+    println!("cargo::rustc-env=KUBERNETES_RELEASE={release}");
+    println!("cargo::rustc-env=KUBERNETES_MAJOR={major}");
+    println!("cargo::rustc-env=KUBERNETES_MINOR={minor}");
+    println!("cargo::rustc-env=KUBERNETES_PREVIOUS_MINOR={}", minor.saturating_sub(1));
+    Ok(format!("v{major}_{minor}"))
+}
+
+/// Writes the table of descriptions from the definitions in `version_folder` of k8s-openapi.
+fn write_descriptions(version_folder: &str) -> Result<(), Box<dyn Error>> {
     let fields = fs::read_to_string(FIELDS)?;
     let mut known: BTreeSet<&str> =
         fields.lines().skip(1).filter_map(|line| line.split('\t').next()).collect();
     known.insert(LIST);
 
     let mut rows = Rows::new();
-    for file in sources(&crate_folder()?.join(VERSION_FOLDER))? {
+    for file in sources(&crate_folder(version_folder)?.join(version_folder))? {
         read(&fs::read_to_string(file)?, &known, &mut rows);
     }
     if rows.len() < known.len() {
@@ -53,14 +76,14 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Returns the folder with the sources of the locked version, which cargo has unpacked or which are vendored.
-fn crate_folder() -> Result<PathBuf, Box<dyn Error>> {
+fn crate_folder(version_folder: &str) -> Result<PathBuf, Box<dyn Error>> {
     let folder = format!("{CRATE}-{}", locked_version()?);
     let unpacked = cargo_home().map(|home| home.join("registry/src"));
     let registries = unpacked.and_then(|sources| fs::read_dir(sources).ok()).into_iter().flatten().flatten();
     let mut candidates = registries.map(|registry| registry.path().join(&folder));
     match candidates.find(|candidate| candidate.is_dir()) {
         Some(found) => Ok(found),
-        None => crate_folder_by_metadata(),
+        None => crate_folder_by_metadata(version_folder),
     }
 }
 
@@ -80,7 +103,7 @@ fn locked_version() -> Result<String, Box<dyn Error>> {
 
 /// Asks cargo for the folder. This always finds the crate, but requires that the dependencies of all tests have been
 /// downloaded.
-fn crate_folder_by_metadata() -> Result<PathBuf, Box<dyn Error>> {
+fn crate_folder_by_metadata(version_folder: &str) -> Result<PathBuf, Box<dyn Error>> {
     let output = Command::new(std::env::var("CARGO")?)
         .args(["metadata", "--format-version=1", "--offline", "--filter-platform"])
         .arg(std::env::var("TARGET")?)
@@ -92,7 +115,7 @@ fn crate_folder_by_metadata() -> Result<PathBuf, Box<dyn Error>> {
     let manifests = text.split("\"manifest_path\":\"").skip(1).filter_map(|rest| rest.split('"').next());
     manifests
         .filter_map(|manifest| Path::new(manifest).parent())
-        .find(|folder| folder.join(VERSION_FOLDER).is_dir())
+        .find(|folder| folder.join(version_folder).is_dir())
         .map(Path::to_owned)
         .ok_or_else(|| format!("no crate {CRATE} among the dependencies").into())
 }

@@ -31,10 +31,10 @@ impl Descriptions {
 
     /// Returns the description of a field. `-` is the definition itself.
     pub fn of(&self, definition: &str, field: &str) -> Option<String> {
-        let shared = |(fields, place): (&[&str], &'static str)| fields.contains(&field).then_some(place);
+        let shared = |(fields, owner): (&[&str], &'static str)| fields.contains(&field).then_some(owner);
         let list = || shared(EVERY_LIST).filter(|_| definition.ends_with("List"));
-        let places = [Some(definition), shared(EVERY_OBJECT), list()];
-        places.into_iter().flatten().find_map(|place| self.row(place, field))
+        let owners = [Some(definition), shared(EVERY_OBJECT), list()];
+        owners.into_iter().flatten().find_map(|owner| self.row(owner, field))
     }
 
     fn row(&self, definition: &str, field: &str) -> Option<String> {
