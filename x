@@ -3,7 +3,7 @@
 set -eu
 cd "$(dirname "$0")"
 case "${1:-help}" in
-    up | down | test | bench | lint | package)
+    up | down | test | bench | lint | package | tables)
         verb=$1
         shift
         exec sh ".ci/$verb" "$@"
@@ -17,6 +17,7 @@ usage: ./x up            install missing packages, build, and start a one-node c
        ./x bench         measure the cost of each operation
        ./x package       build the packages for users: .deb, .rpm, an archive and a container image
        ./x lint [--fix]  check formatting, lints, dependencies and repository rules
+       ./x tables        generate the tables of the API from upstream; with a release, report what it changes
 USAGE
         [ "${1:-help}" = help ] || exit 2
         ;;

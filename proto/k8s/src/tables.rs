@@ -3,6 +3,8 @@
 //! The tables are not parsed at startup. Each one is sorted by its first columns, so that the rows of a definition are
 //! found by a binary search in the text, and only these rows are split into columns. Two small indexes (resources, and
 //! definitions by group, version and kind) are created when they are first used.
+//!
+//! `./x tables` generates the files in `tables/` from a release of upstream. Do not edit them.
 
 mod definitions;
 mod descriptions;

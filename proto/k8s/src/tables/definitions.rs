@@ -106,5 +106,7 @@ mod tests {
     fn go_types_include_named_strings() {
         assert_eq!(go_type("io.k8s.api.core.v1.ServicePort", "protocol"), Some("v1.Protocol"));
         assert_eq!(go_type("io.k8s.api.core.v1.ServicePort", "name"), None);
+        let disruption_mode = go_type("io.k8s.api.scheduling.v1alpha2.PodGroupSpec", "disruptionMode");
+        assert_eq!(disruption_mode, Some("v1alpha2.DisruptionMode"));
     }
 }
