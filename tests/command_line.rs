@@ -3,6 +3,8 @@
 
 #[path = "command_line/operator.rs"]
 mod operator;
+#[path = "command_line/reference.rs"]
+mod reference;
 
 use std::net::TcpStream;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
