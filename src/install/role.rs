@@ -5,7 +5,7 @@ use std::fmt;
 use super::UNIT;
 use crate::failure::{Code, Failure};
 
-/// The unit of a server, which docs/start/service.md describes.
+/// The unit of a server, which docs/start/install.md describes.
 const SERVER_UNIT: &str = include_str!("../../examples/service/kontiki.service");
 const SERVER_START: &str = "kontiki server";
 const AGENT_START: &str = "kontiki agent";

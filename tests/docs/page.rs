@@ -13,14 +13,26 @@
 //! ```
 //!
 //! `<!-- test: prepare: COMMANDS -->` runs commands that the page does not show, to create the situation that it assumes.
+//! `<!-- test: after docs/start/install.md -->` plays the page after that one, on its machines, so that both share a cluster.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use regex::Regex;
 
 /// Commands that users type, perhaps after a prompt. A block that contains one must be played or skipped with a reason.
 const COMMAND: &str = r"^\s*([\w@-]*[#$]\s+)?(sudo\s+)?(\./x|kontiki|kubectl|systemctl|curl|docker)\s";
+
+/// The commands of a page.
+#[derive(Debug)]
+pub struct Page {
+    /// The file, relative to the root of the repository.
+    pub path: PathBuf,
+    /// The page whose machines this one continues to use.
+    pub after: Option<PathBuf>,
+    /// The blocks in their order.
+    pub steps: Vec<Step>,
+}
 
 /// The commands of one block.
 #[derive(Debug, PartialEq, Eq)]
@@ -89,9 +101,12 @@ fn line_pattern(line: &str) -> String {
 }
 
 /// Reads the steps of a page. Fails if a command is in a block that is neither played nor skipped.
-pub fn read(page: &Path) -> Result<Vec<Step>> {
-    let text = std::fs::read_to_string(page).with_context(|| format!("reading {}", page.display()))?;
-    steps(&text).with_context(|| page.display().to_string())
+pub fn read(root: &Path, path: PathBuf) -> Result<Page> {
+    let text =
+        std::fs::read_to_string(root.join(&path)).with_context(|| format!("reading {}", path.display()))?;
+    let steps = steps(&text).with_context(|| path.display().to_string())?;
+    let after = text.lines().find_map(|line| line.strip_prefix("<!-- test: after ")?.strip_suffix(" -->"));
+    Ok(Page { path, after: after.map(PathBuf::from), steps })
 }
 
 fn steps(text: &str) -> Result<Vec<Step>> {
@@ -107,7 +122,7 @@ fn steps(text: &str) -> Result<Vec<Step>> {
                     steps.push(Step::new(number + 1, commands.to_owned(), before)?);
                 } else if comment.starts_with("off ") {
                     steps.push(Step::new(number + 1, String::new(), comment)?);
-                } else {
+                } else if !comment.starts_with("after ") {
                     directives = comment.to_owned();
                 }
             } else if !line.trim().is_empty() {

@@ -13,7 +13,23 @@ use crate::docs::check;
 use crate::{files, read, root};
 
 /// Pages whose flags without a command belong to `kontiki`. On other pages such a flag may be one of kubectl or cargo.
-const MANUAL: [&str; 3] = ["README.md", "docs/reference/cli.md", "docs/operate/operations.md"];
+const MANUAL: [&str; 15] = [
+    "README.md",
+    "docs/start/local-cluster.md",
+    "docs/operate/audit.md",
+    "docs/operate/authentication.md",
+    "docs/operate/certificates.md",
+    "docs/operate/effects-on-the-host.md",
+    "docs/operate/join-tokens.md",
+    "docs/operate/pod-network.md",
+    "docs/operate/servers.md",
+    "docs/operate/service-proxy.md",
+    "docs/operate/service.md",
+    "docs/operate/upgrade.md",
+    "docs/operate/worker-nodes.md",
+    "docs/reference/cli.md",
+    "docs/reference/files.md",
+];
 
 /// The beginning of a command line of `kontiki`, perhaps after a prompt, sudo and variables.
 static PROGRAM: LazyLock<Regex> =
@@ -79,7 +95,7 @@ impl Help {
         let output = Command::new(program).args(command).arg("--help").output().expect("kontiki runs");
         let text = String::from_utf8(output.stdout).expect("help is text");
         assert!(output.status.success(), "kontiki {command:?} --help failed");
-        let flag = expression(r"(?m)^\s+(?:(-\w)(?:, )?)?(--[a-z][a-z-]*)?");
+        let flag = expression(r"(?m)^\s+(?:(-\w)(?:, )?)?(--[a-z][a-z0-9-]*)?");
         let flags = flag.captures_iter(&text).flat_map(|found| {
             [1, 2].map(|group| found.get(group).map(|name| name.as_str().to_owned())).into_iter().flatten()
         });

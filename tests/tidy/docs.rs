@@ -1,7 +1,8 @@
-//! Files, links, variables, packages and tests that the documentation names exist.
+//! Files, links, headings, variables, packages and tests that the documentation names exist, and every page is listed.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use regex::Regex;
 
@@ -13,6 +14,9 @@ const CITATION: &str = "Read: ";
 /// Extensions of source files. Only these may be named by their last components (`pod/phase.rs`). Other names without a
 /// folder may be files of a user.
 const SOURCES: &str = "rs|toml|py|go|tsv";
+
+/// The page that is generated from the help of the program. Most of its variables are derived from the names of flags.
+const GENERATED: &str = "docs/reference/commands.md";
 
 #[test]
 fn documents_name_files_that_exist() {
@@ -30,7 +34,10 @@ fn documents_name_variables_that_are_read() {
     .chain(&files(&root().join(".ci"), &|_| true))
     .filter_map(|file| std::fs::read_to_string(file).ok())
     .collect();
-    check(&|_, line| {
+    check(&|page, line| {
+        if page == Path::new(GENERATED) {
+            return Vec::new();
+        }
         let named = variable.find_iter(line.text).map(|found| found.as_str());
         named.filter(|name| !sources.iter().any(|text| text.contains(name))).map(str::to_owned).collect()
     });
@@ -52,6 +59,48 @@ fn documents_name_packages_and_tests_that_exist() {
         }
         missing
     });
+}
+
+#[test]
+fn links_lead_to_headings_that_exist() {
+    let mut wrong = Vec::new();
+    for page in files(&root(), &|file| file.extension().is_some_and(|kind| kind == "md")) {
+        for (target, anchor) in links(&page) {
+            let has = |anchor: &String| anchors(&read(&target)).contains(anchor);
+            if !target.exists() || anchor.as_ref().is_some_and(|anchor| !has(anchor)) {
+                wrong.push(format!("{}: {}#{}", shown(&page), shown(&target), anchor.unwrap_or_default()));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "these links lead nowhere:\n{}", wrong.join("\n"));
+}
+
+/// README.md links to each page or to its folder, or the README.md of that folder links to the page.
+#[test]
+fn every_page_is_listed() {
+    let targets = |index: PathBuf| -> Vec<PathBuf> {
+        if index.exists() {
+            links(&index).into_iter().map(|(target, _)| target).collect()
+        } else {
+            Vec::new()
+        }
+    };
+    let listed = targets(root().join("README.md"));
+    let mut missing = pages();
+    missing.retain(|page| {
+        let page = root().join(page);
+        let folder = page.parent().expect("a file in a folder");
+        page != root().join("README.md")
+            && !listed.iter().any(|target| *target == page || target == folder)
+            && !targets(folder.join("README.md")).contains(&page)
+    });
+    assert!(missing.is_empty(), "add these pages to the table in README.md: {missing:?}");
+}
+
+#[test]
+fn derives_anchors_from_headings() {
+    let text = "# crun and NVIDIA's runtimes\n```sh\n# a comment\n```\n### With `--cni none`\n#no heading";
+    assert_eq!(anchors(text), ["crun-and-nvidias-runtimes", "with---cni-none"]);
 }
 
 #[test]
@@ -105,6 +154,37 @@ fn pages() -> Vec<PathBuf> {
     let mut pages = files(&root().join("docs"), &|file| file.extension().is_some_and(|kind| kind == "md"));
     pages.push(root().join("README.md"));
     pages.iter().map(|page| PathBuf::from(shown(page))).collect()
+}
+
+/// The lines of a page outside of code blocks.
+fn prose(text: &str) -> impl Iterator<Item = &str> {
+    let mut in_block = false;
+    text.lines().filter(move |line| {
+        in_block ^= line.trim_start().starts_with("```");
+        !in_block
+    })
+}
+
+/// The links of a page within the repository, each as an absolute path and perhaps an anchor.
+fn links(page: &Path) -> Vec<(PathBuf, Option<String>)> {
+    static LINK: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"\]\(([^)#\s:]*)(?:#([^)\s]+))?\)").expect("a valid expression"));
+    let text = read(page);
+    let found = prose(&text).flat_map(|line| LINK.captures_iter(line));
+    found
+        .map(|link| {
+            let target = if link[1].is_empty() { page.to_owned() } else { page.with_file_name(&link[1]) };
+            (resolved(&target), link.get(2).map(|anchor| anchor.as_str().to_owned()))
+        })
+        .collect()
+}
+
+/// The anchors that GitHub gives to the headings of a page.
+fn anchors(text: &str) -> Vec<String> {
+    let headings =
+        prose(text).filter_map(|line| line.strip_prefix('#')?.trim_start_matches('#').strip_prefix(' '));
+    let is_removed = |letter: char| !letter.is_alphanumeric() && !" -_".contains(letter);
+    headings.map(|heading| heading.to_lowercase().replace(is_removed, "").replace(' ', "-")).collect()
 }
 
 /// The test targets of a crate; the manifest of `tests` gives them names of its own.
