@@ -11,7 +11,10 @@
 //!
 //! The runtime creates a cgroup for each container below the pod's. This module creates the others. [`names`] computes
 //! their paths, [`tree`] writes their files, and [`systemd`] asks systemd for slices if the runtime does the same.
+//!
+//! Upstream: `pkg/kubelet/cm`.
 
+pub mod limits;
 mod names;
 mod systemd;
 mod tree;
@@ -24,17 +27,13 @@ use std::sync::{Mutex, PoisonError};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::OnceCell;
 
-use crate::Options;
-use crate::node::facts::Facts;
 use crate::pod::resources::{self, Host, Qos};
 use crate::pod::spec;
+use limits::Limits;
 use names::Names;
 use tree::Tree;
 
-/// Period over which a CPU limit is enforced, in microseconds.
-pub const CPU_PERIOD_US: i64 = 100_000;
-
-/// Who creates cgroups. The runtime and the agent must use the same driver.
+/// The way in which cgroups are created. The runtime and the agent must use the same driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Driver {
     /// The runtime and the agent write to the file system of cgroups.
@@ -43,19 +42,17 @@ pub enum Driver {
     Systemd,
 }
 
-/// Limits and weight of one cgroup. What is `None` stays as it is.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Limits {
-    /// CPU weight in the units of cgroup v1.
-    pub cpu_shares: Option<i64>,
-    /// Microseconds of CPU time in each period.
-    pub cpu_quota: Option<i64>,
-    /// Bytes.
-    pub memory: Option<i64>,
-    /// Number of processes and threads.
-    pub pids: Option<i64>,
-    /// Bytes of huge pages by size, such as `2MB`.
-    pub huge_pages: BTreeMap<String, u64>,
+/// The settings and the capacity of the node, as far as its cgroups depend on them.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The parent of all pods' cgroups. If empty, the agent creates no cgroups.
+    pub root: String,
+    /// Raises negative OOM scores to zero.
+    pub restrict_oom_score_adj: bool,
+    pub allocatable_cpu_millis: u64,
+    pub memory_bytes: u64,
+    /// The part of `memory_bytes` that pods may not use.
+    pub reserved_memory_bytes: u64,
 }
 
 /// The cgroups of all pods of a node.
@@ -73,29 +70,28 @@ pub struct Cgroups {
 
 impl Cgroups {
     /// Describes the cgroups of this host. Creates nothing yet.
-    pub fn new(options: &Options, facts: &Facts, driver: Driver) -> Self {
-        Self::below(Path::new("/sys/fs/cgroup"), options, facts, driver)
+    pub fn new(config: Config, driver: Driver) -> Self {
+        Self::below(Path::new("/sys/fs/cgroup"), config, driver)
     }
 
-    pub(crate) fn below(mount: &Path, options: &Options, facts: &Facts, driver: Driver) -> Self {
+    pub(crate) fn below(mount: &Path, config: Config, driver: Driver) -> Self {
         let tree = Tree::at(mount);
         let host = Host {
-            memory_bytes: facts.memory_bytes,
-            restrict_oom_score_adj: options.restrict_oom_score_adj,
+            memory_bytes: config.memory_bytes,
+            restrict_oom_score_adj: config.restrict_oom_score_adj,
             is_v2: tree.is_v2(),
             limits_swap: tree.limits_swap(),
             page_sizes: tree.page_sizes(),
         };
-        let reserved = options.reserved;
         let node = Limits {
-            cpu_shares: Some(resources::shares(facts.allocatable_cpu().into())),
+            cpu_shares: Some(resources::shares(config.allocatable_cpu_millis.into())),
             // The threshold for evictions is part of what pods may use: they are evicted before they reach the limit.
-            memory: i64::try_from(facts.memory_bytes.saturating_sub(reserved.memory_bytes)).ok(),
+            memory: i64::try_from(config.memory_bytes.saturating_sub(config.reserved_memory_bytes)).ok(),
             pids: tree::pids_max(),
             cpu_quota: None,
             huge_pages: host.page_sizes.iter().map(|size| (size.clone(), 0)).collect(),
         };
-        let names = Names { root: options.cgroup_root.clone(), driver };
+        let names = Names { root: config.root, driver };
         Cgroups { names, tree, node, host, levels: OnceCell::new(), burstable: Mutex::default() }
     }
 
@@ -262,6 +258,8 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::Options;
+    use crate::node::facts::HostFacts;
 
     /// Creates the cgroups of `pods` in an empty hierarchy, removes those whose name starts with `-`, and returns the files
     /// that `shown` selects, as `path value`.
@@ -275,8 +273,8 @@ mod tests {
             std::fs::write(mount.path().join(controller).join("cgroup.procs"), "").expect("written");
         }
         let options = Options::new("n", [10, 0, 0, 1].into());
-        let facts = Facts { cpu_millis: 4000, memory_bytes: 1 << 30, ..Facts::default() };
-        let cgroups = Cgroups::below(mount.path(), &options, &facts, Driver::Cgroupfs);
+        let facts = HostFacts { cpu_millis: 4000, memory_bytes: 1 << 30, ..HostFacts::default() };
+        let cgroups = Cgroups::below(mount.path(), facts.cgroup_config(&options), Driver::Cgroupfs);
         for (name, spec) in pods {
             let uid = name.trim_start_matches('-');
             let pod = serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec}));
@@ -352,7 +350,8 @@ mod tests {
         let pods = mount.path().join("unified/kubepods/besteffort");
         std::fs::create_dir_all(pods.join("poda/container")).expect("created");
         let options = Options::new("n", [10, 0, 0, 1].into());
-        let cgroups = Cgroups::below(mount.path(), &options, &Facts::default(), Driver::Cgroupfs);
+        let cgroups =
+            Cgroups::below(mount.path(), HostFacts::default().cgroup_config(&options), Driver::Cgroupfs);
         let pod = json!({"metadata": {"uid": "a"}, "spec": pod(&json!({}))});
         let pod: Pod = serde_json::from_value(pod).expect("a valid pod");
         cgroups.set(&pod).await.expect("created");

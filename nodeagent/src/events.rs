@@ -2,6 +2,8 @@
 //!
 //! A repeated event increases the count of the existing object. Recording neither blocks nor fails: events wait in a
 //! bounded queue, and are dropped if the API server is unavailable for long.
+//!
+//! Upstream: `k8s.io/client-go/tools/record`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -121,7 +123,7 @@ fn reference(pod: &Pod, field_path: Option<String>) -> ObjectReference {
 /// Two events with equal fields are repetitions: uid and field path of the object, severity, reason, message.
 type Identity = (String, String, String, String, String);
 
-struct Written {
+struct RecordedEvent {
     namespace: String,
     name: String,
     count: i32,
@@ -129,12 +131,12 @@ struct Written {
 
 #[derive(Default)]
 struct History {
-    written: BTreeMap<Identity, Written>,
+    written: BTreeMap<Identity, RecordedEvent>,
     order: VecDeque<Identity>,
 }
 
 impl History {
-    fn remember(&mut self, identity: Identity, written: Written) {
+    fn remember(&mut self, identity: Identity, written: RecordedEvent) {
         self.order.push_back(identity.clone());
         self.written.insert(identity, written);
         if self.order.len() > REMEMBERED_MAX
@@ -173,13 +175,13 @@ async fn write(client: Client, node_name: String, records: &mut mpsc::Receiver<R
     }
 }
 
-async fn repeat(client: &Client, written: &Written, at: Timestamp) -> Result<(), kube::Error> {
+async fn repeat(client: &Client, written: &RecordedEvent, at: Timestamp) -> Result<(), kube::Error> {
     let patch = json!({ "count": written.count, "lastTimestamp": Time(at) });
     let place = (written.namespace.as_str(), written.name.as_str(), "");
     client.patch(&Resource::of::<Event>(), place, PatchKind::Strategic, &patch).await.map(drop)
 }
 
-async fn create(client: &Client, node_name: &str, record: Record) -> Result<Written, kube::Error> {
+async fn create(client: &Client, node_name: &str, record: Record) -> Result<RecordedEvent, kube::Error> {
     let namespace = record.about.namespace.clone().unwrap_or_else(|| "default".into());
     let name = format!("{}.{:x}", record.about.name.clone().unwrap_or_default(), record.at.as_nanosecond());
     let event = json!({
@@ -198,5 +200,5 @@ async fn create(client: &Client, node_name: &str, record: Record) -> Result<Writ
         "reportingInstance": node_name,
     });
     client.create(&Resource::of::<Event>(), (&namespace, "", ""), &event).await?;
-    Ok(Written { namespace, name, count: 1 })
+    Ok(RecordedEvent { namespace, name, count: 1 })
 }

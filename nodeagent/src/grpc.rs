@@ -49,7 +49,7 @@ pub async fn unary_request(
     request.set_timeout(timeout);
     let call = async {
         let mut client = client(channel).await?;
-        client.unary(request, PathAndQuery::from_static(method), Plain).await
+        client.unary(request, PathAndQuery::from_static(method), RawCodec).await
     };
     match tokio::time::timeout(timeout.saturating_add(TIMEOUT_MARGIN), call).await {
         Ok(response) => response.map(tonic::Response::into_inner),
@@ -65,7 +65,7 @@ pub async fn server_streaming(
 ) -> Result<Streaming<Bytes>, Status> {
     let mut client = client(channel).await?;
     let path = PathAndQuery::from_static(method);
-    client.server_streaming(Request::new(request), path, Plain).await.map(tonic::Response::into_inner)
+    client.server_streaming(Request::new(request), path, RawCodec).await.map(tonic::Response::into_inner)
 }
 
 /// Decodes a response.
@@ -80,24 +80,24 @@ async fn client(channel: Channel) -> Result<Grpc<Channel>, Status> {
 }
 
 /// Passes messages on as they are.
-struct Plain;
+struct RawCodec;
 
-impl Codec for Plain {
+impl Codec for RawCodec {
     type Encode = Vec<u8>;
     type Decode = Bytes;
-    type Encoder = Plain;
-    type Decoder = Plain;
+    type Encoder = RawCodec;
+    type Decoder = RawCodec;
 
-    fn encoder(&mut self) -> Plain {
-        Plain
+    fn encoder(&mut self) -> RawCodec {
+        RawCodec
     }
 
-    fn decoder(&mut self) -> Plain {
-        Plain
+    fn decoder(&mut self) -> RawCodec {
+        RawCodec
     }
 }
 
-impl Encoder for Plain {
+impl Encoder for RawCodec {
     type Item = Vec<u8>;
     type Error = Status;
 
@@ -107,7 +107,7 @@ impl Encoder for Plain {
     }
 }
 
-impl Decoder for Plain {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 

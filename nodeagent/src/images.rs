@@ -1,4 +1,9 @@
 //! Decides whether an image must be pulled, and pulls it.
+//!
+//! [`keyring`] and [`providers`] supply credentials, [`registries`] selects mirrors, [`access`] decides which pods may use an
+//! image that is already on the node, and [`archives`] imports images from files.
+//!
+//! Upstream: `pkg/kubelet/images`.
 
 mod access;
 mod archives;
@@ -28,20 +33,20 @@ use self::names::Names;
 use self::registries::Attempt;
 use crate::Options;
 use crate::events::{Recorder, Severity};
+use crate::locks::KeyedLocks;
 use crate::objects::Objects;
 use crate::pod::backoff::Backoff;
 use crate::pod::memory::{Pull, Waiting};
 use crate::pod::spec;
 use crate::runtime::{Runtime, RuntimeError};
 use crate::state::State;
-use crate::turns::Turns;
 
 /// Number of different errors that the message of a failed pull contains.
 const ERRORS_MAX: usize = 8;
 
 /// The result of [`Images::ensure`].
 #[derive(Debug)]
-pub enum Outcome {
+pub enum ImageAvailability {
     /// The node has the image, and the pod may use it.
     Present(Box<Image>),
     /// The pod cannot use the image. `pull` is the new state of the pulls if one has failed just now.
@@ -50,7 +55,7 @@ pub enum Outcome {
 
 /// An image that a pod needs.
 #[derive(Clone, Copy)]
-pub struct Wanted<'a> {
+pub struct RequiredImage<'a> {
     pub pod: &'a Pod,
     /// The container that events are about; `None` for the pod.
     pub container: Option<&'a str>,
@@ -75,7 +80,7 @@ pub struct Images {
     pub archives: Archives,
     names: Names,
     /// The repositories at aliases of mirrors that are being pulled.
-    aliases: Arc<Turns>,
+    aliases: Arc<KeyedLocks>,
     /// Whether the runtime is known to read the files for mirrors and TLS.
     reads_hosts: Arc<AtomicBool>,
 }
@@ -83,7 +88,7 @@ pub struct Images {
 /// One call of [`Images::ensure`].
 struct Request<'a> {
     images: &'a Images,
-    wanted: Wanted<'a>,
+    wanted: RequiredImage<'a>,
     /// The name with a tag.
     full: String,
     /// The pod's credentials for the image. Read when they are needed, at most once.
@@ -148,7 +153,12 @@ impl Images {
     }
 
     /// Makes an image available to a pod, as the pull policy demands.
-    pub async fn ensure(&self, wanted: Wanted<'_>, known: Option<Pull>, now: Timestamp) -> Outcome {
+    pub async fn ensure(
+        &self,
+        wanted: RequiredImage<'_>,
+        known: Option<Pull>,
+        now: Timestamp,
+    ) -> ImageAvailability {
         let image = wanted.image;
         let Some(full) = reference::with_tag(image).filter(|full| !registries::is_alias(full)) else {
             let message = format!(
@@ -181,7 +191,7 @@ impl Images {
                             "Container image {image:?} already present on machine and can be accessed by the pod"
                         );
                         self.record(wanted, Severity::Normal, "Pulled", &message);
-                        Outcome::Present(Box::new(present))
+                        ImageAvailability::Present(Box::new(present))
                     }
                     None if policy == "Never" => {
                         let hint = self.hint(false, policy);
@@ -214,7 +224,7 @@ impl Images {
         }
     }
 
-    fn record(&self, wanted: Wanted<'_>, severity: Severity, reason: &str, message: &str) {
+    fn record(&self, wanted: RequiredImage<'_>, severity: Severity, reason: &str, message: &str) {
         match wanted.container {
             Some(container) => self.recorder.container(wanted.pod, container, severity, reason, message),
             None => self.recorder.pod(wanted.pod, severity, reason, message),
@@ -244,7 +254,7 @@ impl Request<'_> {
     }
 
     /// Pulls the image, unless an earlier failure was too recent. `present` is what the pod may know of the node's image.
-    async fn pull(&self, present: Option<Image>, known: Option<Pull>, now: Timestamp) -> Outcome {
+    async fn pull(&self, present: Option<Image>, known: Option<Pull>, now: Timestamp) -> ImageAvailability {
         let image = self.wanted.image;
         if let Some(pull) = &known
             && let Some(until) = Backoff::until(Some(pull.backoff), pull.backoff.updated, now)
@@ -269,7 +279,7 @@ impl Request<'_> {
                     pulled.size
                 );
                 self.record(Severity::Normal, "Pulled", &message);
-                return Outcome::Present(Box::new(pulled));
+                return ImageAvailability::Present(Box::new(pulled));
             }
             Err(failure) => failure,
         };
@@ -354,7 +364,7 @@ impl Request<'_> {
     async fn pull_alias(&self, alias: &str, auth: Option<AuthConfig>) -> Result<String, RuntimeError> {
         let (runtime, names) = (self.images.runtime.as_ref(), self.images.names.clone());
         // The end of another pull would remove the alias.
-        let _turn = self.images.aliases.take(&reference::repository(alias)).await;
+        let _guard = self.images.aliases.lock(&reference::repository(alias)).await;
         let id = runtime.pull(alias.to_owned(), auth).await?;
         let (from, to) = (alias.to_owned(), self.full.clone());
         // The task ends even if the pod is deleted meanwhile.
@@ -414,8 +424,13 @@ impl Request<'_> {
     }
 }
 
-fn absent(reason: &str, message: String, pull: Option<Pull>, retry_at: Option<Timestamp>) -> Outcome {
-    Outcome::Absent { waiting: Waiting { reason: reason.to_owned(), message }, pull, retry_at }
+fn absent(
+    reason: &str,
+    message: String,
+    pull: Option<Pull>,
+    retry_at: Option<Timestamp>,
+) -> ImageAvailability {
+    ImageAvailability::Absent { waiting: Waiting { reason: reason.to_owned(), message }, pull, retry_at }
 }
 
 /// Returns the pull policy. The default depends on the tag.

@@ -2,7 +2,19 @@
 //!
 //! The agent is an ordinary client of the Kubernetes API. It registers its node, runs the pods that are bound to it,
 //! and reports their status. It does not decide about placement and never accesses the store. Pure functions in
-//! [`pod`] make every decision about a pod; the rest of the crate observes and acts.
+//! `pod` make every decision about a pod; the rest of the crate observes and acts.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `pod` | one worker for each pod, which plans, acts and reports the status |
+//! | `container`, `images`, `volumes`, `hardware` | the configuration, image, volumes and devices of a container |
+//! | [`runtime`], `plugins` | the clients of the container runtime and of drivers |
+//! | `node`, `statics` | the Node object, and the pods that come from files |
+//! | `probe`, `pressure`, `cgroups`, `usage` | probes, eviction, resource limits and resource usage |
+//! | [`server`], [`logs`] | the kubelet's HTTPS API, and container logs |
+//! | `state` | the records that outlive a restart of the agent |
+//!
+//! Upstream: `pkg/kubelet`.
 
 mod cgroups;
 pub mod check;
@@ -11,6 +23,7 @@ mod events;
 pub mod grpc;
 mod hardware;
 mod images;
+mod locks;
 pub mod logs;
 mod metrics;
 mod node;
@@ -29,16 +42,15 @@ mod shared;
 mod state;
 mod statics;
 mod tree;
-mod turns;
 mod uninstall;
 mod usage;
 mod volumes;
 
 pub use images::{HOSTS_DIR, ImageFiles, ImageSources, PROVIDERS_DIR};
-pub use kinds::core::directories;
 pub use metrics::Metrics;
 pub use options::{Capacity, HostCheck, MAX_PODS, NetworkGate, Options, Reserved, ServerTls};
 pub use settings::{Kubelet, SettingsError};
+pub use statics::manifest::PodRules;
 pub use uninstall::{UninstallError, uninstall};
 
 use std::sync::Arc;
@@ -51,7 +63,7 @@ use tokio_util::sync::CancellationToken;
 use cgroups::{Cgroups, Driver};
 use events::Recorder;
 use images::Images;
-use node::facts::Facts;
+use node::facts::HostFacts;
 use objects::Objects;
 use pod::pods::Pods;
 use pod::supervisor;
@@ -77,12 +89,13 @@ pub enum RunError {
 pub fn run(
     client: kube::Client,
     options: Options,
+    pod_rules: PodRules,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), RunError>> {
     Box::pin(async move {
         let runtime: Arc<dyn Runtime> =
             Arc::new(runtime::cri::Cri::new(&options.runtime_endpoint).counting(options.metrics.clone()));
-        run_with(client, runtime, options, shutdown).await
+        run_with(client, runtime, options, pod_rules, shutdown).await
     })
 }
 
@@ -91,6 +104,7 @@ pub async fn run_with(
     client: kube::Client,
     runtime: Arc<dyn Runtime>,
     options: Options,
+    pod_rules: PodRules,
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
     let of_plugins = plugins::discovery::DIRECTORIES.map(|name| options.pods_dir.join(name));
@@ -102,7 +116,7 @@ pub async fn run_with(
         selinux::label(&options.pods_dir.join(name), "container_file_t");
     }
     let pods = Pods::default();
-    options.metrics.set_node(&options, &pods);
+    options.metrics.set_node(&options.node_name, &pods);
     if let Some(tls) = &options.tls {
         options.metrics.set_certificate(&tls.certificate_pem);
     }
@@ -118,11 +132,11 @@ pub async fn run_with(
     // After a panic, the workers of this agent must end before those of the next one begin.
     let _ending = stop.clone().drop_guard();
     let shared = tokio::select! {
-        shared = shared(::runtime::Client::new(client), runtime, options, &stop) => Arc::new(shared),
+        shared = shared(::runtime::Client::new(client), runtime, options, pod_rules, &stop) => Arc::new(shared),
         () = stop.cancelled() => return Ok(()),
         () = host_stopping.cancelled() => return Ok(()),
     };
-    // One future for all, so that the port is closed when this function returns. The next agent can then bind it at once.
+    // All tasks run in one future, so that the port is closed when this function returns. The next agent can then bind it at once.
     let deadline = tokio::select! {
         () = Box::pin(work(&shared, &pods, server, &stop)) => None,
         () = stop.cancelled() => None,
@@ -135,8 +149,8 @@ pub async fn run_with(
     Ok(())
 }
 
-/// Runs all parts of the agent. Most start again on their own after a panic. One in the supervisor, the server or the plugins
-/// ends the agent, because their state is spread over many tasks; the caller then starts another.
+/// Runs all tasks of the agent. Most restart on their own after a panic. A panic in the supervisor, the server or the plugins
+/// ends the agent, because their state is spread over many tasks; the caller then starts a new agent.
 async fn work(shared: &Arc<Shared>, pods: &Pods, server: Option<server::Server>, stop: &CancellationToken) {
     let port = server.as_ref().map(server::Server::port);
     let serving = async {
@@ -180,7 +194,7 @@ async fn work(shared: &Arc<Shared>, pods: &Pods, server: Option<server::Server>,
             pods.clone(),
             stop.clone()
         )),
-        retrying("usage", || usage::rates::run(shared.options.metrics.clone(), stop.clone())),
+        retrying("usage", || shared.options.metrics.clone().run_cpu_sampler(stop.clone())),
         retrying("eviction", || Box::pin(pressure::evict::run(shared, pods))),
         retrying("cpu-sets", || hardware::cpusets::run(shared)),
         shared.devices.listen(&device_plugins),
@@ -193,6 +207,7 @@ async fn shared(
     client: ::runtime::Client,
     runtime: Arc<dyn Runtime>,
     options: Options,
+    pod_rules: PodRules,
     shutdown: &CancellationToken,
 ) -> Shared {
     let runtime_name = runtime_name(runtime.as_ref()).await;
@@ -201,18 +216,19 @@ async fn shared(
     let state = State::open(&options.state_dir()).await;
     let images =
         Images::new(&options, Arc::clone(&runtime), state.clone(), (objects.clone(), recorder.clone())).await;
-    let facts = Facts::read(&options);
+    let facts = HostFacts::read(&options);
     let driver = runtime.cgroup_driver().await.unwrap_or_else(|error| {
         tracing::warn!(%error, "the runtime does not say how it creates cgroups, assuming the driver cgroupfs");
         Driver::Cgroupfs
     });
-    let cgroups = Arc::new(Cgroups::new(&options, &facts, driver));
+    let cgroups = Arc::new(Cgroups::new(facts.cgroup_config(&options), driver));
     options.metrics.set_cgroups(Arc::clone(&cgroups));
     // The node's status follows later changes.
     let status = runtime.status().await.unwrap_or_default();
     let support = std::sync::RwLock::new(node::support::Support::of(&status));
     Shared {
         options,
+        pod_rules,
         runtime,
         runtime_name,
         objects,
@@ -224,8 +240,8 @@ async fn shared(
         devices: plugins::devices::Devices::new(state.clone()),
         state,
         plugins: Default::default(),
-        turns: Default::default(),
-        strain: Default::default(),
+        locks: Default::default(),
+        node_pressure: Default::default(),
         cpus_changed: Default::default(),
     }
 }

@@ -1,6 +1,6 @@
 //! The metrics of the node agent, with the names of upstream's kubelet.
 //!
-//! Import circle with `pod::pods`: some metrics are read from the running pods when they are requested.
+//! Upstream: `pkg/kubelet/metrics`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use tokio_util::sync::CancellationToken;
 use values::metrics::{DEFAULT, Histogram, Text};
 
 use crate::cgroups::Cgroups;
@@ -17,11 +18,13 @@ use crate::pod::observed::State;
 use crate::pod::pods::Pods;
 use crate::probe::Kind;
 use crate::probe::counts::{Counts, Results};
+use crate::usage;
 use crate::usage::disk::Sizes;
 use crate::usage::measure::Source;
 use crate::usage::rates::Rates;
-use crate::{Options, usage};
 
+/// Time between two readings of the CPU times. Each reads one small file per pod and container.
+const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 /// Upper bounds for calls of the container runtime in seconds: each is 2.5 times the one before.
 const CALL_SECONDS: [f64; 14] = [
     0.005,
@@ -89,7 +92,7 @@ struct Inner {
     began: Timestamp,
 }
 
-/// What a running agent has.
+/// The node of a running agent.
 struct Node {
     name: String,
     pods: Pods,
@@ -100,7 +103,7 @@ struct Operation {
     durations: Histogram,
 }
 
-/// What the worker of a pod does.
+/// The kind of a round of actions for a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
     /// Starts a pod.
@@ -142,9 +145,9 @@ impl std::fmt::Debug for Metrics {
 
 impl Metrics {
     /// Sets the node whose pods are counted.
-    pub(crate) fn set_node(&self, options: &Options, pods: &Pods) {
+    pub(crate) fn set_node(&self, name: &str, pods: &Pods) {
         // Fails only for an agent that is started twice with the same metrics.
-        let _ = self.0.node.set(Node { name: options.node_name.clone(), pods: pods.clone() });
+        let _ = self.0.node.set(Node { name: name.to_owned(), pods: pods.clone() });
     }
 
     /// Sets the cgroups whose usage is measured.
@@ -229,8 +232,22 @@ impl Metrics {
         Some(read(&Source { cgroups: self.0.cgroups.get()?, pods: &pods, rates: &self.0.rates }))
     }
 
-    /// Reads the CPU times from which the recent CPU usage is computed.
-    pub(crate) fn sample_cpu(&self) {
+    /// Reads the CPU times periodically until `shutdown`. The recent CPU usage is computed from them.
+    pub(crate) async fn run_cpu_sampler(self, shutdown: CancellationToken) {
+        let mut ticks = tokio::time::interval(SAMPLE_EVERY);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                () = shutdown.cancelled() => return,
+                _ = ticks.tick() => {}
+            }
+            let metrics = self.clone();
+            // A failed reading is repeated with the next tick.
+            let _ = tokio::task::spawn_blocking(move || metrics.sample_cpu()).await;
+        }
+    }
+
+    fn sample_cpu(&self) {
         if let Some(times) = self.usage(|source| source.cpu_times()) {
             self.0.rates.update(times, Instant::now());
         }
@@ -258,15 +275,15 @@ impl Metrics {
         let Some(Node { name, pods, .. }) = self.0.node.get() else { return };
         out.family("kubelet_node_name", "gauge", "The name of the node, as a label.");
         out.sample("kubelet_node_name", &format!("node=\"{name}\""), 1);
-        let numbers = pods.numbers();
+        let counts = pods.counts();
         out.family("kubelet_running_pods", "gauge", "Number of pods with a running sandbox.");
-        out.sample("kubelet_running_pods", "", numbers.pods);
+        out.sample("kubelet_running_pods", "", counts.pods);
         out.family("kubelet_running_containers", "gauge", "Number of containers by their state.");
         for (state, count) in [
-            ("running", numbers.of(State::Running)),
-            ("exited", numbers.of(State::Exited)),
-            ("created", numbers.of(State::Created)),
-            ("unknown", numbers.of(State::Unknown)),
+            ("running", counts.of(State::Running)),
+            ("exited", counts.of(State::Exited)),
+            ("created", counts.of(State::Created)),
+            ("unknown", counts.of(State::Unknown)),
         ] {
             out.sample("kubelet_running_containers", &format!("container_state=\"{state}\""), count);
         }
@@ -293,19 +310,6 @@ impl Metrics {
     }
 }
 
-/// The sandboxes and containers of a node.
-#[derive(Debug, Default)]
-pub(crate) struct Numbers {
-    pub(crate) pods: usize,
-    pub(crate) containers: Vec<State>,
-}
-
-impl Numbers {
-    fn of(&self, state: State) -> usize {
-        self.containers.iter().filter(|other| **other == state).count()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -313,8 +317,7 @@ mod tests {
     #[test]
     fn calls_of_the_runtime_have_upstreams_names() {
         let metrics = Metrics::default();
-        let options = Options::new("a", std::net::IpAddr::from([10, 0, 0, 1]));
-        metrics.set_node(&options, &Pods::default());
+        metrics.set_node("a", &Pods::default());
         metrics.called("/runtime.v1.RuntimeService/RunPodSandbox", true, Duration::from_secs(1));
         metrics.called("/runtime.v1.RuntimeService/Unknown", true, Duration::from_secs(1));
         metrics.worked(Work::Kill, Duration::from_secs(1));

@@ -2,6 +2,8 @@
 //!
 //! ConfigMaps and Secrets are read when they are needed. Services are watched, because the environment of every
 //! container contains them. Tokens are cached until four fifths of their lifetime have passed.
+//!
+//! Upstream: `pkg/kubelet/configmap`, `pkg/kubelet/secret`, `pkg/kubelet/token`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -33,6 +35,21 @@ struct Token {
     token: String,
     refresh_at: Timestamp,
     expires_at: Timestamp,
+}
+
+/// An object that a pod needs is missing or cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read the {kind} {name:?}: {}", ::runtime::failure::message(.error))]
+pub struct ReadError {
+    kind: String,
+    name: String,
+    error: Box<kube::Error>,
+}
+
+impl From<ReadError> for String {
+    fn from(error: ReadError) -> String {
+        error.to_string()
+    }
 }
 
 /// Reads and caches the objects.
@@ -94,11 +111,18 @@ impl Objects {
         optional(self.client.get(resource, namespace, name).await)
     }
 
-    /// Returns an object that a pod needs. The error is a message for an event.
-    pub async fn required(&self, resource: &Resource, namespace: &str, name: &str) -> Result<Value, String> {
+    /// Returns an object that a pod needs.
+    pub async fn required(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Value, ReadError> {
         let read = self.client.get(resource, namespace, name).await;
-        read.map_err(|error| {
-            format!("cannot read the {} {name:?}: {}", resource.kind, ::runtime::failure::message(&error))
+        read.map_err(|error| ReadError {
+            kind: resource.kind.to_string(),
+            name: name.to_owned(),
+            error: Box::new(error),
         })
     }
 

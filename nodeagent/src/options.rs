@@ -1,7 +1,4 @@
 //! The settings of the agent. It reads neither configuration files nor environment variables.
-//!
-//! Import circle with `metrics`: the embedding program passes the metrics in the options, and the options are shown
-//! as metrics.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -44,9 +41,9 @@ pub struct Options {
     pub cni_state_dir: PathBuf,
     /// The largest packet that pods send; that of Ethernet if `None`.
     pub pod_mtu: Option<u32>,
-    /// What has to agree before a container of a pod with its own network starts.
+    /// A check that must pass before a container of a pod with its own network starts.
     pub network_gate: Option<NetworkGate>,
-    /// What has to agree before the node is Ready.
+    /// A check that must pass before the node is Ready.
     pub host_check: Option<HostCheck>,
     /// Whether a cloud-controller-manager initializes the Node object and keeps its addresses.
     pub has_cloud_provider: bool,
@@ -77,7 +74,7 @@ pub struct Options {
     pub node_taints: Vec<Taint>,
     /// Highest number of pods on the node.
     pub max_pods: u32,
-    /// What pods may not request.
+    /// Resources that pods may not request.
     pub reserved: Reserved,
     /// Settings with the names of upstream's KubeletConfiguration.
     pub kubelet: Kubelet,
@@ -93,15 +90,16 @@ pub struct Options {
     pub capacity: Capacity,
     /// Cancelled when the host shuts down. The agent then ends its pods, and stops.
     pub host_stopping: CancellationToken,
-    /// Where the agent counts its work.
+    /// The metrics that the agent updates.
     pub metrics: Metrics,
 }
 
-/// Gets the name, the uid and the addresses of a pod, and returns when its NetworkPolicies apply, or why they do not.
+/// A function that waits until the NetworkPolicies of a pod apply. It takes the pod's name, uid and addresses; its error says
+/// why they do not apply.
 #[derive(Clone)]
-pub struct NetworkGate(pub Arc<Pass>);
+pub struct NetworkGate(pub Arc<GateFn>);
 
-type Pass =
+type GateFn =
     dyn Fn(::runtime::Key, String, Vec<IpAddr>) -> BoxFuture<'static, Result<(), String>> + Send + Sync;
 
 impl std::fmt::Debug for NetworkGate {
@@ -110,7 +108,7 @@ impl std::fmt::Debug for NetworkGate {
     }
 }
 
-/// Gets whether the node is Ready now, and returns why its host cannot run pods.
+/// A function that returns why the host cannot run pods, or `None` if it can. It takes whether the node is Ready now.
 #[derive(Clone)]
 pub struct HostCheck(pub Arc<dyn Fn(bool) -> Option<String> + Send + Sync>);
 
@@ -182,7 +180,7 @@ impl Options {
             cluster_dns: vec![IpAddr::from([10, 96, 0, 10])],
             cluster_domain: "cluster.local".into(),
             resolv_conf: "/etc/resolv.conf".into(),
-            version: "v1.36.1+kontiki.0.1.0".into(),
+            version: k8s::version::GIT_VERSION.into(),
             image_advice: None,
             images: ImageSources::default(),
             node_labels: Vec::new(),
@@ -205,7 +203,7 @@ impl Options {
         self.pods_dir.join("pods").join(uid)
     }
 
-    /// Returns the directory of what the agent remembers across restarts.
+    /// Returns the directory of the records that outlive a restart of the agent.
     pub fn state_dir(&self) -> PathBuf {
         self.pods_dir.join("agent")
     }

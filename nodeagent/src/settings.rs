@@ -1,4 +1,6 @@
 //! Settings with the names of upstream's KubeletConfiguration.
+//!
+//! Upstream: `k8s.io/kubelet/config/v1beta1`, `pkg/kubelet/apis/config`.
 
 mod fields;
 pub(crate) mod sysctls;
@@ -16,7 +18,8 @@ use serde_json::{Map, Value, json};
 use self::values::{Amount, Bytes, Cpus, NodeMemory, Reservation, Time};
 pub(crate) use self::values::{CpuPolicy, MemoryPolicy, Signal, TopologyPolicy, TopologyScope};
 
-/// The settings of the node agent that upstream's kubelet reads from a file, too. docs/reference/configuration.md describes them.
+/// The settings of the node agent that upstream's kubelet reads from a file, too. docs/reference/kubelet-configuration.md
+/// describes them.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Kubelet {
@@ -177,7 +180,7 @@ impl Kubelet {
                     .to_owned(),
             );
         }
-        let fields::Sorted { acting: written, without_effect } = fields::sort(&tree)?;
+        let fields::ClassifiedFields { acting: written, without_effect } = fields::sort(&tree)?;
         // Each field is read alone first, because the message for a wrong value does not name its field.
         let error_of = |(name, value): (&String, &Value)| {
             serde_json::from_value::<Kubelet>(json!({ name: value }))

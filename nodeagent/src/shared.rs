@@ -1,4 +1,4 @@
-//! What all workers of one agent share.
+//! The state that all workers of one agent share.
 
 use std::sync::{Arc, RwLock};
 
@@ -7,38 +7,40 @@ use tokio::sync::{Notify, watch};
 
 use crate::Options;
 use crate::cgroups::Cgroups;
-use crate::container::downward::Place;
+use crate::container::downward::DownwardValues;
 use crate::events::Recorder;
 use crate::images::Images;
-use crate::node::facts::Facts;
+use crate::locks::KeyedLocks;
+use crate::node::facts::HostFacts;
 use crate::node::support::Support;
 use crate::objects::Objects;
 use crate::plugins::devices::Devices;
 use crate::plugins::registry::Registry;
 use crate::pod::spec;
-use crate::pressure::plan::Strain;
+use crate::pressure::plan::NodePressure;
 use crate::runtime::Runtime;
 use crate::state::State;
-use crate::turns::Turns;
+use crate::statics::manifest::PodRules;
 
-/// Handles and constant facts.
+/// The settings, the clients and the facts about the host.
 pub struct Shared {
     pub options: Options,
+    pub pod_rules: PodRules,
     pub runtime: Arc<dyn Runtime>,
     /// Name of the runtime, the prefix of every container id.
     pub runtime_name: String,
     pub objects: Objects,
     pub images: Images,
     pub recorder: Recorder,
-    pub facts: Facts,
+    pub facts: HostFacts,
     pub cgroups: Arc<Cgroups>,
-    /// What the runtime supports, as of its last status.
+    /// The features of the runtime, as of its last status.
     pub support: RwLock<Support>,
     pub state: State,
     pub plugins: Registry,
     pub devices: Devices,
-    pub turns: Turns,
-    pub strain: watch::Sender<Strain>,
+    pub locks: KeyedLocks,
+    pub node_pressure: watch::Sender<NodePressure>,
     /// Notified when CPUs become exclusive or shared.
     pub cpus_changed: Notify,
 }
@@ -50,11 +52,11 @@ impl Shared {
         std::iter::once(self.options.node_ip).chain(second).map(|ip| ip.to_string()).collect()
     }
 
-    /// Returns the facts for the downward API of a pod with these addresses.
-    pub fn place(&self, pod: &Pod, pod_ips: &[String]) -> Place {
+    /// Returns the values for the downward API of a pod with these addresses.
+    pub fn downward_values(&self, pod: &Pod, pod_ips: &[String]) -> DownwardValues {
         let host_ips = self.node_ips();
         let pod_ips = if spec::host_network(pod) { host_ips.clone() } else { pod_ips.to_vec() };
-        Place {
+        DownwardValues {
             host_ips,
             pod_ips,
             allocatable_cpu: i128::from(self.facts.allocatable_cpu()),

@@ -1,4 +1,4 @@
-//! What the agent remembers across restarts: records in a small database in its data directory.
+//! The records that outlive a restart of the agent, in a small database in its data directory.
 //!
 //! ```text
 //! format             u32      version of all records

@@ -18,7 +18,7 @@ pub const DEPTH_MAX: usize = 512;
 const REMOVAL_DEPTH_MAX: usize = 64;
 
 /// A file or a directory that the walk has found.
-pub struct Found<'a> {
+pub struct WalkEntry<'a> {
     pub parent: BorrowedFd<'a>,
     pub name: &'a CStr,
     pub stat: &'a Stat,
@@ -28,12 +28,12 @@ pub struct Found<'a> {
 
 pub trait Visitor {
     /// Called first. Returns whether the walk visits the content of a directory, and calls [`Visitor::leave`].
-    fn enter(&mut self, _found: &Found<'_>) -> io::Result<bool> {
+    fn enter(&mut self, _found: &WalkEntry<'_>) -> io::Result<bool> {
         Ok(true)
     }
 
     /// Called after the content of a directory.
-    fn leave(&mut self, _found: &Found<'_>) -> io::Result<()> {
+    fn leave(&mut self, _found: &WalkEntry<'_>) -> io::Result<()> {
         Ok(())
     }
 }
@@ -57,7 +57,7 @@ pub fn walk(top: &Path, visitor: &mut dyn Visitor) -> io::Result<()> {
     while let Some(mut level) = open.pop() {
         let Some(entry) = level.dir.read().transpose()? else {
             let parent = open.last().map_or(Ok(CWD), |parent| parent.dir.fd())?;
-            visitor.leave(&Found { parent, name: &level.name, stat: &level.stat, depth: open.len() })?;
+            visitor.leave(&WalkEntry { parent, name: &level.name, stat: &level.stat, depth: open.len() })?;
             continue;
         };
         let below = match entry.file_name().to_bytes() {
@@ -80,7 +80,7 @@ fn visit(
         Err(Errno::NOENT) if depth > 0 => return Ok(None),
         other => other?,
     };
-    let found = Found { parent, name, stat: &stat, depth };
+    let found = WalkEntry { parent, name, stat: &stat, depth };
     if !visitor.enter(&found)? {
         return Ok(None);
     }
@@ -97,7 +97,7 @@ fn visit(
     }
 }
 
-impl Found<'_> {
+impl WalkEntry<'_> {
     fn is_directory(&self) -> bool {
         FileType::from_raw_mode(self.stat.st_mode).is_dir()
     }
@@ -122,7 +122,7 @@ struct Removal<'a> {
 }
 
 impl Visitor for Removal<'_> {
-    fn enter(&mut self, found: &Found<'_>) -> io::Result<bool> {
+    fn enter(&mut self, found: &WalkEntry<'_>) -> io::Result<bool> {
         if !found.is_directory() || found.depth < REMOVAL_DEPTH_MAX {
             return Ok(true);
         }
@@ -133,7 +133,7 @@ impl Visitor for Removal<'_> {
         Ok(false)
     }
 
-    fn leave(&mut self, found: &Found<'_>) -> io::Result<()> {
+    fn leave(&mut self, found: &WalkEntry<'_>) -> io::Result<()> {
         if found.depth == 0 && self.has_moved {
             return Ok(());
         }

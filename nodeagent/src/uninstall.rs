@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::Options;
 use crate::cgroups::{Cgroups, Driver};
 use crate::container::NODE_LABEL;
-use crate::node::{cni, facts::Facts};
+use crate::node::{cni, facts::HostFacts};
 use crate::runtime::{Inventory, Runtime, RuntimeError, cri::Cri};
 use crate::volumes;
 
@@ -45,7 +45,7 @@ pub async fn uninstall(options: &Options) -> Result<usize, UninstallError> {
         let runtime = Cri::new(&options.runtime_endpoint);
         pods = remove_pods(&runtime, &options.node_name).await?;
         let driver = runtime.cgroup_driver().await.unwrap_or(Driver::Cgroupfs);
-        Cgroups::new(options, &Facts::read(options), driver).remove_all().await;
+        Cgroups::new(HostFacts::read(options).cgroup_config(options), driver).remove_all().await;
     }
     let unmounted = volumes::unmount_below(&options.pods_dir).map_err(io::Error::other);
     unmounted.map_err(failed(&options.pods_dir))?;

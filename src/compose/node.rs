@@ -27,6 +27,15 @@ use crate::config::cluster::ClusterSettings;
 use crate::config::features::{Feature, Features};
 use crate::failure::{Code, Failure, Step};
 
+/// The API server's defaults and validation of pods, which the node agent applies to static pods.
+const POD_RULES: nodeagent::PodRules = nodeagent::PodRules {
+    default: |pod| kinds::strategy("", "v1", "pods").expect("a built-in kind").default(pod),
+    validate: |pod| {
+        let errors = kinds::strategy("", "v1", "pods").expect("a built-in kind").validate(pod);
+        if errors.is_empty() { Ok(()) } else { Err(kinds::field::summary(&errors)) }
+    },
+};
+
 /// Port of this node's DNS resolver, which the cluster's DNS address leads to. Not 53, because the host may run its own
 /// resolver on that port.
 pub const DNS_PORT: u16 = 10_053;
@@ -206,7 +215,7 @@ pub(super) fn spawn(
     let own = netproxy::routes::OwnNode { name: node.name.clone(), client: clients.agent.clone() };
     tasks.spawn(async move {
         let _running = running;
-        let start = |stop| nodeagent::run(clients.agent.clone(), options.clone(), stop);
+        let start = |stop| nodeagent::run(clients.agent.clone(), options.clone(), POD_RULES, stop);
         if let Some(Err(error)) = restarting("node-agent", cancel, start).await {
             report(&failure, Failure::new(Code::Other, "the node agent failed").why(causes(&error))).await;
         }

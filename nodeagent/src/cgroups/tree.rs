@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{CPU_PERIOD_US, Limits};
+use super::limits::{CPU_PERIOD_US, Limits};
 use crate::pod::resources::page_size;
 
 /// The mounted hierarchies.

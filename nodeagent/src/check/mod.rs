@@ -17,7 +17,7 @@ pub const PORT: u16 = 8080;
 /// lines of JSON.
 pub const SOCKET: &str = "check.sock";
 
-/// What a step tests. Each kind relies on those before it.
+/// The kind of connection or lookup that a step tests. Each kind relies on those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Kind {
     /// A connection to the address of a pod.
@@ -30,10 +30,10 @@ pub enum Kind {
     Name,
 }
 
-/// One thing that an asking pod tries.
+/// One connection or lookup that a client pod tries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
-    /// What it tests.
+    /// The kind of the step.
     pub kind: Kind,
     /// The node of the answering pod; empty if there is none.
     pub peer: String,
@@ -43,7 +43,7 @@ pub struct Step {
     pub expected: String,
 }
 
-/// How far a pod has come.
+/// The progress of a test pod.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum State {
     /// The node is not Ready, for this reason.
@@ -136,7 +136,8 @@ pub fn answering(word: &str) -> Value {
     specification(&["answer".to_owned(), PORT.to_string(), word.to_owned()])
 }
 
-/// It meets the Pod Security level `restricted`, tolerates all taints and requests nothing.
+/// Returns the specification of a test pod. It meets the Pod Security level `restricted`, tolerates all taints and requests
+/// nothing.
 fn specification(arguments: &[String]) -> Value {
     json!({
         "restartPolicy": "Never",
@@ -159,7 +160,7 @@ fn specification(arguments: &[String]) -> Value {
     })
 }
 
-/// Why a node, given as an object, is not Ready; `None` if it is.
+/// Returns why a node, given as an object, is not Ready; `None` if it is.
 pub fn unready(node: &Value) -> Option<String> {
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     let ready = conditions.find(|condition| condition["type"] == "Ready").unwrap_or(&Value::Null);

@@ -119,6 +119,7 @@ impl Session<'_> {
         let metadata = json!({"name": "kontiki-check", "namespace": NAMESPACE, "annotations": annotations});
         let text = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": asking(steps, RETRY_TIME)});
         let pod = match manifest::read(
+            self.shared.pod_rules,
             text.to_string().as_bytes(),
             SOCKET.as_ref(),
             &self.shared.options.node_name,
@@ -136,12 +137,13 @@ impl Session<'_> {
                 warning = if about == uid { message } else { warning };
             }
             let entry = self.pods.find(NAMESPACE, spec::name(&pod));
-            let entry = entry.filter(|entry| spec::uid(&entry.target.borrow().pod) == uid);
+            let entry = entry.filter(|entry| spec::uid(&entry.desired.borrow().pod) == uid);
             let status = entry.map(|entry| json!(*entry.observation.borrow().status)).unwrap_or_default();
+            let waits_for = status["containerStatuses"][0]["state"]["waiting"]["reason"].as_str();
             match State::of(&status, steps) {
                 state if state.is_final() => break state,
-                State::Starting(why)
-                    if why.starts_with(IMPORT_FAILED) && self.shared.runtime_name != "containerd" =>
+                State::Starting(_)
+                    if waits_for == Some(IMPORT_FAILED) && self.shared.runtime_name != "containerd" =>
                 {
                     break State::Unchecked(format!(
                         "{} cannot import the image of the pod",

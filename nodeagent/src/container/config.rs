@@ -10,13 +10,13 @@ use proto::cri::{
 
 use super::env::Environment;
 use super::expand::expand_words;
-use super::sandbox::Isolation;
+use super::isolation::Isolation;
 use super::{NODE_LABEL, labels, security};
 use crate::pod::spec;
 
 /// Inputs of the configuration that the pod's specification does not contain.
 #[derive(Debug)]
-pub struct Parts<'a> {
+pub struct ConfigInputs<'a> {
     /// The image as the runtime reports it.
     pub image: &'a Image,
     /// Number of earlier containers with the same name.
@@ -35,21 +35,27 @@ pub struct Parts<'a> {
 }
 
 /// Returns the configuration, or the reason why the container cannot be created.
-pub fn config(pod: &Pod, container: &Container, parts: Parts<'_>) -> Result<ContainerConfig, String> {
-    let lookup = |name: &str| parts.environment.get(name).map(str::to_owned);
-    let envs = parts
+pub fn config(
+    pod: &Pod,
+    container: &Container,
+    config_inputs: ConfigInputs<'_>,
+) -> Result<ContainerConfig, String> {
+    let lookup = |name: &str| config_inputs.environment.get(name).map(str::to_owned);
+    let envs = config_inputs
         .environment
         .iter()
         .map(|(key, value)| KeyValue { key: key.clone(), value: value.clone().into_bytes() });
-    let (image, isolation) = (Some(parts.image), parts.isolation);
-    let mut security_context = security::of_container(pod, container, image, parts.seccomp_dir, isolation)?;
-    if let (Some(target), Some(namespaces)) = (parts.target, &mut security_context.namespace_options) {
+    let (image, isolation) = (Some(config_inputs.image), config_inputs.isolation);
+    let mut security_context =
+        security::of_container(pod, container, image, config_inputs.seccomp_dir, isolation)?;
+    if let (Some(target), Some(namespaces)) = (config_inputs.target, &mut security_context.namespace_options)
+    {
         security::join(namespaces, target);
     }
     Ok(ContainerConfig {
-        metadata: Some(ContainerMetadata { name: container.name.clone(), attempt: parts.attempt }),
+        metadata: Some(ContainerMetadata { name: container.name.clone(), attempt: config_inputs.attempt }),
         image: Some(ImageSpec {
-            image: parts.image.id.clone(),
+            image: config_inputs.image.id.clone(),
             user_specified_image: container.image.clone().unwrap_or_default(),
             ..ImageSpec::default()
         }),
@@ -57,17 +63,17 @@ pub fn config(pod: &Pod, container: &Container, parts: Parts<'_>) -> Result<Cont
         args: expand_words(container.args.as_deref(), lookup)?,
         working_dir: container.working_dir.clone().unwrap_or_default(),
         envs: envs.collect(),
-        mounts: mapped(parts.mounts, &security_context),
+        mounts: mapped(config_inputs.mounts, &security_context),
         devices: Vec::new(),
         cdi_devices: Vec::new(),
-        labels: labels(pod, container, parts.node_name),
-        annotations: annotations(container, parts.attempt),
-        log_path: format!("{}/{}.log", container.name, parts.attempt),
+        labels: labels(pod, container, config_inputs.node_name),
+        annotations: annotations(container, config_inputs.attempt),
+        log_path: format!("{}/{}.log", container.name, config_inputs.attempt),
         stdin: container.stdin == Some(true),
         stdin_once: container.stdin_once == Some(true),
         tty: container.tty == Some(true),
         linux: Some(LinuxContainerConfig {
-            resources: Some(parts.resources),
+            resources: Some(config_inputs.resources),
             security_context: Some(security_context),
         }),
     })

@@ -1,4 +1,6 @@
 //! The resolver configuration of a pod.
+//!
+//! Upstream: `pkg/kubelet/network/dns`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

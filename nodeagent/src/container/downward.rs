@@ -1,4 +1,6 @@
 //! The downward API: fields and resources of a pod as text, for fieldRef and resourceFieldRef.
+//!
+//! Upstream: `pkg/fieldpath`, `pkg/api/v1/resource`.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,7 @@ use crate::pod::spec;
 
 /// Facts about the node and the network that the pod's specification does not contain.
 #[derive(Debug, Clone, Default)]
-pub struct Place {
+pub struct DownwardValues {
     pub host_ips: Vec<String>,
     pub pod_ips: Vec<String>,
     /// CPU that pods may use, in thousandths of a core. Replaces a limit that is not set.
@@ -20,7 +22,7 @@ pub struct Place {
 }
 
 /// Returns the value of a field. `metadata.labels` without a key gives all labels, one per line.
-pub fn field(pod: &Pod, place: &Place, path: &str) -> Result<String, String> {
+pub fn field(pod: &Pod, downward_values: &DownwardValues, path: &str) -> Result<String, String> {
     let meta = &pod.metadata;
     if let Some((map, key)) = subscript(path) {
         let map = match map {
@@ -38,10 +40,10 @@ pub fn field(pod: &Pod, place: &Place, path: &str) -> Result<String, String> {
         "metadata.annotations" => lines(meta.annotations.as_ref()),
         "spec.nodeName" => spec::spec(pod).node_name.clone().unwrap_or_default(),
         "spec.serviceAccountName" => spec::spec(pod).service_account_name.clone().unwrap_or_default(),
-        "status.hostIP" => place.host_ips.first().cloned().unwrap_or_default(),
-        "status.hostIPs" => place.host_ips.join(","),
-        "status.podIP" => place.pod_ips.first().cloned().unwrap_or_default(),
-        "status.podIPs" => place.pod_ips.join(","),
+        "status.hostIP" => downward_values.host_ips.first().cloned().unwrap_or_default(),
+        "status.hostIPs" => downward_values.host_ips.join(","),
+        "status.podIP" => downward_values.pod_ips.first().cloned().unwrap_or_default(),
+        "status.podIPs" => downward_values.pod_ips.join(","),
         _ => return Err(unsupported(path)),
     })
 }
@@ -67,7 +69,7 @@ fn lines(map: Option<&BTreeMap<String, String>>) -> String {
 pub fn resource(
     pod: &Pod,
     own: Option<&Container>,
-    place: &Place,
+    downward_values: &DownwardValues,
     selector: &ResourceFieldSelector,
 ) -> Result<String, String> {
     let container = match selector.container_name.as_deref().filter(|name| !name.is_empty()) {
@@ -86,8 +88,8 @@ pub fn resource(
         list.as_ref().and_then(|list| list.get(name)).and_then(millis)
     };
     let fallback = || match name {
-        "cpu" => place.allocatable_cpu,
-        "memory" => place.allocatable_memory * 1000,
+        "cpu" => downward_values.allocatable_cpu,
+        "memory" => downward_values.allocatable_memory * 1000,
         _ => 0,
     };
     let value = match list {

@@ -1,10 +1,12 @@
 //! The environment variables of a container.
+//!
+//! Upstream: `pkg/kubelet`, `pkg/kubelet/envvars`.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, Pod, Secret, Service};
 
-use super::downward::{self, Place};
+use super::downward::{self, DownwardValues};
 use super::env_file;
 use super::expand::{BYTES_MAX, expand};
 use crate::pod::spec;
@@ -114,7 +116,7 @@ fn too_large(name: &str) -> String {
 pub fn environment(
     pod: &Pod,
     container: &Container,
-    place: &Place,
+    downward_values: &DownwardValues,
     sources: &Sources,
     services: &[&Service],
 ) -> Result<Environment, String> {
@@ -134,7 +136,7 @@ pub fn environment(
                 let value = expand(var.value.as_deref().unwrap_or_default(), BYTES_MAX, lookup);
                 Some(value.ok_or_else(|| too_large(&var.name))?)
             }
-            Some(source) => from_source(pod, container, place, sources, source)?,
+            Some(source) => from_source(pod, container, downward_values, sources, source)?,
         };
         if let Some(value) = value {
             env.set(&var.name, value)?;
@@ -198,15 +200,15 @@ fn texts(secret: &Secret) -> impl Iterator<Item = (String, String)> + '_ {
 fn from_source(
     pod: &Pod,
     container: &Container,
-    place: &Place,
+    downward_values: &DownwardValues,
     sources: &Sources,
     source: &EnvVarSource,
 ) -> Result<Option<String>, String> {
     if let Some(reference) = &source.field_ref {
-        return downward::field(pod, place, &reference.field_path).map(Some);
+        return downward::field(pod, downward_values, &reference.field_path).map(Some);
     }
     if let Some(reference) = &source.resource_field_ref {
-        return downward::resource(pod, Some(container), place, reference).map(Some);
+        return downward::resource(pod, Some(container), downward_values, reference).map(Some);
     }
     let namespace = spec::namespace(pod);
     if let Some(reference) = &source.config_map_key_ref {
@@ -234,13 +236,13 @@ fn from_source(
     }
     if let Some(reference) = &source.file_key_ref {
         let file = sources.files.get(&(reference.volume_name.clone(), reference.path.clone()));
-        let place = format!("file {:?} of volume {:?}", reference.path, reference.volume_name);
+        let origin = format!("file {:?} of volume {:?}", reference.path, reference.volume_name);
         let Some(text) = file.and_then(Option::as_ref) else {
-            return optional(None, reference.optional, format!("{place} not found"));
+            return optional(None, reference.optional, format!("{origin} not found"));
         };
         let value = env_file::value(text, &reference.key)
-            .map_err(|problem| format!("couldn't parse env file: {place}, {problem}"))?;
-        let missing = format!("environment variable key {:?} is missing or empty in {place}", reference.key);
+            .map_err(|problem| format!("couldn't parse env file: {origin}, {problem}"))?;
+        let missing = format!("environment variable key {:?} is missing or empty in {origin}", reference.key);
         return optional(value, reference.optional, missing);
     }
     Err("unsupported source of an environment variable".into())
@@ -351,14 +353,14 @@ mod tests {
     /// Compares the environment without Service variables, one `NAME=value` per line, or the error.
     fn check(container: serde_json::Value, expected: &str) {
         let pod = pod(container);
-        let place = Place {
+        let downward_values = DownwardValues {
             host_ips: vec!["172.30.0.1".into()],
             pod_ips: vec!["10.244.1.2".into(), "fd00::2".into()],
             allocatable_cpu: 2000,
             allocatable_memory: 1 << 30,
         };
         let container = &spec::main_containers(&pod)[0];
-        let text = match environment(&pod, container, &place, &sources(), &[]) {
+        let text = match environment(&pod, container, &downward_values, &sources(), &[]) {
             Ok(env) => {
                 env.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("\n")
             }
@@ -482,7 +484,8 @@ mod tests {
             let from =
                 (0..count).map(|at| json!({"prefix": format!("P{at}"), "configMapRef": {"name": "m"}}));
             let pod = pod(json!({"name": "c", "envFrom": from.collect::<Vec<_>>()}));
-            environment(&pod, &spec::main_containers(&pod)[0], &Place::default(), &sources, &[]).is_ok()
+            environment(&pod, &spec::main_containers(&pod)[0], &DownwardValues::default(), &sources, &[])
+                .is_ok()
         };
         assert_eq!([repeated(15), repeated(10_000)], [true, false]);
         assert_eq!(sources.check_size(), Ok(()));

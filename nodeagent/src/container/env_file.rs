@@ -2,6 +2,8 @@
 //!
 //! The format is a part of the POSIX shell's: one `NAME='value'` per variable. A value is always in single quotes, may
 //! span several lines and has no escapes. Empty lines and comments are ignored.
+//!
+//! Upstream: `pkg/kubelet/util/env`.
 
 /// Returns the value of a variable; `None` if the file does not define it, or as empty. Lines behind its definition are
 /// not read.

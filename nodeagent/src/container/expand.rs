@@ -1,4 +1,6 @@
 //! Expansion of `$(NAME)` in values, commands and arguments.
+//!
+//! Upstream: `pkg/kubelet/container`.
 
 /// Bytes of an environment, and of a command with its arguments. Linux starts no program with more than 6 MiB of both.
 pub const BYTES_MAX: usize = 16 << 20;

@@ -1,4 +1,6 @@
 //! The pod's host name and its /etc/hosts.
+//!
+//! Upstream: `pkg/kubelet`.
 
 use k8s_openapi::api::core::v1::Pod;
 

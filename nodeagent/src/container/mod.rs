@@ -1,6 +1,8 @@
 //! The configuration that the runtime gets for a container and its sandbox: environment, command, user, files.
 //!
 //! Everything here is pure. [`crate::pod::execute`] reads the referenced objects and passes them in.
+//!
+//! Upstream: `pkg/kubelet/kuberuntime`, `pkg/kubelet/container`.
 
 pub mod config;
 pub mod dns;
@@ -9,6 +11,7 @@ pub mod env;
 pub mod env_file;
 pub mod expand;
 pub mod files;
+pub mod isolation;
 pub mod sandbox;
 pub mod security;
 

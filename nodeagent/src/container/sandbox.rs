@@ -7,20 +7,10 @@ use proto::cri::{
     DnsConfig, LinuxPodSandboxConfig, PodSandboxConfig, PodSandboxMetadata, PortMapping, Protocol,
 };
 
+use super::isolation::Isolation;
 use super::{NODE_LABEL, files, labels, security};
 use crate::Options;
 use crate::pod::{spec, sysctls};
-
-/// How a pod is separated from the node.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Isolation {
-    /// The runtime's configuration for the pod's runtime class; empty for the default one.
-    pub handler: String,
-    /// The user of the node that root has in the pod's own user namespace, if it has one.
-    pub first_user: Option<u32>,
-    /// Whether the handler can make a mount and everything below it read-only.
-    pub recursive_read_only: bool,
-}
 
 /// Returns the configuration. Only `attempt` may differ between two sandboxes of one pod.
 pub fn config(

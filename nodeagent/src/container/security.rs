@@ -1,7 +1,6 @@
 //! The security context of containers and sandboxes: users, groups, namespaces, capabilities, seccomp.
 //!
-//! Import circle with `container::sandbox`: containers share namespaces with the sandbox, and both have a security
-//! context.
+//! Upstream: `pkg/kubelet/kuberuntime`, `pkg/securitycontext`.
 
 use k8s_openapi::api::core::v1::{
     AppArmorProfile, Container, Pod, PodSecurityContext, SELinuxOptions, SeccompProfile, SecurityContext,
@@ -12,7 +11,7 @@ use proto::cri::{
     security_profile::ProfileType,
 };
 
-use super::sandbox::Isolation;
+use super::isolation::Isolation;
 use crate::pod::spec;
 
 /// Number of users and groups in a pod's user namespace; upstream's default.

@@ -1,11 +1,13 @@
 //! Asks drivers to prepare the devices of a pod's ResourceClaims, and to release them after the last pod of the node.
+//!
+//! Upstream: `pkg/kubelet/cm/dra`.
 
 use std::collections::BTreeSet;
 
 use ::runtime::Resource;
+use api_objects::tree::{list_at, str_at};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
-use kinds::tree::{list_at, str_at};
 use proto::cri::CdiDevice;
 use proto::plugins::{Claims, Prepared, Unprepared, claims};
 use serde::{Deserialize, Serialize};
@@ -27,7 +29,7 @@ const V1_BETA: [&str; 2] = [
 
 /// The devices of one driver in one claim. The key is `POD-UID/CLAIM-NAME/DRIVER`.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Held {
+struct ClaimRecord {
     driver: String,
     namespace: String,
     name: String,
@@ -36,11 +38,11 @@ struct Held {
     devices: Vec<(Vec<String>, Vec<String>)>,
 }
 
-impl Record for Held {
+impl Record for ClaimRecord {
     const KIND: &'static str = "claim";
 }
 
-impl Held {
+impl ClaimRecord {
     fn request(&self) -> Claims {
         Claims {
             claims: vec![claims::Claim {
@@ -103,28 +105,28 @@ pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), String> {
             .iter()
             .map(|one| str_at(one, "driver"))
             .collect();
-        let _turn = shared.turns.take(uid).await;
+        let _guard = shared.locks.lock(uid).await;
         for driver in drivers {
             let key = format!("{pod_uid}/{name}/{driver}");
-            let mut held = Held {
+            let mut record = ClaimRecord {
                 driver: driver.into(),
                 namespace: namespace.into(),
                 name: name.into(),
                 uid: uid.into(),
                 devices: Vec::new(),
             };
-            let (socket, [method, _]) = held.driver(shared).await?;
+            let (socket, [method, _]) = record.driver(shared).await?;
             // A call without an answer may have succeeded, and must be undone too.
-            shared.state.put(&key, Some(&held)).await?;
-            let outcome = socket.call::<Prepared>(method, &held.request()).await?.claims.remove(uid);
-            held.check(outcome.as_ref().map(|outcome| outcome.error.as_str()))?;
-            held.devices = outcome
+            shared.state.put(&key, Some(&record)).await?;
+            let outcome = socket.call::<Prepared>(method, &record.request()).await?.claims.remove(uid);
+            record.check(outcome.as_ref().map(|outcome| outcome.error.as_str()))?;
+            record.devices = outcome
                 .unwrap_or_default()
                 .devices
                 .into_iter()
                 .map(|device| (device.requests, device.cdi))
                 .collect();
-            shared.state.put(&key, Some(&held)).await?;
+            shared.state.put(&key, Some(&record)).await?;
         }
     }
     Ok(())
@@ -147,8 +149,8 @@ pub fn devices(shared: &Shared, pod: &Pod, container: &Container) -> Result<Vec<
     );
     let mut all = BTreeSet::new();
     for (in_pod, name) in names(pod)? {
-        let held = shared.state.all::<Held>(&format!("{}/{name}/", spec::uid(pod)))?;
-        for (requests, cdi) in held.into_iter().flat_map(|(_, held)| held.devices) {
+        let record = shared.state.all::<ClaimRecord>(&format!("{}/{name}/", spec::uid(pod)))?;
+        for (requests, cdi) in record.into_iter().flat_map(|(_, record)| record.devices) {
             let serves = |request: &str| {
                 request.is_empty()
                     || requests.is_empty()
@@ -164,20 +166,20 @@ pub fn devices(shared: &Shared, pod: &Pod, container: &Container) -> Result<Vec<
 
 /// Releases the claims of a pod whose containers have stopped.
 pub async fn release(shared: &Shared, pod_uid: &str) -> Result<(), String> {
-    for (key, held) in shared.state.all::<Held>(&format!("{pod_uid}/"))? {
-        let _turn = shared.turns.take(&held.uid).await;
+    for (key, record) in shared.state.all::<ClaimRecord>(&format!("{pod_uid}/"))? {
+        let _guard = shared.locks.lock(&record.uid).await;
         let users = shared
             .state
-            .all::<Held>("")?
+            .all::<ClaimRecord>("")?
             .iter()
-            .filter(|(_, other)| other.uid == held.uid && other.driver == held.driver)
+            .filter(|(_, other)| other.uid == record.uid && other.driver == record.driver)
             .count();
         if users == 1 {
-            let (socket, [_, method]) = held.driver(shared).await?;
-            let answer: Unprepared = socket.call(method, &held.request()).await?;
-            held.check(answer.claims.get(&held.uid).map(|outcome| outcome.error.as_str()))?;
+            let (socket, [_, method]) = record.driver(shared).await?;
+            let answer: Unprepared = socket.call(method, &record.request()).await?;
+            record.check(answer.claims.get(&record.uid).map(|outcome| outcome.error.as_str()))?;
         }
-        shared.state.put::<Held>(&key, None).await?;
+        shared.state.put::<ClaimRecord>(&key, None).await?;
     }
     Ok(())
 }

@@ -1,4 +1,6 @@
 //! Confines containers to their exclusive CPUs and NUMA nodes, and all others to the remaining CPUs.
+//!
+//! Upstream: `pkg/kubelet/cm/cpumanager`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

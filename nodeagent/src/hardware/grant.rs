@@ -55,7 +55,7 @@ fn peak(amounts: impl Iterator<Item = (bool, u64)>) -> u64 {
     amounts.fold((0, 0), add).1
 }
 
-/// Why a pod has not got its hardware.
+/// The reason why a pod has not got its hardware.
 pub enum Denial {
     /// The topology policy rejects the pod.
     Locality,
@@ -127,7 +127,7 @@ pub async fn assign(shared: &Shared, pod: &Pod) -> Result<(), Denial> {
     if total.is_empty() || shared.state.get::<Grant>(spec::uid(pod)).map_err(String::from)?.is_some() {
         return Ok(());
     }
-    let _turn = shared.turns.take(Grant::KIND).await;
+    let _guard = shared.locks.lock(Grant::KIND).await;
     let (mut supply, mut grant) = (Supply::new(), Grant::default());
     for resource in total.keys() {
         supply.insert(resource.clone(), units(shared, resource).await?);

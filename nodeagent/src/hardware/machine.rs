@@ -1,4 +1,6 @@
 //! The CPUs and NUMA nodes of the host.
+//!
+//! Upstream: `pkg/kubelet/cm/cpumanager/topology`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,6 +3,8 @@
 //! An image that was pulled with credentials is available to pods that have the same credentials, or the same pull secret.
 //! Other pods have to prove to the registry that they may pull it. Images that the agent did not pull are available to
 //! all pods, for example those that were loaded from an archive.
+//!
+//! Upstream: `pkg/kubelet/images/pullmanager`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,10 +21,10 @@ use crate::state::{Record, State, StateError};
 /// Most secrets that are remembered for an image of a repository. Pods with others have to ask the registry.
 const SECRETS_MAX: usize = 100;
 
-/// Who may use an image of a repository. The key is `<image id>/<repository>`, because access to one repository
-/// does not give access to another one that contains the same image.
+/// The credentials that may use an image of a repository. The key is `<image id>/<repository>`, because access to one
+/// repository does not give access to another one that contains the same image.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Pulled {
+struct PullRecord {
     /// Time of the last pull, in seconds since 1970.
     at: i64,
     /// The image was pulled without credentials.
@@ -31,15 +33,15 @@ struct Pulled {
     secrets: BTreeMap<SecretId, String>,
 }
 
-impl Record for Pulled {
+impl Record for PullRecord {
     const KIND: &'static str = "pulled";
 }
 
 /// A pull that has begun and whose result is not recorded. The key is `<image name>#<number>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Pulling;
+struct PullIntent;
 
-impl Record for Pulling {
+impl Record for PullIntent {
     const KIND: &'static str = "pulling";
 }
 
@@ -63,7 +65,7 @@ pub struct Ledger {
 }
 
 /// A pull in progress.
-pub struct Begun(String);
+pub struct PullInProgress(String);
 
 impl Ledger {
     /// Continues with the records of an earlier agent.
@@ -78,7 +80,7 @@ impl Ledger {
     /// An agent that was killed after a pull did not record who may use the image. No pod may use it before it has
     /// pulled it again.
     async fn recover(&self, runtime: &dyn Runtime) -> Result<(), String> {
-        let interrupted = self.state.all::<Pulling>("").map_err(|error| error.to_string())?;
+        let interrupted = self.state.all::<PullIntent>("").map_err(|error| error.to_string())?;
         let images = runtime.images().await.map_err(|error| error.to_string())?;
         for (key, _) in interrupted {
             let name = key.rsplit_once('#').map_or(key.as_str(), |(name, _)| name);
@@ -86,10 +88,10 @@ impl Ledger {
                 |image: &&Image| image.repo_tags.iter().chain(&image.repo_digests).any(|tag| tag == name);
             if let Some(image) = images.iter().find(is_it) {
                 let key = record_key(&image.id, &reference::repository(name));
-                let keep = |old: Option<&Pulled>| Some(old.cloned().unwrap_or_default());
+                let keep = |old: Option<&PullRecord>| Some(old.cloned().unwrap_or_default());
                 self.state.update(&key, keep).await.map_err(|error| error.to_string())?;
             }
-            self.state.update::<Pulling>(&key, |_| None).await.map_err(|error| error.to_string())?;
+            self.state.update::<PullIntent>(&key, |_| None).await.map_err(|error| error.to_string())?;
         }
         self.prune(&images, Timestamp::now()).await.map_err(|error| error.to_string())
     }
@@ -97,13 +99,13 @@ impl Ledger {
     /// Removes the records of images that the runtime did not have at `listed_at`.
     async fn prune(&self, images: &[Image], listed_at: Timestamp) -> Result<(), StateError> {
         let listed_at = listed_at.as_second();
-        for (key, _) in self.state.all::<Pulled>("")? {
+        for (key, _) in self.state.all::<PullRecord>("")? {
             let belongs_to =
                 |image: &Image| key.strip_prefix(&image.id).is_some_and(|rest| rest.starts_with('/'));
             if images.iter().any(belongs_to) {
                 continue;
             }
-            let if_old = move |old: Option<&Pulled>| old.filter(|old| old.at >= listed_at).cloned();
+            let if_old = move |old: Option<&PullRecord>| old.filter(|old| old.at >= listed_at).cloned();
             self.state.update(&key, if_old).await?;
         }
         Ok(())
@@ -113,16 +115,16 @@ impl Ledger {
     pub fn access(&self, image: &Image, full: &str) -> Access {
         let read = || -> Result<Access, StateError> {
             if let Some(pulled) =
-                self.state.get::<Pulled>(&record_key(&image.id, &reference::repository(full)))?
+                self.state.get::<PullRecord>(&record_key(&image.id, &reference::repository(full)))?
             {
                 return Ok(match pulled {
-                    Pulled { everyone: true, .. } => Access::Everyone,
-                    Pulled { secrets, .. } if secrets.is_empty() => Access::AskRegistry,
-                    Pulled { .. } => Access::WithCredentials,
+                    PullRecord { everyone: true, .. } => Access::Everyone,
+                    PullRecord { secrets, .. } if secrets.is_empty() => Access::AskRegistry,
+                    PullRecord { .. } => Access::WithCredentials,
                 });
             }
-            let is_pulled = !self.state.all::<Pulled>(&format!("{}/", image.id))?.is_empty()
-                || !self.state.all::<Pulling>(&format!("{}#", reference::listed(full)))?.is_empty();
+            let is_pulled = !self.state.all::<PullRecord>(&format!("{}/", image.id))?.is_empty()
+                || !self.state.all::<PullIntent>(&format!("{}#", reference::listed(full)))?.is_empty();
             Ok(if is_pulled { Access::AskRegistry } else { Access::Everyone })
         };
         read().unwrap_or_else(|error| {
@@ -134,14 +136,14 @@ impl Ledger {
     /// Whether one of the credentials gives access to the image. Remembers it if it is new.
     pub async fn admits(&self, image: &Image, full: &str, credentials: &[Credential]) -> bool {
         let key = record_key(&image.id, &reference::repository(full));
-        let Ok(Some(pulled)) = self.state.get::<Pulled>(&key) else { return false };
+        let Ok(Some(pulled)) = self.state.get::<PullRecord>(&key) else { return false };
         let is_known = |credential: &&Credential| {
             let mut hashes = pulled.secrets.values();
             pulled.secrets.contains_key(&credential.source) || hashes.any(|hash| *hash == credential.hash)
         };
         let Some(credential) = credentials.iter().find(is_known).cloned() else { return false };
         if pulled.secrets.len() < SECRETS_MAX || pulled.secrets.contains_key(&credential.source) {
-            let remember = move |old: Option<&Pulled>| {
+            let remember = move |old: Option<&PullRecord>| {
                 let mut pulled = old?.clone();
                 pulled.secrets.insert(credential.source, credential.hash);
                 Some(pulled)
@@ -155,17 +157,17 @@ impl Ledger {
 
     /// Records that a pull begins. Without this, an image would be available to all pods if the agent is killed before
     /// it records the result.
-    pub async fn begin(&self, full: &str) -> Result<Begun, StateError> {
+    pub async fn begin(&self, full: &str) -> Result<PullInProgress, StateError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let key = format!("{}#{number}", reference::listed(full));
-        self.state.update(&key, |_| Some(Pulling)).await?;
-        Ok(Begun(key))
+        self.state.update(&key, |_| Some(PullIntent)).await?;
+        Ok(PullInProgress(key))
     }
 
     /// Records the result of a pull: the image, and the credential that the registry accepted.
     pub async fn end(
         &self,
-        begun: Begun,
+        begun: PullInProgress,
         full: &str,
         result: Option<(&Image, Option<Credential>)>,
         runtime: &dyn Runtime,
@@ -177,7 +179,7 @@ impl Ledger {
         // If the result could not be recorded, the pull stays recorded as unfinished, so that the image is not
         // available to all pods.
         let ended = match recorded {
-            Ok(()) => self.state.update::<Pulling>(&begun.0, |_| None).await,
+            Ok(()) => self.state.update::<PullIntent>(&begun.0, |_| None).await,
             Err(error) => Err(error),
         };
         if let Err(error) = ended {
@@ -193,9 +195,9 @@ impl Ledger {
         runtime: &dyn Runtime,
     ) -> Result<(), StateError> {
         let key = record_key(&image.id, &reference::repository(full));
-        let is_new = self.state.get::<Pulled>(&key)?.is_none();
+        let is_new = self.state.get::<PullRecord>(&key)?.is_none();
         let now = Timestamp::now();
-        let record = move |old: Option<&Pulled>| Some(merge(old, credential, now.as_second()));
+        let record = move |old: Option<&PullRecord>| Some(merge(old, credential, now.as_second()));
         self.state.update(&key, record).await?;
         // Every new image is an occasion to remove old records, so that their number follows that of the images.
         if is_new && let Ok(images) = runtime.images().await {
@@ -206,7 +208,7 @@ impl Ledger {
 }
 
 /// Adds the credential of a successful pull to the record. The oldest knowledge is replaced if there is too much of it.
-fn merge(old: Option<&Pulled>, credential: Option<Credential>, now: i64) -> Pulled {
+fn merge(old: Option<&PullRecord>, credential: Option<Credential>, now: i64) -> PullRecord {
     let mut pulled = old.cloned().unwrap_or_default();
     pulled.at = now;
     match credential {

@@ -21,20 +21,20 @@ const IMPORT_MAX: Duration = Duration::from_secs(1800);
 
 /// An archive that has been imported. The key is the name of its file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Imported {
+struct ImportedArchive {
     /// Size of the file, and the time of its last change in seconds and nanoseconds.
     version: (u64, i64, i64),
     /// The ids of its images by name.
     images: BTreeMap<String, String>,
 }
 
-impl Record for Imported {
+impl Record for ImportedArchive {
     const KIND: &'static str = "archive";
 }
 
-/// What the import of the folder has brought.
+/// The result of importing the folder.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub struct ImportSummary {
     /// The ids of the images.
     pub ids: BTreeSet<String>,
     /// The files that could not be imported.
@@ -47,7 +47,7 @@ pub struct Archives {
     folder: Option<PathBuf>,
     socket: PathBuf,
     state: State,
-    outcome: Arc<OnceLock<Outcome>>,
+    outcome: Arc<OnceLock<ImportSummary>>,
 }
 
 impl Archives {
@@ -56,13 +56,13 @@ impl Archives {
     }
 
     /// `None` until [`Archives::import`] has ended.
-    pub fn outcome(&self) -> Option<&Outcome> {
+    pub fn outcome(&self) -> Option<&ImportSummary> {
         self.outcome.get()
     }
 
     /// Imports the files that are new or have changed, and those of which the runtime has lost an image.
     pub async fn import(&self, runtime: &dyn Runtime) {
-        let mut outcome = Outcome::default();
+        let mut outcome = ImportSummary::default();
         if let Some(folder) = &self.folder
             && let Err(error) = self.import_all(folder, runtime, &mut outcome).await
         {
@@ -70,7 +70,7 @@ impl Archives {
             outcome.failed.push(folder.display().to_string());
         }
         // An archive that cannot be read now keeps the images of its last import.
-        let records = self.state.all::<Imported>("").unwrap_or_default();
+        let records = self.state.all::<ImportedArchive>("").unwrap_or_default();
         outcome.ids.extend(records.into_iter().flat_map(|(_, record)| record.images.into_values()));
         let _ = self.outcome.set(outcome);
     }
@@ -79,12 +79,12 @@ impl Archives {
         &self,
         folder: &Path,
         runtime: &dyn Runtime,
-        outcome: &mut Outcome,
+        outcome: &mut ImportSummary,
     ) -> Result<(), String> {
         let files = files(folder).map_err(|error| error.to_string())?;
-        for (name, _) in self.state.all::<Imported>("")? {
+        for (name, _) in self.state.all::<ImportedArchive>("")? {
             if !files.contains(&name) {
-                self.state.put::<Imported>(&name, None).await?;
+                self.state.put::<ImportedArchive>(&name, None).await?;
             }
         }
         for name in files {
@@ -102,7 +102,7 @@ impl Archives {
     async fn import_one(&self, path: &Path, key: &str, runtime: &dyn Runtime) -> Result<(), String> {
         let file = std::fs::metadata(path).map_err(|error| error.to_string())?;
         let version = (file.len(), file.ctime(), file.ctime_nsec());
-        if let Some(known) = self.state.get::<Imported>(key)?.filter(|known| known.version == version)
+        if let Some(known) = self.state.get::<ImportedArchive>(key)?.filter(|known| known.version == version)
             && has_all(runtime, &known.images).await
         {
             return Ok(());
@@ -118,7 +118,7 @@ impl Archives {
             return Err("it contains no image with a name; create it with `docker save NAME`".to_owned());
         }
         tracing::info!(file = %path.display(), images = ?images.keys(), "imported an image archive");
-        Ok(self.state.put(key, Some(&Imported { version, images })).await?)
+        Ok(self.state.put(key, Some(&ImportedArchive { version, images })).await?)
     }
 
     /// Passes an archive to `ctr`, and returns the names of its images.

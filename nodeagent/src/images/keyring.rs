@@ -1,4 +1,6 @@
 //! The credentials in pull secrets, and the choice of those that apply to an image.
+//!
+//! Upstream: `pkg/credentialprovider`, `pkg/credentialprovider/secrets`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
@@ -44,13 +46,13 @@ const SECRET_BYTES_MAX: usize = 4 << 20;
 /// The credentials of several secrets.
 #[derive(Default)]
 pub struct Keyring {
-    entries: Vec<(Place, Credential)>,
+    entries: Vec<(RegistryScope, Credential)>,
     bytes: usize,
 }
 
 /// The registry, or a part of it, that an entry is for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
+struct RegistryScope {
     /// Host with port. Each `*` stands for any characters within one part between dots.
     host: String,
     /// Beginning of the repository's path; empty for all repositories.
@@ -94,24 +96,24 @@ impl Keyring {
     /// Adds a credential for the repositories that `pattern` covers.
     pub fn insert(&mut self, pattern: &str, auth: AuthConfig, source: &SecretId) {
         let hash = hash(&auth);
-        self.entries.push((Place::parse(pattern), Credential { auth, source: source.clone(), hash }));
+        self.entries.push((RegistryScope::parse(pattern), Credential { auth, source: source.clone(), hash }));
     }
 
     /// Returns the credentials for a repository such as `docker.io/library/busybox`, the most specific ones first.
     pub fn matching(&self, repository: &str) -> Vec<Credential> {
-        let wanted = Place::parse(repository);
-        let mut found: Vec<_> = self.entries.iter().filter(|(place, _)| place.covers(&wanted)).collect();
+        let wanted = RegistryScope::parse(repository);
+        let mut found: Vec<_> = self.entries.iter().filter(|(scope, _)| scope.covers(&wanted)).collect();
         if found.is_empty() && wanted.host == "docker.io" {
-            let is_hub = |place: &Place| place.host == DOCKER_HUB && place.path.is_empty();
-            found = self.entries.iter().filter(|(place, _)| is_hub(place)).collect();
+            let is_hub = |scope: &RegistryScope| scope.host == DOCKER_HUB && scope.path.is_empty();
+            found = self.entries.iter().filter(|(scope, _)| is_hub(scope)).collect();
         }
         // The order is stable: for equal keys, the order of the pod's secrets decides.
-        found.sort_by_key(|(place, _)| std::cmp::Reverse(place.key()));
+        found.sort_by_key(|(scope, _)| std::cmp::Reverse(scope.key()));
         found.into_iter().map(|(_, credential)| credential.clone()).collect()
     }
 }
 
-impl Place {
+impl RegistryScope {
     /// Reads a key of a secret: a URL, or a host with an optional port and path. `/v1/` and `/v2/` are parts of the
     /// registry's API and not of a repository.
     fn parse(text: &str) -> Self {
@@ -119,14 +121,17 @@ impl Place {
         let text = text.split(['?', '#']).next().unwrap_or(text);
         let (host, path) = text.split_at(text.find('/').unwrap_or(text.len()));
         let path = if path.starts_with("/v1/") || path.starts_with("/v2/") { &path[3..] } else { path };
-        Place { host: host.to_owned(), path: if path == "/" { String::new() } else { path.to_owned() } }
+        RegistryScope {
+            host: host.to_owned(),
+            path: if path == "/" { String::new() } else { path.to_owned() },
+        }
     }
 
     fn key(&self) -> String {
         format!("{}{}", self.host, self.path)
     }
 
-    fn covers(&self, wanted: &Place) -> bool {
+    fn covers(&self, wanted: &RegistryScope) -> bool {
         let (host, port) = split_port(&self.host);
         let (wanted_host, wanted_port) = split_port(&wanted.host);
         let (parts, wanted_parts) = (host.split('.'), wanted_host.split('.'));
@@ -139,7 +144,7 @@ impl Place {
 
 /// Whether a pattern such as `*.example/team` applies to a repository.
 pub fn covers(pattern: &str, repository: &str) -> bool {
-    Place::parse(pattern).covers(&Place::parse(repository))
+    RegistryScope::parse(pattern).covers(&RegistryScope::parse(repository))
 }
 
 /// Splits `host:port`. A colon inside the brackets of an IPv6 address separates no port.

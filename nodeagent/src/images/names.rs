@@ -24,18 +24,18 @@ const LOOK_PAUSE: Duration = Duration::from_millis(20);
 const LOOKS_MAX: usize = 250;
 
 #[derive(Clone, PartialEq, Message)]
-struct Named {
+struct ImageRecord {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(map = "string, string", tag = "2")]
     labels: HashMap<String, String>,
-    /// An encoded [`Target`], which is passed on with all its fields.
+    /// An encoded [`Descriptor`], which is passed on with all its fields.
     #[prost(bytes = "vec", tag = "3")]
     target: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Target {
+struct Descriptor {
     #[prost(string, tag = "2")]
     digest: String,
 }
@@ -51,7 +51,7 @@ struct ByName {
 #[derive(Clone, PartialEq, Message)]
 struct WithImage {
     #[prost(message, optional, tag = "1")]
-    image: Option<Named>,
+    image: Option<ImageRecord>,
     #[prost(message, optional, tag = "2")]
     update_mask: Option<Fields>,
 }
@@ -74,10 +74,10 @@ impl Names {
     /// Replaces the names that the pull of `alias` has created by those that a pull of `full` would have created.
     pub async fn rename(&self, alias: &str, full: &str) -> Result<(), RuntimeError> {
         let image = self.get(alias).await?;
-        let Target { digest } = grpc::decode(image.target.clone().into())?;
+        let Descriptor { digest } = grpc::decode(image.target.clone().into())?;
         let by_digest = |name: &str| format!("{}@{digest}", reference::repository(name));
         for name in [by_digest(full), reference::listed(full)] {
-            self.set(Named { name, ..image.clone() }).await?;
+            self.set(ImageRecord { name, ..image.clone() }).await?;
         }
         self.remove(by_digest(alias)).await?;
         self.remove(alias.to_owned()).await
@@ -97,12 +97,12 @@ impl Names {
     /// has handled the event.
     pub async fn current(&self, runtime: &dyn Runtime, name: &str) -> Result<Image, RuntimeError> {
         let target = self.get(name).await?.target;
-        let Target { digest } = grpc::decode(target.into())?;
+        let Descriptor { digest } = grpc::decode(target.into())?;
         for _ in 0..LOOKS_MAX {
             if let Some(image) = runtime.image(name.to_owned()).await? {
                 // The id is a name, too, and CRI points it to the manifest that it has seen last.
                 let seen = self.get(&image.id).await.map(|named| named.target).unwrap_or_default();
-                if Target::decode(seen.as_slice()).is_ok_and(|seen| seen.digest == digest) {
+                if Descriptor::decode(seen.as_slice()).is_ok_and(|seen| seen.digest == digest) {
                     return Ok(image);
                 }
             }
@@ -111,12 +111,12 @@ impl Names {
         reported(runtime, name, |_| true).await
     }
 
-    async fn get(&self, name: &str) -> Result<Named, RuntimeError> {
+    async fn get(&self, name: &str) -> Result<ImageRecord, RuntimeError> {
         let request = ByName { name: name.to_owned() };
         Ok(self.call("/containerd.services.images.v1.Images/Get", request).await?.image.unwrap_or_default())
     }
 
-    async fn set(&self, image: Named) -> Result<(), RuntimeError> {
+    async fn set(&self, image: ImageRecord) -> Result<(), RuntimeError> {
         let mut request = WithImage { image: Some(image), update_mask: None };
         match self.call("/containerd.services.images.v1.Images/Create", request.clone()).await {
             Err(error) if error.code == Code::AlreadyExists => {

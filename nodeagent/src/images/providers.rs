@@ -1,4 +1,6 @@
 //! Runs the kubelet's credential provider plugins, and keeps their answers for as long as they allow.
+//!
+//! Upstream: `pkg/credentialprovider/plugin`.
 
 mod config;
 #[cfg(test)]
@@ -21,9 +23,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use self::config::{CacheType, Provider};
 use super::keyring::{self, Keyring, Login, SecretId};
 use super::registries::only_for;
+use crate::locks::KeyedLocks;
 use crate::objects::{Objects, TokenKey};
 use crate::pod::spec;
-use crate::turns::Turns;
 
 /// How long a provider may run, as in upstream.
 const RUN_MAX: Duration = Duration::from_secs(60);
@@ -34,20 +36,20 @@ const ANSWERS_MAX: usize = 1024;
 const TOKEN_SECONDS: i64 = 3600;
 
 /// The logins of an answer by the pattern of their images.
-type Auths = BTreeMap<String, Pair>;
+type Auths = BTreeMap<String, AuthEntry>;
 /// The provider, the images that an answer is for, and the account that has got it.
-type Key = (String, String, String);
+type CacheKey = (String, String, String);
 
 /// The providers of a node. Clones share the answers.
 #[derive(Clone, Default)]
 pub struct Providers {
     all: Vec<Provider>,
-    answers: Arc<Mutex<BTreeMap<Key, (Timestamp, Auths)>>>,
-    turns: Arc<Turns>,
+    answers: Arc<Mutex<BTreeMap<CacheKey, (Timestamp, Auths)>>>,
+    locks: Arc<KeyedLocks>,
 }
 
 #[derive(Clone, Deserialize)]
-struct Pair {
+struct AuthEntry {
     #[serde(default)]
     username: String,
     #[serde(default)]
@@ -116,7 +118,7 @@ impl Providers {
     ) -> Result<Vec<Login>, String> {
         let mut keyring = Keyring::default();
         let source = account.as_ref().map(|account| account.id.clone()).unwrap_or_default();
-        for (pattern, Pair { username, password }) in
+        for (pattern, AuthEntry { username, password }) in
             self.answer(provider, repository, account.as_ref(), now).await?
         {
             keyring.insert(&pattern, AuthConfig { username, password, ..AuthConfig::default() }, &source);
@@ -143,7 +145,7 @@ impl Providers {
         let who =
             account.map(|it| json!([it.id, it.annotations, per_token.then_some(&it.token)]).to_string());
         let key = |images: &str| (provider.name.clone(), images.to_owned(), who.clone().unwrap_or_default());
-        let _turn = self.turns.take(&format!("{:?}", key(repository))).await;
+        let _guard = self.locks.lock(&format!("{:?}", key(repository))).await;
         {
             let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
             answers.retain(|_, (until, _)| now < *until);

@@ -1,4 +1,6 @@
 //! Names of images.
+//!
+//! Upstream: `pkg/util/parsers`.
 
 /// Adds `:latest` to a name with neither tag nor digest. Returns `None` for an invalid name.
 pub fn with_tag(image: &str) -> Option<String> {

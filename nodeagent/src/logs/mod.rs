@@ -2,6 +2,8 @@
 //!
 //! [`line`] parses a line, `tail` finds the position of the last lines, `stream` sends a log and follows it, `rotate`
 //! limits the size of the files.
+//!
+//! Upstream: `k8s.io/cri-client/pkg/logs`.
 
 pub mod line;
 pub(crate) mod rotate;

@@ -1,4 +1,6 @@
 //! Limits the disk usage of logs: the agent renames a large file, and the runtime opens a new one.
+//!
+//! Upstream: `pkg/kubelet/logs`.
 
 use std::io;
 use std::path::{Path, PathBuf};

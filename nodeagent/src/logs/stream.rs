@@ -159,7 +159,8 @@ pub async fn send(
         let start = tail::offset(file, if options.stream.is_some() { usize::MAX } else { lines })?;
         file.seek(SeekFrom::Start(start))?;
     }
-    let mut last = options.stream.and(options.tail_lines).map(|lines| Last { lines, kept: VecDeque::new() });
+    let mut last =
+        options.stream.and(options.tail_lines).map(|lines| TailBuffer { lines, kept: VecDeque::new() });
     loop {
         // Checked before reading, so that lines written in between are still read.
         let over = is_over();
@@ -200,12 +201,12 @@ pub async fn send(
 }
 
 /// Collects the last lines of one stream, whose position cannot be found from the end of the file.
-struct Last {
+struct TailBuffer {
     lines: usize,
     kept: VecDeque<Vec<u8>>,
 }
 
-impl Last {
+impl TailBuffer {
     fn take(&mut self, raw: &[u8], filter: &mut Filter) {
         let mut out = Vec::new();
         filter.take(raw, &mut out);

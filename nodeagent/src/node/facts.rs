@@ -5,13 +5,14 @@ use std::path::Path;
 
 use values::quantity::{Format, Quantity};
 
+use crate::cgroups;
 use crate::hardware::machine::Machine;
 use crate::settings::{CpuPolicy, Signal};
 use crate::{Options, Reserved};
 
 /// Facts about the host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Facts {
+pub struct HostFacts {
     /// Thousandths of a core.
     pub cpu_millis: u64,
     pub memory_bytes: u64,
@@ -37,7 +38,7 @@ pub struct Facts {
     pub architecture: String,
 }
 
-impl Facts {
+impl HostFacts {
     /// Reads the facts. The options may replace CPU and memory.
     pub fn read(options: &Options) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -52,7 +53,7 @@ impl Facts {
         let machine = Machine::read(memory_bytes);
         let reserved_cpus = reserved_cpus(options, &machine);
         let reserved_millis = options.reserved.cpu_millis.max(1000 * reserved_cpus.len() as u64);
-        Facts {
+        HostFacts {
             cpu_millis: options.capacity.cpu_millis.unwrap_or(1000 * cores as u64),
             memory_bytes,
             disk_bytes,
@@ -89,6 +90,17 @@ impl Facts {
     /// Returns the space of the file system with the pods' volumes that pods may request, in bytes.
     pub fn allocatable_disk(&self) -> u64 {
         self.disk_bytes.saturating_sub(self.margin.disk_bytes).saturating_sub(self.reserved.disk_bytes)
+    }
+
+    /// Returns what the cgroups of the pods depend on.
+    pub fn cgroup_config(&self, options: &Options) -> cgroups::Config {
+        cgroups::Config {
+            root: options.cgroup_root.clone(),
+            restrict_oom_score_adj: options.restrict_oom_score_adj,
+            allocatable_cpu_millis: self.allocatable_cpu(),
+            memory_bytes: self.memory_bytes,
+            reserved_memory_bytes: options.reserved.memory_bytes,
+        }
     }
 }
 
@@ -157,8 +169,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir(directory.path().join("hugepages-2048kB")).unwrap();
         std::fs::write(directory.path().join("hugepages-2048kB/nr_hugepages"), "3\n").unwrap();
-        let facts =
-            Facts { huge_pages: huge_pages(directory.path()), memory_bytes: 10 << 20, ..Facts::default() };
+        let facts = HostFacts {
+            huge_pages: huge_pages(directory.path()),
+            memory_bytes: 10 << 20,
+            ..HostFacts::default()
+        };
         assert_eq!(facts.huge_pages, [("hugepages-2Mi".to_owned(), 6 << 20)].into());
         assert_eq!(facts.allocatable_memory(), 4 << 20);
     }

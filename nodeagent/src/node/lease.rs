@@ -1,4 +1,6 @@
 //! The node's Lease, a cheap heartbeat.
+//!
+//! Upstream: `k8s.io/component-helpers/apimachinery/lease`.
 
 use std::time::Duration;
 

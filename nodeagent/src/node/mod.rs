@@ -1,4 +1,6 @@
 //! The Node object: its registration, status and lease, and the facts about the host.
+//!
+//! Upstream: `pkg/kubelet`, `pkg/kubelet/nodestatus`.
 
 pub mod cni;
 mod extended;

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use proto::cri::Image;
 
-use super::facts::Facts;
+use super::facts::HostFacts;
 use super::support::Support;
 use crate::Options;
 
@@ -42,7 +42,7 @@ pub struct Observation {
 }
 
 /// Returns the labels that the agent sets.
-pub fn own_labels(options: &Options, facts: &Facts) -> BTreeMap<String, String> {
+pub fn own_labels(options: &Options, facts: &HostFacts) -> BTreeMap<String, String> {
     let arch = facts.architecture.as_str();
     let own = [
         ("kubernetes.io/hostname", options.node_name.as_str()),
@@ -56,7 +56,7 @@ pub fn own_labels(options: &Options, facts: &Facts) -> BTreeMap<String, String> 
 }
 
 /// Returns the Node object to register.
-pub fn fresh(options: &Options, facts: &Facts, observation: &Observation) -> Node {
+pub fn fresh(options: &Options, facts: &HostFacts, observation: &Observation) -> Node {
     let (mut annotations, mut taints) =
         (BTreeMap::from([(MANAGED.to_owned(), "true".to_owned())]), options.node_taints.clone());
     if options.has_cloud_provider {
@@ -83,7 +83,12 @@ pub fn fresh(options: &Options, facts: &Facts, observation: &Observation) -> Nod
 }
 
 /// Returns the new status. Conditions that have not changed keep the transition time of `old`.
-pub fn status(options: &Options, facts: &Facts, observation: &Observation, old: &NodeStatus) -> NodeStatus {
+pub fn status(
+    options: &Options,
+    facts: &HostFacts,
+    observation: &Observation,
+    old: &NodeStatus,
+) -> NodeStatus {
     let quantities =
         |cpu_millis: u64, memory: u64, disk: u64, only_healthy: bool| -> BTreeMap<String, Quantity> {
             let cpu = match cpu_millis % 1000 {

@@ -1,4 +1,4 @@
-//! What the container runtime supports, from its status.
+//! The handlers and features of the container runtime, from its status.
 
 use k8s_openapi::api::core::v1::{NodeFeatures, NodeRuntimeHandler, NodeRuntimeHandlerFeatures};
 use proto::cri::{RuntimeFeatures, RuntimeHandler, StatusResponse};

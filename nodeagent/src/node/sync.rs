@@ -132,7 +132,7 @@ async fn correct_volumes(shared: &Shared, node: &Node) {
     if volumes::in_use(shared).is_ok_and(|used| used != listed)
         && let Err(error) = volumes::report_in_use(shared).await
     {
-        tracing::debug!(error, "failed to report the volumes in use, retrying");
+        tracing::debug!(error = error.to_string(), "failed to report the volumes in use, retrying");
     }
 }
 
@@ -143,7 +143,8 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
     let mut stored = node.status.clone().unwrap_or_default();
     let mut cidrs = pod_cidrs(&shared, &node);
     let mut sent: Option<Timestamp> = None;
-    let (mut strain, mut devices) = (shared.strain.subscribe(), shared.devices.offers.subscribe());
+    let (mut node_pressure, mut devices) =
+        (shared.node_pressure.subscribe(), shared.devices.offers.subscribe());
     loop {
         // The controllers change the conditions of a node that was silent for a while, and only the node can correct them.
         match get(&shared).await {
@@ -186,7 +187,7 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
-            _ = strain.changed() => {}
+            _ = node_pressure.changed() => {}
             _ = devices.changed() => tokio::time::sleep(CHECK_EARLY).await,
         }
     }
@@ -295,11 +296,12 @@ async fn observe(shared: &Shared, port: Option<u16>, pod_cidrs: &[String], is_re
     }
     let not_ready = not_ready.or_else(|| shared.options.host_check.as_ref()?.0(is_ready));
     let version = shared.runtime.version().await.unwrap_or_default();
-    let strain = shared.strain.borrow().clone();
+    let node_pressure = shared.node_pressure.borrow().clone();
     Observation {
-        not_ready: not_ready.or_else(|| strain.is_shutting_down.then(|| "node is shutting down".to_owned())),
+        not_ready: not_ready
+            .or_else(|| node_pressure.is_shutting_down.then(|| "node is shutting down".to_owned())),
         devices: shared.devices.counts(),
-        pressure: strain.conditions,
+        pressure: node_pressure.conditions,
         images: shared.runtime.images().await.unwrap_or_default(),
         runtime_version: format!(
             "{}://{}",

@@ -1,9 +1,11 @@
 //! Tells the cluster which storage drivers the node has: in its CSINode, and in labels and an annotation of its Node.
+//!
+//! Upstream: `pkg/volume/csi/nodeinfomanager`.
 
 use ::runtime::{OwnerReference, PatchKind, Resource};
+use api_objects::tree::list_at;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::CSINode;
-use kinds::tree::list_at;
 use proto::plugins::StorageNode;
 use serde_json::{Value, json};
 
@@ -33,7 +35,7 @@ pub(super) async fn set(
     driver: &str,
     facts: Option<StorageNode>,
 ) -> Result<(), kube::Error> {
-    let _turn = shared.turns.take(IDS).await;
+    let _guard = shared.locks.lock(IDS).await;
     let (client, name) = (shared.objects.client(), shared.options.node_name.as_str());
     let (nodes, resource) = (Resource::of::<Node>(), Resource::of::<CSINode>());
     let stored = shared.objects.tree(&resource, "", name).await?;

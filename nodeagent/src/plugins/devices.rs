@@ -1,4 +1,6 @@
 //! Device plugins: each offers devices as an extended resource of the node, such as `example.com/gpu`.
+//!
+//! Upstream: `pkg/kubelet/cm/devicemanager`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,7 +27,7 @@ const ATTEMPTS: (usize, Duration) = (50, Duration::from_millis(200));
 
 /// A connected plugin with its devices.
 #[derive(Clone)]
-pub struct Offer {
+pub struct DevicePlugin {
     /// Also identifies the registration.
     pub socket: Arc<Socket>,
     pub wishes: Wishes,
@@ -34,16 +36,16 @@ pub struct Offer {
 
 /// A resource that a plugin has offered. The node reports none of it while the plugin is absent, also after a restart.
 #[derive(PartialEq, Serialize, Deserialize)]
-struct Offered;
+struct ResourceRecord;
 
-impl Record for Offered {
+impl Record for ResourceRecord {
     const KIND: &'static str = "resource";
 }
 
 pub struct Devices {
     state: State,
     /// By resource; `None` while the plugin is absent.
-    pub offers: watch::Sender<BTreeMap<String, Option<Offer>>>,
+    pub offers: watch::Sender<BTreeMap<String, Option<DevicePlugin>>>,
 }
 
 /// Withdraws the offer of a registration when it is dropped.
@@ -58,14 +60,17 @@ pub(super) fn is_resource(name: &str) -> bool {
 
 impl Devices {
     pub fn new(state: State) -> Devices {
-        let known =
-            state.all::<Offered>("").unwrap_or_default().into_iter().map(|(resource, _)| (resource, None));
+        let known = state
+            .all::<ResourceRecord>("")
+            .unwrap_or_default()
+            .into_iter()
+            .map(|(resource, _)| (resource, None));
         Devices { offers: watch::Sender::new(known.collect()), state }
     }
 
     /// For each resource, the number of all devices and of the healthy ones.
     pub fn counts(&self) -> Vec<(String, usize, usize)> {
-        let count = |(resource, offer): (&String, &Option<Offer>)| {
+        let count = |(resource, offer): (&String, &Option<DevicePlugin>)| {
             let devices = offer.iter().flat_map(|offer| &offer.stock.devices);
             (
                 resource.clone(),
@@ -77,7 +82,7 @@ impl Devices {
     }
 
     /// The offer of a resource. The error is a message for an event.
-    pub async fn offer(&self, resource: &str) -> Result<Offer, String> {
+    pub async fn offer(&self, resource: &str) -> Result<DevicePlugin, String> {
         let mut changes = self.offers.subscribe();
         let arrived = changes.wait_for(|all| all.get(resource).is_some_and(Option::is_some));
         let all = tokio::time::timeout(ARRIVAL_MAX, arrived).await.ok().and_then(Result::ok);
@@ -140,7 +145,7 @@ impl Registration<'_> {
                 answer => break answer?,
             }
         };
-        devices.state.put(resource, Some(&Offered)).await?;
+        devices.state.put(resource, Some(&ResourceRecord)).await?;
         let text = |status: tonic::Status| status.message().to_owned();
         let mut lists =
             grpc::server_streaming(socket.0.clone(), "/v1beta1.DevicePlugin/ListAndWatch", Vec::new())
@@ -148,7 +153,7 @@ impl Registration<'_> {
                 .map_err(text)?;
         tracing::info!(resource, "device plugin registered");
         while let Some(list) = lists.message().await.map_err(text)? {
-            let offer = Offer {
+            let offer = DevicePlugin {
                 socket: Arc::clone(socket),
                 wishes,
                 stock: Arc::new(grpc::decode(list).map_err(text)?),
@@ -161,7 +166,7 @@ impl Registration<'_> {
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        let is_own = |offer: &mut Offer| Arc::ptr_eq(&offer.socket, &self.2);
+        let is_own = |offer: &mut DevicePlugin| Arc::ptr_eq(&offer.socket, &self.2);
         self.0
             .offers
             .send_if_modified(|all| all.get_mut(self.1).and_then(|offer| offer.take_if(is_own)).is_some());

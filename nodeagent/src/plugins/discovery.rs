@@ -1,4 +1,6 @@
 //! Registers the plugins that have a socket in the directory `plugins_registry`, and removes them with their sockets.
+//!
+//! Upstream: `pkg/kubelet/pluginmanager/pluginwatcher`.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
@@ -6,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ::runtime::{DeleteOptions, Resource};
+use api_objects::tree::str_at;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use k8s_openapi::api::resource::v1::ResourceSlice;
-use kinds::tree::str_at;
 use proto::plugins::{Identity, Verdict};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;

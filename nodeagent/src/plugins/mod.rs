@@ -2,6 +2,8 @@
 //! plugins.
 //!
 //! This module finds them and keeps their connections. `volumes::csi` and `hardware` use them for pods.
+//!
+//! Upstream: `pkg/kubelet/pluginmanager`.
 
 pub mod csi_node;
 pub mod devices;

@@ -24,6 +24,23 @@ const CALL_MAX: Duration = Duration::from_mins(2);
 /// agent.
 pub(super) const ARRIVAL_MAX: Duration = Duration::from_secs(3);
 
+/// The reason why a call to a plugin has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    /// The plugin has refused the call or has not answered. The call may still have had an effect.
+    #[error(transparent)]
+    Rpc(RuntimeError),
+    /// The response is not the expected message.
+    #[error("{0}")]
+    Decode(String),
+}
+
+impl From<CallError> for String {
+    fn from(error: CallError) -> String {
+        error.to_string()
+    }
+}
+
 /// A connection that is opened when it is needed.
 #[derive(Clone)]
 pub struct Socket(pub(super) Channel);
@@ -33,19 +50,19 @@ impl Socket {
         Socket(grpc::unix(path.to_owned()))
     }
 
-    /// Calls a method. The error is a message for an event.
+    /// Calls a method of the plugin.
     pub async fn call<A: Message + Default>(
         &self,
         method: &'static str,
         request: &impl Message,
-    ) -> Result<A, String> {
+    ) -> Result<A, CallError> {
         grpc::decode(self.send(method, request.encode_to_vec()).await?)
-            .map_err(|status| status.message().to_owned())
+            .map_err(|status| CallError::Decode(status.message().to_owned()))
     }
 
-    fn send(&self, method: &'static str, request: Vec<u8>) -> BoxFuture<'static, Result<Bytes, String>> {
+    fn send(&self, method: &'static str, request: Vec<u8>) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let answer = grpc::unary(self.0.clone(), method, request, CALL_MAX);
-        Box::pin(async move { answer.await.map_err(|status| RuntimeError::from(status).to_string()) })
+        Box::pin(async move { answer.await.map_err(|status| CallError::Rpc(status.into())) })
     }
 }
 

@@ -1,9 +1,11 @@
 //! Decides whether the node accepts a pod that was bound to it.
+//!
+//! Upstream: `pkg/kubelet/lifecycle`.
 
 use k8s_openapi::api::core::v1::Pod;
 
+use super::failure::{PodFailure, Reason};
 use super::resources::{self, Totals};
-use super::status::Forced;
 use super::{spec, sysctls};
 
 /// The capacity of the node.
@@ -17,8 +19,8 @@ pub struct Capacity {
 }
 
 /// Rejects a pod that sets kernel parameters which are neither safe nor `allowed`.
-pub fn admit_sysctls(pod: &Pod, allowed: &[String]) -> Result<(), Forced> {
-    sysctls::forbidden(pod, allowed).map_or(Ok(()), |message| Err(refusal("SysctlForbidden", message)))
+pub fn admit_sysctls(pod: &Pod, allowed: &[String]) -> Result<(), PodFailure> {
+    sysctls::forbidden(pod, allowed).map_or(Ok(()), |message| Err(refusal(Reason::SysctlForbidden, message)))
 }
 
 /// Rejects a pod whose node selector does not match the node, or that does not fit beside the accepted pods.
@@ -27,11 +29,11 @@ pub fn admit<'a>(
     others: impl IntoIterator<Item = &'a Pod>,
     capacity: Capacity,
     labels: &std::collections::BTreeMap<String, String>,
-) -> Result<(), Forced> {
+) -> Result<(), PodFailure> {
     let selector = spec::spec(pod).node_selector.iter().flatten();
     if selector.into_iter().any(|(key, value)| labels.get(key) != Some(value)) {
         let message = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
-        return Err(refusal("NodeAffinity", message.into()));
+        return Err(refusal(Reason::NodeAffinity, message.into()));
     }
     let mut used = Totals::default();
     let mut count = 0;
@@ -56,7 +58,7 @@ pub fn admit<'a>(
     if !has_free_ports {
         let message =
             "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
-        return Err(refusal("NodePorts", message.into()));
+        return Err(refusal(Reason::NodePorts, message.into()));
     }
     Ok(())
 }
@@ -79,15 +81,15 @@ fn collide(one: HostPort<'_>, other: HostPort<'_>) -> bool {
     (one.1, one.2) == (other.1, other.2) && (one.0 == other.0 || is_any(one.0) || is_any(other.0))
 }
 
-fn out_of(resource: &str, wanted: i128, used: i128, capacity: i128) -> Forced {
+fn out_of(resource: &'static str, wanted: i128, used: i128, capacity: i128) -> PodFailure {
     let message = format!(
         "Node didn't have enough resource: {resource}, requested: {wanted}, used: {used}, capacity: {capacity}"
     );
-    refusal(&format!("OutOf{resource}"), message)
+    refusal(Reason::OutOf(resource), message)
 }
 
-fn refusal(reason: &str, message: String) -> Forced {
-    Forced { reason: reason.to_owned(), message }
+fn refusal(reason: Reason, message: String) -> PodFailure {
+    PodFailure { reason, message }
 }
 
 #[cfg(test)]
@@ -108,7 +110,7 @@ mod tests {
         let others = [pod("1"), pod("500m")];
         assert_eq!(admit(&pod("500m"), &others, capacity, &none), Ok(()));
         let refused = admit(&pod("501m"), &others, capacity, &none).expect_err("too much");
-        assert_eq!(refused.reason, "OutOfcpu");
+        assert_eq!(refused.reason.to_string(), "OutOfcpu");
         assert_eq!(
             refused.message,
             "Node didn't have enough resource: cpu, requested: 501, used: 1500, capacity: 2000"
@@ -118,9 +120,12 @@ mod tests {
         heavy.spec.as_mut().expect("a specification").overhead =
             serde_json::from_value(overhead).expect("a list");
         let refused = admit(&heavy, &others, capacity, &none).expect_err("too much with its overhead");
-        assert_eq!(refused.reason, "OutOfcpu");
+        assert_eq!(refused.reason.to_string(), "OutOfcpu");
         let three = [pod("0"), pod("0"), pod("0")];
-        assert_eq!(admit(&pod("0"), &three, capacity, &none).expect_err("too many").reason, "OutOfpods");
+        assert_eq!(
+            admit(&pod("0"), &three, capacity, &none).expect_err("too many").reason.to_string(),
+            "OutOfpods"
+        );
     }
 
     #[test]
@@ -139,7 +144,7 @@ mod tests {
         }
         for rejected in [pod("", "TCP", 80), pod("127.0.0.1", "TCP", 80), pod("127.0.0.1", "UDP", 53)] {
             let refused = admit(&rejected, &others, capacity, &none).expect_err("the port is used");
-            assert_eq!(refused.reason, "NodePorts");
+            assert_eq!(refused.reason.to_string(), "NodePorts");
         }
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! The workers see each pod with the resources that the node has allocated. A resize changes them as soon as the pod
 //! fits beside the others with its new requests.
+//!
+//! Upstream: `pkg/kubelet/allocation`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,14 +15,14 @@ use super::spec;
 
 /// The pods with a resize that waits, by uid.
 #[derive(Debug, Default)]
-pub struct Waiting {
-    pods: BTreeMap<String, Wanted>,
+pub struct PendingResizes {
+    pods: BTreeMap<String, PendingResize>,
     /// Number of resizes so far, which orders them by age.
     count: u64,
 }
 
 #[derive(Debug)]
-struct Wanted {
+struct PendingResize {
     /// The pod as the API server has it.
     pod: Pod,
     /// The resources that the node has allocated.
@@ -28,7 +30,7 @@ struct Wanted {
     age: u64,
 }
 
-impl Waiting {
+impl PendingResizes {
     /// Returns the pod with its allocated resources. If it wants others, they wait.
     pub fn hold(&mut self, pod: Pod, allocated: &Pod) -> Pod {
         let uid = spec::uid(&pod);
@@ -39,7 +41,7 @@ impl Waiting {
         let held = with_resources(&pod, allocated);
         self.count += 1;
         let age = self.pods.get(uid).map_or(self.count, |before| before.age);
-        self.pods.insert(uid.to_owned(), Wanted { allocated: held.clone(), age, pod });
+        self.pods.insert(uid.to_owned(), PendingResize { allocated: held.clone(), age, pod });
         held
     }
 
@@ -56,7 +58,7 @@ impl Waiting {
     /// Returns the pods in the order in which the node looks at them: first those that need no more than before, then by
     /// priority, class and age.
     pub fn in_order(&self) -> Vec<Pod> {
-        let mut all: Vec<&Wanted> = self.pods.values().collect();
+        let mut all: Vec<&PendingResize> = self.pods.values().collect();
         all.sort_by_key(|wanted| {
             let (before, after) = (resources::totals(&wanted.allocated), resources::totals(&wanted.pod));
             let grows =
@@ -142,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_resize_waits_until_it_is_taken() {
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingResizes::default();
         assert_eq!(cpu(&waiting.hold(pod("a", "2", 0), &pod("a", "1", 0))), 1000);
         assert_eq!(cpu(&waiting.take("a").expect("it waits")), 2000);
         // Other spellings of the same amount are no resize.
@@ -156,7 +158,7 @@ mod tests {
 
     #[test]
     fn shrinking_pods_come_first_and_then_important_ones() {
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingResizes::default();
         for (uid, wanted, priority) in
             [("old", "2", 0), ("new", "2", 0), ("important", "2", 7), ("less", "500m", 0)]
         {

@@ -1,4 +1,6 @@
 //! The conditions of a pod that the agent sets.
+//!
+//! Upstream: `pkg/kubelet/status`.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
@@ -19,7 +21,7 @@ pub const OWNED: [&str; 6] = [
 
 /// Facts about the pod that its statuses do not contain.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Facts {
+pub struct ConditionInputs {
     /// A sandbox with a network exists.
     pub has_sandbox: bool,
     /// The containers are being removed, to start all of them again.
@@ -28,20 +30,20 @@ pub struct Facts {
 
 /// The content of a condition without its times.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Verdict {
+struct ConditionState {
     kind: &'static str,
     status: bool,
     reason: &'static str,
     message: String,
 }
 
-impl Verdict {
+impl ConditionState {
     fn yes(kind: &'static str) -> Self {
-        Verdict { kind, status: true, reason: "", message: String::new() }
+        ConditionState { kind, status: true, reason: "", message: String::new() }
     }
 
     fn no(kind: &'static str, reason: &'static str, message: String) -> Self {
-        Verdict { kind, status: false, reason, message }
+        ConditionState { kind, status: false, reason, message }
     }
 }
 
@@ -50,13 +52,13 @@ pub fn conditions(
     pod: &Pod,
     statuses: &[ContainerStatus],
     phase: &str,
-    facts: Facts,
+    facts: ConditionInputs,
     old: &[PodCondition],
     now: Timestamp,
 ) -> Vec<PodCondition> {
     let sandbox = match facts.has_sandbox {
-        true => Verdict::yes("PodReadyToStartContainers"),
-        false => Verdict::no("PodReadyToStartContainers", "", String::new()),
+        true => ConditionState::yes("PodReadyToStartContainers"),
+        false => ConditionState::no("PodReadyToStartContainers", "", String::new()),
     };
     let containers_ready = containers_ready(pod, statuses, phase);
     let verdicts = [
@@ -64,27 +66,27 @@ pub fn conditions(
         initialized(pod, statuses, phase),
         ready(pod, &containers_ready),
         containers_ready,
-        Verdict::yes("PodScheduled"),
+        ConditionState::yes("PodScheduled"),
     ];
     let resetting = reset::is_possible(pod).then(|| resetting(phase, facts.resetting));
     verdicts.into_iter().chain(resetting).map(|verdict| condition(pod, verdict, old, now)).collect()
 }
 
-fn resetting(phase: &str, resetting: bool) -> Verdict {
-    let no = |reason| Verdict::no(reset::CONDITION, reason, String::new());
+fn resetting(phase: &str, resetting: bool) -> ConditionState {
+    let no = |reason| ConditionState::no(reset::CONDITION, reason, String::new());
     match (phase, resetting) {
         ("Succeeded", _) => no("PodCompleted"),
         ("Failed", _) => no("PodFailed"),
         (_, false) => no(""),
-        (_, true) => Verdict {
+        (_, true) => ConditionState {
             reason: "RestartAllContainersStarted",
             message: "container exited with restart policy rule".into(),
-            ..Verdict::yes(reset::CONDITION)
+            ..ConditionState::yes(reset::CONDITION)
         },
     }
 }
 
-fn condition(pod: &Pod, verdict: Verdict, old: &[PodCondition], now: Timestamp) -> PodCondition {
+fn condition(pod: &Pod, verdict: ConditionState, old: &[PodCondition], now: Timestamp) -> PodCondition {
     assert!(OWNED.contains(&verdict.kind), "the agent sets only conditions that it owns");
     let status = if verdict.status { "True" } else { "False" };
     let before = old.iter().find(|condition| condition.type_ == verdict.kind);
@@ -110,7 +112,7 @@ fn find<'a>(statuses: &'a [ContainerStatus], name: &str) -> Option<&'a Container
     statuses.iter().find(|status| status.name == name)
 }
 
-fn initialized(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> Verdict {
+fn initialized(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> ConditionState {
     const KIND: &str = "Initialized";
     let mut unknown = Vec::new();
     let mut incomplete = Vec::new();
@@ -123,15 +125,15 @@ fn initialized(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> Verdict 
         }
     }
     if phase == "Succeeded" && unknown.is_empty() {
-        return Verdict { reason: "PodCompleted", ..Verdict::yes(KIND) };
+        return ConditionState { reason: "PodCompleted", ..ConditionState::yes(KIND) };
     }
     let any_main_started = spec::main_containers(pod)
         .iter()
         .filter_map(|container| find(statuses, &container.name))
         .any(has_started_once);
     match lacking(&unknown, "incomplete", &incomplete) {
-        Some(message) if !any_main_started => Verdict::no(KIND, "ContainersNotInitialized", message),
-        _ => Verdict::yes(KIND),
+        Some(message) if !any_main_started => ConditionState::no(KIND, "ContainersNotInitialized", message),
+        _ => ConditionState::yes(KIND),
     }
 }
 
@@ -142,7 +144,7 @@ fn has_started_once(status: &ContainerStatus) -> bool {
         || status.last_state.as_ref().is_some_and(|state| state.terminated.is_some())
 }
 
-fn containers_ready(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> Verdict {
+fn containers_ready(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> ConditionState {
     const KIND: &str = "ContainersReady";
     let sidecars = spec::init_containers(pod).iter().filter(|container| spec::is_sidecar(container));
     let mut unknown = Vec::new();
@@ -155,11 +157,11 @@ fn containers_ready(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> Ver
         }
     }
     match phase {
-        "Succeeded" if unknown.is_empty() => Verdict::no(KIND, "PodCompleted", String::new()),
-        "Failed" => Verdict::no(KIND, "PodFailed", String::new()),
+        "Succeeded" if unknown.is_empty() => ConditionState::no(KIND, "PodCompleted", String::new()),
+        "Failed" => ConditionState::no(KIND, "PodFailed", String::new()),
         _ => match lacking(&unknown, "unready", &unready) {
-            Some(message) => Verdict::no(KIND, "ContainersNotReady", message),
-            None => Verdict::yes(KIND),
+            Some(message) => ConditionState::no(KIND, "ContainersNotReady", message),
+            None => ConditionState::yes(KIND),
         },
     }
 }
@@ -173,10 +175,10 @@ fn lacking(unknown: &[&str], adjective: &str, names: &[&str]) -> Option<String> 
     (!parts.is_empty()).then(|| parts.join(", "))
 }
 
-fn ready(pod: &Pod, containers_ready: &Verdict) -> Verdict {
+fn ready(pod: &Pod, containers_ready: &ConditionState) -> ConditionState {
     const KIND: &str = "Ready";
     if !containers_ready.status {
-        return Verdict { kind: KIND, ..containers_ready.clone() };
+        return ConditionState { kind: KIND, ..containers_ready.clone() };
     }
     let present = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let gates = spec::spec(pod).readiness_gates.iter().flatten();
@@ -196,7 +198,7 @@ fn ready(pod: &Pod, containers_ready: &Verdict) -> Verdict {
         })
         .collect();
     if failures.is_empty() {
-        return Verdict::yes(KIND);
+        return ConditionState::yes(KIND);
     }
-    Verdict::no(KIND, "ReadinessGatesNotReady", failures.join(", "))
+    ConditionState::no(KIND, "ReadinessGatesNotReady", failures.join(", "))
 }

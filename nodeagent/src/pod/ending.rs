@@ -6,15 +6,16 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
+use super::failure::{PodFailure, Reason};
 use super::spec;
-use super::status::{Forced, is_final};
+use super::status::is_final;
 
 const DISRUPTION: &str = "DisruptionTarget";
 
 /// The decision to end a pod.
 #[derive(Debug, Clone)]
 pub struct Ending {
-    pub why: Forced,
+    pub why: PodFailure,
     /// The longest grace period, in seconds.
     pub grace: i64,
     /// The time of the decision if the node is the cause, and not the pod itself. Jobs can ignore such failures.
@@ -53,16 +54,16 @@ pub fn deadline(pod: &Pod, status: &PodStatus) -> Option<Timestamp> {
     start.checked_add(SignedDuration::from_secs(seconds)).ok()
 }
 
-pub fn overdue(pod: &Pod, status: &PodStatus, now: Timestamp) -> Option<Forced> {
+pub fn overdue(pod: &Pod, status: &PodStatus, now: Timestamp) -> Option<PodFailure> {
     let late = deadline(pod, status).is_some_and(|deadline| now >= deadline);
-    (late && !is_final(status)).then(|| Forced {
-        reason: "DeadlineExceeded".into(),
+    (late && !is_final(status)).then(|| PodFailure {
+        reason: Reason::DeadlineExceeded,
         message: "Pod was active on the node longer than the specified deadline".into(),
     })
 }
 
 /// The reason of a pod that the topology policy rejects.
-pub fn misplaced() -> Forced {
+pub fn misplaced() -> PodFailure {
     let message = "Pod was rejected: Resources cannot be allocated with Topology locality".into();
-    Forced { reason: "TopologyAffinityError".into(), message }
+    PodFailure { reason: Reason::TopologyAffinityError, message }
 }

@@ -1,130 +1,35 @@
 //! Executes the actions of a plan. All decisions are in the plan.
-//!
-//! Import circle with `pod::resize`, `pod::start` and `pod::stop`: each action is executed in the round that is
-//! defined here.
-
-use std::sync::Arc;
-use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
-use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
-use super::memory::{Memory, Pull, Volumes, Waiting};
-use super::observed::Observed;
-use super::plan::Action;
-use super::resources::{self, Amounts, Totals};
+use super::action::Action;
+use super::memory::{Volumes, Waiting};
+use super::resources::{self, Totals};
+use super::round::{ActionFailed, Round, START_RETRY, Update};
 use super::{isolation, resize, spec, start, stop};
-use crate::container::{dns, sandbox};
+use crate::container::sandbox;
 use crate::events::Severity;
 use crate::hardware::claims;
 use crate::hardware::grant::{self, Denial};
 use crate::node;
-use crate::shared::Shared;
 use crate::volumes;
 
 /// Shortest time between two updates of the volumes.
 const RETRY: SignedDuration = SignedDuration::from_secs(2);
-/// Pause after a failed start; upstream's pause after a failed sync.
-pub const START_RETRY: SignedDuration = SignedDuration::from_secs(10);
 
-/// A change of the worker's memory, sent while actions are executed.
-#[derive(Debug)]
-pub enum Update {
-    /// Result of setting up or updating the volumes.
-    Volumes(Volumes),
-    /// No sandbox is created before this time.
-    SandboxRetry(Option<Timestamp>),
-    /// The reason why a container waits; `None` if it does not.
-    Waiting(String, Option<Waiting>),
-    /// The container is not started before this time.
-    Retry(String, Option<Timestamp>),
-    /// The state of the pulls of an image.
-    Pull(String, Option<Pull>),
-    /// The preStop hook of the container with this id has started.
-    Stopping(String),
-    /// The container with this id has this CPU and memory.
-    Sized(String, Amounts),
-    /// The pod's cgroup has these limits.
-    PodSized(Totals),
-    /// The result of a resize: the failure, and the time of the next attempt.
-    ResizeFailed(Option<(String, Timestamp)>),
-    /// The container with this id is stopped because a resize demands a new one.
-    Replaced(String),
-    /// The topology policy of the node rejects the pod.
-    Misplaced,
-    /// All volumes are unmounted.
-    TornDown,
-}
-
-impl Update {
-    /// Applies the change.
-    pub fn apply(self, memory: &mut Memory) {
-        fn put<T>(map: &mut std::collections::BTreeMap<String, T>, key: String, value: Option<T>) {
-            match value {
-                Some(value) => map.insert(key, value),
-                None => map.remove(&key),
-            };
+/// Executes the actions in order, until one fails or the round is cancelled.
+pub async fn run(round: Round, actions: Vec<Action>) -> Result<(), ActionFailed> {
+    for action in actions {
+        if round.cancelled.is_cancelled() {
+            return Ok(());
         }
-        match self {
-            Update::Volumes(volumes) => memory.volumes = volumes,
-            Update::SandboxRetry(at) => memory.sandbox_retry_at = at,
-            Update::Waiting(name, waiting) => put(&mut memory.waiting, name, waiting),
-            Update::Retry(name, at) => put(&mut memory.retry_at, name, at),
-            Update::Pull(image, pull) => put(&mut memory.pulls, image, pull),
-            Update::Stopping(id) => {
-                memory.stopping.entry(id).or_insert_with(Timestamp::now);
-            }
-            Update::Sized(id, amounts) => {
-                memory.sizes.insert(id, amounts);
-            }
-            Update::PodSized(totals) => memory.pod_size = Some(totals),
-            Update::ResizeFailed(error) => memory.resize_error = error,
-            Update::Replaced(id) => {
-                memory.replaced.insert(id);
-            }
-            Update::Misplaced => memory.is_misplaced = true,
-            Update::TornDown => memory.torn_down = true,
-        }
+        round.act(action).await?;
     }
-}
-
-/// Executes the actions of one plan for one pod.
-#[derive(Clone)]
-pub struct Round {
-    pub shared: Arc<Shared>,
-    pub pod: Arc<Pod>,
-    /// The observation that the plan is based on.
-    pub observed: Arc<Observed>,
-    /// The memory that the plan is based on.
-    pub memory: Arc<Memory>,
-    /// Receives changes of the memory.
-    pub updates: mpsc::UnboundedSender<Update>,
-    /// Cancelled when the plan is obsolete. The round then stops waiting, but requests to the runtime that change its
-    /// state are finished.
-    pub cancelled: CancellationToken,
+    Ok(())
 }
 
 impl Round {
-    /// Sends a change of the memory to the worker.
-    pub fn send(&self, update: Update) {
-        // Fails only if the worker has ended and no longer needs its memory.
-        let _ = self.updates.send(update);
-    }
-
-    /// Executes the actions in order. An error asks for a pause before the next plan.
-    pub async fn run(self, actions: Vec<Action>) -> Result<(), ()> {
-        for action in actions {
-            if self.cancelled.is_cancelled() {
-                return Ok(());
-            }
-            self.act(action).await?;
-        }
-        Ok(())
-    }
-
-    async fn act(&self, action: Action) -> Result<(), ()> {
+    async fn act(&self, action: Action) -> Result<(), ActionFailed> {
         match action {
             Action::SetUp => self.set_up().await,
             Action::RefreshVolumes => self.refresh().await,
@@ -165,11 +70,15 @@ impl Round {
     }
 
     /// Makes a request that removes something. A missing object counts as success.
-    async fn checked(&self, what: &str, answer: crate::runtime::Answer<'_, ()>) -> Result<(), ()> {
+    async fn checked(
+        &self,
+        what: &str,
+        answer: crate::runtime::RuntimeFuture<'_, ()>,
+    ) -> Result<(), ActionFailed> {
         match answer.await {
             Err(error) if !error.is_not_found() => {
                 tracing::warn!(pod = spec::full_name(&self.pod), %error, operation = what, "request to the runtime failed");
-                Err(())
+                Err(ActionFailed)
             }
             _ => Ok(()),
         }
@@ -183,7 +92,7 @@ impl Round {
         self.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default()
     }
 
-    async fn set_up(&self) -> Result<(), ()> {
+    async fn set_up(&self) -> Result<(), ActionFailed> {
         let (options, pod) = (&self.shared.options, &self.pod);
         let pod_dir = options.pod_dir(spec::uid(pod));
         let logs = options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
@@ -204,9 +113,13 @@ impl Round {
         {
             return Ok(());
         }
-        let place = self.shared.place(pod, &self.ips());
-        let context =
-            volumes::Context { shared: &self.shared, pod_dir: &pod_dir, place: &place, now: self.now() };
+        let downward_values = self.shared.downward_values(pod, &self.ips());
+        let context = volumes::Context {
+            shared: &self.shared,
+            pod_dir: &pod_dir,
+            downward_values: &downward_values,
+            now: self.now(),
+        };
         match self.unless_cancelled(volumes::set_up(context, pod)).await {
             Some(Ok(refresh_at)) => self.send(Update::Volumes(Volumes::Ready { refresh_at })),
             Some(Err(failure)) => {
@@ -252,11 +165,16 @@ impl Round {
         Ok(())
     }
 
-    async fn refresh(&self) -> Result<(), ()> {
+    async fn refresh(&self) -> Result<(), ActionFailed> {
         let pod_dir = self.shared.options.pod_dir(spec::uid(&self.pod));
-        let place = self.shared.place(&self.pod, &self.ips());
+        let downward_values = self.shared.downward_values(&self.pod, &self.ips());
         let now = self.now();
-        let context = volumes::Context { shared: &self.shared, pod_dir: &pod_dir, place: &place, now };
+        let context = volumes::Context {
+            shared: &self.shared,
+            pod_dir: &pod_dir,
+            downward_values: &downward_values,
+            now,
+        };
         let result = self.unless_cancelled(volumes::update(context, &self.pod)).await;
         // The old content remains if a source cannot be read.
         let refresh_at = match result {
@@ -271,7 +189,7 @@ impl Round {
         Ok(())
     }
 
-    async fn run_sandbox(&self, attempt: u32) -> Result<(), ()> {
+    async fn run_sandbox(&self, attempt: u32) -> Result<(), ActionFailed> {
         let (options, pod) = (&self.shared.options, &self.pod);
         if attempt > 0 {
             let message = "Pod sandbox changed, it will be killed and re-created.";
@@ -301,14 +219,7 @@ impl Round {
         Ok(())
     }
 
-    /// Returns the pod's resolver configuration.
-    pub fn dns(&self) -> dns::Dns {
-        let options = &self.shared.options;
-        let node = node::resolver::read(&options.resolv_conf);
-        dns::dns(&self.pod, &node, &options.cluster_dns, &options.cluster_domain)
-    }
-
-    async fn tear_down(&self) -> Result<(), ()> {
+    async fn tear_down(&self) -> Result<(), ActionFailed> {
         let pod_dir = self.shared.options.pod_dir(spec::uid(&self.pod));
         let (shared, uid) = (&self.shared, spec::uid(&self.pod));
         let released = Box::pin(async {
@@ -322,7 +233,7 @@ impl Round {
                 error,
                 "failed to release volumes and devices, retrying"
             );
-            return Err(());
+            return Err(ActionFailed);
         }
         let runtime = self.shared.runtime.as_ref();
         let released = volumes::image::release(runtime, &pod_dir, spec::uid(&self.pod));
@@ -333,7 +244,7 @@ impl Round {
         Ok(())
     }
 
-    fn remove_directories(&self) -> Result<(), ()> {
+    fn remove_directories(&self) -> Result<(), ActionFailed> {
         // Deleting through a mount would destroy data that does not belong to the pod.
         assert!(self.memory.torn_down, "directories are removed only after the volumes are unmounted");
         let (options, pod) = (&self.shared.options, &self.pod);
@@ -356,30 +267,10 @@ impl Round {
         Ok(())
     }
 
-    /// Returns the path of the link under which log collectors find a container's log.
-    pub fn log_link(&self, name: &str, id: &str) -> Option<std::path::PathBuf> {
-        let dir = self.shared.options.log_links_dir.as_ref()?;
-        let (pod, namespace) = (spec::name(&self.pod), spec::namespace(&self.pod));
-        Some(dir.join(format!("{pod}_{namespace}_{name}-{id}.log")))
-    }
-
     fn remove_log_link(&self, id: &str) {
         let container = self.observed.containers.iter().find(|container| container.id == id);
         if let Some(link) = container.and_then(|container| self.log_link(&container.name, id)) {
             let _ = std::fs::remove_file(link);
         }
     }
-
-    /// Returns `None` if the round is cancelled before `work` ends.
-    pub async fn unless_cancelled<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            result = work => Some(result),
-            () = self.cancelled.cancelled() => None,
-        }
-    }
-}
-
-/// Converts a duration. Negative ones become zero.
-pub fn std_duration(duration: SignedDuration) -> Duration {
-    Duration::try_from(duration).unwrap_or_default()
 }

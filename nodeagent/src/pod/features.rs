@@ -1,16 +1,18 @@
 //! Refuses pods that ask for something that this node cannot do.
+//!
+//! Upstream: `pkg/kubelet/lifecycle`.
 
 use k8s_openapi::api::core::v1::{AppArmorProfile, Pod};
 
+use super::failure::{PodFailure, Reason};
 use super::spec;
-use super::status::Forced;
 use crate::container::security;
 
 /// The label that selects the operating system.
 const OS_LABEL: &str = "kubernetes.io/os";
-/// What the node can do.
+/// The optional features that the node supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Abilities {
+pub struct NodeFeatures {
     /// The runtime can leave out the groups of the image.
     pub strict_groups: bool,
     /// The kernel enforces AppArmor profiles.
@@ -24,25 +26,25 @@ pub fn has_app_armor() -> bool {
 }
 
 /// Returns upstream's reason and message if the node cannot run the pod as it asks.
-pub fn refusal(pod: &Pod, abilities: Abilities) -> Option<Forced> {
-    let refuse = |reason: &str, message: String| Some(Forced { reason: reason.to_owned(), message });
+pub fn refusal(pod: &Pod, supported: NodeFeatures) -> Option<PodFailure> {
+    let refuse = |reason: Reason, message: String| Some(PodFailure { reason, message });
     let of_label = pod.metadata.labels.as_ref().and_then(|labels| labels.get(OS_LABEL));
     if of_label.is_some_and(|name| name != "linux") {
         let message = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
-        return refuse("PodOSSelectorNodeLabelDoesNotMatch", message.to_owned());
+        return refuse(Reason::PodOsSelectorNodeLabelDoesNotMatch, message.to_owned());
     }
     if spec::spec(pod).os.as_ref().is_some_and(|os| os.name != "linux") {
         let message = "Failed to admit pod as the OS field doesn't match node OS";
-        return refuse("PodOSNotSupported", message.to_owned());
+        return refuse(Reason::PodOsNotSupported, message.to_owned());
     }
     let context = spec::spec(pod).security_context.as_ref();
     let policy = context.and_then(|context| context.supplemental_groups_policy.as_deref());
-    if policy == Some("Strict") && !abilities.strict_groups {
+    if policy == Some("Strict") && !supported.strict_groups {
         let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
-        return refuse("SupplementalGroupsPolicyNotSupported", message.to_owned());
+        return refuse(Reason::SupplementalGroupsPolicyNotSupported, message.to_owned());
     }
-    if let Some(why) = app_armor(pod, abilities.app_armor) {
-        return refuse("AppArmor", format!("Cannot enforce AppArmor: {why}"));
+    if let Some(why) = app_armor(pod, supported.app_armor) {
+        return refuse(Reason::AppArmor, format!("Cannot enforce AppArmor: {why}"));
     }
     None
 }
@@ -70,14 +72,14 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    const ALL: Abilities = Abilities { strict_groups: true, app_armor: true };
-    const NONE: Abilities = Abilities { strict_groups: false, app_armor: false };
+    const ALL: NodeFeatures = NodeFeatures { strict_groups: true, app_armor: true };
+    const NONE: NodeFeatures = NodeFeatures { strict_groups: false, app_armor: false };
 
-    fn check(abilities: Abilities, spec: Value, expected: &str) {
+    fn check(supported: NodeFeatures, spec: Value, expected: &str) {
         let mut tree = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c"}]}});
         tree["spec"].as_object_mut().expect("a map").extend(spec.as_object().expect("a map").clone());
         let pod: Pod = serde_json::from_value(tree).expect("a pod");
-        let refused = refusal(&pod, abilities).map(|forced| format!("{}: {}", forced.reason, forced.message));
+        let refused = refusal(&pod, supported).map(|forced| format!("{}: {}", forced.reason, forced.message));
         assert_eq!(refused.unwrap_or_default(), expected, "{spec}");
     }
 

@@ -6,21 +6,21 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::{Container, ImageVolumeSource};
 use proto::cri::{Image, ImageSpec};
 
-use super::execute::Round;
-use super::{spec, start};
-use crate::images::Wanted;
+use super::round::Round;
+use super::{pull, spec};
+use crate::images::RequiredImage;
 use crate::volumes::{self, image};
 
 /// Images by the name of their volume.
-pub type Pulled = BTreeMap<String, Image>;
-/// What the runtime has to mount itself, by the name of the volume.
-pub type ByRuntime = BTreeMap<String, ImageSpec>;
+pub type PulledImages = BTreeMap<String, Image>;
+/// The images that the runtime has to mount itself, by the name of the volume.
+pub type RuntimeMounts = BTreeMap<String, ImageSpec>;
 
 /// Pulls the images of the container's volumes whose files are not mounted yet. Returns `None` if the container has to
 /// wait; the worker then knows the reason.
-pub async fn pull(round: &Round, container: &Container) -> Option<Pulled> {
+pub async fn pull(round: &Round, container: &Container) -> Option<PulledImages> {
     let pod_dir = round.shared.options.pod_dir(spec::uid(&round.pod));
-    let mut pulled = Pulled::new();
+    let mut pulled = PulledImages::new();
     for (volume, source) in used(round, container) {
         let is_mounted = volumes::path(&pod_dir, volume).is_some_and(|path| {
             // If the mounts cannot be read, mounting will fail and give the reason.
@@ -29,21 +29,21 @@ pub async fn pull(round: &Round, container: &Container) -> Option<Pulled> {
         if is_mounted || pulled.contains_key(&volume.name) {
             continue;
         }
-        let wanted = Wanted {
+        let wanted = RequiredImage {
             pod: &round.pod,
             container: None,
             image: source.reference.as_deref().unwrap_or_default(),
             policy: source.pull_policy.as_deref(),
         };
-        pulled.insert(volume.name.clone(), start::available(round, container, wanted).await?);
+        pulled.insert(volume.name.clone(), pull::ensure(round, container, wanted).await?);
     }
     Some(pulled)
 }
 
 /// Mounts the files of pulled images in the pod's directory. Returns the images that the runtime mounts itself.
-pub async fn mount(round: &Round, pulled: &Pulled) -> Result<ByRuntime, String> {
+pub async fn mount(round: &Round, pulled: &PulledImages) -> Result<RuntimeMounts, String> {
     let pod_dir = round.shared.options.pod_dir(spec::uid(&round.pod));
-    let mut by_runtime = ByRuntime::new();
+    let mut by_runtime = RuntimeMounts::new();
     let volumes = spec::spec(&round.pod).volumes.iter().flatten();
     for volume in volumes {
         let Some(pulled) = pulled.get(&volume.name) else { continue };

@@ -1,4 +1,6 @@
 //! How a pod is separated from the node: the handler of its runtime class, and its user namespace.
+//!
+//! Upstream: `pkg/kubelet/runtimeclass`, `pkg/kubelet/userns`.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -12,7 +14,7 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use serde_json::{Value, json};
 
 use super::spec;
-use crate::container::sandbox::Isolation;
+use crate::container::isolation::Isolation;
 use crate::container::security::IDS_PER_POD;
 use crate::shared::Shared;
 

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
 
-use super::memory::Failed;
+use super::memory::FailedProbe;
 use super::observed::{Container, Observed};
 use super::spec;
 
@@ -35,7 +35,7 @@ pub enum Cause {
     /// The pod ends, or the container is replaced.
     Normal,
     /// A probe failed, whose own grace period then applies.
-    Probe(Failed),
+    Probe(FailedProbe),
     /// All containers of the pod start anew. There is no grace period.
     Reset,
 }
@@ -72,8 +72,12 @@ fn predecessors(pod: &Pod, observed: &Observed, container: &Container) -> Vec<St
 pub fn grace(pod: &Pod, container: Option<&Spec>, cause: Cause) -> SignedDuration {
     let own = container.and_then(|container| match cause {
         Cause::Normal => None,
-        Cause::Probe(Failed::Liveness) => container.liveness_probe.as_ref()?.termination_grace_period_seconds,
-        Cause::Probe(Failed::Startup) => container.startup_probe.as_ref()?.termination_grace_period_seconds,
+        Cause::Probe(FailedProbe::Liveness) => {
+            container.liveness_probe.as_ref()?.termination_grace_period_seconds
+        }
+        Cause::Probe(FailedProbe::Startup) => {
+            container.startup_probe.as_ref()?.termination_grace_period_seconds
+        }
         Cause::Reset => Some(0),
     });
     let deleting = pod.metadata.deletion_grace_period_seconds.is_some();
@@ -97,13 +101,13 @@ mod tests {
             let found = grace(&pod, spec::main_containers(&pod).first(), cause);
             assert_eq!(found.as_secs(), expected, "{deletion:?} {probe:?} {cause:?}");
         };
-        let liveness = Cause::Probe(Failed::Liveness);
+        let liveness = Cause::Probe(FailedProbe::Liveness);
         check(None, None, Cause::Normal, 60);
         check(None, Some(5), Cause::Normal, 60);
         check(None, Some(5), liveness, 5);
         check(None, Some(90), liveness, 90);
         check(None, None, liveness, 60);
-        check(None, Some(5), Cause::Probe(Failed::Startup), 60);
+        check(None, Some(5), Cause::Probe(FailedProbe::Startup), 60);
         check(Some(1), Some(5), liveness, 1);
         check(None, Some(5), Cause::Reset, 0);
         check(Some(i64::MAX), None, Cause::Normal, GRACE_SECONDS_MAX);

@@ -1,4 +1,4 @@
-//! What a worker remembers between two observations, besides the state in the runtime and in the API.
+//! The state that a worker keeps between two observations, besides the state in the runtime and in the API.
 //!
 //! All of it may be lost. After a restart, the agent starts the back-offs anew and takes the probe results from the
 //! last reported status.
@@ -23,7 +23,7 @@ pub struct Waiting {
 
 /// The failed probe that demands a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Failed {
+pub enum FailedProbe {
     /// The container has stopped working.
     Liveness,
     /// The container has not started in time.
@@ -66,7 +66,7 @@ pub struct Memory {
     /// Results of readiness probes, by container id. Missing if not known yet.
     pub ready: BTreeMap<String, bool>,
     /// Containers that have to be restarted because of a probe, by id.
-    pub unhealthy: BTreeMap<String, Failed>,
+    pub unhealthy: BTreeMap<String, FailedProbe>,
     /// Names of the containers that the current round starts. Their back-off has been checked already.
     pub starting: std::collections::BTreeSet<String>,
     /// CPU and memory that the containers have, by id.

@@ -2,8 +2,11 @@
 //!
 //! Each pod has one [`worker`], which observes the runtime, calls the pure functions, and acts through [`execute`].
 //! [`plan`] decides the next actions, [`status`] and [`phase`] decide what is reported. The [`supervisor`] starts the
-//! workers.
+//! workers. [`action`] lists what a plan can contain, and [`round`] holds the inputs of the actions.
+//!
+//! Upstream: `pkg/kubelet`, `pkg/kubelet/kuberuntime`.
 
+pub mod action;
 pub mod admission;
 pub mod allocation;
 pub mod backoff;
@@ -11,6 +14,7 @@ pub mod conditions;
 pub mod ending;
 pub mod env_files;
 pub mod execute;
+pub mod failure;
 pub mod features;
 pub mod image_volumes;
 pub mod isolation;
@@ -22,10 +26,12 @@ pub mod phase;
 pub mod plan;
 pub mod pods;
 pub mod preemption;
+pub mod pull;
 pub mod report;
 pub mod reset;
 pub mod resize;
 pub mod resources;
+pub mod round;
 pub mod spec;
 pub mod start;
 pub mod status;

@@ -1,4 +1,6 @@
 //! Observes the sandboxes and containers of one pod in the runtime.
+//!
+//! Upstream: `pkg/kubelet/pleg`, `pkg/kubelet/kuberuntime`.
 
 use std::collections::BTreeMap;
 

@@ -22,7 +22,7 @@ struct Tally {
 
 /// Facts about the pod that its statuses do not contain.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Circumstances<'a> {
+pub struct PhaseInputs<'a> {
     /// The pod is being deleted or has to end, so that no container restarts.
     pub ending: bool,
     /// A main container has started in the current sandbox.
@@ -31,7 +31,7 @@ pub struct Circumstances<'a> {
     pub starting: Option<&'a BTreeSet<String>>,
 }
 
-impl Circumstances<'_> {
+impl PhaseInputs<'_> {
     /// Whether a container that has ended restarts.
     fn restarts(&self, pod: &Pod, role: Role, container: &Container, end: &ContainerStateTerminated) -> bool {
         end.reason.as_deref() == Some(reset::REASON)
@@ -41,8 +41,8 @@ impl Circumstances<'_> {
 }
 
 /// Returns the phase that the statuses imply. The caller has to keep a phase that is final.
-pub fn phase(pod: &Pod, statuses: &[ContainerStatus], circumstances: Circumstances<'_>) -> &'static str {
-    let init = InitTally::of(pod, statuses, circumstances);
+pub fn phase(pod: &Pod, statuses: &[ContainerStatus], inputs: PhaseInputs<'_>) -> &'static str {
+    let init = InitTally::of(pod, statuses, inputs);
     if init.failed_for_good {
         return "Failed";
     }
@@ -51,12 +51,12 @@ pub fn phase(pod: &Pod, statuses: &[ContainerStatus], circumstances: Circumstanc
         tally.count_sidecar(find(statuses, &container.name));
     }
     for container in spec::main_containers(pod) {
-        let restarts = |end: &_| circumstances.restarts(pod, Role::Main, container, end);
+        let restarts = |end: &_| inputs.restarts(pod, Role::Main, container, end);
         tally.count_main(find(statuses, &container.name), restarts);
     }
     assert!(tally.succeeded <= tally.stopped, "a container that succeeded has stopped");
     assert!(tally.stopped_for_good <= tally.stopped, "a container that never restarts has stopped");
-    let initializing = init.pending || (init.sidecar_pending && !circumstances.initialized);
+    let initializing = init.pending || (init.sidecar_pending && !inputs.initialized);
     if initializing || tally.waiting > 0 || tally.unknown > 0 {
         return "Pending";
     }
@@ -64,7 +64,7 @@ pub fn phase(pod: &Pod, statuses: &[ContainerStatus], circumstances: Circumstanc
         Tally { running: 1.., .. } => "Running",
         Tally { stopped: 0, .. } => "Pending",
         // A container is about to restart.
-        _ if !circumstances.ending && tally.stopped != tally.stopped_for_good => "Running",
+        _ if !inputs.ending && tally.stopped != tally.stopped_for_good => "Running",
         _ if tally.stopped == tally.succeeded => "Succeeded",
         _ => "Failed",
     }
@@ -78,7 +78,7 @@ struct InitTally {
 }
 
 impl InitTally {
-    fn of(pod: &Pod, statuses: &[ContainerStatus], circumstances: Circumstances<'_>) -> Self {
+    fn of(pod: &Pod, statuses: &[ContainerStatus], inputs: PhaseInputs<'_>) -> Self {
         let mut tally = InitTally::default();
         for container in spec::init_containers(pod) {
             let status = find(statuses, &container.name);
@@ -92,7 +92,7 @@ impl InitTally {
             }
             match status.and_then(ended) {
                 Some(end) if end.exit_code != 0 => {
-                    tally.failed_for_good |= !circumstances.restarts(pod, Role::Init, container, end);
+                    tally.failed_for_good |= !inputs.restarts(pod, Role::Init, container, end);
                     tally.pending |= state.is_some_and(|state| state.running.is_some());
                 }
                 // A container that succeeded is not started again, so it cannot be waiting.

@@ -5,15 +5,18 @@
 //! planned once more. It never touches containers of other pods, and never restarts a container that runs as
 //! specified.
 //!
-//! Import circle with `pod::resize`: resizing is planned there, with the view and the actions of this module.
+//! Upstream: `pkg/kubelet/kuberuntime`.
+
+mod invariants;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
 use values::duration;
 
+use super::action::Action;
 use super::backoff::Backoff;
 use super::kill::{self, Cause, Kill};
-use super::memory::{Failed, Memory, Volumes};
+use super::memory::{FailedProbe, Memory, Volumes};
 use super::observed::{Container, Observed, Sandbox, State};
 use super::reset;
 use super::resize;
@@ -40,45 +43,7 @@ pub struct View<'a> {
     pub now: Timestamp,
 }
 
-/// One action. The executor makes no decisions of its own.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
-    /// Create directories, cgroups and volumes.
-    SetUp,
-    /// Update the volumes whose sources may have changed.
-    RefreshVolumes,
-    /// Create a sandbox.
-    RunSandbox {
-        /// Number of earlier sandboxes.
-        attempt: u32,
-    },
-    /// Stop a sandbox and disconnect it from the network.
-    StopSandbox { id: String },
-    /// Delete a sandbox and its containers.
-    RemoveSandbox { id: String },
-    /// Pull the image, create and start a container, and run its postStart hook.
-    Start {
-        sandbox: String,
-        name: String,
-        role: Role,
-        /// Number of earlier containers with this name, if the runtime has any of them.
-        attempt: Option<u32>,
-    },
-    /// Stop several containers at the same time.
-    Kill(Vec<Kill>),
-    /// Stop containers whose resize demands new ones.
-    Replace(Vec<Kill>),
-    /// Change the limits of running containers and of the pod's cgroup.
-    Resize,
-    /// Delete a container.
-    Remove { id: String },
-    /// Unmount volumes and remove cgroups.
-    TearDown,
-    /// Remove the pod's directories and logs.
-    RemoveDirectories,
-}
-
-/// The actions, and what else follows from the view.
+/// The next actions for a pod, and the time of the next plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Actions to execute now.
@@ -111,49 +76,8 @@ pub fn plan(view: &View<'_>) -> Plan {
         Goal::Stop => plan_stop(view),
         Goal::Forget => plan_forget(view),
     };
-    check(view, &plan);
+    invariants::check(view, &plan);
     plan
-}
-
-/// Asserts the rules that every plan follows.
-fn check(view: &View<'_>, plan: &Plan) {
-    let is_running = view.observed.running().next().is_some();
-    for action in &plan.actions {
-        match action {
-            Action::SetUp
-            | Action::RefreshVolumes
-            | Action::RunSandbox { .. }
-            | Action::Start { .. }
-            | Action::Replace(_)
-            | Action::Resize => {
-                assert!(view.goal == Goal::Run, "nothing is started for a pod that has to end");
-            }
-            Action::TearDown => {
-                assert!(view.goal != Goal::Run, "a pod that should run keeps its volumes");
-                assert!(!is_running, "volumes are unmounted only after all containers have stopped");
-            }
-            Action::RemoveDirectories => {
-                assert!(
-                    view.goal == Goal::Forget,
-                    "the directories remain as long as the pod's object exists"
-                );
-                assert!(
-                    view.memory.torn_down,
-                    "directories are removed only after the volumes are unmounted"
-                );
-            }
-            Action::StopSandbox { .. }
-            | Action::RemoveSandbox { .. }
-            | Action::Kill(_)
-            | Action::Remove { .. } => {}
-        }
-    }
-    assert!(!plan.stopped || !is_running, "a pod has stopped only when none of its containers runs");
-    assert!(!plan.forgotten || plan.stopped, "a pod is forgotten only after it has stopped");
-    assert!(
-        plan.wake_at.is_none_or(|at| at > view.now),
-        "a time in the past would wake the worker without a pause"
-    );
 }
 
 fn plan_run(view: &View<'_>) -> Plan {
@@ -175,7 +99,7 @@ fn plan_run(view: &View<'_>) -> Plan {
     let Some(sandbox) = view.observed.usable_sandbox(spec::host_network(view.pod)) else {
         return plan_sandbox(view, plan);
     };
-    let (steps, retry_at) = resize::plan(view);
+    let (steps, retry_at) = resize::plan(view.pod, view.observed, view.memory, view.now);
     plan.actions.extend(steps);
     retry_at.into_iter().for_each(|at| plan.wake(at));
     plan_containers(view, sandbox, &mut plan);
@@ -380,8 +304,8 @@ fn plan_running(
     }
     let Some(probe) = view.memory.unhealthy.get(&running.id).copied() else { return };
     let which = match probe {
-        Failed::Liveness => "liveness",
-        Failed::Startup => "startup",
+        FailedProbe::Liveness => "liveness",
+        FailedProbe::Startup => "startup",
     };
     let restarts = spec::restart_policy(view.pod, container) != "Never";
     let message = format!("{subject} failed {which} probe{}", suffix(restarts));

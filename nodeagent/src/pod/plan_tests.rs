@@ -14,11 +14,12 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
+use super::action::Action;
 use super::backoff::Backoff;
 use super::kill::Kill;
-use super::memory::{Failed, Memory, Volumes};
+use super::memory::{FailedProbe, Memory, Volumes};
 use super::observed::{Container, Observed, Sandbox, State};
-use super::plan::{Action, Goal, Plan, View, plan};
+use super::plan::{Goal, Plan, View, plan};
 
 fn now() -> Timestamp {
     Timestamp::UNIX_EPOCH + SignedDuration::from_hours(24)
@@ -139,7 +140,7 @@ fn memory(text: &str) -> Memory {
                 let delay = SignedDuration::from_secs(seconds.parse().expect("a number"));
                 memory.restarts.insert((*name).into(), Backoff { delay, updated: now() - delay });
             }
-            ["liveness", id] => drop(memory.unhealthy.insert((*id).into(), Failed::Liveness)),
+            ["liveness", id] => drop(memory.unhealthy.insert((*id).into(), FailedProbe::Liveness)),
             ["starting", name] => drop(memory.starting.insert((*name).into())),
             ["started", id] => drop(memory.started.insert((*id).into(), true)),
             ["unstarted" | "outdated", _] => {}

@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use tokio::sync::watch;
 
 use super::ending::Ending;
-use super::observed::Observed;
-use super::worker::{Observation, Target};
+use super::failure::PodFailure;
+use super::observed::{Observed, State};
 use super::{spec, status};
-use crate::metrics::Numbers;
 
-/// The supervisor adds and removes the entries. Clones share them.
+/// The pods that have a worker, by uid. The supervisor adds and removes the entries. Clones share them.
 #[derive(Clone, Default)]
 pub struct Pods {
     pub(super) entries: Arc<RwLock<BTreeMap<String, Entry>>>,
@@ -28,9 +27,48 @@ const START_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct Entry {
     /// The desired state.
-    pub target: watch::Sender<Target>,
+    pub desired: watch::Sender<DesiredPod>,
     /// The observed state.
     pub observation: watch::Receiver<Observation>,
+}
+
+/// The desired state of the pod.
+#[derive(Debug, Clone)]
+pub struct DesiredPod {
+    /// The object as the watch last delivered it.
+    pub pod: Arc<Pod>,
+    /// Uid of the object that shows the pod in the API; `None` if a static pod has none yet.
+    pub object: Option<String>,
+    /// The object no longer exists.
+    pub removed: bool,
+    /// The reason why the node rejects the pod.
+    pub refused: Option<PodFailure>,
+    /// The reason why the node has not accepted a resize.
+    pub deferred: Option<String>,
+    pub ending: Option<Ending>,
+}
+
+/// The observed state of the pod, for other parts of the agent.
+#[derive(Debug, Clone, Default)]
+pub struct Observation {
+    pub observed: Arc<Observed>,
+    /// The last computed status.
+    pub status: Arc<PodStatus>,
+}
+
+/// The sandboxes and containers of a node, for metrics.
+#[derive(Debug, Default)]
+pub struct RuntimeCounts {
+    /// Number of pods with a ready sandbox.
+    pub pods: usize,
+    containers: Vec<State>,
+}
+
+impl RuntimeCounts {
+    /// Returns the number of containers in a state.
+    pub fn of(&self, state: State) -> usize {
+        self.containers.iter().filter(|other| **other == state).count()
+    }
 }
 
 impl Pods {
@@ -40,13 +78,13 @@ impl Pods {
         let mut same: Vec<&Entry> = pods
             .values()
             .filter(|entry| {
-                let target = entry.target.borrow();
-                spec::namespace(&target.pod) == namespace && spec::name(&target.pod) == name
+                let desired = entry.desired.borrow();
+                spec::namespace(&desired.pod) == namespace && spec::name(&desired.pod) == name
             })
             .collect();
         same.sort_by_key(|entry| {
-            let target = entry.target.borrow();
-            (!target.removed, target.pod.metadata.creation_timestamp.clone().map(|time| time.0))
+            let desired = entry.desired.borrow();
+            (!desired.removed, desired.pod.metadata.creation_timestamp.clone().map(|time| time.0))
         });
         same.pop().cloned()
     }
@@ -75,11 +113,11 @@ impl Pods {
     /// Returns the pods that have not ended and that the node is not ending.
     pub(crate) fn active(&self) -> Vec<(Arc<Pod>, Arc<Observed>)> {
         let active = |entry: &Entry| {
-            let (target, observation) = (entry.target.borrow(), entry.observation.borrow());
+            let (desired, observation) = (entry.desired.borrow(), entry.observation.borrow());
             let has_ended =
-                target.removed || spec::is_finished(&target.pod) || status::is_final(&observation.status);
-            (!has_ended && target.ending.is_none())
-                .then(|| (Arc::clone(&target.pod), Arc::clone(&observation.observed)))
+                desired.removed || spec::is_finished(&desired.pod) || status::is_final(&observation.status);
+            (!has_ended && desired.ending.is_none())
+                .then(|| (Arc::clone(&desired.pod), Arc::clone(&observation.observed)))
         };
         self.entries.read().expect("no panic while held").values().filter_map(active).collect()
     }
@@ -87,12 +125,12 @@ impl Pods {
     /// Ends a pod, and waits until the API shows that.
     pub(crate) async fn end(&self, uid: &str, ending: Ending) {
         let Some(entry) = self.entries.read().expect("no panic while held").get(uid).cloned() else { return };
-        entry.target.send_modify(|target| target.ending = Some(ending));
+        entry.desired.send_modify(|desired| desired.ending = Some(ending));
         // The sender lives as long as `entry`.
         let _ = entry
-            .target
+            .desired
             .subscribe()
-            .wait_for(|target| target.removed || spec::is_finished(&target.pod))
+            .wait_for(|desired| desired.removed || spec::is_finished(&desired.pod))
             .await;
     }
 
@@ -118,30 +156,30 @@ impl Pods {
     pub(crate) fn observed(&self) -> Vec<(Arc<Pod>, Arc<Observed>)> {
         let pods = self.entries.read().expect("no panic while held");
         let known = |entry: &Entry| {
-            (Arc::clone(&entry.target.borrow().pod), Arc::clone(&entry.observation.borrow().observed))
+            (Arc::clone(&entry.desired.borrow().pod), Arc::clone(&entry.observation.borrow().observed))
         };
         pods.values().map(known).collect()
     }
 
     /// Counts the sandboxes and containers.
-    pub(crate) fn numbers(&self) -> Numbers {
+    pub(crate) fn counts(&self) -> RuntimeCounts {
         let pods = self.entries.read().expect("no panic while held");
-        let mut numbers = Numbers::default();
+        let mut counts = RuntimeCounts::default();
         for entry in pods.values() {
             let observed = Arc::clone(&entry.observation.borrow().observed);
-            numbers.pods += usize::from(observed.sandboxes.iter().any(|sandbox| sandbox.ready));
-            numbers.containers.extend(observed.containers.iter().map(|container| container.state));
+            counts.pods += usize::from(observed.sandboxes.iter().any(|sandbox| sandbox.ready));
+            counts.containers.extend(observed.containers.iter().map(|container| container.state));
         }
-        numbers
+        counts
     }
 
     /// Returns all pods with their current status.
     pub fn all(&self) -> Vec<Pod> {
         let pods = self.entries.read().expect("no panic while held");
-        let entries = pods.values().filter(|entry| !entry.target.borrow().removed);
+        let entries = pods.values().filter(|entry| !entry.desired.borrow().removed);
         entries
             .map(|entry| {
-                let mut pod = Pod::clone(&entry.target.borrow().pod);
+                let mut pod = Pod::clone(&entry.desired.borrow().pod);
                 pod.status = Some((*entry.observation.borrow().status).clone());
                 pod
             })

@@ -1,4 +1,6 @@
 //! Chooses the pods that end so that a critical pod fits on the node.
+//!
+//! Upstream: `pkg/kubelet/preemption`.
 
 use std::sync::Arc;
 
@@ -8,19 +10,18 @@ use super::admission::Capacity;
 use super::resources::{self, Qos};
 use super::spec;
 
-/// Reason and message of a preempted pod, as upstream.
-pub const REASON: &str = "Preempting";
+/// The message of a preempted pod, as upstream.
 pub const MESSAGE: &str = "Preempted in order to admit critical pod";
 
 /// Memory, CPU and number of pods.
-type Room = [i128; 3];
+type ResourceVector = [i128; 3];
 
 /// Returns the pods that make room for a critical pod. `None` if all that may end are not enough.
 ///
 /// Guaranteed pods are chosen only for what all others cannot free, and burstable ones only for what is still missing then.
 pub fn victims(pod: &Pod, others: &[Arc<Pod>], capacity: Capacity) -> Option<Vec<Arc<Pod>>> {
     let (wanted, all) = (room(pod), [capacity.memory, capacity.cpu, capacity.pods as i128]);
-    let missing: Room = std::array::from_fn(|at| {
+    let missing: ResourceVector = std::array::from_fn(|at| {
         let used: i128 = others.iter().map(|other| room(other)[at]).sum();
         if wanted[at] > 0 { used + wanted[at] - all[at] } else { 0 }
     });
@@ -47,18 +48,18 @@ fn may_preempt(pod: &Pod, other: &Pod) -> bool {
     !spec::is_static(other) && (!resources::is_critical(other) || priority(pod) > priority(other))
 }
 
-fn room(pod: &Pod) -> Room {
+fn room(pod: &Pod) -> ResourceVector {
     let totals = resources::totals(pod);
     [totals.memory_request, totals.cpu_request, 1]
 }
 
-fn without(missing: Room, pod: &Pod) -> Room {
+fn without(missing: ResourceVector, pod: &Pod) -> ResourceVector {
     let freed = room(pod);
     std::array::from_fn(|at| missing[at] - freed[at])
 }
 
 /// The sum of the squares of the parts that are still missing after the pod has ended.
-fn distance(missing: Room, pod: &Pod) -> i128 {
+fn distance(missing: ResourceVector, pod: &Pod) -> i128 {
     let parts =
         without(missing, pod).into_iter().zip(missing).filter(|(left, missing)| *left > 0 && *missing > 0);
     parts.map(|(left, missing)| (left.saturating_mul(1_000_000) / missing).pow(2)).sum()

@@ -1,6 +1,8 @@
 //! Sends the status of a pod to the API server, and deletes the object of a pod that has stopped.
 //!
 //! Each pod has a task of its own, so that its worker never waits for the API server. Only the latest status is sent.
+//!
+//! Upstream: `pkg/kubelet/status`.
 
 use std::time::Duration;
 
@@ -34,7 +36,7 @@ pub async fn run(client: Client, pod: std::sync::Arc<Pod>, mut reports: watch::R
         let report = reports.borrow_and_update().clone();
         match send(&client, &pod, &report).await {
             // The object that shows a static pod is created again.
-            Ok(Sent::Deleted) if !spec::is_static(&pod) => return,
+            Ok(SendOutcome::Deleted) if !spec::is_static(&pod) => return,
             Ok(_) => {
                 if reports.changed().await.is_err() {
                     return;
@@ -56,12 +58,12 @@ pub async fn run(client: Client, pod: std::sync::Arc<Pod>, mut reports: watch::R
     }
 }
 
-enum Sent {
+enum SendOutcome {
     Done,
     Deleted,
 }
 
-async fn send(client: &Client, pod: &Pod, report: &Report) -> Result<Sent, kube::Error> {
+async fn send(client: &Client, pod: &Pod, report: &Report) -> Result<SendOutcome, kube::Error> {
     let resource = Resource::of::<Pod>();
     if let (Some(status), Some(object)) = (&report.status, &report.object)
         && let Some(status) = patch(&report.stored, status)
@@ -70,7 +72,7 @@ async fn send(client: &Client, pod: &Pod, report: &Report) -> Result<Sent, kube:
         let place = (spec::namespace(pod), spec::name(pod), "status");
         let result = client.patch(&resource, place, PatchKind::Strategic, &body).await;
         if is_deleted(&result) {
-            return Ok(Sent::Deleted);
+            return Ok(SendOutcome::Deleted);
         }
         match result {
             // The last status of a pod is lost with its object anyway.
@@ -82,15 +84,15 @@ async fn send(client: &Client, pod: &Pod, report: &Report) -> Result<Sent, kube:
         }
     }
     if !report.delete {
-        return Ok(Sent::Done);
+        return Ok(SendOutcome::Done);
     }
     let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::of(spec::uid(pod)) };
     let result = client.delete(&resource, spec::namespace(pod), spec::name(pod), &options).await;
     if is_deleted(&result) {
-        return Ok(Sent::Deleted);
+        return Ok(SendOutcome::Deleted);
     }
     result?;
-    Ok(Sent::Deleted)
+    Ok(SendOutcome::Deleted)
 }
 
 /// Whether the same request would be refused again.
@@ -231,7 +233,7 @@ mod tests {
             stored: PodStatus::default(),
         };
         assert!(send(&client, &Pod::default(), &report(false)).await.is_err(), "it is sent again");
-        assert!(matches!(send(&client, &Pod::default(), &report(true)).await, Ok(Sent::Deleted)));
+        assert!(matches!(send(&client, &Pod::default(), &report(true)).await, Ok(SendOutcome::Deleted)));
     }
 
     #[test]

@@ -3,18 +3,15 @@
 //! When a container exits with a code that such a rule matches, all containers of the pod are removed from the runtime,
 //! and the pod starts again from its first init container, in the same sandbox and with the same volumes. The container
 //! that caused it is removed last, so that an interrupted reset continues.
-//!
-//! Import circle with `pod::plan`: a reset is planned as actions of that module, which asks first whether a reset
-//! is due.
 
 use k8s_openapi::api::core::v1::{
     Container as Spec, ContainerState, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, Pod,
     PodStatus,
 };
 
+use super::action::Action;
 use super::kill::{Cause, Kill};
 use super::observed::{Container, Observed, State};
-use super::plan::Action;
 use super::spec;
 
 /// Type of the condition that tells whether the containers are being removed.

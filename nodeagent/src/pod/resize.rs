@@ -5,12 +5,12 @@ use k8s_openapi::api::core::v1::{Container as Spec, ContainerStatus, Pod, PodCon
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 
-use super::execute::{Round, Update};
+use super::action::Action;
 use super::kill::{Cause, Kill};
 use super::memory::Memory;
 use super::observed::{Container, Observed};
-use super::plan::{Action, View};
 use super::resources::{self, Amounts};
+use super::round::{Round, Update};
 use super::spec::{self, Role};
 use crate::events::Severity;
 
@@ -32,9 +32,13 @@ fn running<'a>(
 }
 
 /// Returns the steps towards the allocated resources, and the time of the next attempt after a failure.
-pub fn plan(view: &View<'_>) -> (Vec<Action>, Option<Timestamp>) {
-    let memory = view.memory;
-    let restarts = running(view.pod, view.observed).filter(|(container, running, wanted)| {
+pub fn plan(
+    pod: &Pod,
+    observed: &Observed,
+    memory: &Memory,
+    now: Timestamp,
+) -> (Vec<Action>, Option<Timestamp>) {
+    let restarts = running(pod, observed).filter(|(container, running, wanted)| {
         let applied = memory.sizes.get(&running.id);
         applied.is_some_and(|applied| needs_restart(container, applied, wanted))
     });
@@ -46,11 +50,11 @@ pub fn plan(view: &View<'_>) -> (Vec<Action>, Option<Timestamp>) {
     if !kills.is_empty() {
         return (vec![Action::Replace(kills)], None);
     }
-    if !is_in_progress(view.pod, view.observed, memory) {
+    if !is_in_progress(pod, observed, memory) {
         return (Vec::new(), None);
     }
     match &memory.resize_error {
-        Some((_, retry_at)) if view.now < *retry_at => (Vec::new(), Some(*retry_at)),
+        Some((_, retry_at)) if now < *retry_at => (Vec::new(), Some(*retry_at)),
         _ => (vec![Action::Resize], None),
     }
 }
@@ -149,7 +153,7 @@ pub fn summary(pod: &Pod, error: Option<&str>) -> String {
     summary.to_string()
 }
 
-/// What the status says about a resize.
+/// The inputs of the part of the status that describes a resize.
 #[derive(Debug, Clone, Copy)]
 pub struct Progress<'a> {
     pub pod: &'a Pod,

@@ -4,9 +4,9 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use serde_json::{Value, json};
 
+use super::action::Action;
 use super::memory::Memory;
 use super::observed::{Container, Observed, State};
-use super::plan::{Action, Goal, View};
 use super::resize::{self, Progress};
 use super::resources;
 
@@ -50,8 +50,7 @@ fn memory() -> Memory {
 }
 
 fn steps(pod: &Pod, memory: &Memory) -> (String, Option<i64>) {
-    let view = View { pod, observed: &observed(), memory, goal: Goal::Run, now: Timestamp::UNIX_EPOCH };
-    let (actions, retry_at) = resize::plan(&view);
+    let (actions, retry_at) = resize::plan(pod, &observed(), memory, Timestamp::UNIX_EPOCH);
     let text = actions.iter().map(|action| match action {
         Action::Resize => "resize".to_owned(),
         Action::Replace(kills) => format!("replace {}: {}", kills[0].id, kills[0].message),

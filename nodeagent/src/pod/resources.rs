@@ -1,16 +1,17 @@
 //! CPU, memory and huge pages of pods: QoS classes, and limits for the kernel.
 //!
-//! Import circle with `cgroups`: limits are written to cgroups, whose parents depend on the QoS class.
+//! Upstream: `pkg/kubelet/cm`, `pkg/kubelet/qos`, `pkg/apis/core/v1/helper/qos`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use api_objects::pod_resources::{self, InitContainer, ResourceList};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use proto::cri::{HugepageLimit, LinuxContainerResources};
 use values::quantity::millis;
 
-use super::spec::{self, Role};
-use crate::cgroups::{CPU_PERIOD_US, Limits};
+use super::spec;
+use crate::cgroups::limits::{CPU_PERIOD_US, Limits};
 
 /// Smallest quota that the kernel accepts, in microseconds.
 const CPU_QUOTA_MIN_US: i64 = 1_000;
@@ -53,22 +54,22 @@ type List = BTreeMap<String, Quantity>;
 
 /// One of the two lists of amounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Which {
+enum ListKind {
     Requests,
     Limits,
 }
 
-fn list(requirements: Option<&ResourceRequirements>, which: Which) -> Option<&List> {
-    match which {
-        Which::Requests => requirements?.requests.as_ref(),
-        Which::Limits => requirements?.limits.as_ref(),
+fn list(requirements: Option<&ResourceRequirements>, kind: ListKind) -> Option<&List> {
+    match kind {
+        ListKind::Requests => requirements?.requests.as_ref(),
+        ListKind::Limits => requirements?.limits.as_ref(),
     }
 }
 
 /// Returns the amount in thousandths, if it is declared. A missing request equals the limit, as the API server defaults it.
-fn amount(requirements: Option<&ResourceRequirements>, which: Which, resource: &str) -> Option<i128> {
-    let own = list(requirements, which).and_then(|list| list.get(resource));
-    let quantity = own.or_else(|| list(requirements, Which::Limits)?.get(resource));
+fn amount(requirements: Option<&ResourceRequirements>, kind: ListKind, resource: &str) -> Option<i128> {
+    let own = list(requirements, kind).and_then(|list| list.get(resource));
+    let quantity = own.or_else(|| list(requirements, ListKind::Limits)?.get(resource));
     quantity.and_then(|quantity| millis(&quantity.0))
 }
 
@@ -87,8 +88,8 @@ fn computed_qos(pod: &Pod) -> Qos {
     let all: Vec<_> = if pod_level.is_some() { vec![pod_level] } else { of_containers.collect() };
     let (mut is_declared, mut is_guaranteed) = (false, true);
     for (own, resource) in all.iter().flat_map(|own| [(*own, "cpu"), (*own, "memory")]) {
-        let request = amount(own, Which::Requests, resource).unwrap_or(0);
-        let limit = amount(own, Which::Limits, resource).unwrap_or(0);
+        let request = amount(own, ListKind::Requests, resource).unwrap_or(0);
+        let limit = amount(own, ListKind::Limits, resource).unwrap_or(0);
         is_declared |= request != 0 || limit != 0;
         is_guaranteed &= limit != 0 && request == limit;
     }
@@ -118,7 +119,7 @@ fn quota(milli_cpu: i128) -> i64 {
     i64::try_from(milli_cpu * i128::from(CPU_PERIOD_US) / 1000).unwrap_or(i64::MAX).max(CPU_QUOTA_MIN_US)
 }
 
-/// What the limits of containers depend on besides the pod.
+/// The properties of the host that the limits of containers depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Host {
     /// Memory of the node in bytes.
@@ -139,7 +140,7 @@ pub fn container_resources(pod: &Pod, container: &Container, host: &Host) -> Lin
     let Amounts { cpu_limit, memory_limit, .. } = amounts(pod, own);
     let memory_limit_in_bytes = i64::try_from(memory_limit).unwrap_or(i64::MAX);
     let adjust = oom_score_adj(pod, container, host.memory_bytes);
-    let huge_pages = huge_pages([shared, own].into_iter(), Which::Limits);
+    let huge_pages = huge_pages([shared, own].into_iter(), ListKind::Limits);
     let mut unified = HashMap::new();
     if host.is_v2 {
         // The kernel kills all processes of the container together. Some of them would otherwise wait for ever.
@@ -151,7 +152,7 @@ pub fn container_resources(pod: &Pod, container: &Container, host: &Host) -> Lin
     LinuxContainerResources {
         cpu_period: CPU_PERIOD_US,
         cpu_quota: if cpu_limit == 0 { 0 } else { quota(cpu_limit) },
-        cpu_shares: shares(amount(own, Which::Requests, "cpu").unwrap_or(cpu_limit)),
+        cpu_shares: shares(amount(own, ListKind::Requests, "cpu").unwrap_or(cpu_limit)),
         memory_limit_in_bytes,
         // Version 1 limits the sum of memory and swap.
         memory_swap_limit_in_bytes: if host.limits_swap && !host.is_v2 { memory_limit_in_bytes } else { 0 },
@@ -172,9 +173,9 @@ pub fn container_resources(pod: &Pod, container: &Container, host: &Host) -> Lin
 /// Returns the bytes of huge pages by their size. Later requirements take precedence.
 fn huge_pages<'a>(
     all: impl Iterator<Item = Option<&'a ResourceRequirements>>,
-    which: Which,
+    kind: ListKind,
 ) -> BTreeMap<String, u64> {
-    let declared = all.flat_map(|own| list(own, which).into_iter().flatten());
+    let declared = all.flat_map(|own| list(own, kind).into_iter().flatten());
     declared
         .filter_map(|(name, quantity)| {
             let size = page_size(millis(name.strip_prefix(HUGE_PAGES)?)? / 1000);
@@ -202,10 +203,10 @@ pub struct Amounts {
 /// Returns the amounts for a container of the pod with these requirements.
 pub fn amounts(pod: &Pod, own: Option<&ResourceRequirements>) -> Amounts {
     let shared = spec::spec(pod).resources.as_ref();
-    let request = |resource| amount(own, Which::Requests, resource).unwrap_or(0);
+    let request = |resource| amount(own, ListKind::Requests, resource).unwrap_or(0);
     let limit = |resource| {
-        let own = amount(own, Which::Limits, resource).filter(|limit| *limit != 0);
-        own.or_else(|| amount(shared, Which::Limits, resource)).unwrap_or(0)
+        let own = amount(own, ListKind::Limits, resource).filter(|limit| *limit != 0);
+        own.or_else(|| amount(shared, ListKind::Limits, resource)).unwrap_or(0)
     };
     Amounts {
         cpu_request: request("cpu"),
@@ -227,7 +228,7 @@ fn oom_score_adj(pod: &Pod, container: &Container, node_memory: u64) -> i64 {
         Qos::BestEffort => 1000,
         Qos::Burstable => {
             let of = |container: &Container| {
-                amount(container.resources.as_ref(), Which::Requests, "memory").unwrap_or(0) / 1000
+                amount(container.resources.as_ref(), ListKind::Requests, "memory").unwrap_or(0) / 1000
             };
             let mut request = of(container);
             // A sidecar is not killed before the containers that need it.
@@ -245,12 +246,12 @@ fn oom_score_adj(pod: &Pod, container: &Container, node_memory: u64) -> i64 {
 
 /// Returns the part of each container in the memory that the pod requests beyond the requests of its containers.
 fn unassigned_memory(pod: &Pod) -> i128 {
-    let declared = amount(spec::spec(pod).resources.as_ref(), Which::Requests, "memory").unwrap_or(0);
+    let declared = amount(spec::spec(pod).resources.as_ref(), ListKind::Requests, "memory").unwrap_or(0);
     let count = spec::containers(pod).count().max(1) as i128;
-    (declared - of_containers(pod, Which::Requests, "memory")).max(0) / 1000 / count
+    (declared - of_containers(pod, ListKind::Requests, "memory")).max(0) / 1000 / count
 }
 
-/// What a pod needs in total.
+/// The total requests and limits of a pod.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Requested CPU in thousandths of a core.
@@ -263,38 +264,55 @@ pub struct Totals {
     pub memory_limit: Option<i128>,
 }
 
-/// Returns the sum over main containers and sidecars, or the needs of the largest init container if they are higher.
-fn of_containers(pod: &Pod, which: Which, resource: &str) -> i128 {
-    let (mut steady, mut peak) = (0_i128, 0_i128);
-    for (role, container) in spec::containers(pod) {
-        let value = amount(container.resources.as_ref(), which, resource).unwrap_or(0);
-        match role {
-            Role::Init => peak = peak.max(steady + value),
-            Role::Sidecar | Role::Main | Role::Ephemeral => steady += value,
-        }
-    }
-    peak.max(steady)
+/// Returns the declared amounts of these resources in thousandths.
+fn declared_amounts(
+    requirements: Option<&ResourceRequirements>,
+    kind: ListKind,
+    names: &[&str],
+) -> ResourceList<i128> {
+    names.iter().filter_map(|name| Some(((*name).to_owned(), amount(requirements, kind, name)?))).collect()
+}
+
+/// Returns the most of these resources that the containers need at the same time.
+fn aggregate(pod: &Pod, kind: ListKind, names: &[&str]) -> ResourceList<i128> {
+    let of = |container: &Container| declared_amounts(container.resources.as_ref(), kind, names);
+    let init = |container: &Container| InitContainer {
+        amounts: of(container),
+        is_sidecar: spec::is_sidecar(container),
+    };
+    pod_resources::aggregate(
+        spec::main_containers(pod).iter().map(of),
+        spec::init_containers(pod).iter().map(init),
+    )
+}
+
+/// Like [`aggregate`], for one resource.
+fn of_containers(pod: &Pod, kind: ListKind, resource: &str) -> i128 {
+    aggregate(pod, kind, &[resource]).remove(resource).unwrap_or(0)
 }
 
 /// Returns the needs of the containers, or those that the pod itself declares, and the overhead of its runtime class.
 pub fn totals(pod: &Pod) -> Totals {
+    const NAMES: &[&str] = &["cpu", "memory"];
     let pod_level = spec::spec(pod).resources.as_ref();
-    let overhead = |resource: &str| {
-        let declared = spec::spec(pod).overhead.as_ref().and_then(|overhead| overhead.get(resource));
-        declared.and_then(|quantity| millis(&quantity.0)).unwrap_or(0)
-    };
-    let request = |resource: &str| {
-        let declared = amount(pod_level, Which::Requests, resource);
-        declared.unwrap_or_else(|| of_containers(pod, Which::Requests, resource)) + overhead(resource)
-    };
+    let overhead = spec::spec(pod).overhead.iter().flatten();
+    let overhead: ResourceList<i128> =
+        overhead.filter_map(|(name, quantity)| Some((name.clone(), millis(&quantity.0)?))).collect();
+    let own_requests = declared_amounts(pod_level, ListKind::Requests, NAMES);
+    let requests =
+        pod_resources::requests(aggregate(pod, ListKind::Requests, NAMES), own_requests, &overhead);
+    let mut own_limits = declared_amounts(pod_level, ListKind::Limits, NAMES);
+    own_limits.retain(|_, limit| *limit != 0);
+    let limits =
+        pod_resources::limits(aggregate(pod, ListKind::Limits, NAMES), own_limits.clone(), &overhead);
+    let request = |resource: &str| requests.get(resource).copied().unwrap_or(0);
     let limit = |resource: &str| {
-        let declared = amount(pod_level, Which::Limits, resource).filter(|limit| *limit != 0);
         let is_limited = |container: &Container| {
-            amount(container.resources.as_ref(), Which::Limits, resource).is_some_and(|limit| limit != 0)
+            amount(container.resources.as_ref(), ListKind::Limits, resource).is_some_and(|limit| limit != 0)
         };
-        let all_limited = spec::containers(pod).all(|(_, container)| is_limited(container));
-        let limit = declared.or_else(|| all_limited.then(|| of_containers(pod, Which::Limits, resource)));
-        limit.map(|limit| limit + overhead(resource))
+        let has_limit = own_limits.contains_key(resource)
+            || spec::containers(pod).all(|(_, container)| is_limited(container));
+        has_limit.then(|| limits.get(resource).copied().unwrap_or(0))
     };
     Totals {
         cpu_request: request("cpu"),
@@ -311,19 +329,19 @@ pub fn summary(pod: &Pod) -> ResourceRequirements {
         .chain(spec::containers(pod).map(|(_, container)| container.resources.as_ref()))
         .collect();
     let totals = totals(pod);
-    let total = |which, name: &str| match (name, which) {
-        ("cpu", Which::Requests) => Some(totals.cpu_request),
-        ("cpu", Which::Limits) => totals.cpu_limit,
-        ("memory", Which::Requests) => Some(totals.memory_request * 1000),
-        ("memory", Which::Limits) => totals.memory_limit.map(|limit| limit * 1000),
-        _ => Some(amount(pod_level, which, name).unwrap_or_else(|| of_containers(pod, which, name))),
+    let total = |kind, name: &str| match (name, kind) {
+        ("cpu", ListKind::Requests) => Some(totals.cpu_request),
+        ("cpu", ListKind::Limits) => totals.cpu_limit,
+        ("memory", ListKind::Requests) => Some(totals.memory_request * 1000),
+        ("memory", ListKind::Limits) => totals.memory_limit.map(|limit| limit * 1000),
+        _ => Some(amount(pod_level, kind, name).unwrap_or_else(|| of_containers(pod, kind, name))),
     };
-    let sums = |which| {
-        let declared = all.iter().flat_map(|own| list(*own, which).into_iter().flatten());
+    let sums = |kind| {
+        let declared = all.iter().flat_map(|own| list(*own, kind).into_iter().flatten());
         let mut sums = List::new();
         for (name, quantity) in declared {
             let format = values::quantity::Quantity::parse(&quantity.0).map(|quantity| quantity.format());
-            let amount = total(which, name).and_then(|amount| i64::try_from(amount).ok());
+            let amount = total(kind, name).and_then(|amount| i64::try_from(amount).ok());
             if let (Ok(format), Some(amount), false) = (format, amount, sums.contains_key(name)) {
                 let sum = values::quantity::Quantity::new_milli(amount, format);
                 sums.insert(name.clone(), Quantity(sum.to_string()));
@@ -331,7 +349,7 @@ pub fn summary(pod: &Pod) -> ResourceRequirements {
         }
         (!sums.is_empty()).then_some(sums)
     };
-    ResourceRequirements { requests: sums(Which::Requests), limits: sums(Which::Limits), claims: None }
+    ResourceRequirements { requests: sums(ListKind::Requests), limits: sums(ListKind::Limits), claims: None }
 }
 
 /// Returns the limits of the pod's cgroup, which apply to all of its containers together.
@@ -340,11 +358,11 @@ pub fn pod_limits(pod: &Pod, page_sizes: &[String]) -> Limits {
     let requirements = spec::containers(pod).map(|(_, container)| container.resources.as_ref());
     let mut declared = BTreeMap::new();
     for own in requirements {
-        for (size, bytes) in huge_pages(std::iter::once(own), Which::Requests) {
+        for (size, bytes) in huge_pages(std::iter::once(own), ListKind::Requests) {
             *declared.entry(size).or_insert(0) += bytes;
         }
     }
-    declared.extend(huge_pages(std::iter::once(spec::spec(pod).resources.as_ref()), Which::Requests));
+    declared.extend(huge_pages(std::iter::once(spec::spec(pod).resources.as_ref()), ListKind::Requests));
     let sizes: BTreeSet<&String> = page_sizes.iter().collect();
     Limits {
         cpu_shares: Some(shares(totals.cpu_request)),

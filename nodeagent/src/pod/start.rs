@@ -1,7 +1,4 @@
 //! Starts one container: image, configuration, creation, start, postStart hook.
-//!
-//! Import circle with `pod::image_volumes`: image volumes are mounted before the container starts, and pulled like
-//! its image.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,20 +7,19 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Service, VolumeMount};
 use proto::cri::{ContainerConfig, Device, Image, Mount, MountPropagation};
 
-use super::execute::{Round, START_RETRY, Update};
-use super::image_volumes::{self, ByRuntime};
+use super::image_volumes::{self, RuntimeMounts};
 use super::kill::{Cause, Kill};
 use super::memory::Waiting;
+use super::round::{Round, START_RETRY, Update};
 use super::spec::{self, Role};
-use super::{env_files, isolation, resources, stop};
+use super::{env_files, isolation, pull, resources, stop};
 use crate::container::env::{self, Environment, Sources};
-use crate::container::sandbox::Isolation;
+use crate::container::isolation::Isolation;
 use crate::container::{config, files, sandbox};
 use crate::events::Severity;
 use crate::hardware::{claims, cpusets, grant};
-use crate::images::{Outcome, Wanted};
-use crate::pause::probe;
-use crate::probe::attempt::Subject;
+use crate::images::RequiredImage;
+use crate::probe::attempt::ProbedContainer;
 use crate::volumes::{self, subpath};
 
 /// Longest duration of a postStart hook. Upstream has no limit; one day ends a hook that hangs.
@@ -35,12 +31,12 @@ struct Failure {
     message: String,
 }
 
-/// What was determined for a container before its configuration is computed.
+/// The inputs of a container's configuration that need the API or the runtime.
 #[derive(Clone, Copy)]
-struct Given<'a> {
+struct StartInputs<'a> {
     environment: &'a Environment,
     /// The images that the runtime mounts itself.
-    images: &'a ByRuntime,
+    images: &'a RuntimeMounts,
     isolation: &'a Isolation,
 }
 
@@ -99,43 +95,13 @@ pub async fn start(round: &Round, sandbox_id: String, name: &str, role: Role, at
 }
 
 async fn ensure_image(round: &Round, container: &Container) -> Option<Image> {
-    let wanted = Wanted {
+    let wanted = RequiredImage {
         pod: &round.pod,
         container: Some(&container.name),
         image: container.image.as_deref().unwrap_or_default(),
         policy: container.image_pull_policy.as_deref(),
     };
-    available(round, container, wanted).await
-}
-
-/// Returns an image that a container needs. If that fails, the worker learns the reason and the time of the next attempt.
-pub async fn available(round: &Round, container: &Container, wanted: Wanted<'_>) -> Option<Image> {
-    let name = wanted.image.to_owned();
-    let known = round.memory.pulls.get(&name).cloned();
-    let ensure = async {
-        if wanted.image == probe::IMAGE
-            && let Err(message) = probe::provide(round.shared.runtime.as_ref()).await
-        {
-            let waiting = Waiting { reason: probe::IMPORT_FAILED.to_owned(), message };
-            return Outcome::Absent { waiting, pull: None, retry_at: None };
-        }
-        round.shared.images.ensure(wanted, known, Timestamp::now()).await
-    };
-    match round.unless_cancelled(ensure).await? {
-        Outcome::Present(image) => {
-            round.send(Update::Pull(name, None));
-            Some(*image)
-        }
-        Outcome::Absent { waiting, pull, retry_at } => {
-            let event = format!("Error: {}", waiting.reason);
-            round.shared.recorder.container(&round.pod, &container.name, Severity::Warning, "Failed", event);
-            let retry_at = retry_at.unwrap_or_else(|| Timestamp::now() + START_RETRY);
-            round.send(Update::Pull(name, pull));
-            round.send(Update::Waiting(container.name.clone(), Some(waiting)));
-            round.send(Update::Retry(container.name.clone(), Some(retry_at)));
-            None
-        }
-    }
+    pull::ensure(round, container, wanted).await
 }
 
 /// Derives the number of earlier containers from their logs, because the runtime has none of them.
@@ -154,7 +120,7 @@ async fn create(
     round: &Round,
     sandbox_id: &str,
     container: &Container,
-    (image, volumes): (&Image, &image_volumes::Pulled),
+    (image, volumes): (&Image, &image_volumes::PulledImages),
     attempt: u32,
 ) -> Result<String, Failure> {
     let record = |failure: Failure| {
@@ -168,8 +134,8 @@ async fn create(
     let images = images.map_err(Failure::new("CreateContainerError")).map_err(record)?;
     let isolation = isolation::of(&round.shared, &round.pod).await;
     let isolation = isolation.map_err(Failure::new("CreateContainerConfigError")).map_err(record)?;
-    let given = Given { environment: &environment, images: &images, isolation: &isolation };
-    let described = describe(round, container, image, attempt, given);
+    let inputs = StartInputs { environment: &environment, images: &images, isolation: &isolation };
+    let described = describe(round, container, image, attempt, inputs);
     let described = match described {
         Ok(config) => with_hardware(round, container, config).await,
         failed => failed,
@@ -232,13 +198,13 @@ async fn environment(round: &Round, container: &Container) -> Result<Environment
         sources.check_size()?;
     }
     let ips = round.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
-    let place = round.shared.place(&round.pod, &ips);
+    let downward_values = round.shared.downward_values(&round.pod, &ips);
     let services = match spec::is_static(&round.pod) {
         true => objects.known_services(),
         false => objects.services().await,
     };
     let services: Vec<&Service> = services.iter().map(|service| &service.0).collect();
-    env::environment(&round.pod, container, &place, &sources, &services)
+    env::environment(&round.pod, container, &downward_values, &sources, &services)
 }
 
 fn describe(
@@ -246,7 +212,7 @@ fn describe(
     container: &Container,
     image: &Image,
     attempt: u32,
-    given: Given<'_>,
+    inputs: StartInputs<'_>,
 ) -> Result<ContainerConfig, String> {
     let shared = &round.shared;
     let log_dir = shared.options.pod_log_dir(
@@ -256,18 +222,18 @@ fn describe(
     );
     std::fs::create_dir_all(log_dir.join(&container.name)).map_err(|error| error.to_string())?;
     let seccomp_dir = shared.options.pods_dir.join("seccomp");
-    let parts = config::Parts {
+    let config_inputs = config::ConfigInputs {
         image,
         attempt,
-        environment: given.environment,
-        mounts: mounts(round, container, attempt, given)?,
+        environment: inputs.environment,
+        mounts: mounts(round, container, attempt, inputs)?,
         resources: resources::container_resources(&round.pod, container, shared.cgroups.host()),
         node_name: &shared.options.node_name,
         seccomp_dir: &seccomp_dir,
         target: target(round, container)?,
-        isolation: given.isolation,
+        isolation: inputs.isolation,
     };
-    config::config(&round.pod, container, parts)
+    config::config(&round.pod, container, config_inputs)
 }
 
 /// Returns the id of the running container whose processes this one sees.
@@ -282,13 +248,13 @@ fn mounts(
     round: &Round,
     container: &Container,
     attempt: u32,
-    given: Given<'_>,
+    inputs: StartInputs<'_>,
 ) -> Result<Vec<Mount>, String> {
     let pod_dir = round.shared.options.pod_dir(spec::uid(&round.pod));
     let mut mounts = Vec::new();
     for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
-        let recursive_read_only = config::recursive_read_only(mount, given.isolation)?;
-        let mount = volume_mount(round, container, &pod_dir, index, mount, given)?;
+        let recursive_read_only = config::recursive_read_only(mount, inputs.isolation)?;
+        let mount = volume_mount(round, container, &pod_dir, index, mount, inputs)?;
         mounts.push(Mount { recursive_read_only, ..mount });
     }
     let is_taken =
@@ -346,7 +312,7 @@ fn volume_mount(
     pod_dir: &Path,
     index: usize,
     mount: &VolumeMount,
-    given: Given<'_>,
+    inputs: StartInputs<'_>,
 ) -> Result<Mount, String> {
     let volumes = spec::spec(&round.pod).volumes.as_deref().unwrap_or_default();
     let volume = volumes.iter().find(|volume| volume.name == mount.name);
@@ -354,9 +320,9 @@ fn volume_mount(
     let mut host_path = path.ok_or_else(|| {
         format!("cannot find volume {:?} to mount into container {:?}", mount.name, container.name)
     })?;
-    let lookup = |name: &str| given.environment.get(name).map(str::to_owned);
-    let sub_path = subpath::wanted(mount, lookup)?;
-    if let Some(image) = given.images.get(&mount.name) {
+    let lookup = |name: &str| inputs.environment.get(name).map(str::to_owned);
+    let sub_path = subpath::resolve(mount, lookup).map_err(|error| error.to_string())?;
+    if let Some(image) = inputs.images.get(&mount.name) {
         return Ok(Mount {
             container_path: absolute(&mount.mount_path),
             readonly: true,
@@ -412,12 +378,12 @@ async fn begin(round: &Round, container: &Container, role: Role, id: &str) -> Re
     let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
     let Some(hook) = hook.filter(|_| role != Role::Init) else { return Ok(()) };
     let ips = round.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
-    let place = round.shared.place(&round.pod, &ips);
-    let subject = Subject {
+    let downward_values = round.shared.downward_values(&round.pod, &ips);
+    let subject = ProbedContainer {
         runtime: std::sync::Arc::clone(&round.shared.runtime),
         id: id.to_owned(),
         container: container.clone(),
-        pod_ip: place.pod_ips.first().cloned().unwrap_or_default(),
+        pod_ip: downward_values.pod_ips.first().cloned().unwrap_or_default(),
     };
     match round.unless_cancelled(subject.hook(hook, POST_START_MAX)).await {
         None | Some(Ok(None)) => Ok(()),

@@ -8,10 +8,11 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::conditions::{self, Facts};
+use super::conditions::{self, ConditionInputs};
+use super::failure::PodFailure;
 use super::memory::Memory;
 use super::observed::{Container, Observed, State};
-use super::phase::{self, Circumstances};
+use super::phase::{self, PhaseInputs};
 use super::spec::{self, Role};
 use super::{reset, resources};
 
@@ -33,7 +34,7 @@ pub struct View<'a> {
     /// Prefix of container ids, before `://`.
     pub runtime_name: &'a str,
     /// A phase that does not follow from the containers.
-    pub forced: Option<&'a Forced>,
+    pub forced: Option<&'a PodFailure>,
     /// The node rejected the pod.
     pub refused: bool,
     /// The pod is being deleted or has to end.
@@ -41,16 +42,6 @@ pub struct View<'a> {
     /// All containers have stopped and will not restart.
     pub stopped: bool,
     pub now: Timestamp,
-}
-
-/// The reason for a phase that does not follow from the containers: a deadline, an eviction, or a rejection by the
-/// node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Forced {
-    /// Reason in CamelCase, as in the status.
-    pub reason: String,
-    /// Explanation for users.
-    pub message: String,
 }
 
 /// Returns the status to report.
@@ -69,7 +60,12 @@ fn from_containers(view: &View<'_>) -> PodStatus {
     let old_init = view.old.init_container_statuses.as_deref().unwrap_or_default();
     let of = |role: Role, container: &Spec, old: &[ContainerStatus]| {
         let old = old.iter().find(|status| status.name == container.name);
-        container_status(view, role, container, old, has_init)
+        let status = container_status(view, role, container, old, has_init);
+        debug_assert!(
+            old.is_none_or(|old| status.restart_count >= old.restart_count),
+            "a restart count never decreases"
+        );
+        status
     };
     let mut init = Vec::new();
     let mut main = Vec::new();
@@ -89,6 +85,11 @@ fn from_containers(view: &View<'_>) -> PodStatus {
     main.sort_by(|a, b| a.name.cmp(&b.name));
     let all: Vec<ContainerStatus> = init.iter().chain(&main).cloned().collect();
     let phase = decide_phase(view, &all);
+    let becomes_final = !is_final(view.old) && matches!(phase.name.as_str(), "Succeeded" | "Failed");
+    debug_assert!(
+        !becomes_final || view.stopped || !has_running_container(view),
+        "a phase becomes final only after the containers have stopped"
+    );
     let sandbox = view.observed.usable_sandbox(spec::host_network(view.pod));
     let old_conditions = view.old.conditions.as_deref().unwrap_or_default();
     let mut conditions = foreign_conditions(view.pod);
@@ -96,7 +97,7 @@ fn from_containers(view: &View<'_>) -> PodStatus {
         view.pod,
         &all,
         &phase.name,
-        Facts {
+        ConditionInputs {
             has_sandbox: sandbox.is_some(),
             resetting: reset::is_in_progress(view.pod, view.observed, view.old)
                 && !reset::is_done(view.pod, view.observed),
@@ -134,7 +135,7 @@ fn never_started(view: &View<'_>) -> PodStatus {
     let mut status = view.old.clone();
     if let Some(forced) = view.forced.filter(|_| !is_final(view.old)) {
         status.phase = Some("Failed".into());
-        status.reason = Some(forced.reason.clone());
+        status.reason = Some(forced.reason.to_string());
         status.message = Some(format!("Pod was rejected: {}", forced.message));
     }
     status.qos_class = Some(resources::qos(view.pod).to_string());
@@ -176,16 +177,16 @@ fn decide_phase(view: &View<'_>, statuses: &[ContainerStatus]) -> Phase {
         }
         return Phase {
             name: "Failed".into(),
-            reason: Some(forced.reason.clone()),
+            reason: Some(forced.reason.to_string()),
             message: Some(forced.message.clone()),
         };
     }
-    let circumstances = Circumstances {
+    let inputs = PhaseInputs {
         ending: view.ending,
         initialized: has_started_main(view),
         starting: Some(&view.memory.starting),
     };
-    let computed = match phase::phase(view.pod, statuses, circumstances) {
+    let computed = match phase::phase(view.pod, statuses, inputs) {
         "Succeeded" | "Failed" if has_running_container(view) && old.is_empty() => "Pending",
         "Succeeded" | "Failed" if has_running_container(view) => old,
         // The pod was deleted before its containers started.

@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use serde_json::{Value, json};
 
-use super::conditions::{self, Facts};
-use super::phase::{self, Circumstances};
+use super::conditions::{self, ConditionInputs};
+use super::phase::{self, PhaseInputs};
 
 fn pod(text: &str) -> Pod {
     let mut words = text.split(' ');
@@ -48,7 +48,7 @@ fn status(text: &str) -> ContainerStatus {
 }
 
 fn check(text: &str, all: &str, expected: &str) {
-    let phase = phase::phase(&pod(text), &statuses(all), Circumstances::default());
+    let phase = phase::phase(&pod(text), &statuses(all), PhaseInputs::default());
     assert_eq!(phase, expected, "{text} | {all}");
 }
 
@@ -96,15 +96,15 @@ fn phases_follow_the_policies_of_containers() {
     let never =
         json!({"spec": {"restartPolicy": "Always", "containers": [{"name": "a", "restartPolicy": "Never"}]}});
     let never: Pod = serde_json::from_value(never).expect("a pod");
-    let of = |circumstances| phase::phase(&never, &statuses("a exit 1"), circumstances);
-    assert_eq!(of(Circumstances::default()), "Failed");
+    let of = |inputs| phase::phase(&never, &statuses("a exit 1"), inputs);
+    assert_eq!(of(PhaseInputs::default()), "Failed");
     let starting = ["a".to_owned()].into();
-    assert_eq!(of(Circumstances { starting: Some(&starting), ..Circumstances::default() }), "Running");
+    assert_eq!(of(PhaseInputs { starting: Some(&starting), ..PhaseInputs::default() }), "Running");
 }
 
 #[test]
 fn no_container_restarts_while_the_pod_ends() {
-    let ending = Circumstances { ending: true, initialized: true, starting: None };
+    let ending = PhaseInputs { ending: true, initialized: true, starting: None };
     let of = |all: &str| phase::phase(&pod("Always a b"), &statuses(all), ending);
     assert_eq!(of("a exit 0, b exit 0"), "Succeeded");
     assert_eq!(of("a exit 137, b exit 0"), "Failed");
@@ -113,7 +113,7 @@ fn no_container_restarts_while_the_pod_ends() {
 
 /// Returns conditions as `Type=Status reason: message`.
 fn shown(text: &str, all: &str, phase: &str, has_sandbox: bool) -> Vec<String> {
-    let facts = Facts { has_sandbox, resetting: false };
+    let facts = ConditionInputs { has_sandbox, resetting: false };
     let made = conditions::conditions(&pod(text), &statuses(all), phase, facts, &[], Timestamp::UNIX_EPOCH);
     made.into_iter()
         .map(|condition| {
@@ -167,7 +167,7 @@ fn conditions_of_a_pod_that_ended() {
 fn a_condition_keeps_the_time_of_its_last_change() {
     let later = Timestamp::UNIX_EPOCH + jiff::SignedDuration::from_secs(60);
     let of = |all: &str, old: &[_], now| {
-        let facts = Facts { has_sandbox: true, resetting: false };
+        let facts = ConditionInputs { has_sandbox: true, resetting: false };
         conditions::conditions(&pod("Always a"), &statuses(all), "Running", facts, old, now)
     };
     let first = of("a running", &[], Timestamp::UNIX_EPOCH);

@@ -8,22 +8,23 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Container;
 use tokio_util::sync::CancellationToken;
 
-use super::execute::{Round, Update, std_duration};
 use super::kill::{self, Kill};
+use super::round::{ActionFailed, Round, Update, std_duration};
 use super::spec;
 use crate::events::Severity;
-use crate::probe::attempt::Subject;
+use crate::probe::attempt::ProbedContainer;
 
 /// Shortest time between the stop signal and the kill; upstream's value.
 const GRACE_MIN: Duration = Duration::from_secs(2);
 
 /// One token for each container that is being stopped, by id. Cancelled when the container has ended.
-type Ended<'a> = BTreeMap<&'a str, CancellationToken>;
+type EndSignals<'a> = BTreeMap<&'a str, CancellationToken>;
 
 /// Stops containers at the same time. Each gets its stop signal after those that it waits for have ended. Fails if the
 /// runtime cannot stop one of them. A missing container counts as stopped.
-pub async fn kill_all(round: &Round, kills: &[Kill]) -> Result<(), ()> {
-    let ended: Ended<'_> = kills.iter().map(|kill| (kill.id.as_str(), CancellationToken::new())).collect();
+pub async fn kill_all(round: &Round, kills: &[Kill]) -> Result<(), ActionFailed> {
+    let ended: EndSignals<'_> =
+        kills.iter().map(|kill| (kill.id.as_str(), CancellationToken::new())).collect();
     let ended = &ended;
     let stops = kills.iter().map(|kill| async move {
         stop_one(round, kill, ended).await?;
@@ -33,7 +34,7 @@ pub async fn kill_all(round: &Round, kills: &[Kill]) -> Result<(), ()> {
     join_all(stops).await.into_iter().collect()
 }
 
-async fn stop_one(round: &Round, kill: &Kill, ended: &Ended<'_>) -> Result<(), ()> {
+async fn stop_one(round: &Round, kill: &Kill, ended: &EndSignals<'_>) -> Result<(), ActionFailed> {
     let container = spec::container(&round.pod, &kill.name).map(|(_, container)| container);
     let container = container.as_deref();
     let whole = std_duration(kill::grace(&round.pod, container, kill.cause));
@@ -67,7 +68,7 @@ async fn stop_one(round: &Round, kill: &Kill, ended: &Ended<'_>) -> Result<(), (
     match round.unless_cancelled(stop).await {
         Some(Err(error)) if !error.is_not_found() => {
             tracing::warn!(pod = spec::full_name(&round.pod), %error, "failed to stop container");
-            Err(())
+            Err(ActionFailed)
         }
         _ => Ok(()),
     }
@@ -79,12 +80,12 @@ async fn pre_stop(round: &Round, kill: &Kill, container: &Container, limit: Dura
         return;
     };
     let ips = round.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
-    let place = round.shared.place(&round.pod, &ips);
-    let subject = Subject {
+    let downward_values = round.shared.downward_values(&round.pod, &ips);
+    let subject = ProbedContainer {
         runtime: std::sync::Arc::clone(&round.shared.runtime),
         id: kill.id.clone(),
         container: container.clone(),
-        pod_ip: place.pod_ips.first().cloned().unwrap_or_default(),
+        pod_ip: downward_values.pod_ips.first().cloned().unwrap_or_default(),
     };
     let run = tokio::time::timeout(limit, subject.hook(hook, limit));
     let recorder = &round.shared.recorder;

@@ -14,10 +14,11 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::admission::{self, Capacity};
-use super::allocation::{self, Waiting};
-use super::pods::{Entry, Pods};
-use super::worker::{self, Assigned, Observation, Target};
-use super::{features, preemption, resize, spec};
+use super::allocation::{self, PendingResizes};
+use super::failure::{PodFailure, Reason};
+use super::pods::{DesiredPod, Entry, Observation, Pods};
+use super::worker::{self, WorkerInputs};
+use super::{features, resize, spec};
 use crate::container::{NODE_LABEL, labels};
 use crate::events::Severity;
 use crate::hardware::grant;
@@ -27,7 +28,7 @@ use crate::shared::Shared;
 use crate::statics::{Files, mirror};
 
 struct Handle {
-    target: watch::Sender<Target>,
+    desired: watch::Sender<DesiredPod>,
     wake: Arc<Notify>,
     done: CancellationToken,
 }
@@ -36,7 +37,7 @@ struct Supervisor {
     shared: Arc<Shared>,
     pods: Pods,
     handles: HashMap<String, Handle>,
-    resizes: Waiting,
+    resizes: PendingResizes,
     sources: Sources,
     /// The objects that show static pods in the API, by uid.
     mirrors: BTreeMap<String, Pod>,
@@ -69,7 +70,7 @@ pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: Ca
         shared,
         pods,
         handles: HashMap::new(),
-        resizes: Waiting::default(),
+        resizes: PendingResizes::default(),
         sources,
         mirrors: BTreeMap::new(),
         unreadable: BTreeSet::new(),
@@ -173,7 +174,7 @@ impl Supervisor {
                 self.mirrors.retain(|uid, _| listed.contains(uid));
                 pods.into_iter().for_each(|pod| self.on_pod(pod));
                 let is_gone = |(uid, handle): &(&String, &Handle)| {
-                    !listed.contains(*uid) && !spec::is_static(&handle.target.borrow().pod)
+                    !listed.contains(*uid) && !spec::is_static(&handle.desired.borrow().pod)
                 };
                 let removed = self.handles.iter().filter(is_gone).map(|(uid, _)| uid.clone());
                 for uid in removed.collect::<Vec<_>>() {
@@ -199,17 +200,17 @@ impl Supervisor {
         }
         let uid = spec::uid(&pod).to_owned();
         if let Some(handle) = self.handles.get(&uid) {
-            let allocated = Arc::clone(&handle.target.borrow().pod);
+            let allocated = Arc::clone(&handle.desired.borrow().pod);
             let pod = Arc::new(self.resizes.hold(pod, &allocated));
             let waits = self.resizes.held(&uid).is_some();
             // A new resize reaches the worker with the decision about it. Before that, the worker would report the new
             // generation with the old resources and without a condition, which clients take for a complete resize.
-            if waits && handle.target.borrow().deferred.is_none() {
+            if waits && handle.desired.borrow().deferred.is_none() {
                 return;
             }
-            handle.target.send_modify(|target| {
-                target.pod = pod;
-                target.deferred = target.deferred.take().filter(|_| waits);
+            handle.desired.send_modify(|desired| {
+                desired.pod = pod;
+                desired.deferred = desired.deferred.take().filter(|_| waits);
             });
             return;
         }
@@ -218,16 +219,21 @@ impl Supervisor {
         let admitted = panics::contain("pod-admission", spec::full_name(&pod), || self.admit(&pod))
             .unwrap_or_else(|| {
                 let message = "the admission of the node agent panicked; see its log".to_owned();
-                Err(super::status::Forced { reason: "UnexpectedAdmissionError".to_owned(), message })
+                Err(PodFailure { reason: Reason::UnexpectedAdmissionError, message })
             });
         let (refused, victims) = (admitted.clone().err(), admitted.unwrap_or_default());
         if let Some(refused) = &refused {
-            self.shared.recorder.pod(&pod, Severity::Warning, &refused.reason, refused.message.clone());
+            self.shared.recorder.pod(
+                &pod,
+                Severity::Warning,
+                &refused.reason.to_string(),
+                refused.message.clone(),
+            );
         }
         let object = Some(uid.clone());
         self.assign(
             uid,
-            Target { pod: Arc::new(pod), object, removed: false, refused, deferred: None, ending: None },
+            DesiredPod { pod: Arc::new(pod), object, removed: false, refused, deferred: None, ending: None },
             &victims,
         );
     }
@@ -243,32 +249,32 @@ impl Supervisor {
             };
             let recorder = &self.shared.recorder;
             if grant::is_pinned(&self.shared, &wanted)
-                || grant::is_pinned(&self.shared, &handle.target.borrow().pod)
+                || grant::is_pinned(&self.shared, &handle.desired.borrow().pod)
             {
                 let message = "a pod with exclusive CPUs or memory cannot be resized; replace it".to_owned();
-                fits = Err(super::status::Forced { reason: "Infeasible".to_owned(), message });
+                fits = Err(PodFailure { reason: Reason::Infeasible, message });
             }
             match fits {
                 Ok(()) => {
                     let message = format!("Pod resize started: {}", resize::summary(&wanted, None));
                     recorder.pod(&wanted, Severity::Normal, "ResizeStarted", message);
                     self.resizes.take(&uid);
-                    handle.target.send_modify(|target| {
-                        target.pod = Arc::new(wanted);
-                        target.deferred = None;
+                    handle.desired.send_modify(|desired| {
+                        desired.pod = Arc::new(wanted);
+                        desired.deferred = None;
                     });
                 }
-                Err(refusal) if handle.target.borrow().deferred.as_ref() != Some(&refusal.message) => {
+                Err(refusal) if handle.desired.borrow().deferred.as_ref() != Some(&refusal.message) => {
                     // The message changes with the other pods, which is no new decision.
-                    if handle.target.borrow().deferred.is_none() {
+                    if handle.desired.borrow().deferred.is_none() {
                         let summary = resize::summary(&wanted, Some(&refusal.message));
                         let message = format!("Pod resize Deferred: {summary}");
                         recorder.pod(&wanted, Severity::Warning, "ResizeDeferred", message);
                     }
                     let held = Arc::new(self.resizes.held(&uid).expect("the resize waits").clone());
-                    handle
-                        .target
-                        .send_modify(|target| (target.pod, target.deferred) = (held, Some(refusal.message)));
+                    handle.desired.send_modify(|desired| {
+                        (desired.pod, desired.deferred) = (held, Some(refusal.message))
+                    });
                 }
                 Err(_) => {}
             }
@@ -277,14 +283,14 @@ impl Supervisor {
 
     /// Decides whether the node accepts a new pod, and returns the pods that have to end for it. A pod that has run here
     /// before is always accepted.
-    fn admit(&self, pod: &Pod) -> Result<Vec<Arc<Pod>>, super::status::Forced> {
+    fn admit(&self, pod: &Pod) -> Result<Vec<Arc<Pod>>, PodFailure> {
         if has_started(pod) || spec::is_deleting(pod) || spec::is_finished(pod) {
             return Ok(Vec::new());
         }
         let strict_groups = self.shared.support.read().expect("no panic while held").strict_groups();
-        let abilities = features::Abilities { strict_groups, app_armor: features::has_app_armor() };
+        let supported = features::NodeFeatures { strict_groups, app_armor: features::has_app_armor() };
         if let Some(refusal) =
-            features::refusal(pod, abilities).or_else(|| self.shared.strain.borrow().refusal(pod))
+            features::refusal(pod, supported).or_else(|| self.shared.node_pressure.borrow().refusal(pod))
         {
             return Err(refusal);
         }
@@ -293,7 +299,7 @@ impl Supervisor {
     }
 
     /// Checks whether the node has room for the pod beside the others.
-    fn fits(&self, pod: &Pod) -> Result<(), super::status::Forced> {
+    fn fits(&self, pod: &Pod) -> Result<(), PodFailure> {
         admission::admit(pod, self.others(pod).iter().map(Arc::as_ref), self.capacity(), &self.node_labels())
     }
 
@@ -301,13 +307,15 @@ impl Supervisor {
     fn others(&self, pod: &Pod) -> Vec<Arc<Pod>> {
         self.handles
             .values()
-            .map(|handle| handle.target.borrow().clone())
-            .filter(|target| spec::uid(&target.pod) != spec::uid(pod))
-            .filter(|target| !target.removed && target.refused.is_none() && !spec::is_finished(&target.pod))
-            .filter(|target| {
-                target.ending.as_ref().is_none_or(|ending| ending.why.reason != preemption::REASON)
+            .map(|handle| handle.desired.borrow().clone())
+            .filter(|desired| spec::uid(&desired.pod) != spec::uid(pod))
+            .filter(|desired| {
+                !desired.removed && desired.refused.is_none() && !spec::is_finished(&desired.pod)
             })
-            .map(|target| target.pod)
+            .filter(|desired| {
+                desired.ending.as_ref().is_none_or(|ending| ending.why.reason != Reason::Preempting)
+            })
+            .map(|desired| desired.pod)
             .collect()
     }
 
@@ -321,44 +329,44 @@ impl Supervisor {
 
     fn on_removed(&mut self, uid: &str, last: Option<Pod>) {
         let Some(handle) = self.handles.get(uid) else { return };
-        handle.target.send_modify(|target| {
-            target.removed = true;
+        handle.desired.send_modify(|desired| {
+            desired.removed = true;
             if let Some(last) = last {
-                target.pod = Arc::new(last);
+                desired.pod = Arc::new(last);
             }
         });
     }
 
     /// Starts the worker of a pod, which waits until the `victims` have ended.
-    fn assign(&mut self, uid: String, target: Target, victims: &[Arc<Pod>]) {
+    fn assign(&mut self, uid: String, desired: DesiredPod, victims: &[Arc<Pod>]) {
         let same_name = |handle: &&Handle| {
-            let other = handle.target.borrow();
-            spec::name(&other.pod) == spec::name(&target.pod)
-                && spec::namespace(&other.pod) == spec::namespace(&target.pod)
+            let other = handle.desired.borrow();
+            spec::name(&other.pod) == spec::name(&desired.pod)
+                && spec::namespace(&other.pod) == spec::namespace(&desired.pod)
         };
         // The remains of a pod do not wait for its successor.
-        let predecessor = self.handles.values().find(same_name).filter(|_| !target.removed);
+        let predecessor = self.handles.values().find(same_name).filter(|_| !desired.removed);
         let predecessor = predecessor.map(|handle| handle.done.clone());
-        let room = self.preempt(&target.pod, victims);
-        let (sender, receiver) = watch::channel(target);
+        let room = self.preempt(&desired.pod, victims);
+        let (sender, receiver) = watch::channel(desired);
         let (observation, shown) = watch::channel(Observation::default());
-        let handle = Handle { target: sender, wake: Arc::default(), done: CancellationToken::new() };
-        let assigned = Assigned {
+        let handle = Handle { desired: sender, wake: Arc::default(), done: CancellationToken::new() };
+        let inputs = WorkerInputs {
             shared: Arc::clone(&self.shared),
-            target: receiver,
+            desired: receiver,
             wake: Arc::clone(&handle.wake),
             observation,
             predecessor,
             shutdown: self.shutdown.clone(),
         };
-        let entry = Entry { target: handle.target.clone(), observation: shown };
+        let entry = Entry { desired: handle.desired.clone(), observation: shown };
         self.pods.entries.write().expect("no panic while held").insert(uid.clone(), entry);
         let (done, finished) = (handle.done.clone(), self.finished.0.clone());
         let other = self.handles.insert(uid.clone(), handle);
         assert!(other.is_none(), "a pod has only one worker");
         tokio::spawn(async move {
-            if assigned.shutdown.run_until_cancelled(room).await.is_some() {
-                worker::run(assigned).await;
+            if inputs.shutdown.run_until_cancelled(room).await.is_some() {
+                worker::run(inputs).await;
             }
             done.cancel();
             // Fails only if the supervisor has ended.
@@ -432,7 +440,7 @@ impl Supervisor {
             tracing::info!(pod = spec::full_name(&pod), "pod no longer exists, removing its remains");
             self.assign(
                 uid,
-                Target { pod, object: None, removed: true, refused: None, deferred: None, ending: None },
+                DesiredPod { pod, object: None, removed: true, refused: None, deferred: None, ending: None },
                 &[],
             );
         }

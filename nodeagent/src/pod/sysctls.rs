@@ -1,4 +1,6 @@
 //! Decides which kernel parameters a pod may set.
+//!
+//! Upstream: `pkg/kubelet/sysctl`.
 
 use k8s_openapi::api::core::v1::Pod;
 

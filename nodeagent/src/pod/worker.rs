@@ -15,21 +15,23 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::action::Action;
 use super::backoff::Backoff;
-use super::ending::{self, Ending, deadline, overdue};
-use super::execute::{Round, Update};
-use super::memory::{self, Failed, Memory, Waiting};
+use super::ending::{self, deadline, overdue};
+use super::failure::PodFailure;
+use super::memory::{self, FailedProbe, Memory, Waiting};
 use super::observe::{Cache, observe};
 use super::observed::{Container, Observed, State};
-use super::plan::{self, Action, Goal, Plan};
+use super::plan::{self, Goal, Plan};
+use super::pods::{DesiredPod, Observation};
 use super::report::{self, Report};
-use super::status::{self, Forced};
-use super::{reset, resize, spec};
+use super::round::{ActionFailed, Round, Update, std_duration};
+use super::{execute, reset, resize, spec, status};
 use crate::events::Severity;
 use crate::hardware;
 use crate::metrics::Work;
-use crate::probe::attempt::Subject;
-use crate::probe::task::{Assignment, Task, Verdict};
+use crate::probe::attempt::ProbedContainer;
+use crate::probe::task::{Task, TaskInputs, Verdict};
 use crate::probe::{self, Kind};
 use crate::shared::Shared;
 
@@ -43,35 +45,11 @@ const PAUSE: SignedDuration = SignedDuration::from_secs(2);
 /// between either, and clients rely on a pod without readiness probes staying ready.
 const REPLACEMENT_MAX: SignedDuration = SignedDuration::from_secs(15);
 
-/// The desired state of the pod.
-#[derive(Debug, Clone)]
-pub struct Target {
-    /// The object as the watch last delivered it.
-    pub pod: Arc<Pod>,
-    /// Uid of the object that shows the pod in the API; `None` if a static pod has none yet.
-    pub object: Option<String>,
-    /// The object no longer exists.
-    pub removed: bool,
-    /// The reason why the node rejects the pod.
-    pub refused: Option<Forced>,
-    /// The reason why the node has not accepted a resize.
-    pub deferred: Option<String>,
-    pub ending: Option<Ending>,
-}
-
-/// The observed state of the pod, for other parts of the agent.
-#[derive(Debug, Clone, Default)]
-pub struct Observation {
-    pub observed: Arc<Observed>,
-    /// The last computed status.
-    pub status: Arc<PodStatus>,
-}
-
-/// Everything that a worker needs.
+/// The inputs of a worker, from the supervisor.
 #[derive(Clone)]
-pub struct Assigned {
+pub struct WorkerInputs {
     pub shared: Arc<Shared>,
-    pub target: watch::Receiver<Target>,
+    pub desired: watch::Receiver<DesiredPod>,
     /// Notified when the pod's state in the runtime may have changed.
     pub wake: Arc<Notify>,
     pub observation: watch::Sender<Observation>,
@@ -82,14 +60,14 @@ pub struct Assigned {
 
 struct Worker {
     shared: Arc<Shared>,
-    target: watch::Receiver<Target>,
+    desired: watch::Receiver<DesiredPod>,
     wake: Arc<Notify>,
     observation: watch::Sender<Observation>,
     memory: Memory,
     observed: Arc<Observed>,
     cache: Cache,
     status: PodStatus,
-    round: Option<Running>,
+    round: Option<ActiveRound>,
     goal: Goal,
     /// Generation of the specification that the last plan was made for.
     generation: Option<i64>,
@@ -106,9 +84,9 @@ struct Worker {
 }
 
 /// A round in progress.
-struct Running {
+struct ActiveRound {
     /// The result is `None` after a panic.
-    handle: JoinHandle<Option<Result<(), ()>>>,
+    handle: JoinHandle<Option<Result<(), ActionFailed>>>,
     cancelled: CancellationToken,
     goal: Goal,
     grace: i64,
@@ -119,7 +97,7 @@ struct Running {
 }
 
 /// No round outlives its worker, so that two rounds never act on one pod.
-impl Drop for Running {
+impl Drop for ActiveRound {
     fn drop(&mut self) {
         self.cancelled.cancel();
     }
@@ -129,35 +107,35 @@ impl Drop for Running {
 ///
 /// A failed assertion ends the worker but not the agent: a new worker continues without the memory of the old one, as after
 /// a restart of the agent.
-pub async fn run(assigned: Assigned) {
-    if let Some(predecessor) = &assigned.predecessor {
+pub async fn run(inputs: WorkerInputs) {
+    if let Some(predecessor) = &inputs.predecessor {
         tokio::select! {
             () = predecessor.cancelled() => {}
-            () = assigned.shutdown.cancelled() => return,
+            () = inputs.shutdown.cancelled() => return,
         }
     }
-    let (name, mut attempts) = (spec::full_name(&assigned.target.borrow().pod), Attempts::of(COMPONENT));
-    while attempts.run(&name, Box::pin(run_worker(assigned.clone()))).await.is_none()
-        && !assigned.shutdown.is_cancelled()
+    let (name, mut attempts) = (spec::full_name(&inputs.desired.borrow().pod), Attempts::of(COMPONENT));
+    while attempts.run(&name, Box::pin(run_worker(inputs.clone()))).await.is_none()
+        && !inputs.shutdown.is_cancelled()
     {}
 }
 
-async fn run_worker(assigned: Assigned) {
-    let pod = Arc::clone(&assigned.target.borrow().pod);
+async fn run_worker(inputs: WorkerInputs) {
+    let pod = Arc::clone(&inputs.desired.borrow().pod);
     let stored = pod.status.clone().unwrap_or_default();
     let memory = memory::seed(&pod, &stored);
     let report = Report { stored: stored.clone(), ..Report::default() };
     let (reports, receiver) = watch::channel(report);
-    let client = assigned.shared.objects.client().clone();
+    let client = inputs.shared.objects.client().clone();
     tokio::spawn(panics::retrying("pod-status", move || {
         report::run(client.clone(), Arc::clone(&pod), receiver.clone())
     }));
     let worker = Worker {
         memory,
-        shared: assigned.shared,
-        target: assigned.target,
-        wake: assigned.wake,
-        observation: assigned.observation,
+        shared: inputs.shared,
+        desired: inputs.desired,
+        wake: inputs.wake,
+        observation: inputs.observation,
         observed: Arc::default(),
         cache: Cache::default(),
         status: stored,
@@ -171,7 +149,7 @@ async fn run_worker(assigned: Assigned) {
         began: Instant::now(),
         hold_until: None,
         panics: 0,
-        shutdown: assigned.shutdown,
+        shutdown: inputs.shutdown,
     };
     worker.live().await;
 }
@@ -189,9 +167,10 @@ fn replaces_unprobed(pod: &Pod, observed: &Observed) -> bool {
 
 /// The reason why the worker continues.
 enum Wake {
-    Target,
+    /// The desired state has changed.
+    Desired,
     Runtime,
-    Round(Option<Result<(), ()>>),
+    Round(Option<Result<(), ActionFailed>>),
     Update(Update),
     Verdict(Verdict),
     Time,
@@ -204,7 +183,7 @@ impl Worker {
         let mut resync = tokio::time::Instant::now() + RESYNC;
         loop {
             if stale {
-                let pod = Arc::clone(&self.target.borrow().pod);
+                let pod = Arc::clone(&self.desired.borrow().pod);
                 match observe(&self.shared, &pod, &mut self.cache).await {
                     Ok(observed) => {
                         stale = false;
@@ -227,7 +206,7 @@ impl Worker {
             let wake_at = self.begin(plan);
             match self.sleep(wake_at, resync).await {
                 Wake::Shutdown => return,
-                Wake::Target => {}
+                Wake::Desired => {}
                 Wake::Verdict(verdict) => self.on_verdict(verdict),
                 // A container that was created or started is reported at once, not only at the end of the round.
                 Wake::Update(update) => {
@@ -260,34 +239,39 @@ impl Worker {
 
     /// Plans the next actions, and reports the status.
     fn decide(&mut self) -> Plan {
-        let target = self.target.borrow_and_update().clone();
+        let desired = self.desired.borrow_and_update().clone();
         let now = Timestamp::now();
-        if target.pod.metadata.generation != self.generation {
+        if desired.pod.metadata.generation != self.generation {
             // The specification has changed, for example an image that could not be pulled.
-            self.generation = target.pod.metadata.generation;
+            self.generation = desired.pod.metadata.generation;
             self.memory.retry_at.clear();
         }
-        let forced = target.refused.clone().or_else(|| Some(target.ending.as_ref()?.why.clone()));
+        let forced = desired.refused.clone().or_else(|| Some(desired.ending.as_ref()?.why.clone()));
         let forced = forced.or_else(|| self.memory.is_misplaced.then(ending::misplaced));
-        let forced = forced.or_else(|| overdue(&target.pod, &self.status, now));
-        let deleting = target.removed || spec::is_deleting(&target.pod);
+        let forced = forced.or_else(|| overdue(&desired.pod, &self.status, now));
+        let deleting = desired.removed || spec::is_deleting(&desired.pod);
         let ended = |status: &PodStatus| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
         let ending = deleting || forced.is_some() || ended(&self.status);
-        let first = self.status_now(&target, forced.as_ref(), ending, false, now);
+        let first = self.status_now(&desired, forced.as_ref(), ending, false, now);
         let goal =
-            match (target.removed, deleting || forced.is_some() || ended(&first) || ended(&self.status)) {
+            match (desired.removed, deleting || forced.is_some() || ended(&first) || ended(&self.status)) {
                 (true, _) => Goal::Forget,
                 (false, true) => Goal::Stop,
                 (false, false) => Goal::Run,
             };
         assert!(self.goal == Goal::Run || goal != Goal::Run, "a pod that has to end never runs again");
+        debug_assert!(
+            goal != Goal::Run || !self.memory.torn_down,
+            "a pod that should run has not been torn down"
+        );
         self.goal = goal;
-        let view = plan::View { pod: &target.pod, observed: &self.observed, memory: &self.memory, goal, now };
+        let view =
+            plan::View { pod: &desired.pod, observed: &self.observed, memory: &self.memory, goal, now };
         let mut plan = plan::plan(&view);
-        if let Some(deadline) = deadline(&target.pod, &first).filter(|_| goal == Goal::Run) {
+        if let Some(deadline) = deadline(&desired.pod, &first).filter(|_| goal == Goal::Run) {
             plan.wake(deadline);
         }
-        self.note_held_back(&target.pod, &plan);
+        self.note_held_back(&desired.pod, &plan);
         let ending = ending || goal != Goal::Run;
         let silent_until = self.round.as_ref().and_then(|round| round.silent_until);
         let status = match silent_until.filter(|until| now < *until && !ending) {
@@ -295,46 +279,46 @@ impl Worker {
                 plan.wake(until);
                 self.status.clone()
             }
-            None => self.status_now(&target, forced.as_ref(), ending, plan.stopped, now),
+            None => self.status_now(&desired, forced.as_ref(), ending, plan.stopped, now),
         };
-        self.sync_probes(&target.pod, goal);
-        self.report(&target, status, plan.stopped && deleting);
-        plan.actions = self.without_what_runs(plan.actions, goal, &target.pod);
-        tracing::trace!(pod = spec::full_name(&target.pod), ?goal, ?plan, "planned");
+        self.sync_probes(&desired.pod, goal);
+        self.report(&desired, status, plan.stopped && deleting);
+        plan.actions = self.without_what_runs(plan.actions, goal, &desired.pod);
+        tracing::trace!(pod = spec::full_name(&desired.pod), ?goal, ?plan, "planned");
         plan
     }
 
     fn status_now(
         &self,
-        target: &Target,
-        forced: Option<&Forced>,
+        desired: &DesiredPod,
+        forced: Option<&PodFailure>,
         ending: bool,
         stopped: bool,
         now: Timestamp,
     ) -> PodStatus {
         let node_ips = self.shared.node_ips();
         let mut status = status::status(&status::View {
-            pod: &target.pod,
+            pod: &desired.pod,
             old: &self.status,
             observed: &self.observed,
             memory: &self.memory,
             node_ips: &node_ips,
             runtime_name: &self.shared.runtime_name,
             forced,
-            refused: target.refused.is_some(),
+            refused: desired.refused.is_some(),
             ending,
             stopped,
             now,
         });
-        target.ending.iter().for_each(|ending| ending.mark(&mut status));
+        desired.ending.iter().for_each(|ending| ending.mark(&mut status));
         resize::report(
             &mut status,
             resize::Progress {
-                pod: &target.pod,
+                pod: &desired.pod,
                 old: &self.status,
                 observed: &self.observed,
                 memory: &self.memory,
-                deferred: target.deferred.as_deref(),
+                deferred: desired.deferred.as_deref(),
                 now,
             },
         );
@@ -355,7 +339,7 @@ impl Worker {
         }
     }
 
-    fn report(&mut self, target: &Target, status: PodStatus, delete: bool) {
+    fn report(&mut self, desired: &DesiredPod, status: PodStatus, delete: bool) {
         assert!(
             !delete || self.observed.running().next().is_none(),
             "the object of a pod is deleted only after its containers have stopped"
@@ -370,12 +354,13 @@ impl Worker {
             status: Arc::new(self.status.clone()),
         });
         // A final phase frees the devices of the pod's claims for other pods.
-        let holds_devices = !self.memory.torn_down && hardware::claims::has_any(&target.pod);
-        if target.removed || (holds_devices && status::is_final(&self.status)) {
+        let holds_devices = !self.memory.torn_down && hardware::claims::has_any(&desired.pod);
+        if desired.removed || (holds_devices && status::is_final(&self.status)) {
             return;
         }
-        let stored = target.pod.status.clone().unwrap_or_default();
-        let now = Report { object: target.object.clone(), status: Some(self.status.clone()), delete, stored };
+        let stored = desired.pod.status.clone().unwrap_or_default();
+        let now =
+            Report { object: desired.object.clone(), status: Some(self.status.clone()), delete, stored };
         self.reports.send_if_modified(|report| {
             let changed = *report != now;
             *report = now;
@@ -401,7 +386,7 @@ impl Worker {
         if plan.actions.is_empty() || self.round.is_some() || held.is_some() {
             return [plan.wake_at, held].into_iter().flatten().min();
         }
-        let Target { pod, ending, .. } = self.target.borrow().clone();
+        let DesiredPod { pod, ending, .. } = self.desired.borrow().clone();
         let pod = ending.map(|ending| ending.hurried(&pod)).unwrap_or(pod);
         assert!(self.memory.starting.is_empty(), "only a running round starts containers");
         self.note_starts(&pod, &plan.actions, now);
@@ -416,15 +401,18 @@ impl Worker {
         };
         let goal = self.goal;
         let silent_until = replaces_unprobed(&pod, &self.observed).then(|| now + REPLACEMENT_MAX);
-        let handle =
-            tokio::spawn(panics::contained(COMPONENT, spec::full_name(&pod), round.run(plan.actions)));
+        let handle = tokio::spawn(panics::contained(
+            COMPONENT,
+            spec::full_name(&pod),
+            execute::run(round, plan.actions),
+        ));
         let work = match goal {
             Goal::Run if self.observed.sandboxes.is_empty() => Work::Create,
             Goal::Run => Work::Sync,
             Goal::Stop | Goal::Forget => Work::Kill,
         };
         let (grace, began) = (spec::grace_seconds(&pod), Instant::now());
-        self.round = Some(Running { handle, cancelled, goal, grace, work, began, silent_until });
+        self.round = Some(ActiveRound { handle, cancelled, goal, grace, work, began, silent_until });
         plan.wake_at
     }
 
@@ -459,7 +447,7 @@ impl Worker {
     }
 
     async fn sleep(&mut self, wake_at: Option<Timestamp>, resync: tokio::time::Instant) -> Wake {
-        let wait = wake_at.map(|at| super::execute::std_duration(at.duration_since(Timestamp::now())));
+        let wait = wake_at.map(|at| std_duration(at.duration_since(Timestamp::now())));
         let deadline = wait.map_or(resync, |wait| resync.min(tokio::time::Instant::now() + wait));
         let round = async {
             match &mut self.round {
@@ -470,7 +458,7 @@ impl Worker {
         tokio::select! {
             biased;
             () = self.shutdown.cancelled() => Wake::Shutdown,
-            changed = self.target.changed() => if changed.is_ok() { Wake::Target } else { Wake::Shutdown },
+            changed = self.desired.changed() => if changed.is_ok() { Wake::Desired } else { Wake::Shutdown },
             result = round => Wake::Round(result),
             Some(update) = self.updates.1.recv() => Wake::Update(update),
             Some(verdict) = self.verdicts.1.recv() => Wake::Verdict(verdict),
@@ -479,11 +467,11 @@ impl Worker {
         }
     }
 
-    fn after_round(&mut self, result: Option<Result<(), ()>>) {
+    fn after_round(&mut self, result: Option<Result<(), ActionFailed>>) {
         self.panics = if result.is_none() { self.panics.saturating_add(1) } else { 0 };
         match result {
             Some(Ok(())) => {}
-            Some(Err(())) => self.hold_until = Some(Timestamp::now() + PAUSE),
+            Some(Err(ActionFailed)) => self.hold_until = Some(Timestamp::now() + PAUSE),
             None => self.hold_until = Some(Timestamp::now() + panics::pause(self.panics)),
         }
     }
@@ -498,11 +486,11 @@ impl Worker {
                 self.memory.started.insert(id, true);
             }
             (Kind::Startup, false) => {
-                self.memory.unhealthy.insert(id, Failed::Startup);
+                self.memory.unhealthy.insert(id, FailedProbe::Startup);
             }
             (Kind::Liveness, true) => {}
             (Kind::Liveness, false) => {
-                self.memory.unhealthy.insert(id, Failed::Liveness);
+                self.memory.unhealthy.insert(id, FailedProbe::Liveness);
             }
         }
     }
@@ -534,6 +522,10 @@ impl Worker {
                 self.probes.insert(key, task);
             }
         }
+        debug_assert!(
+            goal == Goal::Run || self.probes.keys().all(|(_, kind)| *kind == Kind::Readiness),
+            "only readiness is probed while a pod ends"
+        );
     }
 
     fn spawn_probe(
@@ -545,14 +537,14 @@ impl Worker {
         probe: &k8s_openapi::api::core::v1::Probe,
     ) -> Task {
         let ips = self.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
-        let place = self.shared.place(pod, &ips);
-        probe::task::spawn(Assignment {
+        let downward_values = self.shared.downward_values(pod, &ips);
+        probe::task::spawn(TaskInputs {
             pod: Arc::clone(pod),
-            subject: Subject {
+            subject: ProbedContainer {
                 runtime: Arc::clone(&self.shared.runtime),
                 id: running.id.clone(),
                 container: container.clone(),
-                pod_ip: place.pod_ips.first().cloned().unwrap_or_default(),
+                pod_ip: downward_values.pod_ips.first().cloned().unwrap_or_default(),
             },
             kind,
             probe: probe.clone(),
@@ -567,7 +559,7 @@ impl Worker {
     async fn finish(self, actions: Vec<Action>) {
         assert!(self.round.is_none(), "the last actions run after all others");
         let round = Round {
-            pod: Arc::clone(&self.target.borrow().pod),
+            pod: Arc::clone(&self.desired.borrow().pod),
             shared: self.shared,
             observed: self.observed,
             memory: Arc::new(self.memory),
@@ -575,6 +567,6 @@ impl Worker {
             cancelled: CancellationToken::new(),
         };
         // There is no next plan. Errors were logged.
-        let _ = round.run(actions).await;
+        let _ = execute::run(round, actions).await;
     }
 }

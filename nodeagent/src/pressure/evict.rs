@@ -14,9 +14,9 @@ use super::storage::{self, Meter, shown};
 use crate::container::NODE_LABEL;
 use crate::events::Severity;
 use crate::pod::ending::Ending;
+use crate::pod::failure::{PodFailure, Reason};
 use crate::pod::observed::Observed;
 use crate::pod::pods::Pods;
-use crate::pod::status::Forced;
 use crate::pod::{resources, spec};
 use crate::settings::Signal;
 use crate::shared::Shared;
@@ -33,9 +33,9 @@ const STOP_MAX: Duration = Duration::from_secs(30);
 /// Where containerd keeps the files of sandboxes, beside the directory of its images.
 const SANDBOXES: &str = "io.containerd.grpc.v1.cri/sandboxes";
 
-type Known = (Arc<Pod>, Arc<Observed>);
+type ObservedPod = (Arc<Pod>, Arc<Observed>);
 
-struct Guard<'a> {
+struct Evictor<'a> {
     shared: &'a Arc<Shared>,
     pods: &'a Pods,
     history: History,
@@ -47,7 +47,7 @@ struct Guard<'a> {
 pub async fn run(shared: &Arc<Shared>, pods: &Pods) {
     pods.listed().await;
     let mut guard =
-        Guard { shared, pods, history: History::default(), images: Collector::default(), images_dir: None };
+        Evictor { shared, pods, history: History::default(), images: Collector::default(), images_dir: None };
     let mut collected: Option<Instant> = None;
     loop {
         if collected.is_none_or(|at| at.elapsed() >= COLLECT_EVERY) {
@@ -60,7 +60,7 @@ pub async fn run(shared: &Arc<Shared>, pods: &Pods) {
     }
 }
 
-impl Guard<'_> {
+impl Evictor<'_> {
     async fn collect_by_threshold(&mut self) {
         let disk = self.shared.runtime.image_disk().await.ok().flatten();
         self.images_dir = disk.and_then(|disk| Some(disk.fs_id?.mountpoint.into()));
@@ -144,9 +144,9 @@ impl Guard<'_> {
     fn measure(&mut self) -> Option<Breach> {
         let breach = self.history.on_levels(&self.levels(), &self.shared.options.kubelet, Timestamp::now());
         let conditions = self.history.conditions();
-        if conditions != self.shared.strain.borrow().conditions {
+        if conditions != self.shared.node_pressure.borrow().conditions {
             tracing::warn!(?conditions, "resource pressure on the node changed");
-            self.shared.strain.send_modify(|strain| strain.conditions = conditions);
+            self.shared.node_pressure.send_modify(|node_pressure| node_pressure.conditions = conditions);
         }
         breach
     }
@@ -187,11 +187,11 @@ impl Guard<'_> {
         }
     }
 
-    fn evictable(&self) -> Vec<Known> {
+    fn evictable(&self) -> Vec<ObservedPod> {
         self.pods.active().into_iter().filter(|(pod, _)| !resources::is_critical(pod)).collect()
     }
 
-    async fn storage(&self, pods: Vec<Known>) -> Vec<(Arc<Pod>, (Size, Option<String>))> {
+    async fn storage(&self, pods: Vec<ObservedPod>) -> Vec<(Arc<Pod>, (Size, Option<String>))> {
         if pods.is_empty() {
             return Vec::new();
         }
@@ -240,7 +240,7 @@ impl Guard<'_> {
     async fn evict(&self, pod: &Pod, message: String, grace: i64, disrupted: Option<Timestamp>) {
         tracing::warn!(pod = spec::full_name(pod), reason = message.trim(), "evicting pod");
         self.shared.recorder.pod(pod, Severity::Warning, "Evicted", message.clone());
-        let ending = Ending { why: Forced { reason: "Evicted".into(), message }, grace, disrupted };
+        let ending = Ending { why: PodFailure { reason: Reason::Evicted, message }, grace, disrupted };
         let _ = tokio::time::timeout(
             STOP_MAX + Duration::from_secs(grace.unsigned_abs()),
             self.pods.end(spec::uid(pod), ending),

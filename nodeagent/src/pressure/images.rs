@@ -1,4 +1,6 @@
 //! Removes images that no pod uses, those with the oldest last use first.
+//!
+//! Upstream: `pkg/kubelet/images`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
+use crate::pod::failure::{PodFailure, Reason};
 use crate::pod::resources::{self, Qos};
 use crate::pod::spec;
-use crate::pod::status::Forced;
 use crate::settings::{Kubelet, Signal};
 
 const MEMORY: &str = "MemoryPressure";
@@ -18,7 +18,7 @@ pub type Levels = BTreeMap<Signal, (u64, u64)>;
 
 /// The state of the node that keeps new pods away.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Strain {
+pub struct NodePressure {
     /// Types of the conditions that are true.
     pub conditions: BTreeSet<&'static str>,
     pub is_shutting_down: bool,
@@ -101,12 +101,12 @@ pub fn rank(pod: &Pod, resource: &str, used: u64) -> (bool, i32, Reverse<i128>) 
     (excess <= 0, spec::spec(pod).priority.unwrap_or(0), Reverse(excess))
 }
 
-impl Strain {
+impl NodePressure {
     /// The reason why the node rejects a new pod now.
-    pub fn refusal(&self, pod: &Pod) -> Option<Forced> {
+    pub fn refusal(&self, pod: &Pod) -> Option<PodFailure> {
         if self.is_shutting_down {
-            return Some(Forced {
-                reason: "NodeShutdown".into(),
+            return Some(PodFailure {
+                reason: Reason::NodeShutdown,
                 message: "Pod was rejected as the node is shutting down.".into(),
             });
         }
@@ -121,8 +121,8 @@ impl Strain {
             return None;
         }
         let conditions = self.conditions.iter().copied().collect::<Vec<_>>().join(" ");
-        Some(Forced {
-            reason: "Evicted".into(),
+        Some(PodFailure {
+            reason: Reason::Evicted,
             message: format!("The node had condition: [{conditions}]. "),
         })
     }

@@ -2,6 +2,8 @@
 //!
 //! A pod without a controller would never run again after that. Its containers are only stopped, and start again with the
 //! host.
+//!
+//! Upstream: `pkg/kubelet/nodeshutdown`.
 
 use std::time::Duration;
 
@@ -10,8 +12,8 @@ use jiff::Timestamp;
 use tokio::time::{Instant, timeout_at};
 
 use crate::pod::ending::Ending;
+use crate::pod::failure::{PodFailure, Reason};
 use crate::pod::pods::Pods;
-use crate::pod::status::Forced;
 use crate::pod::{resources, spec};
 use crate::shared::Shared;
 
@@ -25,12 +27,12 @@ pub async fn end_pods(shared: &Shared, pods: &Pods) -> Option<Instant> {
     let grace = Some(shared.options.kubelet.shutdown_grace_period.0).filter(|grace| grace.is_positive())?;
     let deadline = Instant::now() + grace.unsigned_abs();
     tracing::info!("host is shutting down, ending pods");
-    shared.strain.send_modify(|strain| strain.is_shutting_down = true);
+    shared.node_pressure.send_modify(|node_pressure| node_pressure.is_shutting_down = true);
     let settings = &shared.options.kubelet;
     let last = settings.shutdown_grace_period_critical_pods.0;
     for (critical, time) in [(false, grace - last), (true, last)] {
-        let why = Forced {
-            reason: "Terminated".into(),
+        let why = PodFailure {
+            reason: Reason::Terminated,
             message: "Pod was terminated in response to imminent node shutdown.".into(),
         };
         let ending = Ending { why, grace: time.as_secs(), disrupted: Some(Timestamp::now()) };

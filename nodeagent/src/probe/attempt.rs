@@ -1,4 +1,6 @@
 //! Runs a probe or a lifecycle hook once.
+//!
+//! Upstream: `pkg/probe/exec`, `pkg/probe/grpc`, `pkg/probe/tcp`, `pkg/kubelet/lifecycle`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,20 +12,20 @@ use proto::health::{HealthCheckRequest, HealthCheckResponse};
 use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
 
-use super::http::{self, Failure, Purpose, Target};
+use super::http::{self, HttpError, HttpRequest, Purpose};
 use crate::container::expand::expand_words;
 use crate::grpc;
 use crate::runtime::Runtime;
 
 /// The result of one attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum ProbeResult {
     /// The container passed.
-    Good,
+    Success,
     /// The container passed, but the response is unusual, for example a redirect to another host.
-    Warned(String),
+    Warning(String),
     /// The container failed, with the reason.
-    Bad(String),
+    Failure(String),
     /// The probe could not run. The attempt does not count.
     Unknown(String),
     /// The connection ended within the response. The attempt does not count.
@@ -32,7 +34,7 @@ pub enum Answer {
 
 /// The container that is probed.
 #[derive(Clone)]
-pub struct Subject {
+pub struct ProbedContainer {
     pub runtime: Arc<dyn Runtime>,
     /// The runtime's id of the container.
     pub id: String,
@@ -48,20 +50,20 @@ const RECONNECT: Duration = Duration::from_secs(1);
 /// Bytes of a failed command's output that are reported.
 const OUTPUT_MAX: usize = 10 * 1024;
 
-impl Subject {
+impl ProbedContainer {
     /// Runs a probe. Repeats it at once if it could not run.
-    pub async fn probe(&self, probe: &Probe) -> Answer {
+    pub async fn probe(&self, probe: &Probe) -> ProbeResult {
         let mut attempt = 1;
         loop {
             match self.probe_once(probe).await {
-                Answer::Unknown(_) | Answer::Interrupted(_) if attempt < ATTEMPTS => attempt += 1,
+                ProbeResult::Unknown(_) | ProbeResult::Interrupted(_) if attempt < ATTEMPTS => attempt += 1,
                 answer => return answer,
             }
         }
     }
 
     /// Runs a probe within its timeout.
-    async fn probe_once(&self, probe: &Probe) -> Answer {
+    async fn probe_once(&self, probe: &Probe) -> ProbeResult {
         let seconds = u64::try_from(probe.timeout_seconds.unwrap_or(1)).unwrap_or(1).max(1);
         let timeout = Duration::from_secs(seconds);
         if let Some(exec) = &probe.exec {
@@ -72,13 +74,13 @@ impl Subject {
             let lookup = |name: &str| values.get(name).map(|value| (*value).clone().unwrap_or_default());
             return match expand_words(exec.command.as_deref(), lookup) {
                 Ok(command) => self.exec(command, timeout).await,
-                Err(error) => Answer::Unknown(error),
+                Err(error) => ProbeResult::Unknown(error),
             };
         }
         if let Some(action) = &probe.http_get {
-            return match Target::new(action, &self.container, &self.pod_ip, Purpose::Probe) {
+            return match HttpRequest::new(action, &self.container, &self.pod_ip, Purpose::Probe) {
                 Ok(target) => http_get(&target, timeout).await,
-                Err(error) => Answer::Unknown(error),
+                Err(error) => ProbeResult::Unknown(error),
             };
         }
         if let Some(action) = &probe.tcp_socket {
@@ -88,40 +90,41 @@ impl Subject {
             let service = action.service.clone().unwrap_or_default();
             return match u16::try_from(action.port) {
                 Ok(port) => grpc(&self.pod_ip, port, service, timeout).await,
-                Err(_) => Answer::Unknown(format!("invalid port number: {}", action.port)),
+                Err(_) => ProbeResult::Unknown(format!("invalid port number: {}", action.port)),
             };
         }
-        Answer::Unknown(format!("missing probe handler for {}", self.container.name))
+        ProbeResult::Unknown(format!("missing probe handler for {}", self.container.name))
     }
 
-    async fn exec(&self, command: Vec<String>, timeout: Duration) -> Answer {
+    async fn exec(&self, command: Vec<String>, timeout: Duration) -> ProbeResult {
         let shown = command.join(" ");
         match self.runtime.exec(self.id.clone(), command, timeout).await {
-            Ok(output) if output.exit_code == 0 => Answer::Good,
+            Ok(output) if output.exit_code == 0 => ProbeResult::Success,
             Ok(output) => {
                 let mut all = output.stdout;
                 all.extend(output.stderr);
                 all.truncate(OUTPUT_MAX);
-                Answer::Bad(String::from_utf8_lossy(&all).into_owned())
+                ProbeResult::Failure(String::from_utf8_lossy(&all).into_owned())
             }
-            Err(error) if error.code == tonic::Code::DeadlineExceeded => {
-                Answer::Bad(format!("command timed out: {shown:?} timed out after {}s", timeout.as_secs()))
-            }
-            Err(error) => Answer::Unknown(error.to_string()),
+            Err(error) if error.code == tonic::Code::DeadlineExceeded => ProbeResult::Failure(format!(
+                "command timed out: {shown:?} timed out after {}s",
+                timeout.as_secs()
+            )),
+            Err(error) => ProbeResult::Unknown(error.to_string()),
         }
     }
 
-    async fn tcp(&self, action: &TCPSocketAction, timeout: Duration) -> Answer {
+    async fn tcp(&self, action: &TCPSocketAction, timeout: Duration) -> ProbeResult {
         let port = match super::port(&action.port, &self.container) {
             Ok(port) => port,
-            Err(error) => return Answer::Unknown(error),
+            Err(error) => return ProbeResult::Unknown(error),
         };
         let host = action.host.clone().filter(|host| !host.is_empty()).unwrap_or_else(|| self.pod_ip.clone());
         let shown = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         match tokio::time::timeout(timeout, TcpStream::connect((host, port))).await {
-            Ok(Ok(_)) => Answer::Good,
-            Ok(Err(error)) => Answer::Bad(format!("dial tcp {shown}: {}", http::dial_error(&error))),
-            Err(_) => Answer::Bad(format!("dial tcp {shown}: i/o timeout")),
+            Ok(Ok(_)) => ProbeResult::Success,
+            Ok(Err(error)) => ProbeResult::Failure(format!("dial tcp {shown}: {}", http::dial_error(&error))),
+            Err(_) => ProbeResult::Failure(format!("dial tcp {shown}: i/o timeout")),
         }
     }
 
@@ -141,7 +144,7 @@ impl Subject {
             };
         }
         if let Some(action) = &handler.http_get {
-            let target = Target::new(action, &self.container, &self.pod_ip, Purpose::Hook)?;
+            let target = HttpRequest::new(action, &self.container, &self.pod_ip, Purpose::Hook)?;
             return http_hook(target, timeout).await;
         }
         if let Some(sleep) = &handler.sleep {
@@ -154,16 +157,16 @@ impl Subject {
 
 /// Sends the request of a hook. Every response counts as success, whatever its status is. A server without TLS is accepted
 /// for HTTPS as well, because upstream ignored the scheme of hooks in earlier versions.
-async fn http_hook(target: Target, timeout: Duration) -> Result<Option<String>, String> {
+async fn http_hook(target: HttpRequest, timeout: Duration) -> Result<Option<String>, String> {
     match http::get(&target, timeout).await {
-        Ok(_) | Err(Failure::Body(_)) => return Ok(None),
-        Err(Failure::Request(error)) => return Err(error),
-        Err(Failure::NoTls(_)) => {}
+        Ok(_) | Err(HttpError::Body(_)) => return Ok(None),
+        Err(HttpError::Request(error)) => return Err(error),
+        Err(HttpError::NoTls(_)) => {}
     }
     let headers = target.headers.into_iter().filter(|(name, _)| !name.eq_ignore_ascii_case("authorization"));
-    let plain = Target { https: false, headers: headers.collect(), ..target };
+    let plain = HttpRequest { https: false, headers: headers.collect(), ..target };
     match http::get(&plain, timeout).await {
-        Ok(_) | Err(Failure::Body(_)) => Ok(Some(format!(
+        Ok(_) | Err(HttpError::Body(_)) => Ok(Some(format!(
             "request to HTTPS lifecycle hook {}:{} got HTTP response, retry with HTTP succeeded",
             plain.host, plain.port
         ))),
@@ -171,27 +174,27 @@ async fn http_hook(target: Target, timeout: Duration) -> Result<Option<String>, 
     }
 }
 
-async fn http_get(target: &Target, timeout: Duration) -> Answer {
+async fn http_get(target: &HttpRequest, timeout: Duration) -> ProbeResult {
     match http::get(target, timeout).await {
-        Ok(answer) if (200..300).contains(&answer.status) => Answer::Good,
+        Ok(answer) if (200..300).contains(&answer.status) => ProbeResult::Success,
         Ok(answer) if (300..400).contains(&answer.status) => {
-            Answer::Warned(format!("Probe terminated redirects, Response body: {}", answer.body))
+            ProbeResult::Warning(format!("Probe terminated redirects, Response body: {}", answer.body))
         }
-        Ok(answer) => Answer::Bad(format!("HTTP probe failed with statuscode: {}", answer.status)),
-        Err(Failure::Body(error)) => Answer::Interrupted(error),
-        Err(failure) => Answer::Bad(failure.text()),
+        Ok(answer) => ProbeResult::Failure(format!("HTTP probe failed with statuscode: {}", answer.status)),
+        Err(HttpError::Body(error)) => ProbeResult::Interrupted(error),
+        Err(failure) => ProbeResult::Failure(failure.text()),
     }
 }
 
 /// Calls `grpc.health.v1.Health/Check`. Connects repeatedly until the timeout.
-async fn grpc(host: &str, port: u16, service: String, timeout: Duration) -> Answer {
+async fn grpc(host: &str, port: u16, service: String, timeout: Duration) -> ProbeResult {
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let address = format!("{host}:{port}");
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .and_then(|endpoint| endpoint.user_agent("kube-probe/1.36"));
+        .and_then(|endpoint| endpoint.user_agent(k8s::version::PROBE_USER_AGENT));
     let endpoint = match endpoint {
         Ok(endpoint) => endpoint,
-        Err(error) => return Answer::Bad(error.to_string()),
+        Err(error) => return ProbeResult::Failure(error.to_string()),
     };
     let deadline = tokio::time::Instant::now() + timeout;
     let connect = async {
@@ -204,7 +207,7 @@ async fn grpc(host: &str, port: u16, service: String, timeout: Duration) -> Answ
     };
     let Ok(channel) = tokio::time::timeout_at(deadline, connect).await else {
         let text = format!("failed to connect service {address:?} within {timeout:?}");
-        return Answer::Bad(format!("timeout: {text}: context deadline exceeded"));
+        return ProbeResult::Failure(format!("timeout: {text}: context deadline exceeded"));
     };
     let request = HealthCheckRequest { service }.encode_to_vec();
     let call = grpc::unary(channel, "/grpc.health.v1.Health/Check", request, timeout);
@@ -213,11 +216,12 @@ async fn grpc(host: &str, port: u16, service: String, timeout: Duration) -> Answ
         Err(_) => Err(tonic::Status::deadline_exceeded("")),
     };
     match answer {
-        Ok(answer) if answer.status == 1 => Answer::Good,
-        Ok(answer) => {
-            Answer::Bad(format!("service unhealthy (responded with {:?})", serving_status(answer.status)))
-        }
-        Err(status) => Answer::Bad(grpc_error(&status, timeout)),
+        Ok(answer) if answer.status == 1 => ProbeResult::Success,
+        Ok(answer) => ProbeResult::Failure(format!(
+            "service unhealthy (responded with {:?})",
+            serving_status(answer.status)
+        )),
+        Err(status) => ProbeResult::Failure(grpc_error(&status, timeout)),
     }
 }
 
@@ -257,7 +261,7 @@ mod tests {
         request: hyper::Request<hyper::body::Incoming>,
     ) -> hyper::Response<impl hyper::body::Body<Data = Bytes, Error = Infallible> + Send + 'static> {
         let agent = request.headers()["user-agent"].to_str().expect("text").to_owned();
-        assert!(agent.starts_with("kube-probe/1.36"), "{agent}");
+        assert!(agent.starts_with(k8s::version::PROBE_USER_AGENT), "{agent}");
         let message = request.into_body().collect().await.expect("a request").to_bytes().slice(5..);
         let service = HealthCheckRequest::decode(message).expect("a message").service;
         // The status OK, or NOT_FOUND.
@@ -291,11 +295,11 @@ mod tests {
         });
         let ask =
             async |service: &str| grpc("127.0.0.1", port, service.to_owned(), Duration::from_secs(20)).await;
-        assert_eq!(ask("").await, Answer::Good);
+        assert_eq!(ask("").await, ProbeResult::Success);
         let unhealthy = "service unhealthy (responded with \"NOT_SERVING\")";
-        assert_eq!(ask("shop").await, Answer::Bad(unhealthy.into()));
+        assert_eq!(ask("shop").await, ProbeResult::Failure(unhealthy.into()));
         let unknown = "error: health rpc probe failed: rpc error: code = NotFound desc = ";
-        assert_eq!(ask("nope").await, Answer::Bad(unknown.into()));
+        assert_eq!(ask("nope").await, ProbeResult::Failure(unknown.into()));
         server.abort();
     }
 }

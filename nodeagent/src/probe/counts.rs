@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use values::metrics::{DEFAULT, Histogram, Text};
 
 use super::Kind;
-use super::attempt::Answer;
+use super::attempt::ProbeResult;
 use crate::pod::spec;
 
 /// Results of one probe of one container, also across restarts of the container.
@@ -25,15 +25,15 @@ pub struct Results {
 
 impl Results {
     /// Counts a result that took this long.
-    pub fn count(&self, answer: &Answer, took: Duration) {
+    pub fn count(&self, answer: &ProbeResult, took: Duration) {
         let counter = match answer {
-            Answer::Good | Answer::Warned(_) => &self.successful,
-            Answer::Bad(_) | Answer::Interrupted(_) => &self.failed,
-            Answer::Unknown(_) => &self.unknown,
+            ProbeResult::Success | ProbeResult::Warning(_) => &self.successful,
+            ProbeResult::Failure(_) | ProbeResult::Interrupted(_) => &self.failed,
+            ProbeResult::Unknown(_) => &self.unknown,
         };
         counter.fetch_add(1, Ordering::Relaxed);
         // Upstream measures successful probes only.
-        if matches!(answer, Answer::Good | Answer::Warned(_)) {
+        if matches!(answer, ProbeResult::Success | ProbeResult::Warning(_)) {
             self.durations.observe(took);
         }
     }
@@ -110,10 +110,10 @@ mod tests {
         };
         let counts = Counts::default();
         let first = counts.of(&pod("u"), "a", Kind::Readiness, |_| true);
-        first.count(&Answer::Bad("no".into()), Duration::from_secs(1));
+        first.count(&ProbeResult::Failure("no".into()), Duration::from_secs(1));
         let again = counts.of(&pod("u"), "a", Kind::Readiness, |_| true);
-        again.count(&Answer::Bad("no".into()), Duration::from_secs(1));
-        again.count(&Answer::Good, Duration::from_secs(1));
+        again.count(&ProbeResult::Failure("no".into()), Duration::from_secs(1));
+        again.count(&ProbeResult::Success, Duration::from_secs(1));
         let mut out = Text::default();
         counts.write(&mut out);
         let text = out.into_string();

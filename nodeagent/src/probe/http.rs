@@ -1,4 +1,8 @@
 //! HTTP GET as probes and hooks send it: one request per connection, without verification of the certificate.
+//!
+//! Upstream: `pkg/probe/http`.
+
+mod location;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +20,6 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::location;
-
 /// Bytes of a body that are read.
 const BODY_MAX: usize = 10 * 1024;
 /// Number of redirects that are followed; the limit of Go's client.
@@ -25,22 +27,19 @@ const REDIRECTS_MAX: usize = 10;
 /// Headers that the client computes itself.
 const COMPUTED: [&str; 3] = ["content-length", "transfer-encoding", "trailer"];
 
-/// Error of a request with TLS to a server without it.
-const NO_TLS: &str = "http: server gave HTTP response to HTTPS client";
-const HEADERS_TIMEOUT: &str = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
 const BODY_TIMEOUT: &str =
     "context deadline exceeded (Client.Timeout or context cancellation while reading body)";
 
-/// Who sends a request, which the server sees as user agent.
+/// The purpose of a request, which decides its user agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     Probe,
     Hook,
 }
 
-/// The target of a request.
+/// The GET request of a probe or a hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct HttpRequest {
     pub purpose: Purpose,
     pub https: bool,
     /// Address or name.
@@ -52,8 +51,8 @@ pub struct Target {
     pub headers: Vec<(String, String)>,
 }
 
-impl Target {
-    /// Returns the target of an action on a container whose pod has this address.
+impl HttpRequest {
+    /// Returns the request for an action on a container whose pod has this address.
     pub fn new(
         action: &HTTPGetAction,
         container: &Container,
@@ -61,7 +60,7 @@ impl Target {
         purpose: Purpose,
     ) -> Result<Self, String> {
         let headers = action.http_headers.iter().flatten();
-        Ok(Target {
+        Ok(HttpRequest {
             purpose,
             https: action.scheme.as_deref().is_some_and(|scheme| scheme.eq_ignore_ascii_case("https")),
             host: action.host.clone().filter(|host| !host.is_empty()).unwrap_or_else(|| pod_ip.to_owned()),
@@ -83,7 +82,7 @@ impl Target {
 
 /// The response to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     /// The beginning of the body.
     pub body: String,
@@ -91,7 +90,7 @@ pub struct Answer {
 
 /// A failed request. The texts have the wording of Go's client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Failure {
+pub enum HttpError {
     /// There was no response.
     Request(String),
     /// The server speaks HTTP without TLS.
@@ -100,18 +99,40 @@ pub enum Failure {
     Body(String),
 }
 
-impl Failure {
+impl HttpError {
     /// Returns the explanation for users.
     pub fn text(self) -> String {
         match self {
-            Failure::Request(text) | Failure::NoTls(text) | Failure::Body(text) => text,
+            HttpError::Request(text) | HttpError::NoTls(text) | HttpError::Body(text) => text,
         }
     }
 }
 
+/// The reason why a request got no response, in the words of Go's client.
+#[derive(Debug, thiserror::Error)]
+enum SendError {
+    #[error("dial tcp {authority}: {}", dial_error(.error))]
+    Dial { authority: String, error: std::io::Error },
+    #[error("{0}")]
+    ServerName(rustls::pki_types::InvalidDnsNameError),
+    #[error("http: server gave HTTP response to HTTPS client")]
+    NoTls,
+    #[error("{0}")]
+    Tls(std::io::Error),
+    /// The path or a header cannot be sent.
+    #[error("{0}")]
+    InvalidRequest(String),
+    #[error("{0}")]
+    Protocol(hyper::Error),
+    #[error("EOF")]
+    Closed,
+    #[error("context deadline exceeded (Client.Timeout exceeded while awaiting headers)")]
+    Timeout,
+}
+
 /// Sends a request and follows redirects on the same host. The response to a redirect to another host is returned as it
 /// is.
-pub async fn get(target: &Target, timeout: Duration) -> Result<Answer, Failure> {
+pub async fn get(target: &HttpRequest, timeout: Duration) -> Result<HttpResponse, HttpError> {
     let deadline = Instant::now() + timeout;
     let mut target = target.clone();
     for _ in 0..REDIRECTS_MAX {
@@ -122,47 +143,47 @@ pub async fn get(target: &Target, timeout: Duration) -> Result<Answer, Failure> 
             Some(next) if matches!(status, 301 | 302 | 303 | 307 | 308) => target = next,
             _ => {
                 let body = tokio::time::timeout_at(deadline, read(response.into_body())).await;
-                let body = body.unwrap_or_else(|_| Err(BODY_TIMEOUT.to_owned())).map_err(Failure::Body)?;
-                return Ok(Answer { status, body });
+                let body = body.unwrap_or_else(|_| Err(BODY_TIMEOUT.to_owned())).map_err(HttpError::Body)?;
+                return Ok(HttpResponse { status, body });
             }
         }
     }
-    Err(Failure::Request(format!("Get {:?}: stopped after {REDIRECTS_MAX} redirects", target.url())))
+    Err(HttpError::Request(format!("Get {:?}: stopped after {REDIRECTS_MAX} redirects", target.url())))
 }
 
 /// A response, and its connection, which ends when it is dropped.
 type Exchange = (hyper::Response<Incoming>, AbortOnDropHandle<()>);
 
-async fn response(target: &Target, deadline: Instant) -> Result<Exchange, Failure> {
+async fn response(target: &HttpRequest, deadline: Instant) -> Result<Exchange, HttpError> {
     let result = tokio::time::timeout_at(deadline, get_once(target)).await;
-    let error = match result.unwrap_or_else(|_| Err(HEADERS_TIMEOUT.to_owned())) {
+    let error = match result.unwrap_or(Err(SendError::Timeout)) {
         Ok(exchange) => return Ok(exchange),
         Err(error) => error,
     };
     let text = format!("Get {:?}: {error}", target.url());
-    Err(if error == NO_TLS { Failure::NoTls(text) } else { Failure::Request(text) })
+    Err(if matches!(error, SendError::NoTls) { HttpError::NoTls(text) } else { HttpError::Request(text) })
 }
 
-async fn get_once(target: &Target) -> Result<Exchange, String> {
+async fn get_once(target: &HttpRequest) -> Result<Exchange, SendError> {
     let authority = target.authority();
     let stream = TcpStream::connect((target.host.as_str(), target.port))
         .await
-        .map_err(|error| format!("dial tcp {authority}: {}", dial_error(&error)))?;
+        .map_err(|error| SendError::Dial { authority, error })?;
     if target.https {
-        let name = ServerName::try_from(target.host.clone()).map_err(|error| error.to_string())?;
+        let name = ServerName::try_from(target.host.clone()).map_err(SendError::ServerName)?;
         let connector = tokio_rustls::TlsConnector::from(trusting());
-        let stream = connector.connect(name, stream).await.map_err(|error| tls_error(&error))?;
+        let stream = connector.connect(name, stream).await.map_err(tls_error)?;
         exchange(target, stream).await
     } else {
         exchange(target, stream).await
     }
 }
 
-fn tls_error(error: &std::io::Error) -> String {
+fn tls_error(error: std::io::Error) -> SendError {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     match cause {
-        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => NO_TLS.to_owned(),
-        _ => error.to_string(),
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => SendError::NoTls,
+        _ => SendError::Tls(error),
     }
 }
 
@@ -177,7 +198,7 @@ pub fn dial_error(error: &std::io::Error) -> String {
     }
 }
 
-async fn exchange<S>(target: &Target, stream: S) -> Result<Exchange, String>
+async fn exchange<S>(target: &HttpRequest, stream: S) -> Result<Exchange, SendError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -186,12 +207,12 @@ where
         .title_case_headers(true)
         .handshake(TokioIo::new(stream))
         .await
-        .map_err(|error| error.to_string())?;
+        .map_err(SendError::Protocol)?;
     let connection = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
-    let response = sender.send_request(request(target)?).await;
+    let response = sender.send_request(request(target).map_err(SendError::InvalidRequest)?).await;
     let response = response.map_err(|error| match error.is_incomplete_message() {
-        true => "EOF".to_owned(),
-        false => error.to_string(),
+        true => SendError::Closed,
+        false => SendError::Protocol(error),
     })?;
     Ok((response, connection))
 }
@@ -213,7 +234,7 @@ async fn read(mut body: Incoming) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&read).into_owned())
 }
 
-fn request(target: &Target) -> Result<hyper::Request<Empty<Bytes>>, String> {
+fn request(target: &HttpRequest) -> Result<hyper::Request<Empty<Bytes>>, String> {
     let mut request =
         hyper::Request::get(&target.path).body(Empty::new()).map_err(|error| error.to_string())?;
     let headers = request.headers_mut();
@@ -233,8 +254,8 @@ fn request(target: &Target) -> Result<hyper::Request<Empty<Bytes>>, String> {
         }
     }
     let agent = match target.purpose {
-        Purpose::Probe => "kube-probe/1.36",
-        Purpose::Hook => "kube-lifecycle/1.36",
+        Purpose::Probe => k8s::version::PROBE_USER_AGENT,
+        Purpose::Hook => k8s::version::HOOK_USER_AGENT,
     };
     // An empty value removes the header.
     for (name, default) in [("user-agent", agent), ("accept", "*/*")] {
@@ -322,10 +343,10 @@ mod tests {
         (port, task)
     }
 
-    fn target(port: u16, headers: &[(&str, &str)]) -> Target {
+    fn target(port: u16, headers: &[(&str, &str)]) -> HttpRequest {
         let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let (host, path) = ("127.0.0.1".to_owned(), "/a/b".to_owned());
-        Target { purpose: Purpose::Probe, https: false, host, port, path, headers }
+        HttpRequest { purpose: Purpose::Probe, https: false, host, port, path, headers }
     }
 
     const LIMIT: Duration = Duration::from_secs(20);
@@ -342,13 +363,13 @@ mod tests {
         };
         let (port, requests) = serve(vec![moved("healthz"), with_body("500 Error", "broken")]).await;
         let answer = get(&target(port, &[]), LIMIT).await;
-        assert_eq!(answer, Ok(Answer { status: 500, body: "broken".into() }));
+        assert_eq!(answer, Ok(HttpResponse { status: 500, body: "broken".into() }));
         assert!(requests.await.expect("requests")[1].starts_with("GET /a/healthz HTTP/1.1\r\n"));
         let (port, _) = serve(vec![moved("http://0.0.0.0/")]).await;
         assert_eq!(get(&target(port, &[]), LIMIT).await.map(|answer| answer.status), Ok(302));
         let (port, _) = serve(vec![moved("/"); 10]).await;
         let error = format!("Get \"http://127.0.0.1:{port}/\": stopped after 10 redirects");
-        assert_eq!(get(&target(port, &[]), LIMIT).await, Err(Failure::Request(error)));
+        assert_eq!(get(&target(port, &[]), LIMIT).await, Err(HttpError::Request(error)));
     }
 
     #[tokio::test]
@@ -361,7 +382,9 @@ mod tests {
             lines.sort_unstable();
             assert_eq!(lines.join(", "), expected);
         };
-        check(&[], "Accept: */*, Connection: close, Host: 127.0.0.1:PORT, User-Agent: kube-probe/1.36").await;
+        let agent = k8s::version::PROBE_USER_AGENT;
+        check(&[], &format!("Accept: */*, Connection: close, Host: 127.0.0.1:PORT, User-Agent: {agent}"))
+            .await;
         check(
             &[
                 ("host", "shop"),
@@ -383,13 +406,13 @@ mod tests {
         assert_eq!(answer.body.len(), BODY_MAX);
         let (port, _) = serve(vec!["HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nx".into()]).await;
         let failure = get(&target(port, &[]), LIMIT).await;
-        assert!(matches!(failure, Err(Failure::Body(_))), "{failure:?}");
+        assert!(matches!(failure, Err(HttpError::Body(_))), "{failure:?}");
     }
 
     #[tokio::test]
     async fn a_server_without_tls_is_recognized() {
         let (port, _) = serve(vec![with_body("400 Bad Request", "")]).await;
-        let failure = get(&Target { https: true, ..target(port, &[]) }, LIMIT).await;
-        assert!(matches!(failure, Err(Failure::NoTls(_))), "{failure:?}");
+        let failure = get(&HttpRequest { https: true, ..target(port, &[]) }, LIMIT).await;
+        assert!(matches!(failure, Err(HttpError::NoTls(_))), "{failure:?}");
     }
 }

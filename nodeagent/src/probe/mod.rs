@@ -2,11 +2,12 @@
 //!
 //! [`attempt`] runs a probe once, [`threshold`] turns a series of results into a verdict, [`task`] repeats a probe as
 //! long as the container runs.
+//!
+//! Upstream: `pkg/kubelet/prober`.
 
 pub mod attempt;
 pub mod counts;
 pub mod http;
-pub mod location;
 pub mod task;
 pub mod threshold;
 

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::Kind;
-use super::attempt::{Answer, Subject};
+use super::attempt::{ProbeResult, ProbedContainer};
 use super::counts::Results;
 use super::threshold::{Series, Thresholds};
 use crate::events::{Recorder, Severity};
@@ -35,10 +35,10 @@ impl Drop for Task {
 
 /// Everything that a task needs.
 #[derive(Clone)]
-pub struct Assignment {
+pub struct TaskInputs {
     /// The pod, for events.
     pub pod: Arc<Pod>,
-    pub subject: Subject,
+    pub subject: ProbedContainer,
     pub kind: Kind,
     pub probe: Probe,
     /// Start of the container, from which the initial delay counts.
@@ -49,12 +49,12 @@ pub struct Assignment {
     pub results: Arc<Results>,
 }
 
-pub fn spawn(assignment: Assignment) -> Task {
+pub fn spawn(assignment: TaskInputs) -> Task {
     Task(tokio::spawn(::runtime::panics::retrying("probe", move || run(assignment.clone()))))
 }
 
-async fn run(assignment: Assignment) {
-    let Assignment { pod, subject, kind, probe, started, recorder, verdicts, results } = assignment;
+async fn run(assignment: TaskInputs) {
+    let TaskInputs { pod, subject, kind, probe, started, recorder, verdicts, results } = assignment;
     let count = |given: Option<i32>, default| u32::try_from(given.unwrap_or(default)).unwrap_or(1).max(1);
     let thresholds =
         Thresholds { success: count(probe.success_threshold, 1), failure: count(probe.failure_threshold, 3) };
@@ -75,20 +75,20 @@ async fn run(assignment: Assignment) {
         let answer = subject.probe(&probe).await;
         results.count(&answer, began.elapsed());
         let good = match answer {
-            Answer::Good => true,
-            Answer::Warned(why) => {
+            ProbeResult::Success => true,
+            ProbeResult::Warning(why) => {
                 report("ProbeWarning", format!("{title} probe warning: {why}"));
                 true
             }
-            Answer::Bad(why) => {
+            ProbeResult::Failure(why) => {
                 report("Unhealthy", format!("{title} probe failed: {why}"));
                 false
             }
-            Answer::Unknown(why) => {
+            ProbeResult::Unknown(why) => {
                 report("Unhealthy", format!("{title} probe errored and resulted in unknown state: {why}"));
                 continue;
             }
-            Answer::Interrupted(why) => {
+            ProbeResult::Interrupted(why) => {
                 report("Unhealthy", format!("{title} probe errored and resulted in failure state: {why}"));
                 continue;
             }

@@ -1,7 +1,5 @@
-//! What CRI has no calls for: the configured pause image and the import of an archive. Both use containerd's own
+//! Operations that CRI has no calls for: the configured pause image and the import of an archive. Both use containerd's own
 //! programs.
-//!
-//! Import circle with `runtime::cri`: both name the namespace of containerd that CRI uses.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -11,8 +9,10 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 use super::RuntimeError;
-use super::cri::NAMESPACE;
 use crate::cgroups::Driver;
+
+/// containerd's namespace for the containers of CRI.
+pub(super) const NAMESPACE: &str = "k8s.io";
 
 /// Returns the pause image that containerd 1 reports with its status.
 pub fn pause_image_of_status(info: &HashMap<String, String>) -> Option<String> {

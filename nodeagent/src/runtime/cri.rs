@@ -3,6 +3,8 @@
 //! Every call has a timeout, and the channel reconnects at the next call. CRI's event stream is missing before
 //! containerd 1.7. [`Runtime::changed`] therefore subscribes to containerd's Events service on the same socket. If
 //! that fails, the caller polls once a second.
+//!
+//! Upstream: `k8s.io/cri-client/pkg`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +18,8 @@ use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::Channel;
 
-use super::{Answer, ExecOutput, Inventory, Runtime, RuntimeError, containerd, snapshots};
+use super::containerd::NAMESPACE;
+use super::{ExecOutput, Inventory, Runtime, RuntimeError, RuntimeFuture, containerd, snapshots};
 use crate::cgroups::Driver;
 use crate::{Metrics, grpc};
 
@@ -30,8 +33,6 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(3600);
 const RELIST: Duration = Duration::from_secs(30);
 /// The same while there is no event stream.
 const POLL: Duration = Duration::from_secs(1);
-/// containerd's namespace for the containers of CRI.
-pub(super) const NAMESPACE: &str = "k8s.io";
 
 /// A client of the runtime service and the image service of one socket.
 pub struct Cri {
@@ -115,7 +116,7 @@ impl Cri {
         method: &'static str,
         request: Q,
         result: fn(A) -> Result<T, RuntimeError>,
-    ) -> Answer<'a, T> {
+    ) -> RuntimeFuture<'a, T> {
         self.call_within(CALL_TIMEOUT, method, request, result)
     }
 
@@ -125,7 +126,7 @@ impl Cri {
         method: &'static str,
         request: Q,
         result: fn(A) -> Result<T, RuntimeError>,
-    ) -> Answer<'a, T> {
+    ) -> RuntimeFuture<'a, T> {
         let response = grpc::unary(self.channel.clone(), method, request.encode_to_vec(), timeout);
         let metrics = self.metrics.clone();
         Box::pin(async move {
@@ -145,12 +146,12 @@ fn missing(what: &str) -> RuntimeError {
 }
 
 impl Runtime for Cri {
-    fn version(&self) -> Answer<'_, api::VersionResponse> {
+    fn version(&self) -> RuntimeFuture<'_, api::VersionResponse> {
         let request = api::VersionRequest { version: "v1".into() };
         self.call_within(STATUS_TIMEOUT, "/runtime.v1.RuntimeService/Version", request, Ok)
     }
 
-    fn status(&self) -> Answer<'_, api::StatusResponse> {
+    fn status(&self) -> RuntimeFuture<'_, api::StatusResponse> {
         let request = api::StatusRequest { verbose: true };
         self.call_within(
             STATUS_TIMEOUT,
@@ -163,7 +164,7 @@ impl Runtime for Cri {
         )
     }
 
-    fn cgroup_driver(&self) -> Answer<'_, Driver> {
+    fn cgroup_driver(&self) -> RuntimeFuture<'_, Driver> {
         let configured = self.call_within(
             STATUS_TIMEOUT,
             "/runtime.v1.RuntimeService/RuntimeConfig",
@@ -192,7 +193,7 @@ impl Runtime for Cri {
         })
     }
 
-    fn inventory(&self, label: (String, String)) -> Answer<'_, Inventory> {
+    fn inventory(&self, label: (String, String)) -> RuntimeFuture<'_, Inventory> {
         let labels = std::collections::HashMap::from([label]);
         let filter = api::PodSandboxFilter { label_selector: labels.clone(), ..Default::default() };
         let sandboxes = self.call(
@@ -209,7 +210,7 @@ impl Runtime for Cri {
         Box::pin(async move { Ok(Inventory { sandboxes: sandboxes.await?, containers: containers.await? }) })
     }
 
-    fn sandbox_status(&self, id: String) -> Answer<'_, api::PodSandboxStatus> {
+    fn sandbox_status(&self, id: String) -> RuntimeFuture<'_, api::PodSandboxStatus> {
         self.call(
             "/runtime.v1.RuntimeService/PodSandboxStatus",
             api::PodSandboxStatusRequest { pod_sandbox_id: id, verbose: false },
@@ -217,7 +218,7 @@ impl Runtime for Cri {
         )
     }
 
-    fn run_sandbox(&self, config: api::PodSandboxConfig, handler: String) -> Answer<'_, String> {
+    fn run_sandbox(&self, config: api::PodSandboxConfig, handler: String) -> RuntimeFuture<'_, String> {
         let request = api::RunPodSandboxRequest { config: Some(config), runtime_handler: handler };
         self.call_within(
             2 * CALL_TIMEOUT,
@@ -227,14 +228,14 @@ impl Runtime for Cri {
         )
     }
 
-    fn stop_sandbox(&self, id: String) -> Answer<'_, ()> {
+    fn stop_sandbox(&self, id: String) -> RuntimeFuture<'_, ()> {
         let request = api::StopPodSandboxRequest { pod_sandbox_id: id };
         self.call("/runtime.v1.RuntimeService/StopPodSandbox", request, |_: api::StopPodSandboxResponse| {
             Ok(())
         })
     }
 
-    fn remove_sandbox(&self, id: String) -> Answer<'_, ()> {
+    fn remove_sandbox(&self, id: String) -> RuntimeFuture<'_, ()> {
         let request = api::RemovePodSandboxRequest { pod_sandbox_id: id };
         self.call(
             "/runtime.v1.RuntimeService/RemovePodSandbox",
@@ -248,7 +249,7 @@ impl Runtime for Cri {
         sandbox: String,
         config: api::ContainerConfig,
         sandbox_config: api::PodSandboxConfig,
-    ) -> Answer<'_, String> {
+    ) -> RuntimeFuture<'_, String> {
         let request = api::CreateContainerRequest {
             pod_sandbox_id: sandbox,
             config: Some(config),
@@ -261,14 +262,14 @@ impl Runtime for Cri {
         )
     }
 
-    fn start_container(&self, id: String) -> Answer<'_, ()> {
+    fn start_container(&self, id: String) -> RuntimeFuture<'_, ()> {
         let request = api::StartContainerRequest { container_id: id };
         self.call("/runtime.v1.RuntimeService/StartContainer", request, |_: api::StartContainerResponse| {
             Ok(())
         })
     }
 
-    fn stop_container(&self, id: String, grace: Duration) -> Answer<'_, ()> {
+    fn stop_container(&self, id: String, grace: Duration) -> RuntimeFuture<'_, ()> {
         let timeout = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
         let request = api::StopContainerRequest { container_id: id, timeout };
         self.call_within(
@@ -279,14 +280,14 @@ impl Runtime for Cri {
         )
     }
 
-    fn remove_container(&self, id: String) -> Answer<'_, ()> {
+    fn remove_container(&self, id: String) -> RuntimeFuture<'_, ()> {
         let request = api::RemoveContainerRequest { container_id: id };
         self.call("/runtime.v1.RuntimeService/RemoveContainer", request, |_: api::RemoveContainerResponse| {
             Ok(())
         })
     }
 
-    fn container_status(&self, id: String) -> Answer<'_, api::ContainerStatus> {
+    fn container_status(&self, id: String) -> RuntimeFuture<'_, api::ContainerStatus> {
         self.call(
             "/runtime.v1.RuntimeService/ContainerStatus",
             api::ContainerStatusRequest { container_id: id, verbose: false },
@@ -294,7 +295,7 @@ impl Runtime for Cri {
         )
     }
 
-    fn resize_container(&self, id: String, limits: api::LinuxContainerResources) -> Answer<'_, ()> {
+    fn resize_container(&self, id: String, limits: api::LinuxContainerResources) -> RuntimeFuture<'_, ()> {
         self.call(
             "/runtime.v1.RuntimeService/UpdateContainerResources",
             api::UpdateContainerResourcesRequest { container_id: id, linux: Some(limits) },
@@ -302,7 +303,7 @@ impl Runtime for Cri {
         )
     }
 
-    fn reopen_log(&self, id: String) -> Answer<'_, ()> {
+    fn reopen_log(&self, id: String) -> RuntimeFuture<'_, ()> {
         self.call(
             "/runtime.v1.RuntimeService/ReopenContainerLog",
             api::ReopenContainerLogRequest { container_id: id },
@@ -310,7 +311,7 @@ impl Runtime for Cri {
         )
     }
 
-    fn exec(&self, id: String, command: Vec<String>, timeout: Duration) -> Answer<'_, ExecOutput> {
+    fn exec(&self, id: String, command: Vec<String>, timeout: Duration) -> RuntimeFuture<'_, ExecOutput> {
         let request = api::ExecSyncRequest {
             container_id: id,
             cmd: command,
@@ -327,35 +328,35 @@ impl Runtime for Cri {
         )
     }
 
-    fn exec_url(&self, request: api::ExecRequest) -> Answer<'_, String> {
+    fn exec_url(&self, request: api::ExecRequest) -> RuntimeFuture<'_, String> {
         self.call("/runtime.v1.RuntimeService/Exec", request, |answer: api::ExecResponse| Ok(answer.url))
     }
 
-    fn attach_url(&self, request: api::AttachRequest) -> Answer<'_, String> {
+    fn attach_url(&self, request: api::AttachRequest) -> RuntimeFuture<'_, String> {
         self.call("/runtime.v1.RuntimeService/Attach", request, |answer: api::AttachResponse| Ok(answer.url))
     }
 
-    fn port_forward_url(&self, sandbox: String) -> Answer<'_, String> {
+    fn port_forward_url(&self, sandbox: String) -> RuntimeFuture<'_, String> {
         let request = api::PortForwardRequest { pod_sandbox_id: sandbox, port: Vec::new() };
         self.call("/runtime.v1.RuntimeService/PortForward", request, |answer: api::PortForwardResponse| {
             Ok(answer.url)
         })
     }
 
-    fn remove_image(&self, id: String) -> Answer<'_, ()> {
+    fn remove_image(&self, id: String) -> RuntimeFuture<'_, ()> {
         let request =
             api::RemoveImageRequest { image: Some(api::ImageSpec { image: id, ..Default::default() }) };
         self.call("/runtime.v1.ImageService/RemoveImage", request, |(): ()| Ok(()))
     }
 
-    fn images(&self) -> Answer<'_, Vec<api::Image>> {
+    fn images(&self) -> RuntimeFuture<'_, Vec<api::Image>> {
         let request = api::ListImagesRequest {};
         self.call("/runtime.v1.ImageService/ListImages", request, |answer: api::ListImagesResponse| {
             Ok(answer.images)
         })
     }
 
-    fn image(&self, name: String) -> Answer<'_, Option<api::Image>> {
+    fn image(&self, name: String) -> RuntimeFuture<'_, Option<api::Image>> {
         let image = api::ImageSpec { image: name, ..Default::default() };
         let request = api::ImageStatusRequest { image: Some(image), verbose: false };
         self.call("/runtime.v1.ImageService/ImageStatus", request, |answer: api::ImageStatusResponse| {
@@ -363,7 +364,7 @@ impl Runtime for Cri {
         })
     }
 
-    fn pull(&self, name: String, auth: Option<api::AuthConfig>) -> Answer<'_, String> {
+    fn pull(&self, name: String, auth: Option<api::AuthConfig>) -> RuntimeFuture<'_, String> {
         let image = api::ImageSpec { image: name, ..Default::default() };
         let request = api::PullImageRequest { image: Some(image), auth, sandbox_config: None };
         self.call_within(
@@ -374,7 +375,7 @@ impl Runtime for Cri {
         )
     }
 
-    fn image_files(&self, image: String, key: String) -> Answer<'_, Option<Vec<FileSystem>>> {
+    fn image_files(&self, image: String, key: String) -> RuntimeFuture<'_, Option<Vec<FileSystem>>> {
         let chain = self.call(
             "/runtime.v1.ImageService/ImageStatus",
             api::ImageStatusRequest {
@@ -391,18 +392,18 @@ impl Runtime for Cri {
         })
     }
 
-    fn release_files(&self, key: String) -> Answer<'_, ()> {
+    fn release_files(&self, key: String) -> RuntimeFuture<'_, ()> {
         Box::pin(async move { snapshots::remove(&self.channel, &key).await })
     }
 
-    fn image_disk(&self) -> Answer<'_, Option<api::FilesystemUsage>> {
+    fn image_disk(&self) -> RuntimeFuture<'_, Option<api::FilesystemUsage>> {
         let request = api::ImageFsInfoRequest {};
         self.call("/runtime.v1.ImageService/ImageFsInfo", request, |answer: api::ImageFsInfoResponse| {
             Ok(answer.image_filesystems.into_iter().next())
         })
     }
 
-    fn written(&self, label: (String, String)) -> Answer<'_, Vec<(String, api::FilesystemUsage)>> {
+    fn written(&self, label: (String, String)) -> RuntimeFuture<'_, Vec<(String, api::FilesystemUsage)>> {
         let label_selector = std::collections::HashMap::from([label]);
         let filter = api::ContainerStatsFilter { label_selector, ..Default::default() };
         self.call(
@@ -415,7 +416,7 @@ impl Runtime for Cri {
         )
     }
 
-    fn pause_image(&self) -> Answer<'_, Option<String>> {
+    fn pause_image(&self) -> RuntimeFuture<'_, Option<String>> {
         let reported = self.call_within(
             STATUS_TIMEOUT,
             "/runtime.v1.RuntimeService/Status",
@@ -430,7 +431,7 @@ impl Runtime for Cri {
         })
     }
 
-    fn import(&self, archive: Vec<u8>) -> Answer<'_, ()> {
+    fn import(&self, archive: Vec<u8>) -> RuntimeFuture<'_, ()> {
         Box::pin(containerd::import(&self.socket, archive))
     }
 

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::cgroups::Driver;
 
-use super::{Answer, ExecOutput, Inventory, Runtime, RuntimeError};
+use super::{ExecOutput, Inventory, Runtime, RuntimeError, RuntimeFuture};
 
 /// The only image that is imported.
 const PAUSE_IMAGE: &str = "pause:fake";
@@ -36,7 +36,7 @@ struct State {
     /// The newest timestamp. All timestamps differ, so that containers sort by age.
     clock: i64,
     sandboxes: BTreeMap<String, (api::PodSandboxConfig, bool, i64)>,
-    containers: BTreeMap<String, Held>,
+    containers: BTreeMap<String, FakeContainer>,
     images: BTreeSet<String>,
     /// Images that can be pulled, with the password that this takes.
     registry: BTreeMap<String, String>,
@@ -47,7 +47,7 @@ struct State {
     handler: String,
 }
 
-struct Held {
+struct FakeContainer {
     sandbox: String,
     config: api::ContainerConfig,
     state: api::ContainerState,
@@ -136,7 +136,7 @@ impl Fake {
             true => "sandbox ready".to_owned(),
             false => "sandbox stopped".to_owned(),
         });
-        let containers = state.containers.values().map(Held::dump);
+        let containers = state.containers.values().map(FakeContainer::dump);
         sandboxes.chain(containers).collect::<Vec<_>>().join(", ")
     }
 
@@ -147,7 +147,7 @@ impl Fake {
     fn apply<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut State) -> Result<T, RuntimeError>,
-    ) -> Answer<'_, T> {
+    ) -> RuntimeFuture<'_, T> {
         let result = change(&mut self.lock());
         self.changed.notify_one();
         Box::pin(std::future::ready(result))
@@ -166,7 +166,7 @@ impl State {
         format!("{kind}{:03}", self.next)
     }
 
-    fn container(&mut self, id: &str) -> Result<&mut Held, RuntimeError> {
+    fn container(&mut self, id: &str) -> Result<&mut FakeContainer, RuntimeError> {
         self.containers.get_mut(id).ok_or_else(|| not_found(id))
     }
 
@@ -175,7 +175,7 @@ impl State {
     }
 }
 
-impl Held {
+impl FakeContainer {
     fn name(&self) -> &str {
         self.config.metadata.as_ref().map(|metadata| metadata.name.as_str()).unwrap_or_default()
     }
@@ -220,7 +220,7 @@ fn unimplemented(what: &str) -> RuntimeError {
 }
 
 impl Runtime for Fake {
-    fn version(&self) -> Answer<'_, api::VersionResponse> {
+    fn version(&self) -> RuntimeFuture<'_, api::VersionResponse> {
         self.apply(|_| {
             Ok(api::VersionResponse {
                 runtime_name: "fake".into(),
@@ -230,15 +230,15 @@ impl Runtime for Fake {
         })
     }
 
-    fn status(&self) -> Answer<'_, api::StatusResponse> {
+    fn status(&self) -> RuntimeFuture<'_, api::StatusResponse> {
         self.apply(|state| Ok(state.status.clone()))
     }
 
-    fn cgroup_driver(&self) -> Answer<'_, Driver> {
+    fn cgroup_driver(&self) -> RuntimeFuture<'_, Driver> {
         Box::pin(std::future::ready(Ok(Driver::Cgroupfs)))
     }
 
-    fn inventory(&self, (key, value): (String, String)) -> Answer<'_, Inventory> {
+    fn inventory(&self, (key, value): (String, String)) -> RuntimeFuture<'_, Inventory> {
         let state = self.lock();
         let has = |labels: &std::collections::HashMap<String, String>| labels.get(&key) == Some(&value);
         let sandboxes = state.sandboxes.iter().filter(|(_, (config, ..))| has(&config.labels));
@@ -262,7 +262,7 @@ impl Runtime for Fake {
         })
     }
 
-    fn sandbox_status(&self, id: String) -> Answer<'_, api::PodSandboxStatus> {
+    fn sandbox_status(&self, id: String) -> RuntimeFuture<'_, api::PodSandboxStatus> {
         let state = self.lock();
         let status = state.sandboxes.get(&id).map(|(config, ready, created)| api::PodSandboxStatus {
             id: id.clone(),
@@ -275,7 +275,7 @@ impl Runtime for Fake {
         Box::pin(std::future::ready(status.ok_or_else(|| not_found(&id))))
     }
 
-    fn run_sandbox(&self, config: api::PodSandboxConfig, handler: String) -> Answer<'_, String> {
+    fn run_sandbox(&self, config: api::PodSandboxConfig, handler: String) -> RuntimeFuture<'_, String> {
         self.apply(|state| {
             let (id, now) = (state.id("sandbox"), state.tick());
             state.calls.push("run sandbox".into());
@@ -285,7 +285,7 @@ impl Runtime for Fake {
         })
     }
 
-    fn stop_sandbox(&self, id: String) -> Answer<'_, ()> {
+    fn stop_sandbox(&self, id: String) -> RuntimeFuture<'_, ()> {
         self.apply(|state| {
             let now = state.tick();
             state.calls.push("stop sandbox".into());
@@ -298,7 +298,7 @@ impl Runtime for Fake {
         })
     }
 
-    fn remove_sandbox(&self, id: String) -> Answer<'_, ()> {
+    fn remove_sandbox(&self, id: String) -> RuntimeFuture<'_, ()> {
         self.apply(|state| {
             state.calls.push("remove sandbox".into());
             state.sandboxes.remove(&id);
@@ -312,10 +312,10 @@ impl Runtime for Fake {
         sandbox: String,
         config: api::ContainerConfig,
         _: api::PodSandboxConfig,
-    ) -> Answer<'_, String> {
+    ) -> RuntimeFuture<'_, String> {
         self.apply(|state| {
             let (id, now) = (state.id("container"), state.tick());
-            let held = Held {
+            let held = FakeContainer {
                 sandbox,
                 config,
                 state: api::ContainerState::ContainerCreated,
@@ -334,7 +334,7 @@ impl Runtime for Fake {
         })
     }
 
-    fn start_container(&self, id: String) -> Answer<'_, ()> {
+    fn start_container(&self, id: String) -> RuntimeFuture<'_, ()> {
         let start = move |state: &mut State| {
             let now = state.tick();
             let held = state.container(&id)?;
@@ -350,7 +350,7 @@ impl Runtime for Fake {
         })
     }
 
-    fn stop_container(&self, id: String, grace: Duration) -> Answer<'_, ()> {
+    fn stop_container(&self, id: String, grace: Duration) -> RuntimeFuture<'_, ()> {
         self.apply(|state| {
             let now = state.tick();
             let held = state.container(&id)?;
@@ -361,7 +361,7 @@ impl Runtime for Fake {
         })
     }
 
-    fn remove_container(&self, id: String) -> Answer<'_, ()> {
+    fn remove_container(&self, id: String) -> RuntimeFuture<'_, ()> {
         self.apply(|state| {
             let call = format!("remove {}", state.container(&id)?.name());
             state.calls.push(call);
@@ -370,7 +370,7 @@ impl Runtime for Fake {
         })
     }
 
-    fn container_status(&self, id: String) -> Answer<'_, api::ContainerStatus> {
+    fn container_status(&self, id: String) -> RuntimeFuture<'_, api::ContainerStatus> {
         // Before the lock, which would be unusable after a panic.
         assert!(!self.panics.swap(false, Ordering::Relaxed), "requested by a test");
         self.apply(|state| {
@@ -394,7 +394,7 @@ impl Runtime for Fake {
         })
     }
 
-    fn resize_container(&self, id: String, limits: api::LinuxContainerResources) -> Answer<'_, ()> {
+    fn resize_container(&self, id: String, limits: api::LinuxContainerResources) -> RuntimeFuture<'_, ()> {
         self.apply(|state| {
             let name = state.container(&id)?.name().to_owned();
             let (shares, quota) = (limits.cpu_shares, limits.cpu_quota);
@@ -404,11 +404,11 @@ impl Runtime for Fake {
         })
     }
 
-    fn reopen_log(&self, id: String) -> Answer<'_, ()> {
+    fn reopen_log(&self, id: String) -> RuntimeFuture<'_, ()> {
         self.apply(|state| state.container(&id).map(drop))
     }
 
-    fn exec(&self, id: String, command: Vec<String>, _: Duration) -> Answer<'_, ExecOutput> {
+    fn exec(&self, id: String, command: Vec<String>, _: Duration) -> RuntimeFuture<'_, ExecOutput> {
         self.apply(|state| {
             let call = format!("exec in {}: {}", state.container(&id)?.name(), command.join(" "));
             state.calls.push(call);
@@ -416,34 +416,34 @@ impl Runtime for Fake {
         })
     }
 
-    fn exec_url(&self, _: api::ExecRequest) -> Answer<'_, String> {
+    fn exec_url(&self, _: api::ExecRequest) -> RuntimeFuture<'_, String> {
         self.apply(|state| state.stream_url.clone().ok_or_else(|| unimplemented("exec")))
     }
 
-    fn attach_url(&self, _: api::AttachRequest) -> Answer<'_, String> {
+    fn attach_url(&self, _: api::AttachRequest) -> RuntimeFuture<'_, String> {
         self.apply(|state| state.stream_url.clone().ok_or_else(|| unimplemented("attach")))
     }
 
-    fn port_forward_url(&self, _: String) -> Answer<'_, String> {
+    fn port_forward_url(&self, _: String) -> RuntimeFuture<'_, String> {
         self.apply(|state| state.stream_url.clone().ok_or_else(|| unimplemented("port-forward")))
     }
 
-    fn remove_image(&self, id: String) -> Answer<'_, ()> {
+    fn remove_image(&self, id: String) -> RuntimeFuture<'_, ()> {
         self.apply(|state| {
             state.images.remove(&id);
             Ok(())
         })
     }
 
-    fn images(&self) -> Answer<'_, Vec<api::Image>> {
+    fn images(&self) -> RuntimeFuture<'_, Vec<api::Image>> {
         self.apply(|state| Ok(state.images.iter().filter_map(|name| state.image(name)).collect()))
     }
 
-    fn image(&self, name: String) -> Answer<'_, Option<api::Image>> {
+    fn image(&self, name: String) -> RuntimeFuture<'_, Option<api::Image>> {
         self.apply(|state| Ok(state.image(&name)))
     }
 
-    fn pull(&self, name: String, auth: Option<api::AuthConfig>) -> Answer<'_, String> {
+    fn pull(&self, name: String, auth: Option<api::AuthConfig>) -> RuntimeFuture<'_, String> {
         self.apply(|state| {
             let password = auth.map(|auth| auth.password).unwrap_or_default();
             if state.registry.get(&name) != Some(&password) {
@@ -455,27 +455,27 @@ impl Runtime for Fake {
         })
     }
 
-    fn image_files(&self, _: String, _: String) -> Answer<'_, Option<Vec<FileSystem>>> {
+    fn image_files(&self, _: String, _: String) -> RuntimeFuture<'_, Option<Vec<FileSystem>>> {
         Box::pin(std::future::ready(Ok(None)))
     }
 
-    fn release_files(&self, _: String) -> Answer<'_, ()> {
+    fn release_files(&self, _: String) -> RuntimeFuture<'_, ()> {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    fn image_disk(&self) -> Answer<'_, Option<api::FilesystemUsage>> {
+    fn image_disk(&self) -> RuntimeFuture<'_, Option<api::FilesystemUsage>> {
         self.apply(|_| Ok(None))
     }
 
-    fn written(&self, _: (String, String)) -> Answer<'_, Vec<(String, api::FilesystemUsage)>> {
+    fn written(&self, _: (String, String)) -> RuntimeFuture<'_, Vec<(String, api::FilesystemUsage)>> {
         self.apply(|_| Ok(Vec::new()))
     }
 
-    fn pause_image(&self) -> Answer<'_, Option<String>> {
+    fn pause_image(&self) -> RuntimeFuture<'_, Option<String>> {
         Box::pin(std::future::ready(Ok(Some(PAUSE_IMAGE.to_owned()))))
     }
 
-    fn import(&self, _archive: Vec<u8>) -> Answer<'_, ()> {
+    fn import(&self, _archive: Vec<u8>) -> RuntimeFuture<'_, ()> {
         self.apply(|state| {
             state.calls.push(format!("import {PAUSE_IMAGE}"));
             state.images.insert(PAUSE_IMAGE.to_owned());

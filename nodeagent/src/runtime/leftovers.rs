@@ -1,4 +1,4 @@
-//! What nodes leave on a host, and the removal of a runtime that only a node has used.
+//! Finds the files that nodes leave on a host, and removes a runtime that only a node has used.
 
 use std::io;
 use std::path::Path;

@@ -2,6 +2,8 @@
 //!
 //! The messages are those of CRI, so that no information is lost in a translation. [`crate::pod`] decides what they
 //! mean for a pod.
+//!
+//! Upstream: `k8s.io/cri-api/pkg/apis`.
 
 pub(crate) mod containerd;
 pub mod cri;
@@ -19,8 +21,8 @@ use proto::cri as api;
 
 use crate::cgroups::Driver;
 
-/// The response to a call. Boxed, so that the trait can be used as an object.
-pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, RuntimeError>> + Send + 'a>>;
+/// The future of a call to the runtime. It is boxed, so that the trait can be used as an object.
+pub type RuntimeFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, RuntimeError>> + Send + 'a>>;
 
 /// An error of the runtime.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -68,70 +70,70 @@ pub struct Inventory {
 /// A container runtime.
 pub trait Runtime: Send + Sync + 'static {
     /// Returns name and version.
-    fn version(&self) -> Answer<'_, api::VersionResponse>;
+    fn version(&self) -> RuntimeFuture<'_, api::VersionResponse>;
     /// Returns the conditions RuntimeReady and NetworkReady, the handlers, the features and the details.
-    fn status(&self) -> Answer<'_, api::StatusResponse>;
+    fn status(&self) -> RuntimeFuture<'_, api::StatusResponse>;
     /// Returns how the runtime creates cgroups.
-    fn cgroup_driver(&self) -> Answer<'_, Driver>;
+    fn cgroup_driver(&self) -> RuntimeFuture<'_, Driver>;
     /// Lists all sandboxes and containers with this label.
-    fn inventory(&self, label: (String, String)) -> Answer<'_, Inventory>;
+    fn inventory(&self, label: (String, String)) -> RuntimeFuture<'_, Inventory>;
     /// Returns the details of a sandbox. Only they contain its addresses.
-    fn sandbox_status(&self, id: String) -> Answer<'_, api::PodSandboxStatus>;
+    fn sandbox_status(&self, id: String) -> RuntimeFuture<'_, api::PodSandboxStatus>;
     /// Creates a sandbox: starts the pause process and connects it to the network. Returns the id. The default handler
     /// has an empty name.
-    fn run_sandbox(&self, config: api::PodSandboxConfig, handler: String) -> Answer<'_, String>;
+    fn run_sandbox(&self, config: api::PodSandboxConfig, handler: String) -> RuntimeFuture<'_, String>;
     /// Kills the processes of a sandbox and disconnects it from the network.
-    fn stop_sandbox(&self, id: String) -> Answer<'_, ()>;
+    fn stop_sandbox(&self, id: String) -> RuntimeFuture<'_, ()>;
     /// Deletes a sandbox and its containers.
-    fn remove_sandbox(&self, id: String) -> Answer<'_, ()>;
+    fn remove_sandbox(&self, id: String) -> RuntimeFuture<'_, ()>;
     /// Creates a container. Returns the id.
     fn create_container(
         &self,
         sandbox: String,
         config: api::ContainerConfig,
         sandbox_config: api::PodSandboxConfig,
-    ) -> Answer<'_, String>;
+    ) -> RuntimeFuture<'_, String>;
     /// Starts a container.
-    fn start_container(&self, id: String) -> Answer<'_, ()>;
+    fn start_container(&self, id: String) -> RuntimeFuture<'_, ()>;
     /// Sends the stop signal to a container, and kills it after `grace`.
-    fn stop_container(&self, id: String, grace: Duration) -> Answer<'_, ()>;
+    fn stop_container(&self, id: String, grace: Duration) -> RuntimeFuture<'_, ()>;
     /// Deletes a container.
-    fn remove_container(&self, id: String) -> Answer<'_, ()>;
+    fn remove_container(&self, id: String) -> RuntimeFuture<'_, ()>;
     /// Returns the details of a container.
-    fn container_status(&self, id: String) -> Answer<'_, api::ContainerStatus>;
+    fn container_status(&self, id: String) -> RuntimeFuture<'_, api::ContainerStatus>;
     /// Changes the limits of a running container.
-    fn resize_container(&self, id: String, limits: api::LinuxContainerResources) -> Answer<'_, ()>;
+    fn resize_container(&self, id: String, limits: api::LinuxContainerResources) -> RuntimeFuture<'_, ()>;
     /// Reopens the log file of a container after a rotation.
-    fn reopen_log(&self, id: String) -> Answer<'_, ()>;
+    fn reopen_log(&self, id: String) -> RuntimeFuture<'_, ()>;
     /// Runs a command and waits for its end. Fails with DeadlineExceeded after `timeout`.
-    fn exec(&self, id: String, command: Vec<String>, timeout: Duration) -> Answer<'_, ExecOutput>;
+    fn exec(&self, id: String, command: Vec<String>, timeout: Duration) -> RuntimeFuture<'_, ExecOutput>;
     /// Returns the URL for the streams of a new process.
-    fn exec_url(&self, request: api::ExecRequest) -> Answer<'_, String>;
+    fn exec_url(&self, request: api::ExecRequest) -> RuntimeFuture<'_, String>;
     /// Returns the URL for the streams of the main process.
-    fn attach_url(&self, request: api::AttachRequest) -> Answer<'_, String>;
+    fn attach_url(&self, request: api::AttachRequest) -> RuntimeFuture<'_, String>;
     /// Returns the URL for connections to the ports of a sandbox.
-    fn port_forward_url(&self, sandbox: String) -> Answer<'_, String>;
+    fn port_forward_url(&self, sandbox: String) -> RuntimeFuture<'_, String>;
     /// Lists all images.
-    fn images(&self) -> Answer<'_, Vec<api::Image>>;
+    fn images(&self) -> RuntimeFuture<'_, Vec<api::Image>>;
     /// Returns an image, if the runtime has it.
-    fn image(&self, name: String) -> Answer<'_, Option<api::Image>>;
+    fn image(&self, name: String) -> RuntimeFuture<'_, Option<api::Image>>;
     /// Deletes an image with all its names.
-    fn remove_image(&self, id: String) -> Answer<'_, ()>;
+    fn remove_image(&self, id: String) -> RuntimeFuture<'_, ()>;
     /// Pulls an image. Returns its reference.
-    fn pull(&self, name: String, auth: Option<api::AuthConfig>) -> Answer<'_, String>;
+    fn pull(&self, name: String, auth: Option<api::AuthConfig>) -> RuntimeFuture<'_, String>;
     /// Keeps the files of an image, given by its id, until [`Runtime::release_files`] is called with the same key. Returns
     /// how to mount them, or `None` if the runtime mounts images itself and expects them in `Mount.image`.
-    fn image_files(&self, image: String, key: String) -> Answer<'_, Option<Vec<FileSystem>>>;
+    fn image_files(&self, image: String, key: String) -> RuntimeFuture<'_, Option<Vec<FileSystem>>>;
     /// Ends the use of files that have been unmounted.
-    fn release_files(&self, key: String) -> Answer<'_, ()>;
+    fn release_files(&self, key: String) -> RuntimeFuture<'_, ()>;
     /// Returns the size of all images and the directory that contains them, if the runtime knows it.
-    fn image_disk(&self) -> Answer<'_, Option<api::FilesystemUsage>>;
+    fn image_disk(&self) -> RuntimeFuture<'_, Option<api::FilesystemUsage>>;
     /// Returns what the containers with this label have written, by container id.
-    fn written(&self, label: (String, String)) -> Answer<'_, Vec<(String, api::FilesystemUsage)>>;
+    fn written(&self, label: (String, String)) -> RuntimeFuture<'_, Vec<(String, api::FilesystemUsage)>>;
     /// Returns the name of the image that holds a pod's namespaces, if the runtime's configuration says it.
-    fn pause_image(&self) -> Answer<'_, Option<String>>;
+    fn pause_image(&self) -> RuntimeFuture<'_, Option<String>>;
     /// Imports an image from an archive.
-    fn import(&self, archive: Vec<u8>) -> Answer<'_, ()>;
+    fn import(&self, archive: Vec<u8>) -> RuntimeFuture<'_, ()>;
     /// Waits until sandboxes or containers may have changed. Returns without a change after the relist period at the
     /// latest. Supports one caller: a change while no caller waits ends the next wait at once.
     fn changed(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;

@@ -1,11 +1,11 @@
-//! What a runtime says about its own configuration in the details of its status, and what is wrong with that.
+//! Reads a runtime's configuration from the details of its status, and finds the problems in it.
 //!
 //! CRI does not define these details. What a runtime does not say is unknown, and never a problem.
 
 use std::fmt;
 use std::path::Path;
 
-use kinds::tree::{str_at, strings_at};
+use api_objects::tree::{str_at, strings_at};
 use proto::cri::StatusResponse;
 use serde_json::Value;
 

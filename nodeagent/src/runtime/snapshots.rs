@@ -2,8 +2,6 @@
 //!
 //! CRI mounts images itself since containerd 2.1 only. A snapshot works with every version, and containerd keeps the
 //! layers of the image as long as it exists.
-//!
-//! Import circle with `runtime::cri`: both name the namespace of containerd that CRI uses.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -16,7 +14,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request};
 
 use super::RuntimeError;
-use super::cri::NAMESPACE;
+use super::containerd::NAMESPACE;
 use crate::grpc;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

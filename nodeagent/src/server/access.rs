@@ -1,5 +1,4 @@
-//! Who may use which path: the identity of a client, from its certificate or its token, and its permissions, which the
-//! API server decides.
+//! Authenticates a client by its certificate or its token, and asks the API server for its permissions.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -49,9 +48,9 @@ pub fn verb(method: &Method) -> &'static str {
 }
 
 /// Recent answers with the time until which they are valid.
-struct Recent<T>(Mutex<HashMap<[u8; 32], (Instant, T)>>);
+struct ExpiringCache<T>(Mutex<HashMap<[u8; 32], (Instant, T)>>);
 
-impl<T: Clone> Recent<T> {
+impl<T: Clone> ExpiringCache<T> {
     fn get(&self, key: &[u8; 32]) -> Option<T> {
         let known = self.0.lock().expect("no panic while held");
         known.get(key).filter(|(until, _)| Instant::now() < *until).map(|(_, answer)| answer.clone())
@@ -75,13 +74,13 @@ impl<T: Clone> Recent<T> {
 pub struct Access {
     client: Client,
     node: String,
-    users: Recent<Option<Identity>>,
-    decisions: Recent<bool>,
+    users: ExpiringCache<Option<Identity>>,
+    decisions: ExpiringCache<bool>,
 }
 
 impl Access {
     pub fn new(client: Client, node: &str) -> Self {
-        let (users, decisions) = (Recent(Mutex::default()), Recent(Mutex::default()));
+        let (users, decisions) = (ExpiringCache(Mutex::default()), ExpiringCache(Mutex::default()));
         Access { client, node: node.to_owned(), users, decisions }
     }
 
@@ -168,7 +167,7 @@ mod tests {
 
     #[test]
     fn answers_expire_and_are_limited_in_number() {
-        let recent = Recent(Mutex::default());
+        let recent = ExpiringCache(Mutex::default());
         let key = |number: usize| <[u8; 32]>::from(Sha256::digest(number.to_le_bytes()));
         recent.keep(key(0), true, Duration::ZERO);
         assert_eq!(recent.get(&key(0)), None);

@@ -1,4 +1,6 @@
 //! Messages of the channel protocols: a channel number, then bytes.
+//!
+//! Upstream: `k8s.io/streaming/pkg/httpstream/wsstream`.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -7,7 +9,7 @@ use tokio_tungstenite::tungstenite::Message;
 
 /// Encoding of channel number and bytes in a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub enum Encoding {
     /// One byte for the channel, then the bytes, in a binary message.
     Binary,
     /// One digit for the channel, then base64, in a text message.
@@ -18,7 +20,7 @@ pub enum Form {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Protocol {
     /// Encoding of the messages.
-    pub form: Form,
+    pub form: Encoding,
     /// The error channel carries a Status instead of a text.
     pub status: bool,
     /// The client can close its side of a single channel.
@@ -39,7 +41,7 @@ const CLOSE: u8 = 255;
 
 /// A message from a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Word {
+pub enum ClientMessage {
     /// Bytes of a channel.
     Data(u8, Bytes),
     /// The client closed its side of a channel.
@@ -54,29 +56,29 @@ impl Protocol {
     /// The protocol with this name; the oldest one for an empty name.
     pub fn named(name: &str) -> Self {
         Protocol {
-            form: if name.contains("base64") { Form::Base64 } else { Form::Binary },
+            form: if name.contains("base64") { Encoding::Base64 } else { Encoding::Binary },
             status: name.starts_with("v4") || name.starts_with("v5"),
             half_close: name.starts_with("v5"),
         }
     }
 
     /// Decodes a message. An invalid one has no effect.
-    pub fn read(self, message: Message) -> Word {
+    pub fn read(self, message: Message) -> ClientMessage {
         let payload = match message {
             Message::Binary(payload) => payload,
             Message::Text(text) => Bytes::from(text),
-            Message::Close(_) => return Word::End,
-            Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => return Word::Nothing,
+            Message::Close(_) => return ClientMessage::End,
+            Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => return ClientMessage::Nothing,
         };
-        let Some(&first) = payload.first() else { return Word::Nothing };
+        let Some(&first) = payload.first() else { return ClientMessage::Nothing };
         match self.form {
-            Form::Binary if first == CLOSE && self.half_close => {
-                payload.get(1).map_or(Word::Nothing, |channel| Word::Close(*channel))
+            Encoding::Binary if first == CLOSE && self.half_close => {
+                payload.get(1).map_or(ClientMessage::Nothing, |channel| ClientMessage::Close(*channel))
             }
-            Form::Binary => Word::Data(first, payload.slice(1..)),
-            Form::Base64 => match STANDARD.decode(&payload[1..]) {
-                Ok(bytes) => Word::Data(first.wrapping_sub(b'0'), bytes.into()),
-                Err(_) => Word::Nothing,
+            Encoding::Binary => ClientMessage::Data(first, payload.slice(1..)),
+            Encoding::Base64 => match STANDARD.decode(&payload[1..]) {
+                Ok(bytes) => ClientMessage::Data(first.wrapping_sub(b'0'), bytes.into()),
+                Err(_) => ClientMessage::Nothing,
             },
         }
     }
@@ -84,13 +86,13 @@ impl Protocol {
     /// Encodes a message.
     pub fn write(self, channel: u8, bytes: &[u8]) -> Message {
         match self.form {
-            Form::Binary => {
+            Encoding::Binary => {
                 let mut payload = Vec::with_capacity(bytes.len() + 1);
                 payload.push(channel);
                 payload.extend_from_slice(bytes);
                 Message::Binary(payload.into())
             }
-            Form::Base64 => {
+            Encoding::Base64 => {
                 let digit = char::from(b'0' + channel);
                 Message::Text(format!("{digit}{}", STANDARD.encode(bytes)).into())
             }
@@ -117,18 +119,21 @@ mod tests {
         let v5 = Protocol::named("v5.channel.k8s.io");
         assert_eq!(
             v5.read(Message::Binary(Bytes::from_static(b"\x00hi"))),
-            Word::Data(0, Bytes::from_static(b"hi"))
+            ClientMessage::Data(0, Bytes::from_static(b"hi"))
         );
-        assert_eq!(v5.read(Message::Binary(Bytes::from_static(b"\xff\x00"))), Word::Close(0));
-        assert_eq!(v5.read(Message::Binary(Bytes::new())), Word::Nothing);
+        assert_eq!(v5.read(Message::Binary(Bytes::from_static(b"\xff\x00"))), ClientMessage::Close(0));
+        assert_eq!(v5.read(Message::Binary(Bytes::new())), ClientMessage::Nothing);
         assert_eq!(v5.write(1, b"x"), Message::Binary(Bytes::from_static(b"\x01x")));
         let v4 = Protocol::named("v4.channel.k8s.io");
         assert_eq!(
             v4.read(Message::Binary(Bytes::from_static(b"\xff\x00"))),
-            Word::Data(255, Bytes::from_static(b"\0"))
+            ClientMessage::Data(255, Bytes::from_static(b"\0"))
         );
         let base64 = Protocol::named("base64.channel.k8s.io");
-        assert_eq!(base64.read(Message::Text("0aGk=".into())), Word::Data(0, Bytes::from_static(b"hi")));
+        assert_eq!(
+            base64.read(Message::Text("0aGk=".into())),
+            ClientMessage::Data(0, Bytes::from_static(b"hi"))
+        );
         assert_eq!(base64.write(2, b"hi"), Message::Text("2aGk=".into()));
         assert!(!base64.status && v4.status && !v4.half_close);
     }

@@ -1,13 +1,13 @@
 //! `/configz`: the settings of the agent, in the form of upstream's KubeletConfiguration.
 //!
-//! Import circle with `server::router`: a handler receives the state that the router shares.
+//! Upstream: `k8s.io/component-base/configz`.
 
 use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
 
+use super::extract::Agent;
 use super::reply;
-use super::router::Agent;
 use crate::Options;
 
 pub async fn configz(State(agent): State<Agent>) -> Response {

@@ -3,7 +3,7 @@
 //! SPDY is passed through to the runtime. A WebSocket is translated: the agent opens SPDY streams to the runtime and copies
 //! bytes between them and the channels of the socket.
 //!
-//! Import circle with `server::router`: a handler receives the state that the router shares.
+//! Upstream: `k8s.io/cri-streaming/pkg/streaming/remotecommand`.
 
 use std::io;
 
@@ -14,10 +14,10 @@ use proto::cri::{AttachRequest, ExecRequest};
 use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::channels::{self, KNOWN, Protocol, Word};
+use super::channels::{self, ClientMessage, KNOWN, Protocol};
+use super::extract::{Agent, ContainerPath};
 use super::query::Query;
 use super::reply::Refusal;
-use super::router::{Agent, ContainerPath};
 use super::spdy::session::{Session, Sink};
 use super::upstream::{self, Upgraded};
 use super::websocket::{self, Socket};
@@ -39,7 +39,7 @@ enum Process {
 
 /// Streams that the client asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Wanted {
+struct RequestedStreams {
     stdin: bool,
     stdout: bool,
     stderr: bool,
@@ -80,7 +80,7 @@ async fn connect(
         .find_observed(namespace, pod)
         .await
         .ok_or_else(|| Refusal::not_found("pod does not exist"))?;
-    let target = entry.target.borrow().pod.clone();
+    let target = entry.desired.borrow().pod.clone();
     let Some((_, container_spec)) = spec::container(&target, container) else {
         return Err(Refusal::not_found(format!("container {container} not found in pod {pod}")));
     };
@@ -92,7 +92,7 @@ async fn connect(
         Process::New { .. } => query.is_set(&["tty"]),
         Process::Main => container_spec.tty == Some(true),
     };
-    let wanted = Wanted {
+    let wanted = RequestedStreams {
         stdin: query.is_set(&["input", "stdin"]),
         stdout: query.is_set(&["output", "stdout"]),
         // A terminal has only one output stream.
@@ -114,10 +114,10 @@ async fn stream_url(
     agent: &Agent,
     container_id: String,
     process: Process,
-    wanted: Wanted,
+    wanted: RequestedStreams,
 ) -> Result<String, RuntimeError> {
     let runtime = &agent.shared.runtime;
-    let Wanted { stdin, stdout, stderr, tty } = wanted;
+    let RequestedStreams { stdin, stdout, stderr, tty } = wanted;
     match process {
         Process::New { command: cmd } => {
             runtime.exec_url(ExecRequest { container_id, cmd, tty, stdin, stdout, stderr }).await
@@ -126,7 +126,7 @@ async fn stream_url(
     }
 }
 
-async fn translate(url: &str, wanted: Wanted, request: Request) -> Result<Response, Refusal> {
+async fn translate(url: &str, wanted: RequestedStreams, request: Request) -> Result<Response, Refusal> {
     let name = websocket::choose(request.headers(), &KNOWN)?;
     // Before the handshake, so that an error of the runtime still becomes an HTTP status.
     let upgraded = upstream::upgrade(url, &["v4.channel.k8s.io".to_owned()]).await?;
@@ -140,16 +140,21 @@ async fn translate(url: &str, wanted: Wanted, request: Request) -> Result<Respon
 }
 
 /// The runtime's streams that receive bytes from the client.
-struct Inputs {
+struct InputStreams {
     stdin: Option<Sink>,
     resize: Option<Sink>,
 }
 
-async fn carry(socket: Socket, protocol: Protocol, upgraded: Upgraded, wanted: Wanted) -> io::Result<()> {
+async fn carry(
+    socket: Socket,
+    protocol: Protocol,
+    upgraded: Upgraded,
+    wanted: RequestedStreams,
+) -> io::Result<()> {
     let session = Session::new(upgraded.stream, upgraded.early);
     let (messages, outgoing) = mpsc::channel(MESSAGES_MAX);
     let mut outputs = Vec::new();
-    let mut inputs = Inputs { stdin: None, resize: None };
+    let mut inputs = InputStreams { stdin: None, resize: None };
     for (kind, channel, is_wanted) in [
         ("error", 3, true),
         ("stdin", 0, wanted.stdin),
@@ -197,26 +202,26 @@ async fn carry(socket: Socket, protocol: Protocol, upgraded: Upgraded, wanted: W
 }
 
 /// Passes a message on. Returns false if it was the last one.
-async fn carry_in(word: Word, inputs: &Inputs) -> io::Result<bool> {
+async fn carry_in(word: ClientMessage, inputs: &InputStreams) -> io::Result<bool> {
     match word {
-        Word::Data(0, bytes) => {
+        ClientMessage::Data(0, bytes) => {
             if let Some(stdin) = &inputs.stdin {
                 // A process that has closed its input may still write output.
                 let _ = stdin.send(&bytes).await;
             }
         }
-        Word::Data(4, bytes) => {
+        ClientMessage::Data(4, bytes) => {
             if let Some(resize) = &inputs.resize {
                 resize.send(&bytes).await?;
             }
         }
-        Word::Close(0) => {
+        ClientMessage::Close(0) => {
             if let Some(stdin) = &inputs.stdin {
                 let _ = stdin.close().await;
             }
         }
-        Word::Data(..) | Word::Close(_) | Word::Nothing => {}
-        Word::End => return Ok(false),
+        ClientMessage::Data(..) | ClientMessage::Close(_) | ClientMessage::Nothing => {}
+        ClientMessage::End => return Ok(false),
     }
     Ok(true)
 }

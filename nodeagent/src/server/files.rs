@@ -1,6 +1,4 @@
 //! `/logs/PATH`: the files of the folder that contains the logs of the pods, which is `/var/log` on an installed node.
-//!
-//! Import circle with `server::router`: a handler receives the state that the router shares.
 
 use std::fmt::Write as _;
 use std::io;
@@ -13,11 +11,11 @@ use http::{StatusCode, header};
 use tokio::io::AsyncReadExt;
 use tokio_util::io::ReaderStream;
 
+use super::extract::Agent;
 use super::reply::Refusal;
-use super::router::Agent;
 
-/// What a path names.
-enum Found {
+/// The folder or the file at a path.
+enum PathContent {
     /// The sorted names in a folder. Those of folders end with a slash.
     Folder(Vec<String>),
     /// An open file and its length.
@@ -30,11 +28,11 @@ pub async fn files(State(agent): State<Agent>, path: Option<Path<String>>) -> Re
     let (logs, wanted) = (agent.shared.options.logs_dir.clone(), path.clone());
     let search = tokio::task::spawn_blocking(move || find(logs.parent().unwrap_or(&logs), &wanted));
     match search.await.map_err(io::Error::other)? {
-        Ok(Found::Folder(names)) => {
+        Ok(PathContent::Folder(names)) => {
             let kind = [(header::CONTENT_TYPE, "text/html; charset=utf-8")];
             Ok((kind, page(&path, &names)).into_response())
         }
-        Ok(Found::File(file, length)) => {
+        Ok(PathContent::File(file, length)) => {
             // The file may grow while it is sent.
             let content = ReaderStream::new(tokio::fs::File::from_std(file).take(length));
             let headers = [
@@ -50,7 +48,7 @@ pub async fn files(State(agent): State<Agent>, path: Option<Path<String>>) -> Re
     }
 }
 
-fn find(root: &FilePath, path: &str) -> io::Result<Found> {
+fn find(root: &FilePath, path: &str) -> io::Result<PathContent> {
     let root = root.canonicalize()?;
     let found = root.join(path).canonicalize()?;
     // Pods can write to this folder through a hostPath volume. Their links must not reveal other files of the node.
@@ -61,7 +59,7 @@ fn find(root: &FilePath, path: &str) -> io::Result<Found> {
     if kind.is_file() {
         let file = std::fs::File::open(&found)?;
         let length = file.metadata()?.len();
-        return Ok(Found::File(file, length));
+        return Ok(PathContent::File(file, length));
     }
     let mut names = Vec::new();
     for entry in found.read_dir()? {
@@ -70,7 +68,7 @@ fn find(root: &FilePath, path: &str) -> io::Result<Found> {
         names.push(format!("{}{slash}", entry.file_name().to_string_lossy()));
     }
     names.sort_unstable();
-    Ok(Found::Folder(names))
+    Ok(PathContent::Folder(names))
 }
 
 /// The links begin at the root, because the server ignores whether the path of a folder ends with a slash.

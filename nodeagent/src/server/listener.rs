@@ -20,8 +20,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tower::Service;
 
+use super::extract::Agent;
 use super::identity::Identity;
-use super::router::{self, Agent};
+use super::router;
 use crate::pod::pods::Pods;
 use crate::shared::Shared;
 use crate::{Metrics, ServerTls};

@@ -1,6 +1,4 @@
 //! `/containerLogs/<namespace>/<pod>/<container>`.
-//!
-//! Import circle with `server::router`: a handler receives the state that the router shares.
 
 use std::path::PathBuf;
 
@@ -13,9 +11,9 @@ use k8s_openapi::api::core::v1::ContainerStatus;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::extract::{Agent, ContainerPath};
 use super::query::Query;
 use super::reply::Refusal;
-use super::router::{Agent, ContainerPath};
 use crate::logs::line::Stream;
 use crate::logs::stream::{LogOptions, send};
 use crate::pod::pods::Entry;
@@ -33,7 +31,7 @@ pub async fn logs(
     let Some(entry) = agent.pods.find_observed(&namespace, &pod).await else {
         return Err(Refusal::not_found(format!("pod {pod:?} does not exist\n")));
     };
-    if spec::container(&entry.target.borrow().pod, &container).is_none() {
+    if spec::container(&entry.desired.borrow().pod, &container).is_none() {
         return Err(Refusal::not_found(format!("container {container:?} not found in pod {pod:?}\n")));
     }
     let options = options(&query, Timestamp::now()).map_err(Refusal::bad_request)?;

@@ -3,11 +3,14 @@
 //! [`listener`] accepts connections and reads the client's certificate, [`router`] checks permissions and finds the
 //! handler. Every request needs a client certificate or a token; there is no anonymous access, not even for health checks.
 //! [`access`] asks the API server whether a client may use a path.
+//!
+//! Upstream: `pkg/kubelet/server`.
 
 mod access;
 pub mod channels;
 mod configz;
 mod exec;
+mod extract;
 mod files;
 pub mod identity;
 mod listener;

@@ -2,7 +2,7 @@
 //!
 //! SPDY is passed through, either directly or inside a WebSocket. The older channel protocol is translated.
 //!
-//! Import circle with `server::router`: a handler receives the state that the router shares.
+//! Upstream: `k8s.io/cri-streaming/pkg/streaming/portforward`.
 
 use std::io;
 
@@ -13,10 +13,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::channels::{Protocol, Word};
+use super::channels::{ClientMessage, Protocol};
+use super::extract::{Agent, PodPath};
 use super::query::Query;
 use super::reply::Refusal;
-use super::router::{Agent, PodPath};
 use super::spdy::session::{Session, Sink};
 use super::upstream::{self, Upgraded};
 use super::websocket::{self, Socket};
@@ -42,7 +42,7 @@ pub async fn port_forward(
         .find_observed(&namespace, &pod)
         .await
         .ok_or_else(|| Refusal::not_found("pod does not exist"))?;
-    let host_network = spec::host_network(&entry.target.borrow().pod);
+    let host_network = spec::host_network(&entry.desired.borrow().pod);
     let observed = entry.observation.borrow().observed.clone();
     let Some(sandbox) = observed.usable_sandbox(host_network) else {
         return Err(Refusal::not_found(format!("failed to find sandbox for pod {pod:?}")));
@@ -152,15 +152,15 @@ async fn carry(socket: Socket, protocol: Protocol, upgraded: Upgraded, ports: Ve
     Ok(())
 }
 
-async fn carry_in(word: Word, inputs: &[(u8, Sink)]) -> io::Result<bool> {
+async fn carry_in(word: ClientMessage, inputs: &[(u8, Sink)]) -> io::Result<bool> {
     match word {
-        Word::Data(channel, bytes) => {
+        ClientMessage::Data(channel, bytes) => {
             if let Some((_, sink)) = inputs.iter().find(|(other, _)| *other == channel) {
                 sink.send(&bytes).await?;
             }
         }
-        Word::Close(_) | Word::Nothing => {}
-        Word::End => return Ok(false),
+        ClientMessage::Close(_) | ClientMessage::Nothing => {}
+        ClientMessage::End => return Ok(false),
     }
     Ok(true)
 }

@@ -9,39 +9,16 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, StatusCode, Uri, header};
-use serde::Deserialize;
+
 use serde_json::json;
 use values::metrics::Text;
 
 use super::access::{self, Access};
+use super::extract::Agent;
 use super::identity::Identity;
 use super::reply::{self, Refusal};
 use super::{configz, exec, files, logs, portforward, stats};
 use crate::Metrics;
-use crate::pod::pods::Pods;
-use crate::shared::Shared;
-
-/// The running agent, as handlers see it.
-#[derive(Clone)]
-pub struct Agent {
-    pub shared: Arc<Shared>,
-    pub pods: Pods,
-}
-
-/// The pod that a path names.
-#[derive(Debug, Deserialize)]
-pub struct PodPath {
-    pub namespace: String,
-    pub pod: String,
-}
-
-/// The container that a path names.
-#[derive(Debug, Deserialize)]
-pub struct ContainerPath {
-    pub namespace: String,
-    pub pod: String,
-    pub container: String,
-}
 
 /// All paths, with upstream's names. A pod's uid in a path is accepted and ignored.
 pub fn router(agent: Agent) -> Router {

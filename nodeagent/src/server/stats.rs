@@ -1,13 +1,13 @@
 //! `/stats/summary`.
 //!
-//! Import circle with `server::router`: a handler receives the state that the router shares.
+//! Upstream: `pkg/kubelet/server/stats`.
 
 use axum::extract::State;
 use axum::response::Response;
 
+use super::extract::Agent;
 use super::query::Query;
 use super::reply::{Refusal, json};
-use super::router::Agent;
 use crate::container::NODE_LABEL;
 use crate::runtime::RuntimeError;
 use crate::shared::Shared;

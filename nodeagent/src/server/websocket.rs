@@ -1,4 +1,6 @@
 //! WebSockets that carry several channels: the handshake, and sending messages. [`super::channels`] defines the messages.
+//!
+//! Upstream: `k8s.io/streaming/pkg/httpstream/wsstream`.
 
 use axum::extract::Request;
 use axum::response::Response;

@@ -68,13 +68,13 @@ const PROTECTIONS: [Protection; 9] = [
 ];
 
 /// The fields of a file.
-pub(super) struct Sorted {
+pub(super) struct ClassifiedFields {
     pub(super) acting: Map<String, Value>,
     pub(super) without_effect: Vec<String>,
 }
 
 /// Fails with all unknown fields, and with all whose protection the node would not give.
-pub(super) fn sort(tree: &Value) -> Result<Sorted, String> {
+pub(super) fn sort(tree: &Value) -> Result<ClassifiedFields, String> {
     let shape = acting();
     let mut errors = values::keys::unknown(tree, &format!("apiVersion kind {shape} {WITHOUT_EFFECT}"), "");
     for (pointer, protects, instead) in PROTECTIONS {
@@ -88,7 +88,7 @@ pub(super) fn sort(tree: &Value) -> Result<Sorted, String> {
     if !errors.is_empty() {
         return Err(errors.join("; "));
     }
-    let mut sorted = Sorted { acting: Map::new(), without_effect: Vec::new() };
+    let mut sorted = ClassifiedFields { acting: Map::new(), without_effect: Vec::new() };
     for (name, value) in tree.as_object().into_iter().flatten() {
         if name == "kind" || name == "apiVersion" || is_unset(tree, name, value) {
             continue;

@@ -12,7 +12,8 @@ use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{Pods, manifest};
+use super::Pods;
+use super::manifest::{self, PodRules};
 use crate::pod::spec;
 
 /// Time between two looks at the directory. A look reads the names and times of the files; their content is read after a
@@ -25,10 +26,11 @@ const SIZE_MAX: u64 = 10 << 20;
 pub async fn follow(
     path: PathBuf,
     node: String,
+    rules: PodRules,
     pods: watch::Sender<Option<Pods>>,
     shutdown: CancellationToken,
 ) {
-    let mut folder = Folder { path, node, files: BTreeMap::new() };
+    let mut folder = Folder { path, node, rules, files: BTreeMap::new() };
     loop {
         let work = tokio::task::spawn_blocking(move || {
             let read = ::runtime::panics::contain("static-pods", "", || folder.read());
@@ -66,6 +68,7 @@ struct File {
 struct Folder {
     path: PathBuf,
     node: String,
+    rules: PodRules,
     files: BTreeMap<PathBuf, File>,
 }
 
@@ -96,7 +99,7 @@ impl Folder {
             true => std::fs::read(path).map_err(|error| error.to_string()),
             false => Err("it is larger than 10 MiB".to_owned()),
         };
-        match text.and_then(|text| manifest::read(&text, path, &self.node, Timestamp::now())) {
+        match text.and_then(|text| manifest::read(self.rules, &text, path, &self.node, Timestamp::now())) {
             Ok(manifest) => {
                 for problem in manifest.ignored {
                     tracing::warn!(path = %path.display(), problem, "the file of a static pod has a part without effect");
@@ -151,7 +154,12 @@ mod tests {
     #[test]
     fn pods_follow_their_files() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut folder = Folder { path: dir.path().join("pods"), node: "n".into(), files: BTreeMap::new() };
+        let mut folder = Folder {
+            path: dir.path().join("pods"),
+            node: "n".into(),
+            rules: manifest::API_RULES,
+            files: BTreeMap::new(),
+        };
         let mut images = |expected: &[(&str, &str)]| {
             folder.read().expect("readable");
             let pods = folder.pods();

@@ -29,6 +29,17 @@ const REFERENCES: [(&str, &str); 14] = [
     ("podCertificate", "podcertificates"),
 ];
 
+/// The API server's rules for pods, which the agent applies to static pods.
+///
+/// The program that embeds the agent passes them in, so that the agent does not depend on the rules of all kinds.
+#[derive(Debug, Clone, Copy)]
+pub struct PodRules {
+    /// Sets the defaults that the schema does not contain.
+    pub default: fn(&mut Value),
+    /// Checks a new pod. The error lists the invalid fields in the API server's words.
+    pub validate: fn(&Value) -> Result<(), String>,
+}
+
 /// A static pod, and what was ignored in its file.
 #[derive(Debug)]
 pub struct Manifest {
@@ -37,9 +48,14 @@ pub struct Manifest {
 }
 
 /// Reads the pod from the text of the file `source`. Its uid is a hash of the content, the path and the node.
-pub fn read(text: &[u8], source: &Path, node: &str, now: Timestamp) -> Result<Manifest, String> {
+pub fn read(
+    rules: PodRules,
+    text: &[u8],
+    source: &Path,
+    node: &str,
+    now: Timestamp,
+) -> Result<Manifest, String> {
     let schema = schema::kind("", "v1", "Pod").expect("a built-in kind");
-    let strategy = kinds::strategy("", "v1", "pods").expect("a built-in kind");
     let (mut tree, mut ignored) = schema::decode::yaml(text).map_err(|error| error.to_string())?;
     if tree["apiVersion"] != "v1" || tree["kind"] != "Pod" {
         return Err("it describes no pod: apiVersion must be v1 and kind must be Pod".to_owned());
@@ -50,12 +66,9 @@ pub fn read(text: &[u8], source: &Path, node: &str, now: Timestamp) -> Result<Ma
     let name = name.ok_or("invalid pod: name is needed for the pod")?.to_owned();
     let uid = hash(&tree, source, node);
     schema::default::built_in(schema, &mut tree);
-    strategy.default(&mut tree);
+    (rules.default)(&mut tree);
     complete(&mut tree, &format!("{name}-{}", node.to_lowercase()), &uid, node, now);
-    let errors = strategy.validate(&tree);
-    if !errors.is_empty() {
-        return Err(format!("invalid pod: {}", kinds::field::summary(&errors)));
-    }
+    (rules.validate)(&tree).map_err(|errors| format!("invalid pod: {errors}"))?;
     if let Some(kind) = reference(&tree["spec"]) {
         return Err(format!("static pods may not reference {kind}"));
     }
@@ -126,13 +139,29 @@ fn nested(value: &Value) -> Option<&'static str> {
     }
 }
 
+/// The rules of the real API server.
+#[cfg(test)]
+pub(super) const API_RULES: PodRules = PodRules {
+    default: |pod| kinds::strategy("", "v1", "pods").expect("a built-in kind").default(pod),
+    validate: |pod| {
+        let errors = kinds::strategy("", "v1", "pods").expect("a built-in kind").validate(pod);
+        if errors.is_empty() { Ok(()) } else { Err(kinds::field::summary(&errors)) }
+    },
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn read(spec: &str) -> Result<Manifest, String> {
         let text = format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: web}}\nspec: {spec}\n");
-        super::read(text.as_bytes(), Path::new("/etc/pods/web.yaml"), "node-1", Timestamp::UNIX_EPOCH)
+        super::read(
+            API_RULES,
+            text.as_bytes(),
+            Path::new("/etc/pods/web.yaml"),
+            "node-1",
+            Timestamp::UNIX_EPOCH,
+        )
     }
 
     #[test]
@@ -172,7 +201,8 @@ mod tests {
         );
         check(&with("volumes: [{name: v, hostPath: {path: /secret}}], nodeSelector: {secret: x}"), "");
         let text = b"apiVersion: apps/v1\nkind: Deployment\n";
-        let refused = super::read(text, Path::new("/x"), "n", Timestamp::UNIX_EPOCH).expect_err("no pod");
+        let refused =
+            super::read(API_RULES, text, Path::new("/x"), "n", Timestamp::UNIX_EPOCH).expect_err("no pod");
         assert!(refused.contains("kind must be Pod"), "{refused}");
     }
 }

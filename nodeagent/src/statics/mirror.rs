@@ -1,6 +1,8 @@
 //! Shows the static pods in the API: for each of them, the agent creates an object with the same name.
 //!
 //! The object has no effect on the pod. If a user deletes it, it is created again.
+//!
+//! Upstream: `pkg/kubelet/pod`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +21,7 @@ const RETRY: Duration = Duration::from_secs(2);
 
 /// A static pod that runs on the node.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Shown {
+pub struct StaticPod {
     pub pod: Arc<Pod>,
     /// Its file no longer exists, or has changed.
     pub ends: bool,
@@ -57,7 +59,7 @@ impl Mirror {
 pub struct View {
     /// Whether the objects in the API are known.
     pub is_known: bool,
-    pub pods: Vec<Shown>,
+    pub pods: Vec<StaticPod>,
     pub mirrors: Vec<Mirror>,
 }
 
@@ -87,21 +89,22 @@ fn plan(view: &View) -> Vec<Action> {
         return Vec::new();
     }
     // The successor of a pod that is ending waits for it.
-    let is_first = |shown: &&Shown| {
-        let same = |other: &Shown| {
+    let is_first = |shown: &&StaticPod| {
+        let same = |other: &StaticPod| {
             spec::name(&other.pod) == spec::name(&shown.pod)
                 && spec::namespace(&other.pod) == spec::namespace(&shown.pod)
         };
         shown.ends || !view.pods.iter().any(|other| other.ends && same(other))
     };
-    let first: Vec<&Shown> = view.pods.iter().filter(is_first).collect();
+    let first: Vec<&StaticPod> = view.pods.iter().filter(is_first).collect();
     let is_right = |mirror: &Mirror| {
         let pod = first.iter().find(|shown| mirror.has_name_of(&shown.pod));
         !mirror.is_deleting && pod.is_some_and(|shown| spec::uid(&shown.pod) == mirror.of)
     };
     let wrong = view.mirrors.iter().filter(|mirror| !is_right(mirror)).cloned().map(Action::Delete);
-    let is_missing =
-        |shown: &&&Shown| !shown.ends && !view.mirrors.iter().any(|mirror| mirror.has_name_of(&shown.pod));
+    let is_missing = |shown: &&&StaticPod| {
+        !shown.ends && !view.mirrors.iter().any(|mirror| mirror.has_name_of(&shown.pod))
+    };
     let missing = first.iter().filter(is_missing).map(|shown| Action::Create(Arc::clone(&shown.pod)));
     wrong.chain(missing).collect()
 }
@@ -177,7 +180,8 @@ mod tests {
             let pod: Pod = serde_json::from_value(json!({ "metadata": metadata })).expect("a pod");
             (pod, word.ends_with('!'))
         };
-        let shown = pods.split_whitespace().map(parse).map(|(pod, ends)| Shown { pod: Arc::new(pod), ends });
+        let shown =
+            pods.split_whitespace().map(parse).map(|(pod, ends)| StaticPod { pod: Arc::new(pod), ends });
         let mirror = |(pod, is_deleting)| Mirror { is_deleting, ..Mirror::of(&pod) };
         let mirrors = mirrors.split_whitespace().map(parse).map(mirror).collect();
         let actions = plan(&View { is_known: true, pods: shown.collect(), mirrors });

@@ -1,6 +1,8 @@
 //! Static pods: pods that the node runs because of files in a directory, without the API server.
 //!
 //! [`manifest`] turns a file into a pod, [`folder`] follows the directory, and [`mirror`] shows the pods in the API.
+//!
+//! Upstream: `pkg/kubelet/config`.
 
 mod folder;
 pub mod manifest;
@@ -30,7 +32,7 @@ impl Files {
         };
         let (sender, receiver) = watch::channel(None);
         let node = shared.options.node_name.clone();
-        tokio::spawn(folder::follow(path, node, sender, shutdown.clone()));
+        tokio::spawn(folder::follow(path, node, shared.pod_rules, sender, shutdown.clone()));
         Files(receiver, added)
     }
 

@@ -1,10 +1,12 @@
 //! `/metrics/cadvisor`: the usage of the machine, of pods and of containers, with the names of cAdvisor.
+//!
+//! Upstream: `github.com/google/cadvisor/metrics`.
 
 use k8s_openapi::api::core::v1::Pod;
 use values::metrics::Text;
 
 use super::cgroup::{Cpu, Disk, Files, Memory};
-use super::measure::{MACHINE, Measured, Source};
+use super::measure::{CgroupUsage, MACHINE, Source};
 use super::network::{self, Traffic};
 use super::whole;
 use crate::pod::spec;
@@ -119,7 +121,7 @@ fn labels(container: &str, id: &str, image: &str, name: &str, pod: Option<&Pod>)
     )
 }
 
-fn row(source: &Source<'_>, measured: &Measured, labels: String) -> Row {
+fn row(source: &Source<'_>, measured: &CgroupUsage, labels: String) -> Row {
     let locate = |controller: &str| source.cgroups.directory(controller, measured.path.as_deref()?);
     let files = Files(&locate);
     let (cpu_quota, cpu_period, cpu_shares) = files.cpu_limit();

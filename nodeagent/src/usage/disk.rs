@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::tree::{self, Found, Visitor};
+use crate::tree::{self, Visitor, WalkEntry};
 
 /// How long the size of a directory is reused; upstream's period.
 const KEPT: Duration = Duration::from_secs(60);
@@ -85,7 +85,7 @@ struct Counter {
 }
 
 impl Visitor for Counter {
-    fn enter(&mut self, found: &Found<'_>) -> io::Result<bool> {
+    fn enter(&mut self, found: &WalkEntry<'_>) -> io::Result<bool> {
         if *self.device.get_or_insert(found.stat.st_dev) != found.stat.st_dev {
             return Ok(false);
         }

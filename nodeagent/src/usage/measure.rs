@@ -24,7 +24,7 @@ pub struct Source<'a> {
 
 /// Usage of one cgroup.
 #[derive(Debug, Default)]
-pub struct Measured {
+pub struct CgroupUsage {
     /// Path of the cgroup; `None` if the agent creates no cgroups, so that nothing is known.
     pub path: Option<String>,
     pub cpu: Option<Cpu>,
@@ -40,18 +40,18 @@ pub struct Measured {
 pub struct PodUsage<'a> {
     pub pod: &'a Pod,
     pub observed: &'a Observed,
-    pub total: Measured,
+    pub total: CgroupUsage,
     /// The running containers.
-    pub containers: Vec<(&'a Container, Measured)>,
+    pub containers: Vec<(&'a Container, CgroupUsage)>,
 }
 
 /// Usage of the node.
 #[derive(Debug)]
 pub struct Snapshot<'a> {
     pub at: Timestamp,
-    pub machine: Measured,
+    pub machine: CgroupUsage,
     /// All pods together.
-    pub all: Measured,
+    pub all: CgroupUsage,
     pub pods: Vec<PodUsage<'a>>,
 }
 
@@ -98,13 +98,13 @@ impl<'a> Source<'a> {
         running.map(|(pod, observed)| (pod.as_ref(), observed.as_ref()))
     }
 
-    fn cgroup(&self, path: Option<String>) -> Measured {
-        let Some(path) = path else { return Measured::default() };
+    fn cgroup(&self, path: Option<String>) -> CgroupUsage {
+        let Some(path) = path else { return CgroupUsage::default() };
         let locate = |controller: &str| self.cgroups.directory(controller, &path);
         let files = Files(&locate);
         let (cpu, memory) = (files.cpu(), files.memory());
         let pressure = ["cpu", "memory", "io"].map(|resource| files.pressure(resource));
-        Measured { cpu, memory, nano_cores: self.rates.of(&path), pressure, path: Some(path) }
+        CgroupUsage { cpu, memory, nano_cores: self.rates.of(&path), pressure, path: Some(path) }
     }
 }
 

@@ -3,6 +3,8 @@
 //! [`cgroup`] reads the files of one cgroup and [`measure`] those of the whole node. The other files print the result:
 //! [`cadvisor`] and [`resource`] as pages for Prometheus, [`summary`] as the JSON of the kubelet's Summary API. The cost of
 //! a page grows with the number of containers and not with the processes of the machine.
+//!
+//! Upstream: `pkg/kubelet/stats`.
 
 pub mod cadvisor;
 pub mod cgroup;
@@ -29,7 +31,7 @@ pub mod fixture {
 
     use crate::Options;
     use crate::cgroups::{Cgroups, Driver};
-    use crate::node::facts::Facts;
+    use crate::node::facts::HostFacts;
     use crate::pod::observed::{Container, Observed, Sandbox, State};
 
     /// The directory, and the cgroups in it as the agent finds them.
@@ -43,7 +45,7 @@ pub mod fixture {
             let mount = tempfile::tempdir().expect("a temporary directory");
             std::fs::write(mount.path().join("cgroup.controllers"), "cpu memory pids").expect("written");
             let options = Options::new("n", [10, 0, 0, 1].into());
-            let cgroups = Cgroups::below(mount.path(), &options, &Facts::default(), driver);
+            let cgroups = Cgroups::below(mount.path(), HostFacts::default().cgroup_config(&options), driver);
             Fixture { mount, cgroups }
         }
 

@@ -1,17 +1,8 @@
 //! The recent CPU usage of cgroups. The kernel only counts CPU time, so a usage needs two readings.
-//!
-//! Import circle with `metrics`: usages are published as metrics, which also read the kernel's counters.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
-
-use tokio_util::sync::CancellationToken;
-
-use crate::Metrics;
-
-/// Time between two readings. Each reads one small file per pod and container.
-const EVERY: Duration = Duration::from_secs(10);
+use std::time::Instant;
 
 /// The last reading of each cgroup, by path. There are as many entries as cgroups at the last reading.
 #[derive(Debug, Default)]
@@ -50,23 +41,10 @@ fn rate(before: &Reading, total: u64, now: Instant) -> Option<u64> {
     u64::try_from((used * 1_000_000_000).checked_div(passed)?).ok()
 }
 
-/// Reads the CPU times until `shutdown`.
-pub async fn run(metrics: Metrics, shutdown: CancellationToken) {
-    let mut ticks = tokio::time::interval(EVERY);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            _ = ticks.tick() => {}
-        }
-        let metrics = metrics.clone();
-        // A failed reading is repeated with the next tick.
-        let _ = tokio::task::spawn_blocking(move || metrics.sample_cpu()).await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

@@ -1,14 +1,16 @@
 //! `/metrics/resource`: CPU and memory for autoscaling. metrics-server reads this page.
+//!
+//! Upstream: `pkg/kubelet/metrics/collectors`.
 
 use values::metrics::Text;
 
 use super::cgroup::{Cpu, Memory};
-use super::measure::{Measured, Snapshot};
+use super::measure::{CgroupUsage, Snapshot};
 use super::whole;
 use crate::pod::observed::Container;
 use crate::pod::spec;
 
-type Value = fn(&Measured) -> Option<f64>;
+type Value = fn(&CgroupUsage) -> Option<f64>;
 
 /// The metrics that exist for the node, for containers and for pods: prefix, end of the name, kind, description, value.
 const METRICS: [(&str, &str, &str, &str, Value); 10] = [
@@ -24,27 +26,27 @@ const METRICS: [(&str, &str, &str, &str, Value); 10] = [
     ("pod", "swap_usage_bytes", "gauge", "Swap space that a pod uses.", swap),
 ];
 
-fn cpu(usage: &Measured) -> Option<f64> {
+fn cpu(usage: &CgroupUsage) -> Option<f64> {
     usage.cpu.map(|Cpu { total, .. }| whole(total) / 1e9)
 }
 
-fn memory(usage: &Measured) -> Option<f64> {
+fn memory(usage: &CgroupUsage) -> Option<f64> {
     usage.memory.map(|Memory { working_set, .. }| whole(working_set))
 }
 
-fn swap(usage: &Measured) -> Option<f64> {
+fn swap(usage: &CgroupUsage) -> Option<f64> {
     usage.memory.map(|Memory { swap, .. }| whole(swap))
 }
 
-fn swap_limit(usage: &Measured) -> Option<f64> {
+fn swap_limit(usage: &CgroupUsage) -> Option<f64> {
     usage.memory.and_then(|memory| memory.swap_limit).map(whole)
 }
 
 /// Writes the page. Each value has the time at which it was read.
 pub fn write(snapshot: &Snapshot<'_>, out: &mut Text) {
-    let of_pods: Vec<(String, &Measured)> =
+    let of_pods: Vec<(String, &CgroupUsage)> =
         snapshot.pods.iter().map(|usage| (labels(usage.pod), &usage.total)).collect();
-    let of_containers: Vec<(String, &Measured, &Container)> = snapshot
+    let of_containers: Vec<(String, &CgroupUsage, &Container)> = snapshot
         .pods
         .iter()
         .flat_map(|usage| {
@@ -58,7 +60,7 @@ pub fn write(snapshot: &Snapshot<'_>, out: &mut Text) {
     for (prefix, name, kind, help, value) in METRICS {
         let name = format!("{prefix}_{name}");
         out.family(&name, kind, help);
-        let mut sample = |labels: &str, usage: &Measured| {
+        let mut sample = |labels: &str, usage: &CgroupUsage| {
             if let Some(value) = value(usage) {
                 out.sample(&name, labels, format_args!("{value} {time}"));
             }

@@ -1,4 +1,6 @@
 //! `/stats/summary`: the Summary API of the kubelet.
+//!
+//! Upstream: `pkg/kubelet/server/stats`, `k8s.io/kubelet/pkg/apis/stats/v1alpha1`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,7 +14,7 @@ use serde_json::{Value, json};
 use super::cgroup::{Memory, Pressure};
 use super::disk::{FileSystem, Size, Sizes, file_system};
 use super::machine;
-use super::measure::{Measured, PodUsage, Snapshot, Source};
+use super::measure::{CgroupUsage, PodUsage, Snapshot, Source};
 use super::network::{self, Traffic};
 use crate::Options;
 use crate::cgroups::Cgroups;
@@ -104,7 +106,7 @@ fn pod(usage: &PodUsage<'_>, snapshot: &Snapshot<'_>, cgroups: &Cgroups, disks: 
 }
 
 /// CPU, memory, swap and pressure. `capacity` is the memory of the machine, which has no limit.
-fn stats(usage: &Measured, at: Timestamp, capacity: Option<u64>) -> Value {
+fn stats(usage: &CgroupUsage, at: Timestamp, capacity: Option<u64>) -> Value {
     let time = Time(at);
     let [cpu_pressure, memory_pressure, io_pressure] = usage.pressure.map(|found| found.map(pressure));
     let cpu = usage.cpu.map(|cpu| {

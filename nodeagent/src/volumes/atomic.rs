@@ -8,6 +8,8 @@
 //!   ..data -> ..2026_07_01_10_00_00.000000001      replaced by one rename
 //!   color -> ..data/color
 //! ```
+//!
+//! Upstream: `pkg/volume/util`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Permissions;

@@ -3,16 +3,20 @@
 //! The scheduler or the author of the pod chose this node; the API server lets the agent read the claims of its pods and
 //! the volumes that are bound to them. A directory of the node or of a file server is mounted into the pod's directory. For
 //! a device or a volume of a storage driver, the pod's directory has a link.
+//!
+//! Upstream: `pkg/kubelet/volumemanager/populator`, `pkg/volume/local`.
 
 use std::path::{Path, PathBuf};
 
-use ::runtime::{Requirement, Resource};
+use ::runtime::Resource;
+use api_objects::directories;
+use api_objects::node_affinity::{NodeIdentity, NodeSelectorTerm};
+use api_objects::tree::{list_at, str_at, strings_at};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{
     HostPathVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume as Spec,
 };
-use kinds::core::directories;
-use kinds::tree::{list_at, str_at, strings_at};
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{
@@ -23,6 +27,21 @@ use crate::pod::spec;
 
 /// The objects in the specification of a persistent volume that are not its source.
 const NOT_SOURCES: [&str; 3] = ["nodeAffinity", "claimRef", "capacity"];
+
+/// The reason why a pod cannot use the volume of a claim on this node.
+#[derive(Debug, thiserror::Error)]
+pub enum ClaimError {
+    #[error("PersistentVolumeClaim {claim:?} is not bound")]
+    NotBound { claim: String },
+    #[error("PersistentVolumeClaim {claim:?} was not created for this pod")]
+    NotOwned { claim: String },
+    #[error("volume {volume} has volumeMode {mode}, but is specified in {field}")]
+    WrongMode { volume: String, mode: String, field: &'static str },
+    #[error("no matching NodeSelectorTerms: the data of the volume is on another node")]
+    WrongNode,
+    #[error("persistent volumes of type {kind} are not supported by this node")]
+    UnsupportedType { kind: String },
+}
 
 pub struct Claim;
 
@@ -56,12 +75,12 @@ impl Volume for Claim {
 async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
     let (pod, path) = (request.pod, &own_path(request.context.pod_dir, request.volume));
     if mounts::is_mounted(path).map_err(VolumeError::io("read the mounts of", path))? {
-        return Ok(holders::adopt(&request, &claim_name(pod, request.volume)).await?);
+        return holders::adopt(&request, &claim_name(pod, request.volume)).await;
     }
-    let (claim, volume) = bound_volume(&request).await.map_err(VolumeError::Source)?;
+    let (claim, volume) = bound_volume(&request).await?;
     let spec = &volume["spec"];
     if !path.is_symlink() {
-        check_mode(&request, spec).and(check_node(&request, spec).await).map_err(VolumeError::Source)?;
+        check_mode(&request, spec).and(check_node(&request, spec).await)?;
     }
     holders::acquire(&request, (&claim, &volume), |other| has_mounted(&request, other)).await?;
     let is_own = directories::directory(&volume).is_some();
@@ -69,7 +88,7 @@ async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
         labels::permit(&request)?;
     }
     if spec["csi"].is_object() {
-        return link(&csi::persistent(request, &claim, &volume).await.map_err(VolumeError::Source)?, path);
+        return link(&csi::persistent(request, &claim, &volume).await?, path);
     }
     if spec["nfs"].is_object() {
         return nfs::mount(&spec["nfs"], strings_at(spec, "mountOptions"), path).await;
@@ -119,20 +138,19 @@ fn has_mounted(request: &Request<'_>, pod: &Pod) -> bool {
 }
 
 /// The claim and the volume that it is bound to.
-async fn bound_volume(request: &Request<'_>) -> Result<(Value, Value), String> {
+async fn bound_volume(request: &Request<'_>) -> Result<(Value, Value), VolumeError> {
     let (objects, pod, name) =
         (&request.context.shared.objects, request.pod, claim_name(request.pod, request.volume));
     let claim =
         objects.required(&Resource::of::<PersistentVolumeClaim>(), spec::namespace(pod), &name).await?;
-    let (phase, unbound) =
-        (str_at(&claim, "status.phase"), format!("PersistentVolumeClaim {name:?} is not bound"));
+    let (phase, unbound) = (str_at(&claim, "status.phase"), ClaimError::NotBound { claim: name.clone() });
     if phase == "Lost" || str_at(&claim, "spec.volumeName").is_empty() {
-        return Err(unbound);
+        return Err(unbound.into());
     }
     if request.volume.ephemeral.is_some()
         && !list_at(&claim, "metadata.ownerReferences").iter().any(|owner| owner["uid"] == spec::uid(pod))
     {
-        return Err(format!("PersistentVolumeClaim {name:?} was not created for this pod"));
+        return Err(ClaimError::NotOwned { claim: name }.into());
     }
     let volume =
         objects.required(&Resource::of::<PersistentVolume>(), "", str_at(&claim, "spec.volumeName")).await?;
@@ -140,7 +158,7 @@ async fn bound_volume(request: &Request<'_>) -> Result<(Value, Value), String> {
     match directories::claim_uid(&volume) {
         "" if phase == "Bound" => Ok((claim, volume)),
         uid if uid == str_at(&claim, "metadata.uid") => Ok((claim, volume)),
-        _ => Err(unbound),
+        _ => Err(unbound.into()),
     }
 }
 
@@ -152,7 +170,7 @@ fn claim_name(pod: &Pod, volume: &Spec) -> String {
     }
 }
 
-fn check_mode(request: &Request<'_>, volume: &Value) -> Result<(), String> {
+fn check_mode(request: &Request<'_>, volume: &Value) -> Result<(), VolumeError> {
     let (name, mode) = (&request.volume.name, str_at(volume, "volumeMode"));
     let wrong = spec::containers(request.pod).find_map(|(_, container)| match mode {
         "Block" => container
@@ -169,12 +187,12 @@ fn check_mode(request: &Request<'_>, volume: &Value) -> Result<(), String> {
             .then_some("volumeDevices"),
     });
     wrong.map_or(Ok(()), |field| {
-        Err(format!("volume {name} has volumeMode {mode}, but is specified in {field}"))
+        Err(ClaimError::WrongMode { volume: name.clone(), mode: mode.to_owned(), field }.into())
     })
 }
 
 /// A pod that names its node was never checked by the scheduler. On a wrong node, it would start with an empty directory.
-async fn check_node(request: &Request<'_>, volume: &Value) -> Result<(), String> {
+async fn check_node(request: &Request<'_>, volume: &Value) -> Result<(), VolumeError> {
     let (terms, shared) =
         (list_at(volume, "nodeAffinity.required.nodeSelectorTerms"), request.context.shared);
     if terms.is_empty() {
@@ -184,24 +202,18 @@ async fn check_node(request: &Request<'_>, volume: &Value) -> Result<(), String>
     if terms.iter().any(|term| selects(term, &node)) {
         return Ok(());
     }
-    Err("no matching NodeSelectorTerms: the data of the volume is on another node".into())
+    Err(ClaimError::WrongNode.into())
 }
 
-/// An empty term selects no node.
+/// Applies the shared matcher to a term and a node in JSON. A term that cannot be read selects no node.
 fn selects(term: &Value, node: &Value) -> bool {
     let labels = serde_json::from_value(node["metadata"]["labels"].clone()).unwrap_or_default();
-    let fields = [("metadata.name".to_owned(), str_at(node, "metadata.name").to_owned())].into();
-    let (of_labels, of_fields) = (list_at(term, "matchExpressions"), list_at(term, "matchFields"));
-    let mut all =
-        of_labels.iter().map(|one| (one, &labels)).chain(of_fields.iter().map(|one| (one, &fields)));
-    !(of_labels.is_empty() && of_fields.is_empty())
-        && all.all(|(one, facts)| {
-            serde_json::from_value::<Requirement>(one.clone()).is_ok_and(|one| one.matches(facts))
-        })
+    let node = NodeIdentity { name: str_at(node, "metadata.name"), labels: &labels };
+    NodeSelectorTerm::deserialize(term).is_ok_and(|term| term.matches(node))
 }
 
 /// The directory, file or device on the node.
-fn source(volume: &Value) -> Result<HostPathVolumeSource, VolumeError> {
+fn source(volume: &Value) -> Result<HostPathVolumeSource, ClaimError> {
     let mut fields = volume.as_object().into_iter().flatten();
     let found = fields.find(|(key, value)| value.is_object() && !NOT_SOURCES.contains(&key.as_str()));
     let (kind, source) = found.map_or(("unknown", volume), |(kind, source)| (kind.as_str(), source));
@@ -209,11 +221,7 @@ fn source(volume: &Value) -> Result<HostPathVolumeSource, VolumeError> {
         "local" if volume["volumeMode"] == "Block" => "BlockDevice",
         "local" => "Directory",
         "hostPath" => str_at(source, "type"),
-        _ => {
-            return Err(VolumeError::Source(format!(
-                "persistent volumes of type {kind} are not supported by this node"
-            )));
-        }
+        _ => return Err(ClaimError::UnsupportedType { kind: kind.to_owned() }),
     };
     Ok(HostPathVolumeSource { path: str_at(source, "path").to_owned(), type_: Some(type_.to_owned()) })
 }

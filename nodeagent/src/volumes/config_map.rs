@@ -1,4 +1,6 @@
 //! configMap: the keys of a ConfigMap as files.
+//!
+//! Upstream: `pkg/volume/configmap`.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +8,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{ConfigMap, Volume as Spec};
 
 use super::atomic::Payload;
-use super::content::{self, Items, Medium};
+use super::content::{self, ContentError, Items, Medium};
 use super::{Request, Volume, VolumeError};
 use crate::pod::spec;
 
@@ -37,11 +39,11 @@ impl Volume for ConfigMapVolume {
 }
 
 /// The files of a ConfigMap in the pod's namespace.
-pub async fn payload(request: Request<'_>, name: &str, items: Items<'_>) -> Result<Payload, VolumeError> {
+pub async fn payload(request: Request<'_>, name: &str, items: Items<'_>) -> Result<Payload, ContentError> {
     let found = request.context.shared.objects.config_map(spec::namespace(request.pod), name).await;
-    let found = found.map_err(|error| VolumeError::Source(error.to_string()))?;
+    let found = found.map_err(|error| ContentError::Read(Box::new(error)))?;
     let Some(ConfigMap { data, binary_data, .. }) = found else {
-        return items.without_object(format!("configmap {name:?} not found"));
+        return items.without_object("configmap", name);
     };
     let mut all: BTreeMap<String, Vec<u8>> =
         data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.into_bytes())).collect();

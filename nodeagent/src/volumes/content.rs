@@ -1,4 +1,4 @@
-//! What volumes with generated files have in common: choosing keys of an object, and writing the files.
+//! Selects the keys of an object and writes them as files, for all volumes with generated content.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -19,6 +19,32 @@ const POD_BYTES_MAX: usize = 256 << 20;
 /// Space that each file and directory takes besides its content.
 const BLOCK_BYTES: usize = 4096;
 
+/// The reason why the files of a volume cannot be generated.
+#[derive(Debug, thiserror::Error)]
+pub enum ContentError {
+    /// The request for a ConfigMap or a Secret has failed.
+    #[error("{0}")]
+    Read(Box<kube::Error>),
+    #[error("{kind} {name:?} not found")]
+    ObjectNotFound { kind: &'static str, name: String },
+    #[error("references non-existent {kind} key: {key}")]
+    KeyNotFound { kind: &'static str, key: String },
+    #[error("failed to fetch token: {0}")]
+    Token(Box<kube::Error>),
+    /// A field or a resource of the downward API is unknown. The text is upstream's.
+    #[error("{0}")]
+    DownwardApi(String),
+    #[error("a source of the projected volume has a type that this node does not support")]
+    UnsupportedProjection,
+    #[error("the files of the volume exceed {} MiB; select fewer keys", VOLUME_BYTES_MAX >> 20)]
+    VolumeTooLarge,
+    #[error(
+        "the pod's files from ConfigMaps, Secrets and the downward API exceed {} MiB; select fewer keys",
+        POD_BYTES_MAX >> 20
+    )]
+    PodTooLarge,
+}
+
 /// The bytes of generated files so far, in one volume and in its pod. Tokens are exempt, so that they are always renewed.
 pub struct Budget<'a> {
     volume: AtomicUsize,
@@ -31,16 +57,15 @@ impl<'a> Budget<'a> {
     }
 
     /// Accounts for a file, before its content is copied.
-    pub fn spend(&self, path: &str, bytes: usize) -> Result<(), VolumeError> {
+    pub fn spend(&self, path: &str, bytes: usize) -> Result<(), ContentError> {
         let space = bytes + path.split('/').count() * BLOCK_BYTES;
-        let (what, most) = if self.volume.fetch_add(bytes, Relaxed) + bytes > VOLUME_BYTES_MAX {
-            ("the files of the volume", VOLUME_BYTES_MAX)
+        if self.volume.fetch_add(bytes, Relaxed) + bytes > VOLUME_BYTES_MAX {
+            Err(ContentError::VolumeTooLarge)
         } else if self.pod.fetch_add(space, Relaxed) + space > POD_BYTES_MAX {
-            ("the pod's files from ConfigMaps, Secrets and the downward API", POD_BYTES_MAX)
+            Err(ContentError::PodTooLarge)
         } else {
-            return Ok(());
-        };
-        Err(VolumeError::Source(format!("{what} exceed {} MiB; select fewer keys", most >> 20)))
+            Ok(())
+        }
     }
 }
 
@@ -68,17 +93,21 @@ impl<'a> Items<'a> {
     }
 
     /// The payload of an object that does not exist.
-    pub fn without_object(&self, message: String) -> Result<Payload, VolumeError> {
-        if self.optional { Ok(Payload::new()) } else { Err(VolumeError::Source(message)) }
+    pub fn without_object(&self, kind: &'static str, name: &str) -> Result<Payload, ContentError> {
+        if self.optional {
+            Ok(Payload::new())
+        } else {
+            Err(ContentError::ObjectNotFound { kind, name: name.to_owned() })
+        }
     }
 
-    /// The payload of an object with these keys. `what` names the object in upstream's error.
+    /// The payload of an object with these keys. `kind` names the object in upstream's error.
     pub fn of(
         &self,
         budget: &Budget<'_>,
         all: BTreeMap<String, Vec<u8>>,
-        what: &str,
-    ) -> Result<Payload, VolumeError> {
+        kind: &'static str,
+    ) -> Result<Payload, ContentError> {
         let Some(chosen) = self.chosen.filter(|chosen| !chosen.is_empty()) else {
             all.iter().try_for_each(|(key, data)| budget.spend(key, data.len()))?;
             return Ok(all.into_iter().map(|(key, data)| (key, file(data, self.mode))).collect());
@@ -91,10 +120,7 @@ impl<'a> Items<'a> {
                     payload.insert(item.path.clone(), file(data.clone(), item.mode.unwrap_or(self.mode)));
                 }
                 None if self.optional => {}
-                None => {
-                    let message = format!("references non-existent {what} key: {}", item.key);
-                    return Err(VolumeError::Source(message));
-                }
+                None => return Err(ContentError::KeyNotFound { kind, key: item.key.clone() }),
             }
         }
         Ok(payload)

@@ -1,10 +1,12 @@
 //! downwardAPI: fields of the pod as files.
+//!
+//! Upstream: `pkg/volume/downwardapi`.
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, Volume as Spec};
 
 use super::atomic::Payload;
-use super::content::{self, Medium};
+use super::content::{self, ContentError, Medium};
 use super::{Request, Volume, VolumeError};
 use crate::container::downward;
 
@@ -37,16 +39,16 @@ pub fn payload(
     request: Request<'_>,
     items: Option<&[DownwardAPIVolumeFile]>,
     mode: i32,
-) -> Result<Payload, VolumeError> {
-    let (pod, place) = (request.pod, request.context.place);
+) -> Result<Payload, ContentError> {
+    let (pod, downward_values) = (request.pod, request.context.downward_values);
     let mut payload = Payload::new();
     for item in items.unwrap_or_default() {
         let text = match (&item.field_ref, &item.resource_field_ref) {
-            (Some(field), _) => downward::field(pod, place, &field.field_path),
-            (None, Some(resource)) => downward::resource(pod, None, place, resource),
+            (Some(field), _) => downward::field(pod, downward_values, &field.field_path),
+            (None, Some(resource)) => downward::resource(pod, None, downward_values, resource),
             (None, None) => Ok(String::new()),
         };
-        let text = text.map_err(VolumeError::Source)?;
+        let text = text.map_err(ContentError::DownwardApi)?;
         request.budget.spend(&item.path, text.len())?;
         payload.insert(item.path.clone(), content::file(text.into_bytes(), item.mode.unwrap_or(mode)));
     }

@@ -1,4 +1,6 @@
 //! emptyDir: scratch space that exists as long as its pod.
+//!
+//! Upstream: `pkg/volume/emptydir`.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -10,6 +12,15 @@ use values::quantity;
 
 use super::{Request, Volume, VolumeError, mounts, ownership};
 use crate::pod::{resources, spec};
+
+/// The reason why the node cannot provide the medium of an emptyDir.
+#[derive(Debug, thiserror::Error)]
+pub enum MediumError {
+    #[error("unknown storage medium {medium:?}")]
+    Unknown { medium: String },
+    #[error("the medium {medium} must match exactly one size of huge pages that the pod requests")]
+    PageSize { medium: String },
+}
 
 pub struct EmptyDir;
 
@@ -47,7 +58,7 @@ fn create(path: &Path, source: &EmptyDirVolumeSource, pod: &Pod) -> Result<(), V
             mounts::huge_pages(path, page_size(medium, pod)?)?;
             allow_all(path)?;
         }
-        Some(other) => return Err(VolumeError::Source(format!("unknown storage medium {other:?}"))),
+        Some(other) => return Err(MediumError::Unknown { medium: other.to_owned() }.into()),
     }
     // Only a new directory: later, containers may have changed the ownership of their files on purpose.
     match spec::fs_group(pod).filter(|_| is_new) {
@@ -58,15 +69,13 @@ fn create(path: &Path, source: &EmptyDirVolumeSource, pod: &Pod) -> Result<(), V
 }
 
 /// The size in a medium such as `HugePages-2Mi`, or the only one that the pod requests.
-fn page_size(medium: &str, pod: &Pod) -> Result<i64, VolumeError> {
+fn page_size(medium: &str, pod: &Pod) -> Result<i64, MediumError> {
     let named = medium.strip_prefix("HugePages-").map(quantity::whole);
     let requests = resources::summary(pod).requests.unwrap_or_default();
     let sizes = requests.keys().filter_map(|name| quantity::whole(name.strip_prefix("hugepages-")?));
     match sizes.filter(|size| named.is_none_or(|named| named == Some(*size))).collect::<Vec<_>>()[..] {
         [size] => Ok(size),
-        _ => Err(VolumeError::Source(format!(
-            "the medium {medium} must match exactly one size of huge pages that the pod requests"
-        ))),
+        _ => Err(MediumError::PageSize { medium: medium.to_owned() }),
     }
 }
 

@@ -1,11 +1,13 @@
 //! flexVolume: a program on the node mounts the volume. Drivers that attach volumes are not supported.
+//!
+//! Upstream: `pkg/volume/flexvolume`.
 
 use std::path::{Path, PathBuf};
 
+use api_objects::tree::{entries_at, str_at};
 use base64::Engine as _;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Volume as Spec;
-use kinds::tree::{entries_at, str_at};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -15,6 +17,21 @@ use crate::shared::Shared;
 use crate::state::Record;
 
 const DRIVERS: &str = "/usr/libexec/kubernetes/kubelet-plugins/volume/exec";
+
+/// The reason why a driver cannot mount or unmount a volume.
+#[derive(Debug, thiserror::Error)]
+pub enum FlexError {
+    #[error("{name:?} is not the name of a driver")]
+    InvalidDriver { name: String },
+    #[error("{driver} attaches volumes, which is not supported; use a CSI driver")]
+    Attaches { driver: PathBuf },
+    #[error("the Secret of secretRef must have the type {driver}")]
+    SecretType { driver: Value },
+    #[error(transparent)]
+    Program(#[from] program::ProgramError),
+    #[error("{driver} {operation} failed: {message}")]
+    Call { driver: PathBuf, operation: String, message: String },
+}
 
 pub struct Flex;
 
@@ -40,12 +57,12 @@ impl Volume for Flex {
 
 /// A volume that a driver was asked to mount. The key is `POD-UID/VOLUME`.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Mounted {
+struct FlexRecord {
     driver: PathBuf,
     path: String,
 }
 
-impl Record for Mounted {
+impl Record for FlexRecord {
     const KIND: &'static str = "flex";
 }
 
@@ -58,23 +75,15 @@ pub(super) async fn mount(request: Request<'_>, source: &Value, name: &str) -> R
     let driver = location(str_at(source, "driver"))?;
     let capabilities = call(&driver, &["init"]).await?["capabilities"].take();
     if capabilities["attach"] != false {
-        return Err(format!(
-            "{} attaches volumes, which is not supported; use a CSI driver",
-            driver.display()
-        )
-        .into());
+        return Err(FlexError::Attaches { driver }.into());
     }
     if source["readOnly"] != true && capabilities["selinuxRelabel"] != false {
         labels::permit(&request)?;
     }
     let options = options(request, source, name).await?.to_string();
     empty_dir::directory(path)?;
-    let mounted = Mounted { driver, path: path.to_string_lossy().into_owned() };
-    shared
-        .state
-        .put(&format!("{}/{}", spec::uid(request.pod), request.volume.name), Some(&mounted))
-        .await
-        .map_err(String::from)?;
+    let mounted = FlexRecord { driver, path: path.to_string_lossy().into_owned() };
+    shared.state.put(&format!("{}/{}", spec::uid(request.pod), request.volume.name), Some(&mounted)).await?;
     call(&mounted.driver, &["mount", &mounted.path, &options]).await?;
     if source["readOnly"] != true && capabilities["fsGroup"] != false {
         ownership::give_to_pod(path, request.pod)
@@ -85,27 +94,27 @@ pub(super) async fn mount(request: Request<'_>, source: &Value, name: &str) -> R
 }
 
 /// Has the drivers unmount the volumes of a pod.
-pub(super) async fn release(shared: &Shared, pod_uid: &str) -> Result<(), String> {
-    for (key, Mounted { driver, path }) in shared.state.all(&format!("{pod_uid}/"))? {
+pub(super) async fn release(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError> {
+    for (key, FlexRecord { driver, path }) in shared.state.all(&format!("{pod_uid}/"))? {
         let answer = call(&driver, &["unmount", &path]).await;
         // Drivers refuse what they have not mounted.
         if mounts::is_mounted(Path::new(&path)).unwrap_or(true) {
             answer?;
         }
-        shared.state.put::<Mounted>(&key, None).await?;
+        shared.state.put::<FlexRecord>(&key, None).await?;
     }
     Ok(())
 }
 
 /// The program of the driver `VENDOR/NAME`.
-fn location(driver: &str) -> Result<PathBuf, String> {
+fn location(driver: &str) -> Result<PathBuf, FlexError> {
     if driver.split('/').any(|part| part.is_empty() || part.starts_with('.')) {
-        return Err(format!("{driver:?} is not the name of a driver"));
+        return Err(FlexError::InvalidDriver { name: driver.to_owned() });
     }
     Ok(Path::new(DRIVERS).join(driver.replace('/', "~")).join(driver.rsplit('/').next().unwrap_or(driver)))
 }
 
-async fn call(driver: &Path, arguments: &[&str]) -> Result<Value, String> {
+async fn call(driver: &Path, arguments: &[&str]) -> Result<Value, FlexError> {
     let output = program::output(driver.as_os_str(), arguments).await?;
     // Drivers answer on either stream.
     let printed = [output.stdout, output.stderr].concat();
@@ -114,10 +123,14 @@ async fn call(driver: &Path, arguments: &[&str]) -> Result<Value, String> {
         return Ok(answer);
     }
     let why = answer["message"].as_str().or(answer["status"].as_str()).unwrap_or("its answer is not JSON");
-    Err(format!("{} {} failed: {why}", driver.display(), arguments[0]))
+    Err(FlexError::Call {
+        driver: driver.to_owned(),
+        operation: arguments[0].to_owned(),
+        message: why.to_owned(),
+    })
 }
 
-async fn options(request: Request<'_>, source: &Value, name: &str) -> Result<Value, String> {
+async fn options(request: Request<'_>, source: &Value, name: &str) -> Result<Value, VolumeError> {
     let pod = request.pod;
     let mut all = json!({
         "kubernetes.io/fsType": str_at(source, "fsType"),
@@ -134,7 +147,7 @@ async fn options(request: Request<'_>, source: &Value, name: &str) -> Result<Val
     if let Some(secret) = super::referenced_secret(request.context.shared, pod, &source["secretRef"]).await? {
         // Without this rule, a driver would get any Secret.
         if secret.type_.as_deref() != Some(str_at(source, "driver")) {
-            return Err(format!("the Secret of secretRef must have the type {}", source["driver"]));
+            return Err(FlexError::SecretType { driver: source["driver"].clone() }.into());
         }
         for (key, value) in secret.data.into_iter().flatten() {
             all[format!("kubernetes.io/secret/{key}")] =
@@ -151,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_driver_is_in_the_folder_of_drivers() {
-        assert_eq!(location("example.com/lvm"), Ok(Path::new(DRIVERS).join("example.com~lvm/lvm")));
+        assert_eq!(location("example.com/lvm").ok(), Some(Path::new(DRIVERS).join("example.com~lvm/lvm")));
         for name in ["..", "a/..", "/bin/sh", "a/"] {
             assert!(location(name).is_err(), "{name}");
         }

@@ -1,4 +1,6 @@
 //! hostPath: a path of the node.
+//!
+//! Upstream: `pkg/volume/hostpath`.
 
 use std::fs::Permissions;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -8,6 +10,15 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{HostPathVolumeSource, Volume as Spec};
 
 use super::{Request, Volume, VolumeError};
+
+/// The reason why a path of the node cannot be a volume.
+#[derive(Debug, thiserror::Error)]
+pub enum HostPathError {
+    #[error("hostPath type check failed: {path} is not {expected}")]
+    WrongType { path: String, expected: &'static str },
+    #[error("{name} is an invalid volume type")]
+    UnknownType { name: String },
+}
 
 pub struct HostPath;
 
@@ -35,11 +46,11 @@ impl Volume for HostPath {
 pub fn check(source: &HostPathVolumeSource) -> Result<(), VolumeError> {
     let path = Path::new(&source.path);
     let kind = std::fs::metadata(path).ok().map(|metadata| metadata.file_type());
-    let is = |ok: bool, what: &str| {
+    let is = |ok: bool, expected: &'static str| -> Result<(), VolumeError> {
         if ok {
             return Ok(());
         }
-        Err(VolumeError::Source(format!("hostPath type check failed: {} is not {what}", source.path)))
+        Err(HostPathError::WrongType { path: source.path.clone(), expected }.into())
     };
     match source.type_.as_deref().unwrap_or_default() {
         "" => Ok(()),
@@ -60,7 +71,7 @@ pub fn check(source: &HostPathVolumeSource) -> Result<(), VolumeError> {
         "Socket" => is(kind.is_some_and(|kind| kind.is_socket()), "a socket file"),
         "CharDevice" => is(kind.is_some_and(|kind| kind.is_char_device()), "a character device"),
         "BlockDevice" => is(kind.is_some_and(|kind| kind.is_block_device()), "a block device"),
-        other => Err(VolumeError::Source(format!("{other} is an invalid volume type"))),
+        other => Err(HostPathError::UnknownType { name: other.to_owned() }.into()),
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! The image is pulled, and its files are mounted, when the first container starts that uses the volume. They stay the
 //! same for the life of the pod.
+//!
+//! Upstream: `pkg/volume/image`.
 
 use std::path::Path;
 

@@ -3,6 +3,8 @@
 //! Each volume type implements [`Volume`] in a file of its own and has a row in [`TYPES`]. Setting up is idempotent and
 //! may be repeated while the pod runs. A volume of any other type is an error that names the type, never a silent empty
 //! directory.
+//!
+//! Upstream: `pkg/kubelet/volumemanager`, `pkg/volume`.
 
 mod atomic;
 mod claim;
@@ -29,15 +31,18 @@ pub mod subpath;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicUsize;
 
+use ::runtime::failure;
 use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, Secret, Volume as Spec};
 
 use self::content::Budget;
 pub use self::csi::{in_use, report as report_in_use};
-use crate::container::downward::Place;
+use crate::container::downward::DownwardValues;
+use crate::objects::ReadError;
 use crate::pod::spec;
 use crate::shared::Shared;
+use crate::state::StateError;
 
 /// The supported volume types. A volume has exactly one source, so the order does not matter.
 const TYPES: [&dyn Volume; 12] = [
@@ -91,13 +96,13 @@ trait Volume: Sync {
     }
 }
 
-/// Facts that setting up needs besides the pod.
+/// The inputs for setting up volumes, besides the pod.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
     pub shared: &'a Shared,
     pub pod_dir: &'a Path,
-    /// Facts for downwardAPI.
-    pub place: &'a Place,
+    /// The values for downwardAPI.
+    pub downward_values: &'a DownwardValues,
     pub now: Timestamp,
 }
 
@@ -112,20 +117,52 @@ struct Request<'a> {
 }
 
 /// The reason why a volume could not be set up or released.
+///
+/// The text becomes an event, so it includes the cause. It is upstream's where upstream has one.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
-    /// The source is missing or invalid. The text is upstream's where upstream has one.
-    #[error("{0}")]
-    Source(String),
-    // The cause is part of the text, because the whole text becomes an event.
+    #[error("volumes of type {} are not supported by this node", .kind)]
+    UnsupportedType { kind: String },
     #[error("cannot {operation} {path}: {error}")]
     Io { operation: &'static str, path: PathBuf, error: std::io::Error },
+    #[error(transparent)]
+    State(#[from] StateError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    SecretRef(#[from] SecretRefError),
+    #[error(transparent)]
+    Content(#[from] content::ContentError),
+    #[error(transparent)]
+    Medium(#[from] empty_dir::MediumError),
+    #[error(transparent)]
+    HostPath(#[from] host_path::HostPathError),
+    #[error(transparent)]
+    SubPath(#[from] subpath::SubPathError),
+    #[error(transparent)]
+    Claim(#[from] claim::ClaimError),
+    #[error("volume uses the ReadWriteOncePod access mode and is already in use by another pod")]
+    InUse,
+    /// The agent cannot tell whether another pod uses the volume.
+    #[error("cannot list the pods of the node: {}", failure::message(.0))]
+    ListPods(Box<kube::Error>),
+    #[error(transparent)]
+    Csi(#[from] csi::CsiError),
+    #[error(transparent)]
+    Disk(#[from] disk::DiskError),
+    #[error(transparent)]
+    Flex(#[from] flex::FlexError),
+    #[error(transparent)]
+    Nfs(#[from] nfs::NfsError),
 }
 
-impl From<String> for VolumeError {
-    fn from(text: String) -> Self {
-        Self::Source(text)
-    }
+/// The reason why the Secret that a volume refers to is not available.
+#[derive(Debug, thiserror::Error)]
+pub enum SecretRefError {
+    #[error("{}", failure::message(.0))]
+    Read(Box<kube::Error>),
+    #[error("the Secret {namespace}/{name} does not exist")]
+    NotFound { namespace: String, name: String },
 }
 
 impl VolumeError {
@@ -216,12 +253,17 @@ async fn referenced_secret(
     shared: &Shared,
     pod: &Pod,
     reference: &serde_json::Value,
-) -> Result<Option<Secret>, String> {
+) -> Result<Option<Secret>, SecretRefError> {
     let Some(name) = reference["name"].as_str() else { return Ok(None) };
     let namespace = reference["namespace"].as_str().unwrap_or(spec::namespace(pod));
-    let secret =
-        shared.objects.secret(namespace, name).await.map_err(|error| ::runtime::failure::message(&error))?;
-    secret.map(Some).ok_or_else(|| format!("the Secret {namespace}/{name} does not exist"))
+    let secret = shared
+        .objects
+        .secret(namespace, name)
+        .await
+        .map_err(|error| SecretRefError::Read(Box::new(error)))?;
+    secret
+        .map(Some)
+        .ok_or_else(|| SecretRefError::NotFound { namespace: namespace.to_owned(), name: name.to_owned() })
 }
 
 fn type_of(volume: &Spec) -> Option<&'static dyn Volume> {
@@ -239,16 +281,16 @@ async fn set_up_one(
             let path = kind.path(context.pod_dir, volume);
             kind.set_up(Request { context, pod, volume, path: &path, budget }).await
         }
-        None => Err(VolumeError::Source(unsupported(volume))),
+        None => Err(unsupported(volume)),
     };
     result.map_err(|error| MountFailure { name: volume.name.clone(), error })
 }
 
 /// Names the first source of the volume that is set.
-fn unsupported(volume: &Spec) -> String {
+fn unsupported(volume: &Spec) -> VolumeError {
     let tree = serde_json::to_value(volume).unwrap_or_default();
     let kind = tree.as_object().and_then(|map| map.keys().find(|key| *key != "name").cloned());
-    format!("volumes of type {} are not supported by this node", kind.unwrap_or_else(|| "unknown".into()))
+    VolumeError::UnsupportedType { kind: kind.unwrap_or_else(|| "unknown".into()) }
 }
 
 /// One update period from now, or earlier if one of the pod's tokens has to be renewed.
@@ -304,6 +346,9 @@ mod tests {
         assert_eq!(path(Path::new("/pod"), &volume(json!({"gitRepo": {"repository": "/r"}}))), None);
         let volume = volume(json!({"glusterfs": {"endpoints": "a", "path": "b"}}));
         assert_eq!(path(Path::new("/pod"), &volume), None);
-        assert_eq!(unsupported(&volume), "volumes of type glusterfs are not supported by this node");
+        assert_eq!(
+            unsupported(&volume).to_string(),
+            "volumes of type glusterfs are not supported by this node"
+        );
     }
 }

@@ -1,4 +1,6 @@
 //! Mounts below the agent's directories.
+//!
+//! Upstream: `k8s.io/mount-utils`.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;

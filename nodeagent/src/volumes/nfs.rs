@@ -1,17 +1,34 @@
 //! nfs: a directory of a file server. The node needs the program `mount.nfs`, which negotiates with the server.
+//!
+//! Upstream: `pkg/volume/nfs`.
 
 use std::path::Path;
 use std::time::Duration;
 
+use api_objects::tree::str_at;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Volume as Spec;
-use kinds::tree::str_at;
 use serde_json::{Value, json};
 
 use super::{Request, Volume, VolumeError, empty_dir, mounts};
 
 /// `mount.nfs` gives up by itself after two minutes.
 const MOUNT_MAX: Duration = Duration::from_mins(3);
+
+/// The reason why a directory of a file server cannot be mounted. `remote` is `SERVER:PATH`.
+#[derive(Debug, thiserror::Error)]
+pub enum NfsError {
+    #[error("{server:?} is not the name of a server")]
+    InvalidServer { server: String },
+    #[error(
+        "cannot mount {remote}: cannot run /sbin/mount.nfs: {error}; install nfs-common or nfs-utils on the node"
+    )]
+    Spawn { remote: String, error: std::io::Error },
+    #[error("cannot mount {remote}: {stderr}")]
+    Mount { remote: String, stderr: String },
+    #[error("cannot mount {remote}: the server does not answer")]
+    Timeout { remote: String },
+}
 
 pub struct Nfs;
 
@@ -40,7 +57,7 @@ pub(super) async fn mount(source: &Value, mut options: Vec<&str>, path: &Path) -
     }
     let remote = match (str_at(source, "server"), str_at(source, "path")) {
         (server, _) if server.starts_with('-') => {
-            return Err(VolumeError::Source(format!("{server:?} is not the name of a server")));
+            return Err(NfsError::InvalidServer { server: server.to_owned() }.into());
         }
         (server, export) if server.parse::<std::net::Ipv6Addr>().is_ok() => format!("[{server}]:{export}"),
         (server, export) => format!("{server}:{export}"),
@@ -53,13 +70,13 @@ pub(super) async fn mount(source: &Value, mut options: Vec<&str>, path: &Path) -
     if !options.is_empty() {
         command.arg("-o").arg(options.join(","));
     }
-    let why = match tokio::time::timeout(MOUNT_MAX, command.output()).await {
+    let error = match tokio::time::timeout(MOUNT_MAX, command.output()).await {
         Ok(Ok(output)) if output.status.success() => return Ok(()),
-        Ok(Ok(output)) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-        Ok(Err(error)) => {
-            format!("cannot run /sbin/mount.nfs: {error}; install nfs-common or nfs-utils on the node")
+        Ok(Ok(output)) => {
+            NfsError::Mount { remote, stderr: String::from_utf8_lossy(&output.stderr).trim().to_owned() }
         }
-        Err(_) => "the server does not answer".to_owned(),
+        Ok(Err(error)) => NfsError::Spawn { remote, error },
+        Err(_) => NfsError::Timeout { remote },
     };
-    Err(VolumeError::Source(format!("cannot mount {remote}: {why}")))
+    Err(error.into())
 }

@@ -1,4 +1,6 @@
 //! fsGroup: a volume's files belong to a group that all containers of the pod are members of.
+//!
+//! Upstream: `pkg/volume`.
 
 use std::fs::Permissions;
 use std::io;
@@ -11,7 +13,7 @@ use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, chownat, fstat, openat};
 use rustix::io::Errno;
 
 use crate::pod::spec;
-use crate::tree::{self, Found, Visitor};
+use crate::tree::{self, Visitor, WalkEntry};
 
 /// Permissions that the group gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,18 +42,18 @@ pub async fn give_to_pod(path: &Path, pod: &Pod) -> io::Result<()> {
 /// Changes the group of a directory and of everything in it. New files inherit the group.
 pub fn change_group(path: &Path, group: i64, access: Access) -> io::Result<()> {
     let group = i32::try_from(group).and_then(u32::try_from).map_err(io::Error::other)?;
-    tree::walk(path, &mut Change { group: Gid::from_raw(group), access })
+    tree::walk(path, &mut GroupChange { group: Gid::from_raw(group), access })
 }
 
-struct Change {
+struct GroupChange {
     group: Gid,
     access: Access,
 }
 
-impl Visitor for Change {
+impl Visitor for GroupChange {
     /// A directory is changed last, so that an interrupted change does not look complete. The file is opened first, because
     /// another pod with the same volume may replace it with a link to a file of the node.
-    fn leave(&mut self, found: &Found<'_>) -> io::Result<()> {
+    fn leave(&mut self, found: &WalkEntry<'_>) -> io::Result<()> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = match openat(found.parent, found.name, flags, Mode::empty()) {
             Err(Errno::NOENT) => return Ok(()),
@@ -77,10 +79,10 @@ mod tests {
     use super::*;
 
     /// Replaces the file with a link between its discovery and its change.
-    struct Swap<'a>(Change, &'a Path);
+    struct Swap<'a>(GroupChange, &'a Path);
 
     impl Visitor for Swap<'_> {
-        fn leave(&mut self, found: &Found<'_>) -> io::Result<()> {
+        fn leave(&mut self, found: &WalkEntry<'_>) -> io::Result<()> {
             if found.name == c"swapped" {
                 rustix::fs::unlinkat(found.parent, found.name, AtFlags::empty())?;
                 rustix::fs::symlinkat(self.1, found.parent, found.name)?;
@@ -98,7 +100,7 @@ mod tests {
             std::fs::write(path, "").expect("written");
             std::fs::set_permissions(path, Permissions::from_mode(0o600)).expect("changed");
         }
-        let change = Change { group: rustix::process::getegid(), access: Access::ReadWrite };
+        let change = GroupChange { group: rustix::process::getegid(), access: Access::ReadWrite };
         tree::walk(&volume, &mut Swap(change, &outside)).expect("changed");
         let mode = |path: &Path| std::fs::metadata(path).expect("exists").mode() & 0o7777;
         assert_eq!(

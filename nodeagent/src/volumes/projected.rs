@@ -1,10 +1,12 @@
 //! projected: several sources in one volume, among them service account tokens.
+//!
+//! Upstream: `pkg/volume/projected`.
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Pod, ServiceAccountTokenProjection, Volume as Spec, VolumeProjection};
 
 use super::atomic::{File, Payload};
-use super::content::{self, Items, Medium};
+use super::content::{self, ContentError, Items, Medium};
 use super::{Request, Volume, VolumeError, config_map, downward_api, secret};
 use crate::objects::TokenKey;
 use crate::pod::spec;
@@ -41,7 +43,7 @@ async fn payload(
     request: Request<'_>,
     projection: &VolumeProjection,
     mode: i32,
-) -> Result<Payload, VolumeError> {
+) -> Result<Payload, ContentError> {
     if let Some(source) = &projection.config_map {
         let items = Items::new(source.items.as_deref(), source.optional, mode);
         return config_map::payload(request, &source.name, items).await;
@@ -56,16 +58,14 @@ async fn payload(
     if let Some(source) = &projection.service_account_token {
         return token(request, source, mode).await;
     }
-    Err(VolumeError::Source(
-        "a source of the projected volume has a type that this node does not support".into(),
-    ))
+    Err(ContentError::UnsupportedProjection)
 }
 
 async fn token(
     request: Request<'_>,
     source: &ServiceAccountTokenProjection,
     mode: i32,
-) -> Result<Payload, VolumeError> {
+) -> Result<Payload, ContentError> {
     let pod = request.pod;
     let key = TokenKey {
         namespace: spec::namespace(pod).to_owned(),
@@ -76,7 +76,7 @@ async fn token(
         expiration_seconds: source.expiration_seconds.unwrap_or(3600),
     };
     let token = request.context.shared.objects.token(key, request.context.now).await;
-    let token = token.map_err(|error| VolumeError::Source(format!("failed to fetch token: {error}")))?;
+    let token = token.map_err(|error| ContentError::Token(Box::new(error)))?;
     let owner = common_user(pod);
     // The containers read the file as its owner or through fsGroup, so that other users need no permission.
     let mode = if owner.is_some() || spec::fs_group(pod).is_some() { 0o600 } else { mode };

@@ -1,7 +1,8 @@
 //! Provides the directories of the built-in provisioner, sets aside those of deleted volumes, and removes them later.
-//! `kinds::core::directories` describes the order.
+//! `api_objects::directories` describes the order.
 //!
-//! The list in the Node object may be old, so the agent reads each volume before it acts. Without an answer it keeps the data.
+//! The list in the Node object may be old, so the agent reads each volume before it acts. Without an answer it keeps the
+//! data.
 
 mod directories;
 
@@ -13,14 +14,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::runtime::{Event, PatchKind, Resource, Source, Watch, failure};
+use api_objects::directories::{self as rules, KEPT, ROOT, SETTING, UNUSED};
+use api_objects::tree::str_at;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
-use kinds::core::directories::{self as rules, KEPT, ROOT, SETTING, UNUSED};
-use kinds::tree::str_at;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use self::directories::{Kept, Root};
+use self::directories::{DeletedVolume, VolumeRoot};
 use super::{VolumeError, ownership};
 use crate::shared::Shared;
 
@@ -33,22 +34,23 @@ const PAUSE: Duration = Duration::from_secs(10);
 /// How long a new process waits before it believes that data has expired. A host may start with a wrong date.
 const WATCHED_MIN: Duration = Duration::from_hours(1);
 
-/// What has become of the volume object of deleted data.
+/// The state of the PersistentVolume whose data was set aside.
 #[derive(Debug, PartialEq, Eq)]
-enum Fate {
+enum ObjectState {
     /// No volume can get the data.
     Gone,
     /// The controller has not deleted it yet.
-    Leaving,
-    Back,
+    Terminating,
+    /// The volume was spared, undeleted or restored, and has its data again.
+    Restored,
 }
 
-struct Keeper<'a> {
+struct Reclaimer<'a> {
     shared: &'a Shared,
     /// The deleted volumes whose objects were seen to be gone. They are read again before their removal.
-    gone: BTreeSet<Kept>,
+    gone: BTreeSet<DeletedVolume>,
     /// When this process first saw each deleted volume, and its age by the date of that moment.
-    first_seen: BTreeMap<Kept, (Instant, Duration)>,
+    first_seen: BTreeMap<DeletedVolume, (Instant, Duration)>,
     is_busy: bool,
 }
 
@@ -69,11 +71,11 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     let own = format!("metadata.name={}", shared.options.node_name);
     let source = Source::all(&Resource::of::<Node>()).fields(&own);
     let mut nodes = Watch::<Node>::new(shared.objects.client().clone(), source);
-    let mut keeper =
-        Keeper { shared: &shared, gone: BTreeSet::new(), first_seen: BTreeMap::new(), is_busy: false };
+    let mut reclaimer =
+        Reclaimer { shared: &shared, gone: BTreeSet::new(), first_seen: BTreeMap::new(), is_busy: false };
     let (mut node, mut has_failed) = (None, false);
     loop {
-        let pause = if std::mem::take(&mut keeper.is_busy) { PAUSE_BUSY } else { PAUSE };
+        let pause = if std::mem::take(&mut reclaimer.is_busy) { PAUSE_BUSY } else { PAUSE };
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
@@ -84,7 +86,7 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
             },
         }
         let Some(node) = &node else { continue };
-        let result = keeper.answer(node).await.and(keeper.expire().await);
+        let result = reclaimer.sync_node(node).await.and(reclaimer.expire().await);
         if let Some(error) = result.as_ref().err().filter(|_| !has_failed) {
             tracing::warn!(%error, "failed to delete the data of unused volumes, retrying");
         }
@@ -98,17 +100,17 @@ pub async fn make_room(shared: &Shared, is_short: impl Fn(&Path) -> bool) -> io:
         return Ok(());
     }
     let mut result = Ok(());
-    for kept in on_disk(|root| root.kept()).await? {
-        if is_short(Path::new(ROOT)) && fate(shared, &kept).await? == Fate::Gone {
-            result = result.and(remove(shared, kept, "disk pressure").await);
+    for deleted in on_disk(|root| root.deleted()).await? {
+        if is_short(Path::new(ROOT)) && object_state(shared, &deleted).await? == ObjectState::Gone {
+            result = result.and(remove(shared, deleted, "disk pressure").await);
         }
     }
     result
 }
 
-impl Keeper<'_> {
+impl Reclaimer<'_> {
     /// Sets aside the volumes that the Node object lists, and reports which data the node has.
-    async fn answer(&mut self, node: &Node) -> io::Result<()> {
+    async fn sync_node(&mut self, node: &Node) -> io::Result<()> {
         let annotation = |key: &str| node.metadata.annotations.as_ref().and_then(|all| all.get(key));
         let names = annotation(UNUSED).map_or("", String::as_str).split(',');
         let (mut open, mut result) = (Vec::new(), Ok(()));
@@ -118,9 +120,9 @@ impl Keeper<'_> {
             open.extend((!matches!(answered, Ok(true))).then_some(name));
             result = result.and(answered.map(drop));
         }
-        let (unused, kept) = ((!open.is_empty()).then(|| open.join(",")), listing().await?);
-        if unused.as_ref() != annotation(UNUSED) || kept.as_ref() != annotation(KEPT) {
-            let annotations = json!({ UNUSED: unused, KEPT: kept });
+        let (unused, deleted) = ((!open.is_empty()).then(|| open.join(",")), listing().await?);
+        if unused.as_ref() != annotation(UNUSED) || deleted.as_ref() != annotation(KEPT) {
+            let annotations = json!({ UNUSED: unused, KEPT: deleted });
             let version = &node.metadata.resource_version;
             patch(self.shared, json!({ "resourceVersion": version, "annotations": annotations })).await?;
         }
@@ -130,25 +132,28 @@ impl Keeper<'_> {
     /// Removes the deleted volumes whose time has passed, and takes back those that are needed again.
     async fn expire(&mut self) -> io::Result<()> {
         let mut result = on_disk(|root| root.finish()).await;
-        let all: BTreeSet<Kept> = on_disk(|root| root.kept()).await?.into_iter().collect();
-        self.gone.retain(|kept| all.contains(kept));
-        self.first_seen.retain(|kept, _| all.contains(kept));
+        let all: BTreeSet<DeletedVolume> = on_disk(|root| root.deleted()).await?.into_iter().collect();
+        self.gone.retain(|deleted| all.contains(deleted));
+        self.first_seen.retain(|deleted, _| all.contains(deleted));
         if all.is_empty() {
             return result;
         }
         let (age, now) = (age(self.shared).await?, Timestamp::now().as_second());
-        for kept in all {
-            let by_date = Duration::from_secs(u64::try_from(now.saturating_sub(kept.since)).unwrap_or(0));
-            let (seen, at_first) = *self.first_seen.entry(kept.clone()).or_insert((Instant::now(), by_date));
+        for deleted in all {
+            let by_date = Duration::from_secs(u64::try_from(now.saturating_sub(deleted.since)).unwrap_or(0));
+            let (seen, at_first) =
+                *self.first_seen.entry(deleted.clone()).or_insert((Instant::now(), by_date));
             let is_due = has_expired(age, by_date, at_first, seen.elapsed());
-            if !is_due && self.gone.contains(&kept) {
+            if !is_due && self.gone.contains(&deleted) {
                 continue;
             }
-            match fate(self.shared, &kept).await {
-                Ok(Fate::Gone) if is_due => result = result.and(remove(self.shared, kept, SETTING.0).await),
-                Ok(Fate::Gone) => drop(self.gone.insert(kept)),
-                Ok(Fate::Leaving) => self.is_busy = true,
-                Ok(Fate::Back) => {}
+            match object_state(self.shared, &deleted).await {
+                Ok(ObjectState::Gone) if is_due => {
+                    result = result.and(remove(self.shared, deleted, SETTING.0).await)
+                }
+                Ok(ObjectState::Gone) => drop(self.gone.insert(deleted)),
+                Ok(ObjectState::Terminating) => self.is_busy = true,
+                Ok(ObjectState::Restored) => {}
                 Err(error) => result = Err(error),
             }
         }
@@ -176,19 +181,20 @@ async fn set_aside(shared: &Shared, name: &str) -> io::Result<bool> {
 }
 
 /// Reads the volume of deleted data, and gives it the data back if it has been spared, undeleted or restored.
-async fn fate(shared: &Shared, kept: &Kept) -> io::Result<Fate> {
-    let volume = volume(shared, &kept.name).await?.filter(|volume| rules::may_have(volume, &kept.owner));
-    let Some(volume) = volume else { return Ok(Fate::Gone) };
+async fn object_state(shared: &Shared, deleted: &DeletedVolume) -> io::Result<ObjectState> {
+    let volume =
+        volume(shared, &deleted.name).await?.filter(|volume| rules::may_have(volume, &deleted.owner));
+    let Some(volume) = volume else { return Ok(ObjectState::Gone) };
     if rules::is_released(&volume, &shared.options.node_name) {
-        return Ok(Fate::Leaving);
+        return Ok(ObjectState::Terminating);
     }
-    let name = kept.name.clone();
-    on_disk(move |root| root.take_back(&name, &volume)).await.map(|()| Fate::Back)
+    let name = deleted.name.clone();
+    on_disk(move |root| root.take_back(&name, &volume)).await.map(|()| ObjectState::Restored)
 }
 
-async fn remove(shared: &Shared, kept: Kept, reason: &str) -> io::Result<()> {
-    tracing::info!(volume = kept.name, reason, "removing the data of a deleted volume");
-    on_disk(move |root| root.remove(&kept)).await?;
+async fn remove(shared: &Shared, deleted: DeletedVolume, reason: &str) -> io::Result<()> {
+    tracing::info!(volume = deleted.name, reason, "removing the data of a deleted volume");
+    on_disk(move |root| root.remove(&deleted)).await?;
     patch(shared, json!({ "annotations": { KEPT: listing().await? } })).await
 }
 
@@ -209,8 +215,8 @@ async fn age(shared: &Shared) -> io::Result<Duration> {
 }
 
 async fn listing() -> io::Result<Option<String>> {
-    let kept = on_disk(|root| root.kept()).await?;
-    Ok(rules::listing(kept.iter().rev().map(|kept| (kept.name.as_str(), kept.owner.as_str()))))
+    let deleted = on_disk(|root| root.deleted()).await?;
+    Ok(rules::listing(deleted.iter().rev().map(|deleted| (deleted.name.as_str(), deleted.owner.as_str()))))
 }
 
 async fn patch(shared: &Shared, metadata: Value) -> io::Result<()> {
@@ -223,9 +229,9 @@ async fn patch(shared: &Shared, metadata: Value) -> io::Result<()> {
 }
 
 async fn on_disk<T: Send + 'static>(
-    work: impl FnOnce(Root<'_>) -> io::Result<T> + Send + 'static,
+    work: impl FnOnce(VolumeRoot<'_>) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(move || work(Root(Path::new(ROOT)))).await?
+    tokio::task::spawn_blocking(move || work(VolumeRoot(Path::new(ROOT)))).await?
 }
 
 #[cfg(test)]

@@ -1,10 +1,12 @@
 //! secret: the keys of a Secret as files in memory.
+//!
+//! Upstream: `pkg/volume/secret`.
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Secret, Volume as Spec};
 
 use super::atomic::Payload;
-use super::content::{self, Items, Medium};
+use super::content::{self, ContentError, Items, Medium};
 use super::{Request, Volume, VolumeError};
 use crate::pod::spec;
 
@@ -36,11 +38,11 @@ impl Volume for SecretVolume {
 }
 
 /// The files of a Secret in the pod's namespace.
-pub async fn payload(request: Request<'_>, name: &str, items: Items<'_>) -> Result<Payload, VolumeError> {
+pub async fn payload(request: Request<'_>, name: &str, items: Items<'_>) -> Result<Payload, ContentError> {
     let found = request.context.shared.objects.secret(spec::namespace(request.pod), name).await;
-    let found = found.map_err(|error| VolumeError::Source(error.to_string()))?;
+    let found = found.map_err(|error| ContentError::Read(Box::new(error)))?;
     let Some(Secret { data, .. }) = found else {
-        return items.without_object(format!("secret {name:?} not found"));
+        return items.without_object("secret", name);
     };
     items.of(
         request.budget,

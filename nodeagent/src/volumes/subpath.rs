@@ -3,6 +3,8 @@
 //! Containers can create links in their volumes. The kernel therefore refuses every step out of the volume while the path
 //! is opened, and the open file is bind mounted in a directory that only the agent can write, so that a container cannot
 //! replace the path between check and use.
+//!
+//! Upstream: `pkg/volume/util/subpath`.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Component, Path, PathBuf};
@@ -14,6 +16,22 @@ use rustix::io::Errno;
 use super::{VolumeError, mounts};
 use crate::container::expand::expand_path;
 
+/// The reason why a container cannot mount a part of a volume.
+#[derive(Debug, thiserror::Error)]
+pub enum SubPathError {
+    /// `subPathExpr` cannot be expanded. The text is upstream's.
+    #[error("{0}")]
+    Expand(String),
+    #[error("error SubPath `{path}` must not be an absolute path")]
+    Absolute { path: String },
+    #[error("unable to provision SubPath `{path}`: must not contain '..'")]
+    Backstep { path: String },
+    #[error("a symbolic link in the path {path:?} leads out of the volume")]
+    LeavesVolume { path: PathBuf },
+    #[error("the path {path:?} does not exist in the volume, which is read-only")]
+    ReadOnly { path: PathBuf },
+}
+
 /// Directory of all subPath mounts of a pod.
 pub fn directory(pod_dir: &Path) -> PathBuf {
     pod_dir.join("volume-subpaths")
@@ -21,25 +39,27 @@ pub fn directory(pod_dir: &Path) -> PathBuf {
 
 /// Returns the part of the volume that a container mounts; `None` for the whole volume. `lookup` has the variables for
 /// `subPathExpr`. The errors are those of upstream.
-pub fn wanted(
+pub fn resolve(
     mount: &VolumeMount,
     lookup: impl Fn(&str) -> Option<String>,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, SubPathError> {
     let path = match mount.sub_path_expr.as_deref() {
-        Some(expression) if !expression.is_empty() => expand_path(expression, lookup)?,
+        Some(expression) if !expression.is_empty() => {
+            expand_path(expression, lookup).map_err(SubPathError::Expand)?
+        }
         _ => mount.sub_path.clone().unwrap_or_default(),
     };
     if path.starts_with('/') {
-        return Err(format!("error SubPath `{path}` must not be an absolute path"));
+        return Err(SubPathError::Absolute { path });
     }
     if path.split('/').any(|part| part == "..") {
-        return Err(format!("unable to provision SubPath `{path}`: must not contain '..'"));
+        return Err(SubPathError::Backstep { path });
     }
     Ok(Some(path).filter(|path| !path.is_empty()))
 }
 
 /// Bind mounts `sub_path` of the volume at `volume` on `target`, which must be below [`directory`]. `sub_path` is a
-/// result of [`wanted`].
+/// result of [`resolve`].
 pub fn bind(volume: &Path, sub_path: &str, target: &Path) -> Result<(), VolumeError> {
     let found = open(volume, Path::new(sub_path))?;
     prepare_target(&found, target)?;
@@ -58,14 +78,8 @@ fn open(volume: &Path, relative: &Path) -> Result<OwnedFd, VolumeError> {
     };
     found.map_err(|error| match error {
         // The same answer whether or not the target of the link exists on the node.
-        Errno::XDEV => VolumeError::Source(format!(
-            "a symbolic link in the path {:?} leads out of the volume",
-            relative.display()
-        )),
-        Errno::ROFS => VolumeError::Source(format!(
-            "the path {:?} does not exist in the volume, which is read-only",
-            relative.display()
-        )),
+        Errno::XDEV => SubPathError::LeavesVolume { path: relative.to_owned() }.into(),
+        Errno::ROFS => SubPathError::ReadOnly { path: relative.to_owned() }.into(),
         error => VolumeError::io("open", &volume.join(relative))(error),
     })
 }
@@ -144,7 +158,7 @@ mod tests {
             (mount("../x", ""), Err("unable to provision SubPath `../x`: must not contain '..'")),
         ];
         for (mount, expected) in cases {
-            let found = wanted(&mount, lookup);
+            let found = resolve(&mount, lookup).map_err(|error| error.to_string());
             let found = found.as_ref().map(|path| path.as_deref()).map_err(String::as_str);
             assert_eq!(found, expected, "{mount:?}");
         }

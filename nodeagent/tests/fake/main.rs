@@ -11,6 +11,8 @@ mod network;
 #[path = "../rig/pki.rs"]
 mod pki;
 mod replace;
+#[path = "../rig/rules.rs"]
+mod rules;
 mod server;
 mod statics;
 
@@ -64,7 +66,7 @@ impl Bench {
         stop: &CancellationToken,
     ) -> impl Future<Output = Result<(), RunError>> + use<> {
         let runtime: Arc<dyn nodeagent::runtime::Runtime> = self.runtime.clone();
-        nodeagent::run_with(self.api.client(), runtime, options, stop.clone())
+        nodeagent::run_with(self.api.client(), runtime, options, crate::rules::POD_RULES, stop.clone())
     }
 
     fn start(&self) -> Agent {

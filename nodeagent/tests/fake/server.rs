@@ -12,14 +12,14 @@ use super::pki::{API_SERVER, Pki};
 use super::{Agent, Bench, PODS, is_ready, pod, single_threaded};
 
 /// An agent with its HTTPS server on a free port, and a pod `web` with the running container `a`.
-struct Served {
+struct ServedAgent {
     bench: Bench,
     agent: Agent,
     pki: Pki,
     address: String,
 }
 
-impl Served {
+impl ServedAgent {
     async fn start() -> Self {
         let (bench, pki) = (Bench::new(), Pki::new());
         let mut options = bench.options();
@@ -30,7 +30,7 @@ impl Served {
         bench.until("web", "the pod is ready", is_ready).await;
         let node = bench.api.get("/api/v1/nodes/node-a").expect("the node is registered");
         let port = &node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"];
-        Served { bench, agent, pki, address: format!("127.0.0.1:{port}") }
+        ServedAgent { bench, agent, pki, address: format!("127.0.0.1:{port}") }
     }
 
     /// Sends one request and gives the whole answer: status line, sorted headers without the date, body.
@@ -73,7 +73,7 @@ fn text(status: &str, body: &str) -> String {
 #[test]
 fn only_the_api_server_and_masters_are_served() {
     single_threaded().block_on(async {
-        let served = Served::start().await;
+        let served = ServedAgent::start().await;
         // An unknown path reveals nothing to a client without permission.
         for request in ["GET /healthz", "GET /nope", "POST /exec/default/web/a"] {
             assert_eq!(served.ask(None, request).await, text("401 Unauthorized", "Unauthorized"));
@@ -96,7 +96,7 @@ fn only_the_api_server_and_masters_are_served() {
 #[test]
 fn tokens_are_checked_by_the_api_server() {
     single_threaded().block_on(async {
-        let served = Served::start().await;
+        let served = ServedAgent::start().await;
         let ask = |path: &str, token: &str| {
             let (request, header) = (format!("GET {path}"), format!("authorization: Bearer {token}\r\n"));
             let served = &served;
@@ -118,7 +118,7 @@ fn tokens_are_checked_by_the_api_server() {
 #[test]
 fn monitoring_reads_the_usage_of_the_node() {
     single_threaded().block_on(async {
-        let served = Served::start().await;
+        let served = ServedAgent::start().await;
         let get = |path: &'static str| {
             let served = &served;
             async move {
@@ -148,7 +148,7 @@ fn monitoring_reads_the_usage_of_the_node() {
 #[test]
 fn paths_and_their_answers() {
     single_threaded().block_on(async {
-        let served = Served::start().await;
+        let served = ServedAgent::start().await;
         for request in
             ["GET /healthz", "GET /healthz/", "GET //healthz", "GET /healthz/ping", "POST /healthz?x=1"]
         {
@@ -201,7 +201,7 @@ fn paths_and_their_answers() {
 #[test]
 fn the_files_with_logs_can_be_read() {
     single_threaded().block_on(async {
-        let served = Served::start().await;
+        let served = ServedAgent::start().await;
         let logs = served.bench.dir.path().join("pods");
         std::fs::create_dir_all(logs.join("a b")).expect("a folder");
         std::fs::write(logs.join("a b/0.log"), "one\n").expect("a file");
@@ -247,7 +247,7 @@ async fn echoing_streams() -> String {
 #[test]
 fn spdy_is_passed_through() {
     single_threaded().block_on(async {
-        let served = Served::start().await;
+        let served = ServedAgent::start().await;
         for path in [
             "/exec/default/web/a?command=x&output=1",
             "/attach/default/web/a?output=1",
@@ -276,7 +276,7 @@ fn spdy_is_passed_through() {
 #[test]
 fn a_restarted_agent_answers_for_the_containers_of_before() {
     single_threaded().block_on(async {
-        let Served { bench, agent, pki, address } = Served::start().await;
+        let ServedAgent { bench, agent, pki, address } = ServedAgent::start().await;
         agent.stop().await;
         let mut options = bench.options();
         options.listen = address.parse().expect("an address");
@@ -288,7 +288,7 @@ fn a_restarted_agent_answers_for_the_containers_of_before() {
         while tokio::net::TcpStream::connect(&address).await.is_err() {
             tokio::task::yield_now().await;
         }
-        let served = Served { bench, agent, pki, address };
+        let served = ServedAgent { bench, agent, pki, address };
         served.check("GET /healthz", &text("200 OK", "ok")).await;
         let none = text("400 Bad Request", "you must specify at least 1 of stdin, stdout, stderr");
         let release = async {
@@ -306,7 +306,7 @@ fn a_restarted_agent_answers_for_the_containers_of_before() {
 #[test]
 fn port_forward_tunnels_spdy_in_a_websocket() {
     single_threaded().block_on(async {
-        let served = Served::start().await;
+        let served = ServedAgent::start().await;
         served.bench.runtime.stream_from(&echoing_streams().await);
         let url = format!("wss://{}/portForward/default/web", served.address);
         let mut request = url.into_client_request().expect("a request");

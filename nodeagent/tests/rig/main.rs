@@ -9,6 +9,7 @@ mod pki;
 mod pulls;
 mod registry;
 mod resize;
+mod rules;
 mod server;
 mod slices;
 mod story;

@@ -20,7 +20,7 @@ use crate::image;
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
 /// The target of a request, and its login.
-type Asked = (String, Option<String>);
+type RecordedRequest = (String, Option<String>);
 
 #[derive(Clone)]
 pub struct Registry {
@@ -29,7 +29,7 @@ pub struct Registry {
     /// The users that may pull. Their password is `secret`.
     users: &'static [&'static str],
     files: Arc<Mutex<BTreeMap<String, Bytes>>>,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    asked: Arc<Mutex<Vec<RecordedRequest>>>,
 }
 
 impl Registry {

@@ -32,7 +32,8 @@ pub fn run() {
         let mut options = Options::new("node-a", [127, 0, 0, 1].into());
         options.kubelet = options.kubelet.on_shared_disk();
         options.pod_cidrs = vec!["10.244.1.0/24".into()];
-        let agent = tokio::spawn(nodeagent::run(api.client(), options, stop.clone()));
+        let agent =
+            tokio::spawn(nodeagent::run(api.client(), options, crate::rules::POD_RULES, stop.clone()));
         classes(&api).await;
         resize::resize(&api, Path::new(RUNTIME)).await;
         stop.cancel();

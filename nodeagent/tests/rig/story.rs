@@ -26,7 +26,7 @@ impl Agent {
 
     pub fn with(api: &Api, options: Options) -> Self {
         let stop = CancellationToken::new();
-        let run = nodeagent::run(api.client(), options, stop.clone());
+        let run = nodeagent::run(api.client(), options, crate::rules::POD_RULES, stop.clone());
         let task = tokio::spawn(async move { run.await.expect("the agent runs") });
         Agent { task, stop }
     }

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use netproxy::dns::{self, Outcome, ServiceRecords, Zone};
 use netproxy::model::{Protocol, ServiceId};
 use nodeagent::logs::line;
-use nodeagent::server::channels::{self, Protocol as Channels, Word};
+use nodeagent::server::channels::{self, ClientMessage, Protocol as Channels};
 use nodeagent::server::spdy::frame::{Encoder, Frame};
 use tokio_tungstenite::tungstenite::Message;
 
@@ -74,7 +74,7 @@ pub fn channels(data: &[u8]) {
         }
         for channel in 0..5 {
             let read = protocol.read(protocol.write(channel, data));
-            assert_eq!(read, Word::Data(channel, Bytes::copy_from_slice(data)), "{name}");
+            assert_eq!(read, ClientMessage::Data(channel, Bytes::copy_from_slice(data)), "{name}");
         }
     }
     channels::status_text(data);

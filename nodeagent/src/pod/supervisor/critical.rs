@@ -11,15 +11,15 @@ use super::Supervisor;
 use crate::events::Severity;
 use crate::pod::admission::{self, Capacity};
 use crate::pod::ending::Ending;
-use crate::pod::status::{self, Forced};
-use crate::pod::{preemption, resources, spec};
+use crate::pod::failure::{PodFailure, Reason};
+use crate::pod::{preemption, resources, spec, status};
 
 /// Time after the grace period of a preempted pod at which the critical pod starts in any case.
 const STOP_MAX: Duration = Duration::from_secs(30);
 
 impl Supervisor {
     /// The pods that have to end for a pod that was refused.
-    pub(super) fn victims(&self, pod: &Pod, refusal: Forced) -> Result<Vec<Arc<Pod>>, Forced> {
+    pub(super) fn victims(&self, pod: &Pod, refusal: PodFailure) -> Result<Vec<Arc<Pod>>, PodFailure> {
         if !resources::is_critical(pod) {
             return Err(refusal);
         }
@@ -41,12 +41,11 @@ impl Supervisor {
                 critical = spec::full_name(critical),
                 "preempting pod"
             );
-            self.shared.recorder.pod(pod, Severity::Warning, preemption::REASON, preemption::MESSAGE);
-            let why =
-                Forced { reason: preemption::REASON.to_owned(), message: preemption::MESSAGE.to_owned() };
+            let why = PodFailure { reason: Reason::Preempting, message: preemption::MESSAGE.to_owned() };
+            self.shared.recorder.pod(pod, Severity::Warning, &why.reason.to_string(), preemption::MESSAGE);
             let grace = spec::grace_seconds(pod);
-            entry.target.send_modify(|target| {
-                target.ending.get_or_insert(Ending { why, grace, disrupted: Some(Timestamp::now()) });
+            entry.desired.send_modify(|desired| {
+                desired.ending.get_or_insert(Ending { why, grace, disrupted: Some(Timestamp::now()) });
             });
             stops.push(async move {
                 let stopped = entry.observation.wait_for(|seen| status::is_final(&seen.status));

@@ -7,21 +7,22 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{Supervisor, Target};
+use super::{DesiredPod, Supervisor};
 use crate::events::Severity;
 use crate::node::labels::Labels;
 use crate::node::object;
+use crate::pod::failure::Reason;
 use crate::pod::spec;
-use crate::statics::mirror::{Mirror, Shown, View};
+use crate::statics::mirror::{Mirror, StaticPod, View};
 
 impl Supervisor {
     /// Starts the pods of new files, and ends those whose files no longer exist.
     pub(super) fn sync_statics(&mut self) {
         let wanted = self.sources.files.pods();
         for (uid, handle) in &self.handles {
-            let target = handle.target.borrow().clone();
-            if spec::is_static(&target.pod) && !target.removed && !wanted.contains_key(uid) {
-                handle.target.send_modify(|target| target.removed = true);
+            let desired = handle.desired.borrow().clone();
+            if spec::is_static(&desired.pod) && !desired.removed && !wanted.contains_key(uid) {
+                handle.desired.send_modify(|desired| desired.removed = true);
             }
         }
         for (uid, pod) in wanted {
@@ -38,15 +39,20 @@ impl Supervisor {
             Ok(victims) => (None, victims),
             // A static pod also starts if no preemption can make room.
             Err(refused) => {
-                (Some(refused).filter(|refused| !refused.reason.starts_with("OutOf")), Vec::new())
+                (Some(refused).filter(|refused| !matches!(refused.reason, Reason::OutOf(_))), Vec::new())
             }
         };
         if let Some(refused) = &refused {
-            self.shared.recorder.pod(&pod, Severity::Warning, &refused.reason, refused.message.clone());
+            self.shared.recorder.pod(
+                &pod,
+                Severity::Warning,
+                &refused.reason.to_string(),
+                refused.message.clone(),
+            );
         }
         self.assign(
             uid,
-            Target { pod, object: None, removed: false, refused, deferred: None, ending: None },
+            DesiredPod { pod, object: None, removed: false, refused, deferred: None, ending: None },
             &victims,
         );
     }
@@ -55,20 +61,20 @@ impl Supervisor {
     pub(super) fn sync_mirrors(&mut self) {
         let mut view = View { is_known: *self.pods.is_listed.borrow(), ..View::default() };
         for handle in self.handles.values() {
-            let target = handle.target.borrow().clone();
-            if !spec::is_static(&target.pod) {
+            let desired = handle.desired.borrow().clone();
+            if !spec::is_static(&desired.pod) {
                 continue;
             }
-            let mirror = self.mirrors.values().find(|mirror| is_mirror_of(mirror, &target.pod));
+            let mirror = self.mirrors.values().find(|mirror| is_mirror_of(mirror, &desired.pod));
             let object = mirror.map(|mirror| spec::uid(mirror).to_owned());
             let status = mirror.and_then(|mirror| mirror.status.clone());
-            if object != target.object || status != target.pod.status {
-                handle.target.send_modify(|target| {
-                    target.object = object;
-                    Arc::make_mut(&mut target.pod).status = status;
+            if object != desired.object || status != desired.pod.status {
+                handle.desired.send_modify(|desired| {
+                    desired.object = object;
+                    Arc::make_mut(&mut desired.pod).status = status;
                 });
             }
-            view.pods.push(Shown { pod: self.plain(&target.pod), ends: target.removed });
+            view.pods.push(StaticPod { pod: self.plain(&desired.pod), ends: desired.removed });
         }
         view.pods.sort_by(|a, b| spec::uid(&a.pod).cmp(spec::uid(&b.pod)));
         view.mirrors = self.mirrors.values().map(Mirror::of).collect();

@@ -3,6 +3,8 @@
 //! The streaming servers of container runtimes support no newer protocol with half-closed streams. They use neither flow
 //! control nor priorities, and their headers hold nothing that a client must read. The agent therefore writes header blocks
 //! without compression (stored blocks need no dictionary) and skips received ones.
+//!
+//! Upstream: `k8s.io/streaming/pkg/httpstream/spdy`.
 
 pub mod frame;
 pub mod session;

@@ -3,27 +3,28 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
+use api_objects::tree::{entries_at, str_at, strings_at};
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use kinds::tree::{entries_at, str_at, strings_at};
 use proto::plugins::{Abilities, Code, Usage, usage};
 use serde_json::{Value, json};
 use values::csi::digest;
 
+use super::error::CsiError;
 use crate::Options;
 use crate::pod::spec;
 
 pub(super) const DIRECTORY: &str = "kubernetes.io~csi";
 
-/// What a driver can do on a node, with the numbers of the CSI specification.
+/// A capability of a driver on a node, with the numbers of the CSI specification.
 #[derive(Clone, Copy)]
-pub(super) enum Ability {
+pub(super) enum NodeCapability {
     Stage = 1,
     Expand = 3,
     CountWriters = 5,
     SetGroup = 6,
 }
 
-impl Ability {
+impl NodeCapability {
     pub(super) fn is_in(self, abilities: &Abilities) -> bool {
         abilities.all.iter().any(|ability| ability.call == Some(Code { value: self as i32 }))
     }
@@ -94,19 +95,20 @@ impl Source {
 
     /// Empty if the volume is not staged.
     pub(super) fn staging(&self, abilities: &Abilities) -> String {
-        let path = self.staging.as_ref().filter(|_| Ability::Stage.is_in(abilities));
+        let path = self.staging.as_ref().filter(|_| NodeCapability::Stage.is_in(abilities));
         path.map(|path| path.display().to_string()).unwrap_or_default()
     }
 
     pub(super) fn usage(&self, pod: &Pod, abilities: &Abilities) -> Usage {
-        let value = match (self.spec["accessModes"][0].as_str(), Ability::CountWriters.is_in(abilities)) {
-            (Some("ReadOnlyMany"), _) => 3,
-            (Some("ReadWriteMany"), _) => 5,
-            (Some("ReadWriteOncePod"), true) => 6,
-            (_, true) => 7,
-            (_, false) => 1,
-        };
-        let group = spec::fs_group(pod).filter(|_| Ability::SetGroup.is_in(abilities));
+        let value =
+            match (self.spec["accessModes"][0].as_str(), NodeCapability::CountWriters.is_in(abilities)) {
+                (Some("ReadOnlyMany"), _) => 3,
+                (Some("ReadWriteMany"), _) => 5,
+                (Some("ReadWriteOncePod"), true) => 6,
+                (_, true) => 7,
+                (_, false) => 1,
+            };
+        let group = spec::fs_group(pod).filter(|_| NodeCapability::SetGroup.is_in(abilities));
         let files = usage::Files {
             kind: str_at(&self.spec, "csi.fsType").to_owned(),
             options: strings_at(&self.spec, "mountOptions").into_iter().map(str::to_owned).collect(),
@@ -138,7 +140,7 @@ impl Source {
     }
 
     /// A driver must declare that it accepts inline volumes, whose attributes any author of a pod chooses.
-    pub(super) fn check_mode(&self, settings: &Value) -> Result<(), String> {
+    pub(super) fn check_mode(&self, settings: &Value) -> Result<(), CsiError> {
         let mode = if self.staging.is_some() { "Persistent" } else { "Ephemeral" };
         let modes = if settings.is_null() {
             vec!["Persistent"]
@@ -148,7 +150,8 @@ impl Source {
         if modes.contains(&mode) {
             return Ok(());
         }
-        Err(format!("volume mode {mode:?} not supported by driver {} (only supports {modes:?})", self.driver))
+        let supported = modes.into_iter().map(str::to_owned).collect();
+        Err(CsiError::UnsupportedMode { mode, driver: self.driver.clone(), supported })
     }
 
     /// Whether the agent gives the files to the pod's `fsGroup`.
@@ -163,6 +166,6 @@ impl Source {
         is_wanted
             && !self.read_only
             && self.spec["volumeMode"] != "Block"
-            && !Ability::SetGroup.is_in(abilities)
+            && !NodeCapability::SetGroup.is_in(abilities)
     }
 }

@@ -1,12 +1,13 @@
 //! Enlarges the file system of a volume after its driver's controller has enlarged the volume.
 
-use ::runtime::{PatchKind, Resource, failure};
+use ::runtime::{PatchKind, Resource};
+use api_objects::tree::{list_at, str_at};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use kinds::tree::{list_at, str_at};
 use proto::plugins::{Abilities, Expand, expand};
 use serde_json::{Value, json};
 
-use super::describe::{Ability, Source};
+use super::describe::{NodeCapability, Source};
+use super::error::CsiError;
 use super::mount::secrets;
 use super::record::driver;
 use crate::events::Severity;
@@ -16,7 +17,12 @@ const PENDING: &str = "FileSystemResizePending";
 /// The conditions of a claim that end with the expansion.
 const CONDITIONS: [&str; 4] = [PENDING, "Resizing", "ControllerResizeError", "NodeResizeError"];
 
-pub(super) async fn if_due(shared: &Shared, pod: &Pod, source: &Source, claim: &Value) -> Result<(), String> {
+pub(super) async fn if_due(
+    shared: &Shared,
+    pod: &Pod,
+    source: &Source,
+    claim: &Value,
+) -> Result<(), CsiError> {
     let conditions = list_at(claim, "status.conditions");
     let is_due = conditions.iter().any(|condition| condition["type"] == PENDING)
         || str_at(claim, "status.allocatedResourceStatuses.storage") == "NodeResizePending";
@@ -24,8 +30,9 @@ pub(super) async fn if_due(shared: &Shared, pod: &Pod, source: &Source, claim: &
         return Ok(());
     }
     let (socket, size) = (driver(shared, &source.driver).await?, str_at(&source.spec, "capacity.storage"));
-    let abilities: Abilities = socket.call("/csi.v1.Node/NodeGetCapabilities", &()).await?;
-    if Ability::Expand.is_in(&abilities) {
+    let abilities: Abilities =
+        socket.call("/csi.v1.Node/NodeGetCapabilities", &()).await.map_err(CsiError::Call)?;
+    if NodeCapability::Expand.is_in(&abilities) {
         let request = Expand {
             handle: source.handle.clone(),
             target: source.target.display().to_string(),
@@ -34,11 +41,8 @@ pub(super) async fn if_due(shared: &Shared, pod: &Pod, source: &Source, claim: &
             usage: Some(source.usage(pod, &abilities)),
             secrets: secrets(shared, pod, source, "nodeExpandSecretRef").await?,
         };
-        let _turn = shared.turns.take(&values::csi::unique_name(&source.driver, &source.handle)).await;
-        socket
-            .call::<()>("/csi.v1.Node/NodeExpandVolume", &request)
-            .await
-            .map_err(|why| format!("cannot expand the volume: {why}"))?;
+        let _guard = shared.locks.lock(&values::csi::unique_name(&source.driver, &source.handle)).await;
+        socket.call::<()>("/csi.v1.Node/NodeExpandVolume", &request).await.map_err(CsiError::Expand)?;
     }
     let others: Vec<&Value> =
         conditions.iter().filter(|condition| !CONDITIONS.contains(&str_at(condition, "type"))).collect();
@@ -52,7 +56,7 @@ pub(super) async fn if_due(shared: &Shared, pod: &Pod, source: &Source, claim: &
         .client()
         .patch(&Resource::of::<PersistentVolumeClaim>(), place, PatchKind::Merge, &patch)
         .await;
-    written.map_err(|error| format!("cannot report the new size: {}", failure::message(&error)))?;
+    written.map_err(|error| CsiError::ReportSize(Box::new(error)))?;
     let text =
         format!("MountVolume.NodeExpandVolume succeeded for volume {:?}", str_at(claim, "spec.volumeName"));
     shared.recorder.pod(pod, Severity::Normal, "FileSystemResizeSuccessful", text);

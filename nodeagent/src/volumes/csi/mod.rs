@@ -3,8 +3,11 @@
 //! A persistent volume is attached to the node by a controller, staged once on the node, and published for each pod.
 //! `describe` computes the requests, `mount` sends them, `expand` enlarges a mounted volume, and `record` remembers what must
 //! be undone.
+//!
+//! Upstream: `pkg/volume/csi`.
 
 mod describe;
+mod error;
 mod expand;
 mod mount;
 mod record;
@@ -16,6 +19,7 @@ use k8s_openapi::api::core::v1::Volume as Spec;
 use serde_json::Value;
 
 use self::describe::Source;
+pub use self::error::CsiError;
 pub(super) use self::mount::acquire;
 pub use self::record::{in_use, release, report};
 use super::{Request, Volume, VolumeError};
@@ -38,7 +42,7 @@ impl Volume for Inline {
     fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(async move {
             let source = Source::inline(request.pod, request.volume, request.context.pod_dir);
-            mount::ensure(request.context.shared, request.pod, &source).await.map_err(VolumeError::Source)
+            mount::ensure(request.context.shared, request.pod, &source).await
         })
     }
 
@@ -56,12 +60,12 @@ pub(super) async fn persistent(
     request: Request<'_>,
     claim: &Value,
     volume: &Value,
-) -> Result<PathBuf, String> {
+) -> Result<PathBuf, VolumeError> {
     let (shared, pod) = (request.context.shared, request.pod);
     let mut source = Source::persistent(pod, volume, &shared.options);
     // The paths contain the name of the volume, and the node may already have the disk through another one.
     let own = format!("{}/", crate::pod::spec::uid(pod));
-    for (key, known) in shared.state.all::<record::Mounted>("")? {
+    for (key, known) in shared.state.all::<record::MountRecord>("")? {
         if known.driver == source.driver && known.handle == source.handle {
             source.staging =
                 Some(known.staging).filter(|path| !path.is_empty()).map(PathBuf::from).or(source.staging);

@@ -4,40 +4,43 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ::runtime::{Resource, failure};
+use ::runtime::Resource;
+use api_objects::tree::{list_at, str_at};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
-use kinds::tree::{list_at, str_at};
 use proto::plugins::{Abilities, Publish, Stage};
 use serde_json::{Value, json};
 
 use super::describe::{Source, texts};
-use super::record::{Mounted, Step, driver, report};
+use super::error::CsiError;
+use super::record::{MountRecord, Step, driver, report};
 use crate::objects::TokenKey;
 use crate::pod::spec;
 use crate::shared::Shared;
-use crate::volumes::ownership;
+use crate::volumes::{VolumeError, ownership};
 
 /// Time after which a pod reports that its volume is not attached, as upstream.
 const ATTACH_MAX: Duration = Duration::from_mins(2);
 const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
 /// Makes the volume available at its target, unless it is.
-pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Result<(), String> {
+pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Result<(), VolumeError> {
     let key = format!("{}/{}", spec::uid(pod), values::csi::unique_name(&source.driver, &source.handle));
-    let known = shared.state.get::<Mounted>(&key)?;
-    let is_ready = known.as_ref().is_some_and(Mounted::is_ready);
+    let known = shared.state.get::<MountRecord>(&key)?;
+    let is_ready = known.as_ref().is_some_and(MountRecord::is_ready);
     if is_ready && known.as_ref().is_some_and(|known| !known.repeats) {
         return Ok(());
     }
     let settings = shared.objects.tree(&Resource::of::<CSIDriver>(), "", &source.driver).await;
-    let settings = settings.map_err(|error| failure::message(&error))?.unwrap_or_default()["spec"].take();
+    let settings =
+        settings.map_err(|error| CsiError::ReadDriver(Box::new(error)))?.unwrap_or_default()["spec"].take();
     source.check_mode(&settings)?;
     let socket = driver(shared, &source.driver).await?;
-    let abilities: Abilities = socket.call("/csi.v1.Node/NodeGetCapabilities", &()).await?;
+    let abilities: Abilities =
+        socket.call("/csi.v1.Node/NodeGetCapabilities", &()).await.map_err(CsiError::Call)?;
     let mut request = publishing(shared, pod, source, (&settings, &abilities)).await?;
-    let mut mounted = Mounted {
+    let mut mounted = MountRecord {
         driver: source.driver.clone(),
         handle: source.handle.clone(),
         target: request.target.clone(),
@@ -50,8 +53,9 @@ pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Resul
         begin(shared, &key, &mut mounted, Step::Attaching).await?;
         request.attachment = attachment(shared, &mounted).await?;
     }
-    let _turn = shared.turns.take(&mounted.unique_name()).await;
-    if !is_ready && !mounted.staging.is_empty() && !mounted.others(shared)?.iter().any(Mounted::is_ready) {
+    let _guard = shared.locks.lock(&mounted.unique_name()).await;
+    if !is_ready && !mounted.staging.is_empty() && !mounted.others(shared)?.iter().any(MountRecord::is_ready)
+    {
         let Publish { handle, attachment, staging, usage, .. } = request.clone();
         let (secrets, attributes) = (
             secrets(shared, pod, source, "nodeStageSecretRef").await?,
@@ -60,20 +64,18 @@ pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Resul
         begin(shared, &key, &mut mounted, Step::Staging).await?;
         directory(Path::new(&staging))?;
         let request = Stage { handle, attachment, staging, usage, secrets, attributes };
-        socket.call::<()>("/csi.v1.Node/NodeStageVolume", &request).await?;
+        socket.call::<()>("/csi.v1.Node/NodeStageVolume", &request).await.map_err(CsiError::Call)?;
     }
     begin(shared, &key, &mut mounted, Step::Publishing).await?;
     source.target.parent().map_or(Ok(()), directory)?;
-    socket.call::<()>("/csi.v1.Node/NodePublishVolume", &request).await?;
+    socket.call::<()>("/csi.v1.Node/NodePublishVolume", &request).await.map_err(CsiError::Call)?;
     if !is_ready && source.changes_group(&settings, &abilities) {
-        ownership::give_to_pod(&source.target, pod)
-            .await
-            .map_err(|error| format!("cannot change the group of the volume: {error}"))?;
+        ownership::give_to_pod(&source.target, pod).await.map_err(CsiError::ChangeGroup)?;
     }
     begin(shared, &key, &mut mounted, Step::Ready).await
 }
 
-async fn begin(shared: &Shared, key: &str, mounted: &mut Mounted, step: Step) -> Result<(), String> {
+async fn begin(shared: &Shared, key: &str, mounted: &mut MountRecord, step: Step) -> Result<(), VolumeError> {
     if step > mounted.step {
         mounted.step = step;
         shared.state.put(key, Some(&*mounted)).await?;
@@ -81,11 +83,11 @@ async fn begin(shared: &Shared, key: &str, mounted: &mut Mounted, step: Step) ->
     Ok(())
 }
 
-fn directory(path: &Path) -> Result<(), String> {
+fn directory(path: &Path) -> Result<(), VolumeError> {
     let created = std::os::unix::fs::DirBuilderExt::mode(&mut std::fs::DirBuilder::new(), 0o750)
         .recursive(true)
         .create(path);
-    created.map_err(|error| format!("cannot create {}: {error}", path.display()))
+    created.map_err(VolumeError::io("create", path))
 }
 
 async fn publishing(
@@ -93,7 +95,7 @@ async fn publishing(
     pod: &Pod,
     source: &Source,
     (settings, abilities): (&Value, &Abilities),
-) -> Result<Publish, String> {
+) -> Result<Publish, CsiError> {
     let mut request = Publish {
         handle: source.handle.clone(),
         attachment: HashMap::new(),
@@ -118,7 +120,7 @@ async fn publishing(
             .objects
             .token(key.clone(), Timestamp::now())
             .await
-            .map_err(|error| failure::message(&error))?;
+            .map_err(|error| CsiError::Token(Box::new(error)))?;
         tokens[&key.audience] =
             json!({ "token": token, "expirationTimestamp": shared.objects.token_expiry(&key) });
     }
@@ -138,10 +140,10 @@ pub(super) async fn secrets(
     shared: &Shared,
     pod: &Pod,
     source: &Source,
-    field: &str,
-) -> Result<HashMap<String, String>, String> {
+    field: &'static str,
+) -> Result<HashMap<String, String>, CsiError> {
     let secret = crate::volumes::referenced_secret(shared, pod, &source.spec["csi"][field]).await;
-    let data = secret.map_err(|why| format!("{field}: {why}"))?.and_then(|secret| secret.data);
+    let data = secret.map_err(|error| CsiError::Secret { field, error })?.and_then(|secret| secret.data);
     Ok(data
         .into_iter()
         .flatten()
@@ -150,8 +152,8 @@ pub(super) async fn secrets(
 }
 
 /// Waits until this node may use the disk of a persistent volume that has no driver.
-pub(in crate::volumes) async fn acquire(shared: &Shared, pod: &Pod, volume: &str) -> Result<(), String> {
-    let mounted = Mounted {
+pub(in crate::volumes) async fn acquire(shared: &Shared, pod: &Pod, volume: &str) -> Result<(), VolumeError> {
+    let mounted = MountRecord {
         driver: values::csi::DISKS.to_owned(),
         handle: volume.to_owned(),
         target: String::new(),
@@ -166,7 +168,7 @@ pub(in crate::volumes) async fn acquire(shared: &Shared, pod: &Pod, volume: &str
 
 /// Waits until the volume is attached, and returns what the driver has noted about that. The volume is reported as in use
 /// first, so that the controller does not detach it after the check.
-async fn attachment(shared: &Shared, mounted: &Mounted) -> Result<HashMap<String, String>, String> {
+async fn attachment(shared: &Shared, mounted: &MountRecord) -> Result<HashMap<String, String>, VolumeError> {
     report(shared).await?;
     let (began, node, id) = (Instant::now(), &shared.options.node_name, mounted.unique_name());
     let name = values::csi::attachment_name(&mounted.driver, &mounted.handle, node);
@@ -178,5 +180,5 @@ async fn attachment(shared: &Shared, mounted: &Mounted) -> Result<HashMap<String
         }
         tokio::time::sleep(Duration::from_millis(100) + began.elapsed() / 20).await;
     }
-    Err(format!("the volume is not attached to the node yet; see the VolumeAttachment {name}"))
+    Err(CsiError::NotAttached { attachment: name }.into())
 }

@@ -4,15 +4,17 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use ::runtime::{PatchKind, Resource, failure};
+use ::runtime::{PatchKind, Resource};
 use k8s_openapi::api::core::v1::Node;
 use proto::plugins::Unmount;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::error::CsiError;
 use crate::plugins::registry::{STORAGE, Socket};
 use crate::shared::Shared;
-use crate::state::Record;
+use crate::state::{Record, StateError};
+use crate::volumes::VolumeError;
 
 /// The last step that has begun.
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
@@ -27,7 +29,7 @@ pub(super) enum Step {
 
 /// A volume of a pod. The key is `POD-UID/UNIQUE-NAME`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Mounted {
+pub(super) struct MountRecord {
     pub(super) driver: String,
     pub(super) handle: String,
     pub(super) target: String,
@@ -39,11 +41,11 @@ pub(super) struct Mounted {
     pub(super) step: Step,
 }
 
-impl Record for Mounted {
+impl Record for MountRecord {
     const KIND: &'static str = "csi";
 }
 
-impl Mounted {
+impl MountRecord {
     pub(super) fn unique_name(&self) -> String {
         values::csi::unique_name(&self.driver, &self.handle)
     }
@@ -55,8 +57,8 @@ impl Mounted {
     }
 
     /// The uses of the same volume by other pods.
-    pub(super) fn others(&self, shared: &Shared) -> Result<Vec<Mounted>, String> {
-        let all = shared.state.all::<Mounted>("")?.into_iter().map(|(_, other)| other);
+    pub(super) fn others(&self, shared: &Shared) -> Result<Vec<MountRecord>, StateError> {
+        let all = shared.state.all::<MountRecord>("")?.into_iter().map(|(_, other)| other);
         Ok(all
             .filter(|other| {
                 other.driver == self.driver && other.handle == self.handle && other.target != self.target
@@ -65,37 +67,33 @@ impl Mounted {
     }
 }
 
-pub(super) async fn driver(shared: &Shared, name: &str) -> Result<Socket, String> {
+pub(super) async fn driver(shared: &Shared, name: &str) -> Result<Socket, CsiError> {
     let plugin = shared.plugins.find(STORAGE, name).await;
-    Ok(plugin
-        .ok_or_else(|| format!("driver name {name} not found in the list of registered CSI drivers"))?
-        .socket)
+    Ok(plugin.ok_or_else(|| CsiError::NotRegistered { driver: name.to_owned() })?.socket)
 }
 
 /// The volumes that must not be detached, in order.
-pub fn in_use(shared: &Shared) -> Result<Vec<String>, String> {
-    let all = shared.state.all::<Mounted>("")?;
+pub fn in_use(shared: &Shared) -> Result<Vec<String>, StateError> {
+    let all = shared.state.all::<MountRecord>("")?;
     let used = all.iter().filter(|(_, one)| one.is_attached && one.step > Step::Released);
     Ok(Vec::from_iter(used.map(|(_, one)| one.unique_name()).collect::<BTreeSet<_>>()))
 }
 
 /// Lists the volumes that must not be detached in the Node object.
-pub async fn report(shared: &Shared) -> Result<(), String> {
-    let _turn = shared.turns.take("volumesInUse").await;
+pub async fn report(shared: &Shared) -> Result<(), VolumeError> {
+    let _guard = shared.locks.lock("volumesInUse").await;
     let used = in_use(shared)?;
     let (place, patch) =
         (("", shared.options.node_name.as_str(), "status"), json!({ "status": { "volumesInUse": used } }));
     let written =
         shared.objects.client().patch(&Resource::of::<Node>(), place, PatchKind::Merge, &patch).await;
-    written
-        .map(drop)
-        .map_err(|error| format!("cannot report the volumes in use: {}", failure::message(&error)))
+    written.map(drop).map_err(|error| CsiError::ReportInUse(Box::new(error)).into())
 }
 
 /// Unpublishes the volumes of a pod, and unstages those that no other pod uses.
-pub async fn release(shared: &Shared, pod_uid: &str) -> Result<(), String> {
-    for (key, mut mounted) in shared.state.all::<Mounted>(&format!("{pod_uid}/"))? {
-        let _turn = shared.turns.take(&mounted.unique_name()).await;
+pub async fn release(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError> {
+    for (key, mut mounted) in shared.state.all::<MountRecord>(&format!("{pod_uid}/"))? {
+        let _guard = shared.locks.lock(&mounted.unique_name()).await;
         if mounted.step >= Step::Publishing {
             unmount(shared, &mounted, "/csi.v1.Node/NodeUnpublishVolume", &mounted.target).await?;
         }
@@ -108,14 +106,19 @@ pub async fn release(shared: &Shared, pod_uid: &str) -> Result<(), String> {
             shared.state.put(&key, Some(&mounted)).await?;
             report(shared).await?;
         }
-        shared.state.put::<Mounted>(&key, None).await?;
+        shared.state.put::<MountRecord>(&key, None).await?;
     }
     Ok(())
 }
 
-async fn unmount(shared: &Shared, mounted: &Mounted, method: &'static str, path: &str) -> Result<(), String> {
+async fn unmount(
+    shared: &Shared,
+    mounted: &MountRecord,
+    method: &'static str,
+    path: &str,
+) -> Result<(), CsiError> {
     let request = Unmount { handle: mounted.handle.clone(), path: path.to_owned() };
-    driver(shared, &mounted.driver).await?.call::<()>(method, &request).await?;
+    driver(shared, &mounted.driver).await?.call::<()>(method, &request).await.map_err(CsiError::Call)?;
     // Only what is empty is removed. The driver may have done so, and other pods may use the parent.
     let _ = std::fs::remove_file(path);
     for directory in Path::new(path).ancestors().take(2) {

@@ -1,4 +1,6 @@
 //! Finds, formats, checks, mounts and removes the block device of a disk.
+//!
+//! Upstream: `k8s.io/mount-utils`.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -8,6 +10,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use tokio::io::AsyncReadExt as _;
 
+use super::error::DiskError;
 use crate::volumes::program;
 
 /// How often the links are read, once in 100 ms, until udev has created one.
@@ -43,7 +46,7 @@ fn multipath(device: &Path) -> Option<PathBuf> {
 }
 
 /// Waits for a disk. With `scans`, the adapters look for it if it is not there.
-pub(super) async fn wait(links: &[String], scans: bool) -> Result<PathBuf, String> {
+pub(super) async fn wait(links: &[String], scans: bool) -> Result<PathBuf, DiskError> {
     if scans && find(links).is_empty() {
         for adapter in std::fs::read_dir("/sys/class/scsi_host").into_iter().flatten().flatten() {
             // The disk may be at another adapter.
@@ -57,22 +60,27 @@ pub(super) async fn wait(links: &[String], scans: bool) -> Result<PathBuf, Strin
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    Err(format!("no disk was found; /dev/disk has no link {}", links.join(" or ")))
+    Err(DiskError::NotFound { links: links.to_vec() })
 }
 
 /// Mounts a device. A writable one is formatted first if it has no signature of any kind, and checked otherwise.
-pub(super) async fn mount(device: &Path, system: &str, options: &[&str], path: &Path) -> Result<(), String> {
+pub(super) async fn mount(
+    device: &Path,
+    system: &str,
+    options: &[&str],
+    path: &Path,
+) -> Result<(), DiskError> {
     if !system.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-        return Err(format!("{system:?} is not the name of a file system"));
+        return Err(DiskError::InvalidFileSystem { name: system.to_owned() });
     }
     // blkid answers the same for an empty device and for one that it cannot read.
     let read = async { tokio::fs::File::open(device).await?.read_exact(&mut [0; 4096]).await };
-    read.await.map_err(|error| format!("cannot read {}: {error}", device.display()))?;
+    read.await.map_err(|error| DiskError::Read { device: device.to_owned(), error })?;
     let (is_mounted, device) = (is_busy(device), &*device.to_string_lossy());
     let signatures = program::run("blkid", &["-p", "-o", "export", device], &[2]).await?;
     if signatures.trim().is_empty() {
         if options.contains(&"ro") {
-            return Err(format!("{device} has no file system, and a read-only volume is not formatted"));
+            return Err(DiskError::Unformatted { device: device.to_owned() });
         }
         let flags: &[&str] = if system.starts_with("ext") { &["-F", "-m0"] } else { &[] };
         program::run(&format!("mkfs.{system}"), &[flags, &[device]].concat(), &[]).await?;
@@ -83,9 +91,8 @@ pub(super) async fn mount(device: &Path, system: &str, options: &[&str], path: &
         check(device).await?;
     }
     let options = [&["defaults"], options].concat().join(",");
-    program::run("mount", &["-t", system, "-o", &options, device, &path.to_string_lossy()], &[])
-        .await
-        .map(drop)
+    program::run("mount", &["-t", system, "-o", &options, device, &path.to_string_lossy()], &[]).await?;
+    Ok(())
 }
 
 /// Whether a file system on the device is mounted in any namespace, or a program has opened the device exclusively.
@@ -95,7 +102,7 @@ fn is_busy(device: &Path) -> bool {
 }
 
 /// Repairs what is safe to repair. Writing to a file system with other errors would destroy more of it.
-async fn check(device: &str) -> Result<(), String> {
+async fn check(device: &str) -> Result<(), DiskError> {
     let mut command = tokio::process::Command::new("fsck");
     command.args(["-a", device]).stdin(Stdio::null());
     // A repair has no time limit, and continues when the pod ends. The device is busy until then.
@@ -106,23 +113,21 @@ async fn check(device: &str) -> Result<(), String> {
             tracing::warn!(device, "fsck is not installed, mounting a file system without a check");
             return Ok(());
         }
-        Err(error) => return Err(format!("cannot run fsck: {error}")),
+        Err(error) => return Err(DiskError::CheckNotStarted(error)),
     };
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     match output.status.code() {
         Some(0) => {}
         Some(code) if code & (UNCORRECTED | NOT_CHECKED) == UNCORRECTED => {
-            return Err(format!(
-                "'fsck' found errors on device {device} but could not correct them; run `fsck {device}` on the node: {text}"
-            ));
+            return Err(DiskError::Damaged { device: device.to_owned(), output: text });
         }
         // For example, the file system is newer than the program. The kernel decides then.
         Some(code) if code >= NOT_CHECKED => {
             tracing::warn!(device, code, output = text, "failed to check a file system")
         }
         Some(_) => tracing::warn!(device, output = text, "repaired a file system"),
-        None => return Err(format!("the check of {device} was interrupted ({})", output.status)),
+        None => return Err(DiskError::CheckInterrupted { device: device.to_owned(), status: output.status }),
     }
     Ok(())
 }
@@ -131,11 +136,11 @@ async fn check(device: &str) -> Result<(), String> {
 ///
 /// Fails while the disk is busy. An unmounted file system lives on while a process has one of its files open, and may have
 /// data that is not on the disk yet.
-pub(super) async fn remove(links: &[String]) -> Result<(), String> {
+pub(super) async fn remove(links: &[String]) -> Result<(), DiskError> {
     let devices = find(links);
     for device in devices.iter().map(|device| multipath(device).unwrap_or_else(|| device.clone())) {
         if is_busy(&device) {
-            return Err(format!("{} is still in use on the node", device.display()));
+            return Err(DiskError::Busy { device });
         }
     }
     if let Some(whole) = devices.iter().find_map(|device| multipath(device)) {
@@ -146,7 +151,7 @@ pub(super) async fn remove(links: &[String]) -> Result<(), String> {
     {
         tokio::fs::write(&switch, "1")
             .await
-            .map_err(|error| format!("cannot write {}: {error}", switch.display()))?;
+            .map_err(|error| DiskError::Remove { path: switch.clone(), error })?;
     }
     Ok(())
 }

@@ -1,12 +1,15 @@
 //! Sessions with iSCSI targets, through `iscsiadm` of open-iscsi.
+//!
+//! Upstream: `pkg/volume/iscsi`.
 
 use std::collections::BTreeMap;
 
-use kinds::tree::{int_at, str_at, strings_at};
+use api_objects::tree::{int_at, str_at, strings_at};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::volumes::program;
+use super::error::DiskError;
+use crate::volumes::program::{self, ProgramError};
 
 /// The exit codes of `iscsiadm` for a session that exists already, and for a record that does not exist.
 const SESSION_EXISTS: i32 = 15;
@@ -14,14 +17,14 @@ const NOT_FOUND: i32 = 21;
 
 /// A target, which all of its disks on the node share.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Target {
+pub(super) struct IscsiTarget {
     pub(super) name: String,
     portals: Vec<String>,
     interface: String,
 }
 
-impl Target {
-    pub(super) fn of(source: &Value) -> Target {
+impl IscsiTarget {
+    pub(super) fn of(source: &Value) -> IscsiTarget {
         let portals = [str_at(source, "targetPortal")].into_iter().chain(strings_at(source, "portals"));
         let has_port = |portal: &str| portal.rsplit(']').next().is_some_and(|end| end.contains(':'));
         let with_port =
@@ -33,7 +36,7 @@ impl Target {
                 format!("kontiki-{}", initiator.replace(|c: char| !c.is_ascii_alphanumeric(), "-"))
             }
         };
-        Target {
+        IscsiTarget {
             name: str_at(source, "iqn").to_owned(),
             portals: portals.map(with_port).collect(),
             interface,
@@ -53,7 +56,7 @@ impl Target {
         &self,
         source: &Value,
         secret: &BTreeMap<String, String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), DiskError> {
         if let Some(initiator) = source["initiatorName"].as_str().filter(|name| !name.is_empty()) {
             let interface = ["-m", "iface", "-I", &self.interface];
             // It fails if the interface has sessions, and has the name then.
@@ -61,13 +64,19 @@ impl Target {
                 update(&interface, "iface.initiatorname", initiator).await?;
             }
         }
-        let mut result = Err(String::new());
+        let (mut has_session, mut last_failure) = (false, None);
         for portal in &self.portals {
-            let attempt = self.log_in_at(portal, source, secret).await;
-            result = result
-                .or(attempt.map_err(|why| format!("cannot log in to {} at {portal}: {why}", self.name)));
+            match self.log_in_at(portal, source, secret).await {
+                Ok(()) => has_session = true,
+                Err(error) => last_failure = Some((portal.clone(), Box::new(error))),
+            }
         }
-        result
+        match last_failure {
+            Some((portal, error)) if !has_session => {
+                Err(DiskError::LogIn { target: self.name.clone(), portal, error })
+            }
+            _ => Ok(()),
+        }
     }
 
     async fn log_in_at(
@@ -75,7 +84,7 @@ impl Target {
         portal: &str,
         source: &Value,
         secret: &BTreeMap<String, String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProgramError> {
         let discovery = ["-m", "discoverydb", "-t", "sendtargets", "-p", portal, "-I", &self.interface];
         // The record may exist. If it cannot be created, the next step says why.
         let _ = admin(&discovery, &["-o", "new"], &[]).await;
@@ -94,7 +103,7 @@ impl Target {
         admin(&node, &["--rescan"], &[]).await
     }
 
-    pub(super) async fn log_out(&self) -> Result<(), String> {
+    pub(super) async fn log_out(&self) -> Result<(), ProgramError> {
         for portal in &self.portals {
             admin(&self.node(portal), &["--logout"], &[NOT_FOUND]).await?;
             admin(&self.node(portal), &["-o", "delete"], &[NOT_FOUND]).await?;
@@ -107,11 +116,11 @@ impl Target {
     }
 }
 
-async fn admin(record: &[&str], action: &[&str], harmless: &[i32]) -> Result<(), String> {
+async fn admin(record: &[&str], action: &[&str], harmless: &[i32]) -> Result<(), ProgramError> {
     program::run("iscsiadm", &[record, action].concat(), harmless).await.map(drop)
 }
 
-async fn update(record: &[&str], name: &str, value: &str) -> Result<(), String> {
+async fn update(record: &[&str], name: &str, value: &str) -> Result<(), ProgramError> {
     admin(record, &["-o", "update", "-n", name, "-v", value], &[]).await
 }
 
@@ -119,7 +128,7 @@ async fn authenticate(
     record: &[&str],
     prefix: &str,
     secret: &BTreeMap<String, String>,
-) -> Result<(), String> {
+) -> Result<(), ProgramError> {
     update(record, &format!("{prefix}.authmethod"), "CHAP").await?;
     for name in ["username", "password", "username_in", "password_in"].map(|end| format!("{prefix}.{end}")) {
         if let Some(value) = secret.get(&name) {
@@ -138,6 +147,6 @@ mod tests {
         let source =
             serde_json::json!({"iqn": "t", "lun": 2, "targetPortal": "a", "portals": ["b:1", "[fd00::1]"]});
         let links = ["ip-a:3260-iscsi-t-lun-2", "ip-b:1-iscsi-t-lun-2", "ip-fd00::1:3260-iscsi-t-lun-2"];
-        assert_eq!(Target::of(&source).links(&source), links);
+        assert_eq!(IscsiTarget::of(&source).links(&source), links);
     }
 }

@@ -1,17 +1,21 @@
 //! iscsi and fc: a disk of a storage network. `iscsi` opens the session, and `device` finds and mounts the disk.
+//!
+//! Upstream: `pkg/volume/iscsi`, `pkg/volume/fc`.
 
 mod device;
+mod error;
 mod iscsi;
 
 use std::path::PathBuf;
 
+use api_objects::tree::{int_at, str_at, strings_at};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Volume as Spec;
-use kinds::tree::{int_at, str_at, strings_at};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use self::iscsi::Target;
+pub use self::error::DiskError;
+use self::iscsi::IscsiTarget;
 use super::{Request, Volume, VolumeError, empty_dir, mounts, ownership};
 use crate::pod::spec;
 use crate::shared::Shared;
@@ -42,32 +46,32 @@ impl Volume for Disk {
 
 /// A disk that a pod has asked for. The key is `POD-UID/VOLUME`.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Used {
-    target: Option<Target>,
+struct DiskRecord {
+    target: Option<IscsiTarget>,
     /// The names of its links in /dev/disk.
     links: Vec<String>,
 }
 
-impl Record for Used {
+impl Record for DiskRecord {
     const KIND: &'static str = "disk";
 }
 
-impl Used {
-    fn of(volume: &Value) -> Used {
+impl DiskRecord {
+    fn of(volume: &Value) -> DiskRecord {
         if let Some(source) = volume.get("iscsi") {
-            let target = Target::of(source);
-            return Used { links: target.links(source), target: Some(target) };
+            let target = IscsiTarget::of(source);
+            return DiskRecord { links: target.links(source), target: Some(target) };
         }
         let lun = int_at(volume, "fc.lun").unwrap_or(0);
         let ports = strings_at(volume, "fc.targetWWNs").into_iter();
         let ports = ports.map(|port| format!("fc-0x{}-lun-{lun}", port.to_lowercase()));
         let ids =
             strings_at(volume, "fc.wwids").into_iter().map(|id| format!("scsi-{}", id.replace(' ', "_")));
-        Used { target: None, links: ports.chain(ids).collect() }
+        DiskRecord { target: None, links: ports.chain(ids).collect() }
     }
 
-    /// What only one task at a time works on.
-    fn turn(&self) -> &str {
+    /// Returns the name of the lock that orders the operations on this disk.
+    fn lock_name(&self) -> &str {
         self.target.as_ref().map_or("fc", |target| &target.name)
     }
 }
@@ -79,21 +83,21 @@ pub(super) fn source(volume: &Value) -> Option<&Value> {
 
 /// The names of the disk of a volume; none if it has another type.
 pub(super) fn links(volume: &Value) -> Vec<String> {
-    Used::of(volume).links
+    DiskRecord::of(volume).links
 }
 
 /// Makes the disk of a volume available, and returns its device.
-pub(super) async fn connect(request: Request<'_>, volume: &Value) -> Result<PathBuf, String> {
-    let (shared, used) = (request.context.shared, Used::of(volume));
-    let _turn = shared.turns.take(used.turn()).await;
-    shared.state.put(&format!("{}/{}", spec::uid(request.pod), request.volume.name), Some(&used)).await?;
-    if let Some(target) = &used.target {
+pub(super) async fn connect(request: Request<'_>, volume: &Value) -> Result<PathBuf, VolumeError> {
+    let (shared, record) = (request.context.shared, DiskRecord::of(volume));
+    let _guard = shared.locks.lock(record.lock_name()).await;
+    shared.state.put(&format!("{}/{}", spec::uid(request.pod), request.volume.name), Some(&record)).await?;
+    if let Some(target) = &record.target {
         let secret = super::referenced_secret(shared, request.pod, &volume["iscsi"]["secretRef"]).await?;
         let entries = secret.and_then(|secret| secret.data).into_iter().flatten();
         let entries = entries.map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()));
         target.log_in(&volume["iscsi"], &entries.collect()).await?;
     }
-    device::wait(&used.links, used.target.is_none()).await
+    Ok(device::wait(&record.links, record.target.is_none()).await?)
 }
 
 /// Mounts the disk of a volume, unless something is mounted at the path.
@@ -113,7 +117,7 @@ pub(super) async fn mount(
     let system = Some(str_at(source, "fsType")).filter(|name| !name.is_empty()).unwrap_or("ext4");
     empty_dir::directory(path)?;
     // Two pods must not both find the disk empty.
-    let _turn = request.context.shared.turns.take(&device.to_string_lossy()).await;
+    let _guard = request.context.shared.locks.lock(&device.to_string_lossy()).await;
     device::mount(&device, system, &options, path).await?;
     if !is_read_only {
         ownership::give_to_pod(path, request.pod)
@@ -124,21 +128,25 @@ pub(super) async fn mount(
 }
 
 /// Removes the disks and ends the sessions that only this pod has used. Its volumes must be unmounted.
-pub(super) async fn release(shared: &Shared, pod_uid: &str) -> Result<(), String> {
-    for (key, used) in shared.state.all::<Used>(&format!("{pod_uid}/"))? {
-        let _turn = shared.turns.take(used.turn()).await;
-        let mut others = shared.state.all::<Used>("")?;
-        others.retain(|(other_key, other)| *other_key != key && other.turn() == used.turn());
-        if !others.iter().any(|(_, other)| other.links.iter().any(|link| used.links.contains(link))) {
-            device::remove(&used.links).await?;
+pub(super) async fn release(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError> {
+    for (key, record) in shared.state.all::<DiskRecord>(&format!("{pod_uid}/"))? {
+        let _guard = shared.locks.lock(record.lock_name()).await;
+        let mut others = shared.state.all::<DiskRecord>("")?;
+        others.retain(|(other_key, other)| *other_key != key && other.lock_name() == record.lock_name());
+        if !others.iter().any(|(_, other)| other.links.iter().any(|link| record.links.contains(link))) {
+            device::remove(&record.links).await?;
         }
-        if let Some(target) = used.target.as_ref().filter(|_| others.is_empty()) {
+        if let Some(target) = record.target.as_ref().filter(|_| others.is_empty()) {
             // A session that stays open is no reason to keep the pod, for example on a node without iscsiadm.
             if let Err(error) = target.log_out().await {
-                tracing::warn!(target = target.name, error, "failed to end the sessions of an iSCSI target");
+                tracing::warn!(
+                    target = target.name,
+                    error = error.to_string(),
+                    "failed to end the sessions of an iSCSI target"
+                );
             }
         }
-        shared.state.put::<Used>(&key, None).await?;
+        shared.state.put::<DiskRecord>(&key, None).await?;
     }
     Ok(())
 }

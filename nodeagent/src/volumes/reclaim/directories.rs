@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use kinds::core::directories::{self, USED};
+use api_objects::directories::{self, USED};
 use serde_json::Value;
 
 const DELETED: &str = ".deleted.";
@@ -21,23 +21,23 @@ static RENAMING: Mutex<()> = Mutex::new(());
 
 /// The directory that contains the volumes.
 #[derive(Clone, Copy)]
-pub(super) struct Root<'a>(pub(super) &'a Path);
+pub(super) struct VolumeRoot<'a>(pub(super) &'a Path);
 
 /// The data of a deleted volume. The oldest is the least.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Kept {
+pub(super) struct DeletedVolume {
     /// The second in which it was set aside.
     pub(super) since: i64,
     pub(super) name: String,
     pub(super) owner: String,
 }
 
-impl Kept {
+impl DeletedVolume {
     fn parse(file: &str) -> Option<Self> {
         let parts: Vec<&str> = file.strip_prefix(DELETED)?.split('.').collect();
         let [name, owner, since] = parts[..] else { return None };
-        let kept = Self { since: since.parse().ok()?, name: name.to_owned(), owner: owner.to_owned() };
-        directories::is_name(name).then_some(kept)
+        let deleted = Self { since: since.parse().ok()?, name: name.to_owned(), owner: owner.to_owned() };
+        directories::is_name(name).then_some(deleted)
     }
 
     fn file(&self, prefix: &str) -> String {
@@ -45,12 +45,13 @@ impl Kept {
     }
 }
 
-impl Root<'_> {
+impl VolumeRoot<'_> {
     /// The deleted volumes, the oldest first.
-    pub(super) fn kept(self) -> io::Result<Vec<Kept>> {
-        let mut kept: Vec<Kept> = self.files()?.iter().filter_map(|file| Kept::parse(file)).collect();
-        kept.sort();
-        Ok(kept)
+    pub(super) fn deleted(self) -> io::Result<Vec<DeletedVolume>> {
+        let mut deleted: Vec<DeletedVolume> =
+            self.files()?.iter().filter_map(|file| DeletedVolume::parse(file)).collect();
+        deleted.sort();
+        Ok(deleted)
     }
 
     /// The directory to mount for a volume: the present one, the deleted one, or a new one if the volume never had data.
@@ -88,19 +89,20 @@ impl Root<'_> {
             return Ok(());
         }
         let owner = Some(directories::owner(volume)).filter(|owner| directories::is_plain(owner));
-        let kept = Kept { since: now, name: name.to_owned(), owner: owner.unwrap_or("unknown").to_owned() };
-        self.rename(name, &kept.file(DELETED))
+        let deleted =
+            DeletedVolume { since: now, name: name.to_owned(), owner: owner.unwrap_or("unknown").to_owned() };
+        self.rename(name, &deleted.file(DELETED))
     }
 
     /// Removes the files of a deleted volume, unless it has been taken back.
-    pub(super) fn remove(self, kept: &Kept) -> io::Result<()> {
+    pub(super) fn remove(self, deleted: &DeletedVolume) -> io::Result<()> {
         let held = renaming();
-        match self.rename(&kept.file(DELETED), &kept.file(REMOVED)) {
+        match self.rename(&deleted.file(DELETED), &deleted.file(REMOVED)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             renamed => renamed?,
         }
         drop(held);
-        crate::tree::remove(&self.0.join(kept.file(REMOVED)))
+        crate::tree::remove(&self.0.join(deleted.file(REMOVED)))
     }
 
     /// Completes removals that were interrupted.
@@ -115,9 +117,10 @@ impl Root<'_> {
         if self.0.join(name).try_exists()? {
             return Ok(true);
         }
-        let is_its = |kept: &Kept| kept.name == name && directories::may_have(volume, &kept.owner);
-        let Some(kept) = self.kept()?.into_iter().rfind(is_its) else { return Ok(false) };
-        self.rename(&kept.file(DELETED), name).map(|()| true)
+        let is_its =
+            |deleted: &DeletedVolume| deleted.name == name && directories::may_have(volume, &deleted.owner);
+        let Some(deleted) = self.deleted()?.into_iter().rfind(is_its) else { return Ok(false) };
+        self.rename(&deleted.file(DELETED), name).map(|()| true)
     }
 
     fn rename(self, from: &str, to: &str) -> io::Result<()> {
@@ -143,7 +146,7 @@ fn renaming() -> MutexGuard<'static, ()> {
 
 #[cfg(test)]
 mod tests {
-    use kinds::core::directories::{Data, KEPT};
+    use api_objects::directories::{Data, KEPT};
     use serde_json::json;
 
     use super::*;
@@ -153,11 +156,11 @@ mod tests {
     }
 
     /// Creates the directory of the volume with a file.
-    fn fill(root: Root<'_>) {
+    fn fill(root: VolumeRoot<'_>) {
         fs::write(root.open("pvc-a", &json!({})).unwrap().join("file"), "precious").unwrap();
     }
 
-    fn read(root: Root<'_>, volume: &Value) -> String {
+    fn read(root: VolumeRoot<'_>, volume: &Value) -> String {
         let read = root.open("pvc-a", volume).and_then(|path| fs::read_to_string(path.join("file")));
         read.unwrap_or_else(|error| error.to_string())
     }
@@ -165,7 +168,7 @@ mod tests {
     #[test]
     fn deleted_data_comes_back_for_its_owner_only() {
         let folder = tempfile::tempdir().unwrap();
-        let (root, mut undeleted) = (Root(folder.path()), volume("a"));
+        let (root, mut undeleted) = (VolumeRoot(folder.path()), volume("a"));
         fill(root);
         root.set_aside("pvc-a", &volume("a"), 5).unwrap();
         assert!(!folder.path().join("pvc-a").exists());
@@ -174,15 +177,15 @@ mod tests {
         // The claim is undeleted and deleted again before a pod has used it.
         directories::pass_on(&mut undeleted, "second");
         root.set_aside("pvc-a", &undeleted, 9).unwrap();
-        let kept = Kept { since: 9, name: "pvc-a".into(), owner: "a".into() };
-        assert_eq!(root.kept().unwrap(), std::slice::from_ref(&kept));
+        let deleted = DeletedVolume { since: 9, name: "pvc-a".into(), owner: "a".into() };
+        assert_eq!(root.deleted().unwrap(), std::slice::from_ref(&deleted));
         directories::pass_on(&mut undeleted, "third");
         assert_eq!(read(root, &undeleted), "precious");
-        root.remove(&kept).unwrap();
+        root.remove(&deleted).unwrap();
         assert_eq!(read(root, &undeleted), "precious");
 
         root.set_aside("pvc-a", &undeleted, 9).unwrap();
-        root.remove(&kept).unwrap();
+        root.remove(&deleted).unwrap();
         assert!(read(root, &undeleted).ends_with("kubectl annotate pv pvc-a kontiki.local/used-"));
         assert!(root.files().unwrap().is_empty());
     }
@@ -190,13 +193,13 @@ mod tests {
     #[test]
     fn an_interrupted_removal_never_comes_back_and_other_files_stay() {
         let folder = tempfile::tempdir().unwrap();
-        let root = Root(folder.path());
+        let root = VolumeRoot(folder.path());
         for name in [".removed.pvc-a.a.1", ".deleted.other.a.1", ".deleted.pvc-a.a", "lost+found"] {
             fs::create_dir(folder.path().join(name)).unwrap();
         }
         assert!(root.open("pvc-a", &volume("a")).is_err());
         root.finish().unwrap();
-        assert_eq!((root.kept().unwrap().len(), root.files().unwrap().len()), (0, 3));
+        assert_eq!((root.deleted().unwrap().len(), root.files().unwrap().len()), (0, 3));
         for name in ["", "..", "pvc-../x", "pvc-a/b", "other"] {
             assert!(!directories::is_name(name), "{name}");
         }
@@ -205,7 +208,7 @@ mod tests {
     #[test]
     fn every_user_of_a_pod_can_write_to_a_new_directory() {
         let folder = tempfile::tempdir().unwrap();
-        let (root, path) = (Root(folder.path()), folder.path().join("pvc-a"));
+        let (root, path) = (VolumeRoot(folder.path()), folder.path().join("pvc-a"));
         let mode = |path: &Path| path.metadata().unwrap().mode() & 0o7777;
         fill(root);
         assert_eq!([mode(root.0), mode(&path)], [0o700, 0o777]);
@@ -215,9 +218,9 @@ mod tests {
 
     #[test]
     fn the_node_object_says_whose_data_is_kept() {
-        let data = |kept: &[(&str, &str)]| {
+        let data = |deleted: &[(&str, &str)]| {
             let node =
-                json!({"metadata": {"annotations": {KEPT: directories::listing(kept.iter().copied())}}});
+                json!({"metadata": {"annotations": {KEPT: directories::listing(deleted.iter().copied())}}});
             directories::data(&node, &volume("a"))
         };
         assert_eq!(data(&[]), Data::Gone);

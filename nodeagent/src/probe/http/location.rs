@@ -1,8 +1,6 @@
 //! Paths of requests, and the targets of redirects.
-//!
-//! Import circle with `probe::http`: a redirect changes the target of the probe.
 
-use super::http::Target;
+use super::HttpRequest;
 
 /// Returns the path as it is sent: it begins with a slash, has no fragment, and contains no characters that a request line
 /// does not permit.
@@ -22,7 +20,7 @@ pub fn escaped(path: &str) -> String {
 
 /// Returns the target of a redirect from `target` to `location`; `None` if it is on another host or not HTTP. The location
 /// can be a whole URL or relative to the current one.
-pub fn resolve(target: &Target, location: &str) -> Option<Target> {
+pub fn resolve(target: &HttpRequest, location: &str) -> Option<HttpRequest> {
     let location = location.split_once('#').map_or(location, |(location, _)| location);
     let (https, rest) = match location.split_once(':') {
         Some((scheme, rest)) if is_scheme(scheme) => match scheme.to_ascii_lowercase().as_str() {
@@ -33,7 +31,7 @@ pub fn resolve(target: &Target, location: &str) -> Option<Target> {
         _ => (target.https, location),
     };
     let Some(absolute) = rest.strip_prefix("//") else {
-        return Some(Target { path: escaped(&join(&target.path, rest)), ..target.clone() });
+        return Some(HttpRequest { path: escaped(&join(&target.path, rest)), ..target.clone() });
     };
     let end = absolute.find(['/', '?']).unwrap_or(absolute.len());
     let (authority, path) = absolute.split_at(end);
@@ -48,7 +46,7 @@ pub fn resolve(target: &Target, location: &str) -> Option<Target> {
     // The given host name belongs to the first URL.
     let headers = target.headers.iter().filter(|(name, _)| !name.eq_ignore_ascii_case("host"));
     let headers = headers.cloned().collect();
-    (host == target.host).then(|| Target { path: escaped(path), https, port, headers, ..target.clone() })
+    (host == target.host).then(|| HttpRequest { path: escaped(path), https, port, headers, ..target.clone() })
 }
 
 fn is_scheme(text: &str) -> bool {
@@ -92,7 +90,7 @@ fn without_dots(path: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::http::Purpose;
+    use super::super::Purpose;
     use super::*;
 
     #[test]
@@ -112,7 +110,7 @@ mod tests {
     /// The redirects come from `http://10.0.0.1:8080/a/b?q`. A target is `SCHEME PORT PATH`.
     #[test]
     fn redirects_on_the_same_host_are_resolved() {
-        let target = Target {
+        let target = HttpRequest {
             purpose: Purpose::Probe,
             https: false,
             host: "10.0.0.1".into(),

@@ -1,0 +1,42 @@
+//! The actions that a plan can contain.
+
+use super::kill::Kill;
+use super::spec::Role;
+
+/// One action. The executor makes no decisions of its own.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    /// Create directories, cgroups and volumes.
+    SetUp,
+    /// Update the volumes whose sources may have changed.
+    RefreshVolumes,
+    /// Create a sandbox.
+    RunSandbox {
+        /// Number of earlier sandboxes.
+        attempt: u32,
+    },
+    /// Stop a sandbox and disconnect it from the network.
+    StopSandbox { id: String },
+    /// Delete a sandbox and its containers.
+    RemoveSandbox { id: String },
+    /// Pull the image, create and start a container, and run its postStart hook.
+    Start {
+        sandbox: String,
+        name: String,
+        role: Role,
+        /// Number of earlier containers with this name, if the runtime has any of them.
+        attempt: Option<u32>,
+    },
+    /// Stop several containers at the same time.
+    Kill(Vec<Kill>),
+    /// Stop containers whose resize demands new ones.
+    Replace(Vec<Kill>),
+    /// Change the limits of running containers and of the pod's cgroup.
+    Resize,
+    /// Delete a container.
+    Remove { id: String },
+    /// Unmount volumes and remove cgroups.
+    TearDown,
+    /// Remove the pod's directories and logs.
+    RemoveDirectories,
+}

@@ -1,0 +1,136 @@
+//! A round: the execution of one plan for one pod. The actions read its inputs and send their results to the worker.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Pod;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::memory::{Memory, Pull, Volumes, Waiting};
+use super::observed::Observed;
+use super::resources::{Amounts, Totals};
+use super::spec;
+use crate::container::dns;
+use crate::node;
+use crate::shared::Shared;
+
+/// Pause after a failed start; upstream's pause after a failed sync.
+pub const START_RETRY: SignedDuration = SignedDuration::from_secs(10);
+
+/// A change of the worker's memory, sent while actions are executed.
+#[derive(Debug)]
+pub enum Update {
+    /// Result of setting up or updating the volumes.
+    Volumes(Volumes),
+    /// No sandbox is created before this time.
+    SandboxRetry(Option<Timestamp>),
+    /// The reason why a container waits; `None` if it does not.
+    Waiting(String, Option<Waiting>),
+    /// The container is not started before this time.
+    Retry(String, Option<Timestamp>),
+    /// The state of the pulls of an image.
+    Pull(String, Option<Pull>),
+    /// The preStop hook of the container with this id has started.
+    Stopping(String),
+    /// The container with this id has this CPU and memory.
+    Sized(String, Amounts),
+    /// The pod's cgroup has these limits.
+    PodSized(Totals),
+    /// The result of a resize: the failure, and the time of the next attempt.
+    ResizeFailed(Option<(String, Timestamp)>),
+    /// The container with this id is stopped because a resize demands a new one.
+    Replaced(String),
+    /// The topology policy of the node rejects the pod.
+    Misplaced,
+    /// All volumes are unmounted.
+    TornDown,
+}
+
+impl Update {
+    /// Applies the change.
+    pub fn apply(self, memory: &mut Memory) {
+        fn put<T>(map: &mut std::collections::BTreeMap<String, T>, key: String, value: Option<T>) {
+            match value {
+                Some(value) => map.insert(key, value),
+                None => map.remove(&key),
+            };
+        }
+        match self {
+            Update::Volumes(volumes) => memory.volumes = volumes,
+            Update::SandboxRetry(at) => memory.sandbox_retry_at = at,
+            Update::Waiting(name, waiting) => put(&mut memory.waiting, name, waiting),
+            Update::Retry(name, at) => put(&mut memory.retry_at, name, at),
+            Update::Pull(image, pull) => put(&mut memory.pulls, image, pull),
+            Update::Stopping(id) => {
+                memory.stopping.entry(id).or_insert_with(Timestamp::now);
+            }
+            Update::Sized(id, amounts) => {
+                memory.sizes.insert(id, amounts);
+            }
+            Update::PodSized(totals) => memory.pod_size = Some(totals),
+            Update::ResizeFailed(error) => memory.resize_error = error,
+            Update::Replaced(id) => {
+                memory.replaced.insert(id);
+            }
+            Update::Misplaced => memory.is_misplaced = true,
+            Update::TornDown => memory.torn_down = true,
+        }
+    }
+}
+
+/// An action has failed, and the cause is in the log. The worker pauses before its next plan.
+#[derive(Debug)]
+pub struct ActionFailed;
+
+/// The inputs of the actions of one plan.
+#[derive(Clone)]
+pub struct Round {
+    pub shared: Arc<Shared>,
+    pub pod: Arc<Pod>,
+    /// The observation that the plan is based on.
+    pub observed: Arc<Observed>,
+    /// The memory that the plan is based on.
+    pub memory: Arc<Memory>,
+    /// Receives changes of the memory.
+    pub updates: mpsc::UnboundedSender<Update>,
+    /// Cancelled when the plan is obsolete. The round then stops waiting, but requests to the runtime that change its
+    /// state are finished.
+    pub cancelled: CancellationToken,
+}
+
+impl Round {
+    /// Sends a change of the memory to the worker.
+    pub fn send(&self, update: Update) {
+        // Fails only if the worker has ended and no longer needs its memory.
+        let _ = self.updates.send(update);
+    }
+
+    /// Returns the pod's resolver configuration.
+    pub fn dns(&self) -> dns::Dns {
+        let options = &self.shared.options;
+        let node = node::resolver::read(&options.resolv_conf);
+        dns::dns(&self.pod, &node, &options.cluster_dns, &options.cluster_domain)
+    }
+
+    /// Returns the path of the link under which log collectors find a container's log.
+    pub fn log_link(&self, name: &str, id: &str) -> Option<std::path::PathBuf> {
+        let dir = self.shared.options.log_links_dir.as_ref()?;
+        let (pod, namespace) = (spec::name(&self.pod), spec::namespace(&self.pod));
+        Some(dir.join(format!("{pod}_{namespace}_{name}-{id}.log")))
+    }
+
+    /// Returns `None` if the round is cancelled before `work` ends.
+    pub async fn unless_cancelled<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            result = work => Some(result),
+            () = self.cancelled.cancelled() => None,
+        }
+    }
+}
+
+/// Converts a duration. Negative ones become zero.
+pub fn std_duration(duration: SignedDuration) -> Duration {
+    Duration::try_from(duration).unwrap_or_default()
+}
