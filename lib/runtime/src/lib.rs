@@ -27,7 +27,7 @@ pub mod watch;
 #[cfg(test)]
 mod tests;
 
-pub use api_objects::selector::{LabelSelector, Requirement};
+pub use api_objects::selector::LabelSelector;
 pub use cache::{Cache, Change};
 pub use client::{Client, DeleteOptions, PatchKind};
 pub use events::{Recorder, Regarding, Severity};
