@@ -61,7 +61,7 @@ impl Server {
         let uid = account["metadata"]["uid"].as_str().expect("a uid").to_owned();
         let reference = Reference { name: "robot".to_owned(), uid };
         let key = self.signer.key().expect("waited for");
-        let token = key.sign_kept(&SecretClaims::new("default", &reference, "robot-token"));
+        let token = key.sign_legacy(&SecretClaims::new("default", &reference, "robot-token"));
         let secret = json!({
             "metadata": {
                 "name": "robot-token", "annotations": {"kubernetes.io/service-account.name": "robot"},

@@ -57,7 +57,7 @@ impl Tokens for TokenSigner {
     fn token(&self, namespace: &str, (name, uid): (&str, &str), secret: &str) -> Option<String> {
         let account = Reference { name: name.to_owned(), uid: uid.to_owned() };
         let claims = SecretClaims::new(namespace, &account, secret);
-        self.0.key().map(|key| key.sign_kept(&claims))
+        self.0.key().map(|key| key.sign_legacy(&claims))
     }
 
     fn is_retired(&self, token: &str) -> bool {

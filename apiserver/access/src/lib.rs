@@ -30,6 +30,3 @@ pub use user::{UserInfo, groups, users};
 
 /// One Kubernetes object as a JSON tree.
 pub type Tree = serde_json::Value;
-
-#[doc(hidden)]
-pub use self::GrantScope as Basis;

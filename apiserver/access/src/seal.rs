@@ -223,9 +223,6 @@ fn parse_key(line: &str) -> Option<Key> {
     is_id.then(|| Key::new(id.to_owned(), secret))
 }
 
-#[doc(hidden)]
-pub use self::AssociatedData as Bond;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -90,9 +90,6 @@ impl Sightings {
     }
 }
 
-#[doc(hidden)]
-pub use self::TimedSighting as Noted;
-
 #[cfg(test)]
 mod tests {
     use super::*;

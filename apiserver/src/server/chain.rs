@@ -302,9 +302,10 @@ async fn authenticate(
     let credentials = Credentials { certificate: None, headers, path };
     let stored = authentication::TokenObjects { store: &server.store, codec: &server.codec, catalog };
     let now = clock::now(&server.seams);
-    let Authenticated { user, kept } = server.identities.authenticate(caller, credentials, now, stored).await;
+    let Authenticated { user, secret } =
+        server.identities.authenticate(caller, credentials, now, stored).await;
     // Boxed, so that this rare case does not enlarge the future of every request.
-    match &kept {
+    match &secret {
         Some(used) if user.is_ok() => Box::pin(token_use::note(server, used, warnings)).await,
         Some(used) => Box::pin(token_use::note_day(server, used)).await,
         None => {}

@@ -57,7 +57,7 @@ pub struct TokenIdentity {
     /// The audiences that are both in the token and accepted.
     pub audiences: Vec<String>,
     /// The Secret that contains the token, if there is one. The caller records there when the token was last used.
-    pub kept: Option<TokenSecret>,
+    pub secret: Option<TokenSecret>,
 }
 
 /// A pinned view of the objects that tokens refer to.
@@ -102,7 +102,7 @@ impl Authenticator {
         now: Timestamp,
         objects: &dyn Objects,
     ) -> Result<TokenIdentity, Unauthorized> {
-        let plain = |user| TokenIdentity { user: Arc::new(user), audiences: Vec::new(), kept: None };
+        let plain = |user| TokenIdentity { user: Arc::new(user), audiences: Vec::new(), secret: None };
         if let Some(der) = credentials.certificate {
             let user = user_of_certificate(der).ok_or(Unauthorized::Certificate)?;
             if !user.name.is_empty() {
@@ -134,7 +134,7 @@ impl Authenticator {
             let stored = objects.whole_secret(BOOTSTRAP_NAMESPACE, &token.secret_name())?;
             token.user(&stored, now)
         });
-        user.map(|user| TokenIdentity { user: Arc::new(user), audiences, kept: None }).ok_or(error)
+        user.map(|user| TokenIdentity { user: Arc::new(user), audiences, secret: None }).ok_or(error)
     }
 
     /// Returns the audiences of a token that names none. Such a token is valid for the API server's own audiences, as
@@ -169,13 +169,13 @@ impl Authenticator {
         match &checked.signed {
             SignedClaims::Bound(claims) => {
                 let audiences = self.verifier.check_claims(claims, audiences, now, objects)?;
-                Ok(TokenIdentity { user, audiences, kept: None })
+                Ok(TokenIdentity { user, audiences, secret: None })
             }
             SignedClaims::Legacy(claims) => {
                 let named = claims.audiences().unwrap_or_else(|| self.verifier.audiences().to_vec());
                 let audiences = self.verifier.common(&named, audiences)?;
                 let secret = check_legacy(claims, token, objects)?;
-                Ok(TokenIdentity { user, audiences, kept: Some(secret) })
+                Ok(TokenIdentity { user, audiences, secret: Some(secret) })
             }
         }
     }
@@ -193,9 +193,6 @@ pub fn review_status(identified: Result<TokenIdentity, Vec<String>>) -> Tree {
         }
     }
 }
-
-#[doc(hidden)]
-pub use self::TokenIdentity as Identified;
 
 #[cfg(test)]
 mod tests;

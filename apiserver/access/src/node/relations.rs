@@ -176,7 +176,7 @@ impl Graph for Relations {
     }
 }
 
-/// The node of a volume of the built-in provisioner, in the terms of `kinds::core::directories`. The controller names the node
+/// The node of a volume of the built-in provisioner, in the terms of `api_objects::directories`. The controller names the node
 /// when it releases the volume, because the host name label can differ from the name.
 fn node_of_directory(volume: &Tree) -> Option<&str> {
     let annotation = |key: &str| volume["metadata"]["annotations"][key].as_str();

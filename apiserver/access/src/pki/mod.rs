@@ -111,14 +111,5 @@ pub enum PkiError {
     Verifier(#[from] rustls::server::VerifierBuilderError),
 }
 
-#[doc(hidden)]
-pub use self::IssuedCertificate as Issued;
-
-#[doc(hidden)]
-pub use self::RenewableCertificate as Renewable;
-
-#[doc(hidden)]
-pub use self::CertificateSummary as Described;
-
 #[cfg(test)]
 mod tests;

@@ -112,6 +112,3 @@ impl SecretClaims {
         Some(named).filter(|named| !named.is_empty())
     }
 }
-
-#[doc(hidden)]
-pub use self::TokenSecret as Kept;

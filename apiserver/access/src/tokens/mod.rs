@@ -24,8 +24,5 @@ pub(crate) use verifier::{SignedClaims, check_legacy};
 /// The default issuer, which is also the default audience.
 pub const DEFAULT_ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
-#[doc(hidden)]
-pub use self::{BoundObject as Stored, legacy as kept};
-
 #[cfg(test)]
 mod tests;

@@ -282,6 +282,3 @@ fn strings(tree: &Tree) -> Vec<String> {
     let items = tree.as_array().map(Vec::as_slice).unwrap_or_default();
     items.iter().filter_map(Tree::as_str).map(str::to_owned).collect()
 }
-
-#[doc(hidden)]
-pub use self::IssueOptions as Terms;

@@ -114,7 +114,7 @@ impl Key {
     }
 
     /// Signs a token that is stored in a Secret.
-    pub fn sign_kept(&self, claims: &SecretClaims) -> String {
+    pub fn sign_legacy(&self, claims: &SecretClaims) -> String {
         self.sign_payload(&claims.payload())
     }
 

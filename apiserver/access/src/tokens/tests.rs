@@ -391,7 +391,7 @@ fn a_token_in_a_secret_has_the_format_of_upstream() {
 #[test]
 fn a_token_is_valid_while_its_secret_contains_it() {
     let account = Reference { name: "a".to_owned(), uid: "1".to_owned() };
-    let token = key().sign_kept(&legacy::SecretClaims::new("ns", &account, "s"));
+    let token = key().sign_legacy(&legacy::SecretClaims::new("ns", &account, "s"));
     let check = |change: fn(&mut LegacyObjects), want: Result<bool, &str>| {
         let data = base64::engine::general_purpose::STANDARD.encode(&token);
         let mut objects = LegacyObjects {

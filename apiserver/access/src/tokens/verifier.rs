@@ -96,10 +96,10 @@ pub enum VerifyError {
         claimed: String,
     },
     /// The token in a Secret was marked as invalid because it had not been used for a long time.
-    #[error("the token in secret {}/{} for service account {}/{account} has been marked invalid. Use tokens from the TokenRequest API or manually created secret-based tokens, or remove the '{}' label from the secret to temporarily allow use of this token", kept.namespace, kept.name, kept.namespace, legacy::INVALID_SINCE)]
+    #[error("the token in secret {}/{} for service account {}/{account} has been marked invalid. Use tokens from the TokenRequest API or manually created secret-based tokens, or remove the '{}' label from the secret to temporarily allow use of this token", secret.namespace, secret.name, secret.namespace, legacy::INVALID_SINCE)]
     MarkedInvalid {
         /// The Secret with the token.
-        kept: Box<TokenSecret>,
+        secret: Box<TokenSecret>,
         /// The name of the service account.
         account: String,
     },
@@ -354,7 +354,7 @@ pub(crate) fn check_legacy(
     if label(legacy::INVALID_SINCE).is_empty() {
         return Ok(token_secret);
     }
-    Err(VerifyError::MarkedInvalid { kept: Box::new(token_secret), account: claims.account.clone() })
+    Err(VerifyError::MarkedInvalid { secret: Box::new(token_secret), account: claims.account.clone() })
 }
 
 fn check_legacy_claims(claims: &SecretClaims) -> Result<(), VerifyError> {

@@ -31,6 +31,3 @@ const APPROVED: &str = "api-approved.kubernetes.io";
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
     vec![&definition::CustomResourceDefinitions]
 }
-
-#[doc(hidden)]
-pub use self::{CustomStrategy as Objects, DefinitionLoader as Source};

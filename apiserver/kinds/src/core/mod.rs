@@ -29,9 +29,6 @@ pub(crate) mod event;
 
 use crate::Strategy;
 
-#[doc(hidden)]
-pub use api_objects::directories;
-
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
     let mut strategies: Vec<&'static dyn Strategy> = vec![
         &componentstatus::ComponentStatuses,

@@ -232,8 +232,5 @@ fn add_tracked(used: &mut Amounts, more: &Amounts) {
     }
 }
 
-#[doc(hidden)]
-pub use self::CountedObjects as Counted;
-
 #[cfg(test)]
 mod tests;

@@ -90,12 +90,12 @@ pub(crate) struct TokenObjects<'a> {
 pub(crate) struct Authenticated {
     pub(crate) user: ApiResult<Arc<UserInfo>>,
     /// The token, if it is stored in a Secret. Its use is recorded there, whether it was accepted or not.
-    pub(crate) kept: Option<TokenSecret>,
+    pub(crate) secret: Option<TokenSecret>,
 }
 
 impl Authenticated {
     fn without_secret(user: ApiResult<Arc<UserInfo>>) -> Self {
-        Self { user, kept: None }
+        Self { user, secret: None }
     }
 }
 
@@ -185,12 +185,12 @@ impl Identities {
             self.own.load().authenticator.authenticate(credentials, now, &objects)
         };
         let refused = match identified {
-            Ok(TokenIdentity { user, kept, .. }) => return Authenticated { user: Ok(user), kept },
+            Ok(TokenIdentity { user, secret, .. }) => return Authenticated { user: Ok(user), secret },
             Err(refused) => refused,
         };
         let user = match (refused, authn::bearer(headers)) {
-            (Unauthorized::Token(VerifyError::MarkedInvalid { kept, .. }), _) => {
-                return Authenticated { user: Err(ApiError::Unauthorized), kept: Some(*kept) };
+            (Unauthorized::Token(VerifyError::MarkedInvalid { secret, .. }), _) => {
+                return Authenticated { user: Err(ApiError::Unauthorized), secret: Some(*secret) };
             }
             (Unauthorized::Token(_), Ok(Bearer::Token(token))) if !self.remotes.is_empty() => {
                 // Boxed, so that this rare case does not enlarge the future of every request.

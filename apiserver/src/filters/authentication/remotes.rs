@@ -113,7 +113,7 @@ impl Remotes {
             return Ok(TokenIdentity {
                 user: Arc::new(user.clone()),
                 audiences: common.to_vec(),
-                kept: None,
+                secret: None,
             });
         }
         let mut errors = Vec::new();
@@ -126,7 +126,7 @@ impl Remotes {
                     return Ok(TokenIdentity {
                         user: Arc::new(user),
                         audiences: common.to_vec(),
-                        kept: None,
+                        secret: None,
                     });
                 }
                 Err(error) => errors.push(error.to_string()),

@@ -153,7 +153,7 @@ fn evaluate(status: Status, wanted: &[String], own: &[String]) -> ReviewResult {
     }
     let mut user = status.user;
     user.mark_authenticated();
-    Ok(TokenIdentity { user: Arc::new(user), audiences, kept: None })
+    Ok(TokenIdentity { user: Arc::new(user), audiences, secret: None })
 }
 
 /// The cache key is a hash, so that a memory dump contains no credential.

@@ -63,7 +63,7 @@ async fn answer(context: &Context, kind: &Kind, review: &mut Tree) {
                 tree::strings_at(review, "spec.audiences").into_iter().map(str::to_owned).collect();
             let token = tree::str_at(review, "spec.token");
             let identified = server.identities.identify(token, &audiences, context.now, &objects).await;
-            if let Some(used) = identified.as_ref().ok().and_then(|identified| identified.kept.as_ref()) {
+            if let Some(used) = identified.as_ref().ok().and_then(|identified| identified.secret.as_ref()) {
                 token_use::note(server, used, &context.warnings).await;
             }
             access::authn::review_status(identified)
