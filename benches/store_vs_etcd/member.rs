@@ -65,7 +65,7 @@ async fn start(dir: &Path, own: &str, addresses: &[String]) -> Result<Store> {
     let Some((member, _)) = members().find(|(_, address)| *address == own) else {
         bail!("{own} is not a member")
     };
-    let begin = if member == MemberId(1) { Begin::Found } else { Begin::Join };
+    let begin = if member == MemberId(1) { Begin::NewCluster } else { Begin::Join };
     let peering = Peering {
         cluster: "bench".into(),
         address: own.into(),

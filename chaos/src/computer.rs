@@ -76,7 +76,7 @@ impl Computer {
         seed: &Stream,
         bug: Option<Bug>,
     ) -> Self {
-        let begin = if number == 0 { Begin::Found } else { Begin::Join };
+        let begin = if number == 0 { Begin::NewCluster } else { Begin::Join };
         let setup = Arc::new(Mutex::new(MemberSetup::new(number as u64 + 1, begin, &plan, &recorder, bug)));
         let clock = Arc::new(VirtualClock { began: Instant::now(), ahead_ms: AtomicI64::new(0) });
         Self {

@@ -60,8 +60,8 @@ pub use mvcc::{
     Origin, Outcome, Precondition, REFUSED_BY_FENCE, Revision, StateHash, Term, Transaction, View,
 };
 pub use replica::{
-    Announced, MemberInfo, MemberLevel, MembershipError, MemorySnapshot, Position, RaiseError, Survivor,
-    backup, untrusted,
+    AnnounceOutcome, MemberInfo, MemberLevel, MembershipError, MemorySnapshot, Position, RaiseError,
+    StoppedMember, backup, untrusted,
 };
 pub use seams::{Clock, HashSeed, Random, Seams};
 pub use space::{FREE_BYTES_MIN, RESERVE_BYTES, Shortage, make_room_to_start};

@@ -27,7 +27,9 @@ use crate::member_id::MemberId;
 use crate::past::{self, Past};
 use crate::peers::{PeerReply, PeerRequest, Peering, Refused, SnapshotReceiver};
 use crate::proposal::{TRANSACTION_BYTES_MAX, proposal_id, transaction_cost};
-use crate::replica::{Announced, MemberInfo, MemberLevel, MembershipError, Opener, RaiseError, Replica};
+use crate::replica::{
+    AnnounceOutcome, MemberInfo, MemberLevel, MembershipError, Opener, RaiseError, Replica,
+};
 use crate::seams::Seams;
 use crate::space::{Shortage, Space};
 use crate::thread::StoreThread;
@@ -394,7 +396,7 @@ impl Store {
 
     /// Makes one attempt to bring the address of this member into the membership, if that has another one. `elsewhere` has
     /// further addresses at which the other members may answer.
-    pub fn announce(&self, elsewhere: Vec<crate::peers::Member>) -> BoxFuture<'_, Announced> {
+    pub fn announce(&self, elsewhere: Vec<crate::peers::Member>) -> BoxFuture<'_, AnnounceOutcome> {
         Box::pin(self.inner.replica.announce(elsewhere))
     }
 

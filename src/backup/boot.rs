@@ -18,7 +18,7 @@ pub async fn boot(state: &Frozen, keyring: Option<Keyring>) -> Result<Census, Fa
     std::fs::DirBuilder::new().mode(0o700).create(&dir).step("cannot create a temporary directory")?;
     let booted = async {
         let options = Options::in_dir(&dir);
-        state.found(&dir, options.member).step("cannot create a store from the backup")?;
+        state.create_cluster(&dir, options.member).step("cannot create a store from the backup")?;
         let store =
             Store::open(options, Seams::system()).await.step("cannot start a store from the backup")?;
         let listed = list(&store, state, keyring).await;

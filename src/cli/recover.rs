@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use access::pki::PeerMaterial;
 use clap::Args;
 use raft_store::peers::grpc::PEER_NAME;
-use raft_store::{MemberId, MemberInfo, Position, Survivor};
+use raft_store::{MemberId, MemberInfo, Position, StoppedMember};
 
 use super::answer;
 use crate::compose::data_dir;
@@ -31,7 +31,7 @@ pub(super) struct Recover {
 struct Server {
     dir: PathBuf,
     id: MemberId,
-    data: Survivor,
+    data: StoppedMember,
 }
 
 impl Recover {
@@ -77,7 +77,7 @@ impl Recover {
         PeerMaterial::replace(&dir.join("pki"), PEER_NAME, jiff::Timestamp::now())
             .map_err(|error| data_dir::explained(&dir, "cannot create the new identity", &error))?;
         let revision = data
-            .found(id)
+            .force_new_cluster(id)
             .map_err(|error| data_dir::explained(&dir, "cannot write the data of the new cluster", &error))?;
         let host = address.rsplit_once(':').map_or("THIS_HOST", |(host, _)| host);
         let dir = self.data_dir.display();
@@ -101,7 +101,7 @@ impl Server {
                 .fix("name the directory that the server was started with: --data-dir DIR")
         })?;
         let id = member.trim().parse().step("cannot read the number of the server")?;
-        let data = Survivor::open(&dir)
+        let data = StoppedMember::open(&dir)
             .map_err(|error| data_dir::explained(&dir, "cannot read the data of the server", &error))?;
         Ok(Self { dir, id: MemberId(id), data })
     }

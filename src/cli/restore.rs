@@ -107,7 +107,7 @@ impl Restore {
                 .map_err(failed)?;
             keys.install(&unfinished)?;
             // Clients may have seen the revisions of any history in the directory.
-            state.advanced(highest).found(&unfinished, FOUNDER).map_err(failed)?;
+            state.advanced(highest).create_cluster(&unfinished, FOUNDER).map_err(failed)?;
             std::fs::rename(&unfinished, &dir)
                 .and_then(|()| std::fs::File::open(parent)?.sync_all())
                 .map_err(failed)?;

@@ -133,7 +133,7 @@ impl Peers {
             cluster: self.material.cluster().into(),
             address: self.config.address.to_string().into(),
             transport: self.transport.clone(),
-            begin: if self.config.join.is_some() { Begin::Join } else { Begin::Found },
+            begin: if self.config.join.is_some() { Begin::Join } else { Begin::NewCluster },
         }
     }
 

@@ -244,7 +244,7 @@ pub struct Peering {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Begin {
     /// As the only member of a new cluster.
-    Found,
+    NewCluster,
     /// Without a cluster, until one admits it.
     Join,
 }

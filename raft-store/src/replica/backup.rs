@@ -20,7 +20,7 @@ use mvcc::{
 use prost::Message as _;
 
 use super::convert::damaged;
-use super::recovery::Survivor;
+use super::recovery::StoppedMember;
 use super::snapshot::{self, Contents};
 use crate::member_id::MemberId;
 use crate::store::Store;
@@ -142,8 +142,8 @@ impl Frozen {
     }
 
     /// Creates the store of a new cluster with one member, in a directory that has none. Returns its revision.
-    pub fn found(&self, dir: &Path, id: MemberId) -> io::Result<Revision> {
-        Survivor::of_backup(dir, self.contents())?.found(id)
+    pub fn create_cluster(&self, dir: &Path, id: MemberId) -> io::Result<Revision> {
+        StoppedMember::of_backup(dir, self.contents())?.force_new_cluster(id)
     }
 }
 

@@ -123,7 +123,7 @@ impl Member {
         let config = Arc::new(config().validate().expect("the constants are consistent"));
         let starting = Raft::new(id.0, config, peers.clone(), log.clone(), applier);
         let raft = DeterministicRng::<Runtime>::scope(seed, starting).await.map_err(refused)?;
-        if peers.begin() == Begin::Found && !raft.is_initialized().await.map_err(refused)? {
+        if peers.begin() == Begin::NewCluster && !raft.is_initialized().await.map_err(refused)? {
             let address = peers.own_address().map(|address| address.to_string()).unwrap_or_default();
             raft.initialize(BTreeMap::from([(id.0, Peer { address })])).await.map_err(refused)?;
         }

@@ -28,7 +28,7 @@ const TELL_MAX: Duration = Duration::from_secs(8);
 
 /// The result of one attempt to make the address of this member known.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Announced {
+pub enum AnnounceOutcome {
     /// The membership has the address.
     Listed,
     /// Other members use the address. It is in the membership as soon as a leader has written and replicated it.
@@ -41,10 +41,12 @@ pub enum Announced {
 
 impl Member {
     /// Tells the address of this member to the others. `elsewhere` has further addresses at which they may answer.
-    pub(super) async fn announce(&self, elsewhere: Vec<stored::Member>) -> Announced {
-        let (members, Some(own)) = (self.members(), self.own_address()) else { return Announced::Listed };
+    pub(super) async fn announce(&self, elsewhere: Vec<stored::Member>) -> AnnounceOutcome {
+        let (members, Some(own)) = (self.members(), self.own_address()) else {
+            return AnnounceOutcome::Listed;
+        };
         if members.iter().all(|member| member.id != self.id() || *member.address == *own) {
-            return Announced::Listed;
+            return AnnounceOutcome::Listed;
         }
         let others: Vec<&MemberInfo> = members.iter().filter(|member| member.id != self.id()).collect();
         let telling = others.iter().map(|member| async {
@@ -61,12 +63,13 @@ impl Member {
         }
         let announced = verdict(&own, replies.iter().map(|(_, reply)| reply));
         // A leader needs no incoming connections, so only another voter can confirm that the address works.
-        let is_confirmed = announced == Announced::Accepted || others.iter().all(|member| !member.is_voter);
+        let is_confirmed =
+            announced == AnnounceOutcome::Accepted || others.iter().all(|member| !member.is_voter);
         if is_confirmed && self.leads().is_some() {
             return self
                 .list_address(self.id(), &own)
                 .await
-                .map_or_else(Announced::Refused, |()| Announced::Listed);
+                .map_or_else(AnnounceOutcome::Refused, |()| AnnounceOutcome::Listed);
         }
         announced
     }
@@ -176,8 +179,8 @@ pub(super) async fn read_index(
 }
 
 /// What the replies of the other members mean together.
-fn verdict<'a>(own: &str, replies: impl Iterator<Item = &'a wire::ReadIndexReply>) -> Announced {
-    let mut announced = Announced::Unanswered;
+fn verdict<'a>(own: &str, replies: impl Iterator<Item = &'a wire::ReadIndexReply>) -> AnnounceOutcome {
+    let mut announced = AnnounceOutcome::Unanswered;
     for reply in replies {
         let refusal = match reply.sender_refused.as_str() {
             "" if reply.address.is_empty() => "another server runs a version that cannot change addresses",
@@ -185,11 +188,11 @@ fn verdict<'a>(own: &str, replies: impl Iterator<Item = &'a wire::ReadIndexReply
             refusal => refusal,
         };
         match (refusal, reply.position.is_some()) {
-            ("", _) => announced = Announced::Accepted,
+            ("", _) => announced = AnnounceOutcome::Accepted,
             // Only the leader's answer is final.
-            (_, true) => return Announced::Refused(refusal.to_owned()),
-            (_, false) if announced == Announced::Unanswered => {
-                announced = Announced::Refused(refusal.to_owned())
+            (_, true) => return AnnounceOutcome::Refused(refusal.to_owned()),
+            (_, false) if announced == AnnounceOutcome::Unanswered => {
+                announced = AnnounceOutcome::Refused(refusal.to_owned())
             }
             (_, false) => {}
         }

@@ -79,7 +79,7 @@ impl Peers {
 
     /// How to start if there is no data yet.
     pub(crate) fn begin(&self) -> Begin {
-        self.peering.as_ref().map_or(Begin::Found, |peering| peering.begin)
+        self.peering.as_ref().map_or(Begin::NewCluster, |peering| peering.begin)
     }
 
     /// A client that follows the member to other addresses.

@@ -39,7 +39,7 @@ pub struct Position {
 }
 
 /// The data of a stopped member. No other process can open it meanwhile.
-pub struct Survivor {
+pub struct StoppedMember {
     log: DiskLog,
     snapshots: Snapshots,
     vote: Option<Vote>,
@@ -49,7 +49,7 @@ pub struct Survivor {
     history: Option<PathBuf>,
 }
 
-impl Survivor {
+impl StoppedMember {
     /// Reads the store in a directory.
     ///
     /// # Errors
@@ -123,7 +123,7 @@ impl Survivor {
     ///
     /// # Errors
     /// The data cannot be written.
-    pub fn found(mut self, id: MemberId) -> io::Result<Revision> {
+    pub fn force_new_cluster(mut self, id: MemberId) -> io::Result<Revision> {
         let last = convert::position(&self.last);
         let term = last.term.max(self.vote.as_ref().map_or(0, |vote| vote.leader_id.term)) + 1;
         let next = proto::store::LogPosition { term, leader: id.0, index: last.index + 1 };

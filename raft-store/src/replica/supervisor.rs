@@ -27,7 +27,7 @@ use super::arrivals::Arrivals;
 use super::levels::MemberLevel;
 use super::member::{COMMIT_WAIT_MAX, EngineContext, Member};
 use super::membership::{CHANGE_MAX, HANDOVER_MAX, MemberInfo, MembershipError};
-use super::moving::Announced;
+use super::moving::AnnounceOutcome;
 use super::network::{OTHER_REPLY, PeerClient, Peers};
 use super::snapshot::Incoming;
 use super::soundness::Soundness;
@@ -384,11 +384,11 @@ impl Replica {
     }
 
     /// Tells the address of this member to the others.
-    pub(crate) async fn announce(&self, elsewhere: Vec<proto::store::Member>) -> Announced {
+    pub(crate) async fn announce(&self, elsewhere: Vec<proto::store::Member>) -> AnnounceOutcome {
         let member = self.member();
         self.uncancellable(async move { member.announce(elsewhere).await })
             .await
-            .unwrap_or(Announced::Unanswered)
+            .unwrap_or(AnnounceOutcome::Unanswered)
     }
 
     /// Asks every member which feature levels it supports. Also returns the log index of the membership that was asked.

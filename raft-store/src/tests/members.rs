@@ -223,13 +223,13 @@ async fn a_snapshot_that_is_older_than_the_log_is_not_installed() {
 #[tokio::test(start_paused = true)]
 async fn a_learner_of_a_sole_voter_catches_up_while_nothing_is_written() {
     let (wires, computers) = (Wires::default(), <[Computer; 2]>::default());
-    let voter = wires.boot(&computers[0], 1, Begin::Found).await;
+    let voter = wires.boot(&computers[0], 1, Begin::NewCluster).await;
     applied(&voter, put("c", "v")).await;
     // The new member is not running, so it stays a learner.
     let admitted = voter.admit(MemberId(2), "member-2").await;
     assert_eq!(admitted, Err(MembershipError::Behind { member: MemberId(2) }));
     wires.kill(&voter, MemberId(1)).await;
-    let voter = wires.boot(&computers[0], 1, Begin::Found).await;
+    let voter = wires.boot(&computers[0], 1, Begin::NewCluster).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
 
     let learner = wires.boot(&computers[1], 2, Begin::Join).await;

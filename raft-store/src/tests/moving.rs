@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::fixture::{Computer, applied, content, put};
 use super::wires::Trio;
 use crate::peers::{Begin, Member};
-use crate::{Announced, MemberId, Store};
+use crate::{AnnounceOutcome, MemberId, Store};
 
 /// Starts the members with these indexes again, each at a new address.
 async fn move_away(trio: &mut Trio, indexes: &[usize]) {
@@ -24,7 +24,7 @@ async fn move_away(trio: &mut Trio, indexes: &[usize]) {
 async fn take_part(trio: &Trio, elsewhere: &[Member]) {
     for round in 0.. {
         let announcing = trio.stores.iter().map(|store| store.announce(elsewhere.to_vec()));
-        if futures::future::join_all(announcing).await.iter().all(|one| *one == Announced::Listed) {
+        if futures::future::join_all(announcing).await.iter().all(|one| *one == AnnounceOutcome::Listed) {
             break;
         }
         assert!(round < 30, "{:?}", trio.stores.each_ref().map(Store::members));
@@ -54,7 +54,7 @@ async fn one_or_two_of_three_members_come_back_at_other_addresses() {
 async fn after_all_members_have_moved_one_address_is_enough() {
     let mut trio = Trio::new().await;
     move_away(&mut trio, &[0, 1, 2]).await;
-    assert_eq!(trio.stores[1].announce(Vec::new()).await, Announced::Unanswered);
+    assert_eq!(trio.stores[1].announce(Vec::new()).await, AnnounceOutcome::Unanswered);
     take_part(&trio, &[Member { id: 1, address: "moved-1".into() }]).await;
 }
 
@@ -68,7 +68,7 @@ async fn a_copy_of_a_member_does_not_take_its_place() {
     }
     let copy = trio.wires.boot_at(&computer, 3, Begin::Join, "copy").await;
     let refusal = async || match copy.announce(Vec::new()).await {
-        Announced::Refused(reason) => reason,
+        AnnounceOutcome::Refused(reason) => reason,
         other => panic!("{other:?}"),
     };
     assert!(refusal().await.contains("still runs at member-3"));
@@ -82,6 +82,6 @@ async fn a_removed_member_does_not_return_with_another_address() {
     let mut trio = Trio::new().await;
     move_away(&mut trio, &[2]).await;
     trio.stores[0].remove(MemberId(3)).await.expect("two voters remain");
-    assert!(matches!(trio.stores[2].announce(Vec::new()).await, Announced::Refused(_)));
+    assert!(matches!(trio.stores[2].announce(Vec::new()).await, AnnounceOutcome::Refused(_)));
     assert_eq!(trio.stores[0].members().len(), 2);
 }

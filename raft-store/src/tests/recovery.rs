@@ -5,7 +5,7 @@ use std::path::Path;
 use super::fixture::{applied, content, delete, put};
 use crate::backup::{Frame, Frozen};
 use crate::past::Scope;
-use crate::{Interest, MemberId, Options, Revision, Seams, Store, Survivor};
+use crate::{Interest, MemberId, Options, Revision, Seams, StoppedMember, Store};
 
 async fn opened(dir: &Path) -> Store {
     Store::open(Options::in_dir(dir), Seams::system()).await.expect("the directory is free and whole")
@@ -21,16 +21,16 @@ async fn a_survivor_keeps_its_objects_and_gets_new_revisions() {
             store.snapshot().await.expect("the disk is writable");
         }
         let last = applied(&store, put("b", "two")).await;
-        assert!(Survivor::open(dir.path()).is_err(), "the store is in use");
+        assert!(StoppedMember::open(dir.path()).is_err(), "the store is in use");
         store.shutdown().await;
         drop(store);
 
-        let survivor = Survivor::open(dir.path()).expect("it has stopped");
-        let before = survivor.last();
-        assert_eq!((survivor.revision(), survivor.objects()), (last, 2));
-        let revision = survivor.found(MemberId(1)).expect("the disk is writable");
+        let member = StoppedMember::open(dir.path()).expect("it has stopped");
+        let before = member.last();
+        assert_eq!((member.revision(), member.objects()), (last, 2));
+        let revision = member.force_new_cluster(MemberId(1)).expect("the disk is writable");
         assert!(revision > last);
-        let again = Survivor::open(dir.path()).expect("whole");
+        let again = StoppedMember::open(dir.path()).expect("whole");
         assert!(again.last() > before, "the new cluster has the newer log");
         assert_eq!(again.members().len(), 1);
         drop(again);
@@ -51,7 +51,7 @@ async fn a_survivor_keeps_its_objects_and_gets_new_revisions() {
 #[test]
 fn a_directory_without_a_store_is_refused() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    assert!(Survivor::open(dir.path()).is_err());
+    assert!(StoppedMember::open(dir.path()).is_err());
     assert_eq!(std::fs::read_dir(dir.path()).expect("readable").count(), 0, "nothing was created");
 }
 
@@ -76,8 +76,11 @@ async fn a_backup_and_its_archive_lead_to_each_revision_and_show_any_damage() {
     assert!(last.view().is_empty() && last.after(&frame).is_err());
 
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let revision =
-        last.rewound(middle).expect("in the frame").found(dir.path(), MemberId(1)).expect("writable");
+    let revision = last
+        .rewound(middle)
+        .expect("in the frame")
+        .create_cluster(dir.path(), MemberId(1))
+        .expect("writable");
     let restored = opened(dir.path()).await;
     assert_eq!(content(&restored, "a").as_deref(), Some("two"));
     assert_eq!(applied(&restored, put("b", "three")).await, revision.next());

@@ -229,7 +229,7 @@ pub(super) struct Trio {
 impl Trio {
     pub(super) async fn new() -> Self {
         let (wires, computers) = (Wires::default(), <[Computer; 3]>::default());
-        let first = wires.boot(&computers[0], 1, Begin::Found).await;
+        let first = wires.boot(&computers[0], 1, Begin::NewCluster).await;
         let second = wires.boot(&computers[1], 2, Begin::Join).await;
         let third = wires.boot(&computers[2], 3, Begin::Join).await;
         for member in [2, 3] {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use access::pki::CertificateSummary;
 use access::tokens::Signer;
-use raft_store::{Damage, MemberId, Store, Survivor};
+use raft_store::{Damage, MemberId, StoppedMember, Store};
 use serde::{Deserialize, Serialize};
 
 use super::needed::{Flaw, Needed, unusable};
@@ -176,7 +176,7 @@ impl Inventory {
 
     fn member_in_log(&self, joins: bool) -> Result<Option<String>, Failure> {
         // Without entries, the server has not been admitted. Other errors occur again when the store is opened.
-        let members = Survivor::open(&self.dir).map(|data| data.members()).unwrap_or_default();
+        let members = StoppedMember::open(&self.dir).map(|data| data.members()).unwrap_or_default();
         let path = self.dir.join(MEMBER);
         match &members[..] {
             [] => Ok(None),

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use raft_store::{Announced, MemberInfo, Store};
+use raft_store::{AnnounceOutcome, MemberInfo, Store};
 
 use super::join::Join;
 
@@ -22,7 +22,7 @@ pub(super) async fn keep_listed(store: &Store, join: Option<&Join>, dir: &Path) 
             .find(|member| member.id == own.id && member.address != own.address)
             .map(|member| member.address.clone())
     };
-    let (mut membership, mut logged) = (store.membership(), Announced::Listed);
+    let (mut membership, mut logged) = (store.membership(), AnnounceOutcome::Listed);
     loop {
         // The sender lives as long as `store`.
         let Ok(Some(listed)) = membership
@@ -34,7 +34,7 @@ pub(super) async fn keep_listed(store: &Store, join: Option<&Join>, dir: &Path) 
         };
         let mut announced = store.announce(Vec::new()).await;
         // The others may have moved too.
-        if let (Announced::Unanswered, Some(join)) = (&announced, join)
+        if let (AnnounceOutcome::Unanswered, Some(join)) = (&announced, join)
             && let Ok(Ok(elsewhere)) = tokio::time::timeout(ASKING_MAX, join.members(dir)).await
         {
             announced = store.announce(elsewhere).await;
@@ -42,7 +42,7 @@ pub(super) async fn keep_listed(store: &Store, join: Option<&Join>, dir: &Path) 
         if announced != logged {
             log(&announced, &listed, &own.address);
         }
-        tokio::time::sleep(if matches!(announced, Announced::Refused(_)) {
+        tokio::time::sleep(if matches!(announced, AnnounceOutcome::Refused(_)) {
             REFUSED_PAUSE
         } else {
             RETRY_PAUSE
@@ -52,18 +52,18 @@ pub(super) async fn keep_listed(store: &Store, join: Option<&Join>, dir: &Path) 
     }
 }
 
-fn log(announced: &Announced, listed: &str, address: &str) {
+fn log(announced: &AnnounceOutcome, listed: &str, address: &str) {
     match announced {
-        Announced::Listed | Announced::Accepted => {
+        AnnounceOutcome::Listed | AnnounceOutcome::Accepted => {
             tracing::info!(address, before = listed, "told the other servers the new address of this one");
         }
-        Announced::Unanswered => tracing::warn!(
+        AnnounceOutcome::Unanswered => tracing::warn!(
             address,
             listed,
             fix = "start the other servers; if their addresses have changed too, start all but one with --join and the new URL of that one",
             "the cluster knows this server by another address, and no other server answers"
         ),
-        Announced::Refused(why) => tracing::warn!(
+        AnnounceOutcome::Refused(why) => tracing::warn!(
             address,
             listed,
             why,

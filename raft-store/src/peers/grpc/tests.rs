@@ -105,7 +105,7 @@ fn admission(from: u64, address: &str) -> PeerRequest {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_over_tls() {
     let authority = Authority::new();
-    let first = start(&authority, 1, Begin::Found).await;
+    let first = start(&authority, 1, Begin::NewCluster).await;
     let newcomers = join_all([2, 3].map(|member| start(&authority, member, Begin::Join))).await;
     let way = Grpc::new(authority.client(&authority));
     for (newcomer, id) in newcomers.iter().zip(2..) {
@@ -141,7 +141,7 @@ async fn a_member_that_joins_gets_the_history_that_its_snapshot_lacks() {
     let authority = Authority::new();
     let retention = Retention { age: Duration::from_secs(3600), bytes: 1 << 30 };
     let limits = Limits { history_changes_max: 4, ..Limits::default() };
-    let first = start_with(&authority, 1, Begin::Found, limits).await;
+    let first = start_with(&authority, 1, Begin::NewCluster, limits).await;
     first.store.past().retain(retention);
     let oldest = applied(&first.store, put("a", "oldest")).await;
     while first.store.oldest() <= oldest {
@@ -171,7 +171,7 @@ async fn a_member_that_joins_gets_the_history_that_its_snapshot_lacks() {
 #[tokio::test]
 async fn a_certificate_of_another_authority_is_refused() {
     let (ours, theirs) = (Authority::new(), Authority::new());
-    let member = start(&ours, 1, Begin::Found).await;
+    let member = start(&ours, 1, Begin::NewCluster).await;
     let call = |way: Grpc| {
         let address = member.address.clone();
         async move {
@@ -189,7 +189,7 @@ async fn a_certificate_of_another_authority_is_refused() {
 #[tokio::test]
 async fn a_member_of_another_cluster_is_refused() {
     let authority = Authority::new();
-    let member = start(&authority, 1, Begin::Found).await;
+    let member = start(&authority, 1, Begin::NewCluster).await;
     let PeerRequest::Admit(mut request) = admission(9, "127.0.0.1:1") else { unreachable!() };
     request.envelope.as_mut().expect("made above").cluster = "other".into();
     let way = Grpc::new(authority.client(&authority));
