@@ -9,11 +9,15 @@ use super::text::block;
 
 static PACKED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptions.tsv.gz"));
 
-/// All objects have these two fields. Only this definition describes them.
+/// All objects have these two fields. Lists take their descriptions from this definition.
 const EVERY_OBJECT: (&[&str], &str) =
     (&["apiVersion", "kind"], "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions");
-/// The common fields of all lists are described by one definition.
-const EVERY_LIST: (&[&str], &str) = (&["-", "items", "metadata"], "io.k8s.List");
+/// The descriptions of all lists, for which k8s-openapi has none.
+const EVERY_LIST: [(&str, &str); 3] = [
+    ("-", "A list of objects of one kind."),
+    ("items", "List of objects."),
+    ("metadata", "Metadata of the list."),
+];
 
 /// The unpacked descriptions.
 pub struct Descriptions {
@@ -31,10 +35,14 @@ impl Descriptions {
 
     /// Returns the description of a field. `-` is the definition itself.
     pub fn of(&self, definition: &str, field: &str) -> Option<String> {
-        let shared = |(fields, owner): (&[&str], &'static str)| fields.contains(&field).then_some(owner);
-        let list = || shared(EVERY_LIST).filter(|_| definition.ends_with("List"));
-        let owners = [Some(definition), shared(EVERY_OBJECT), list()];
-        owners.into_iter().flatten().find_map(|owner| self.row(owner, field))
+        let (common, owner) = EVERY_OBJECT;
+        let of_object = || self.row(common.contains(&field).then_some(owner)?, field);
+        let of_list = || {
+            let (_, text) =
+                EVERY_LIST.iter().find(|(name, _)| *name == field && definition.ends_with("List"))?;
+            Some((*text).to_owned())
+        };
+        self.row(definition, field).or_else(of_object).or_else(of_list)
     }
 
     fn row(&self, definition: &str, field: &str) -> Option<String> {
