@@ -20,6 +20,8 @@ mod language;
 mod manifests;
 #[path = "tidy/pod_fields.rs"]
 mod pod_fields;
+#[path = "tidy/upstream.rs"]
+mod upstream;
 #[path = "tidy/version.rs"]
 mod version;
 

@@ -1,5 +1,4 @@
-//! Modules of a crate that import each other say why: the comment at the top of one of them has a sentence that begins
-//! with "Import circle with" and the path of the other module. No circle remains without the imports explained so.
+//! The modules of a crate do not import each other in a circle. The rule has no exceptions.
 //!
 //! Imports are followed through re-exports. A module and the modules inside of it may import each other.
 
@@ -12,7 +11,6 @@ use regex::Regex;
 
 use crate::{EDGES, files, read, root, shown};
 
-const MARK: &str = "//! Import circle with `";
 /// Comments, literals, and items for tests.
 const NO_IMPORTS: &str =
     r##"(?s)//[^\n]*|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])'|#\[cfg\(test\)\]\n[^;{]*(?:;|\{.*?\n\})"##;
@@ -23,7 +21,7 @@ type Names = Vec<String>;
 type Modules = BTreeMap<Names, Vec<(String, Names)>>;
 
 #[test]
-fn import_circles_are_explained() {
+fn modules_have_no_import_circles() {
     let is_code = |file: &Path| {
         file.extension().is_some_and(|extension| extension == "rs") && !shown(file).contains("tests")
     };
@@ -34,7 +32,11 @@ fn import_circles_are_explained() {
         let texts = found.iter().map(|file| (module_of(file, &source), read(file))).collect();
         wrong.extend(circles(&texts).into_iter().map(|circle| format!("{folder}: {circle}")));
     }
-    assert!(wrong.is_empty(), "explain one of these imports, or move what causes it:\n{}", wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "these modules import each other; move what they share below them:\n{}",
+        wrong.join("\n")
+    );
 }
 
 #[test]
@@ -47,8 +49,8 @@ fn finds_circles() {
         circles(&files.map(|(name, text)| (names(name), text.to_owned())).into())
     };
     assert_eq!(check(a), ["a -> b -> a"]);
-    assert_eq!(check(&format!("{MARK}b`: each calls the other.\n{a}")), [""; 0]);
-    assert_eq!(check(&format!("{MARK}b`: wrong.")), ["a does not import b, which its comment explains"]);
+    assert_eq!(check("use crate::c::X;"), ["a -> c -> b -> a"], "through a re-export");
+    assert_eq!(check(""), [""; 0]);
 }
 
 fn names(path: &str) -> Names {
@@ -66,21 +68,14 @@ fn module_of(file: &Path, source: &Path) -> Names {
 
 fn circles(texts: &BTreeMap<Names, String>) -> Vec<String> {
     let modules: Modules = texts.iter().map(|(name, text)| (name.clone(), imports(text))).collect();
-    let (mut edges, mut wrong) = (BTreeMap::new(), Vec::new());
-    for (name, text) in texts {
-        let used = modules[name].iter().filter_map(|(_, path)| resolve(&modules, name, path, 0));
-        let mut used: BTreeSet<Names> =
+    let mut edges = BTreeMap::new();
+    for (name, imported) in &modules {
+        let used = imported.iter().filter_map(|(_, path)| resolve(&modules, name, path, 0));
+        let used: BTreeSet<Names> =
             used.filter(|other| !other.starts_with(name) && !name.starts_with(other)).collect();
-        let explained = text.lines().filter_map(|line| line.strip_prefix(MARK)?.split("`:").next());
-        for other in explained.flat_map(|list| list.split('`').step_by(2)) {
-            if !used.remove(&names(other)) {
-                let name = name.join("::");
-                wrong.push(format!("{name} does not import {other}, which its comment explains"));
-            }
-        }
         edges.insert(name.clone(), used);
     }
-    let mut done = BTreeSet::new();
+    let (mut done, mut wrong) = (BTreeSet::new(), Vec::new());
     edges.keys().for_each(|name| visit(name, &edges, &mut Vec::new(), &mut done, &mut wrong));
     wrong
 }
