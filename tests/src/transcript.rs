@@ -2,7 +2,7 @@
 //! the same time.
 //!
 //! ```text
-//! # get: what this story tests, for docs/STATUS.md
+//! # get: what this story tests, for docs/internals/testing.md
 //! # on: dev
 //! $ kubectl create configmap a --from-literal=k=v
 //! configmap/a created
@@ -61,7 +61,7 @@ impl Step {
 /// A parsed story.
 #[derive(Debug, Clone)]
 pub struct Story {
-    /// The name of the story in docs/STATUS.md.
+    /// The name of the story in docs/internals/testing.md.
     pub name: String,
     /// What the story tests, in one sentence.
     pub title: String,

@@ -1,5 +1,5 @@
 //! Plays every story with every supported kubectl (on a node with the oldest and the newest version), and checks that
-//! docs/STATUS.md lists every story. No write of a component may be refused meanwhile.
+//! docs/internals/testing.md lists every story. No write of a component may be refused meanwhile.
 //!
 //! `STORY=get` plays one story, `KUBECTL=1.27` uses one version, and `UPDATE=1` rewrites the transcripts.
 
@@ -146,15 +146,15 @@ fn stories_on_a_node() {
 }
 
 #[test]
-fn status_lists_every_story() {
-    let status = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/STATUS.md");
-    let status = std::fs::read_to_string(status).expect("docs/STATUS.md");
+fn the_page_on_testing_lists_every_story() {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/internals/testing.md");
+    let page = std::fs::read_to_string(page).expect("docs/internals/testing.md");
     let mut missing = Vec::new();
     for (_, story) in ["dev", "node"].into_iter().flat_map(stories) {
         let row = format!("| {} | {} |", story.name, story.title);
-        if !status.contains(&row) {
+        if !page.contains(&row) {
             missing.push(row);
         }
     }
-    assert!(missing.is_empty(), "docs/STATUS.md lacks these rows:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "docs/internals/testing.md lacks these rows:\n{}", missing.join("\n"));
 }
