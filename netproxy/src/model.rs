@@ -2,6 +2,8 @@
 //! behind each.
 //!
 //! The model is pure. A change of one Service or of one of its EndpointSlices recomputes only that Service.
+//!
+//! Upstream: `pkg/proxy`.
 
 mod input;
 mod limits;

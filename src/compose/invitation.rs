@@ -48,7 +48,7 @@ pub(super) struct Issuer {
 
 /// The result of an attempt to use a token.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Redeemed {
+pub(super) enum Redemption {
     /// This use was counted.
     Counted { used: usize, uses: usize },
     /// The token is not one of this cluster, or was revoked.
@@ -110,10 +110,10 @@ impl Issuer {
     ///
     /// # Errors
     /// The API does not answer, or another server has counted a use at the same time. The joining server then asks again.
-    pub(super) async fn redeem(&self, client: &Client, token: &JoinToken) -> Result<Redeemed, kube::Error> {
+    pub(super) async fn redeem(&self, client: &Client, token: &JoinToken) -> Result<Redemption, kube::Error> {
         for _ in 0..READS_MAX {
             let secret: Secret = match client.get(&Resource::of::<Secret>(), NAMESPACE, &name(token)).await {
-                Err(error) if runtime::failure::is_not_found(&error) => return Ok(Redeemed::Unknown),
+                Err(error) if runtime::failure::is_not_found(&error) => return Ok(Redemption::Unknown),
                 found => found?,
             };
             let lease = lease(client, &name(token)).await?;
@@ -122,19 +122,19 @@ impl Issuer {
             };
             let invitation =
                 Invitation::of(&secret, lease.as_ref()).filter(|found| proves("proof", &found.terms()));
-            let Some(invitation) = invitation else { return Ok(Redeemed::Unknown) };
+            let Some(invitation) = invitation else { return Ok(Redemption::Unknown) };
             if !invitation.is_usable(Timestamp::now()) {
-                return Ok(Redeemed::Ended("it has expired or is used up"));
+                return Ok(Redemption::Ended("it has expired or is used up"));
             }
             // A token of an older version gets its Lease with its first use.
             if lease.as_ref().map_or(!token.is_sealed(), |lease| proves("seal", &self.sealed(lease))) {
                 let (used, uid) = (invitation.used + 1, secret.metadata.uid.unwrap_or_default());
                 self.count(client, token, used, (&uid, lease.as_ref())).await?;
-                return Ok(Redeemed::Counted { used, uses: invitation.uses });
+                return Ok(Redemption::Counted { used, uses: invitation.uses });
             }
             tokio::time::sleep(READ_PAUSE).await;
         }
-        Ok(Redeemed::Ended("its Secret or its Lease was changed or restored"))
+        Ok(Redemption::Ended("its Secret or its Lease was changed or restored"))
     }
 
     /// Writes the number of uses. The write of the Lease decides between two servers that count at the same time.

@@ -28,7 +28,7 @@ use raft_store::peers::{Begin, Member, PeerReply, PeerRequest, Peering, Transpor
 use raft_store::{MemberId, Seams, Store};
 use tokio_util::sync::CancellationToken;
 
-use super::server_token::{self, Accepted};
+use super::server_token::{self, AcceptedToken};
 use crate::backup::schedule::Backups;
 use crate::failure::{Code, Failure, Step};
 use crate::private_file::write_private;
@@ -295,11 +295,11 @@ impl Peers {
         &self,
         authority: &Authority,
         backups: Backups,
-        keys: tokio::sync::mpsc::Sender<crate::keys::rotation::Asked>,
-    ) -> Result<(OwnPages, Accepted), Failure> {
+        keys: tokio::sync::mpsc::Sender<crate::keys::rotation::PendingRequest>,
+    ) -> Result<(OwnPages, AcceptedToken), Failure> {
         let token = JoinToken::load_or_create(&self.dir.join(server_token::FILE), authority)
             .step("cannot prepare the join token")?;
-        let token = Accepted::new(token);
+        let token = AcceptedToken::new(token);
         let pages = pages::pages(token.clone(), self.dir.clone(), backups, keys, self.contacts.clone());
         Ok((pages, token))
     }

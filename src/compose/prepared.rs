@@ -18,14 +18,14 @@ use super::advertising::Advertising;
 use super::data_dir::Inventory;
 use super::peers::{self, Peers, PeersConfig};
 use super::renewal::Renewal;
-use super::server_token::Accepted;
+use super::server_token::AcceptedToken;
 use super::{
     Access, Administrator, ServerConfig, VERSION, agent, data_dir, joining, metrics, node_name, sealing,
 };
 use crate::backup::schedule::Backups;
 use crate::config::cluster::ClusterSettings;
 use crate::failure::{Failure, Step};
-use crate::keys::rotation::{Asked, Keys};
+use crate::keys::rotation::{Keys, PendingRequest};
 
 /// A server whose API is about to answer.
 pub(super) struct Prepared {
@@ -36,12 +36,12 @@ pub(super) struct Prepared {
     pub(super) store: Store,
     pub(super) backups: Backups,
     /// The encryption keys of a member of a cluster, with the requests about them.
-    pub(super) keys: Option<(Keys, mpsc::Receiver<Asked>)>,
+    pub(super) keys: Option<(Keys, mpsc::Receiver<PendingRequest>)>,
     pub(super) peers: Option<Peers>,
     /// Ends the connections to other servers.
     pub(super) peering: CancellationToken,
     /// The token that joining servers show.
-    pub(super) server_token: Option<Accepted>,
+    pub(super) server_token: Option<AcceptedToken>,
     /// Signs the tokens of service accounts.
     pub(super) tokens: Signer,
     pub(super) metrics: metrics::Metrics,

@@ -15,7 +15,7 @@ use k8s::k8s_openapi::api::core::v1::Secret;
 use runtime::{DeleteOptions, Event, PatchKind, Resource, Source, Watch};
 use serde_json::{Value, json};
 
-use super::invitation::{Issuer, Redeemed};
+use super::invitation::{Issuer, Redemption};
 use super::joining;
 use crate::failure::{Failure, Step};
 use crate::keys::file::KeyFile;
@@ -31,13 +31,13 @@ const BOND: AssociatedData<'_> =
 
 /// The token that a server accepts. Clones share it.
 #[derive(Clone)]
-pub(super) struct Accepted {
+pub(super) struct AcceptedToken {
     token: Arc<RwLock<JoinToken>>,
     /// Reads invitations, as soon as the API answers.
     client: Arc<OnceLock<runtime::Client>>,
 }
 
-impl Accepted {
+impl AcceptedToken {
     pub(super) fn new(token: JoinToken) -> Self {
         Self { token: Arc::new(RwLock::new(token)), client: Arc::default() }
     }
@@ -51,7 +51,7 @@ impl Accepted {
     ///
     /// # Errors
     /// That is not known yet.
-    pub(super) async fn redeem(&self, token: JoinToken, dir: &Path) -> Result<Redeemed, String> {
+    pub(super) async fn redeem(&self, token: JoinToken, dir: &Path) -> Result<Redemption, String> {
         let client = self.client.get().ok_or("the server is starting")?.clone();
         let issuer = Issuer::read(self.current(), dir).map_err(|error| error.to_string())?;
         // A client that disconnects between the two writes would end the token.

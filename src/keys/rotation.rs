@@ -75,7 +75,7 @@ pub struct Report {
     pub rotation: Option<Rotation>,
 }
 
-pub type Asked = (Request, oneshot::Sender<Result<Report, Failure>>);
+pub type PendingRequest = (Request, oneshot::Sender<Result<Report, Failure>>);
 
 /// The data of the ConfigMap. Each server adds the entry `server-ID` with the step that it has taken.
 #[derive(Deserialize)]
@@ -159,7 +159,7 @@ impl Keys {
     }
 
     /// Follows the offers and answers requests, for as long as it is polled.
-    pub async fn run(self, signing: Signing, backups: Backups, mut requests: mpsc::Receiver<Asked>) {
+    pub async fn run(self, signing: Signing, backups: Backups, mut requests: mpsc::Receiver<PendingRequest>) {
         let turn = Semaphore::new(1);
         let answering = async {
             let mut running = FuturesUnordered::new();
@@ -182,7 +182,7 @@ impl Keys {
     }
 
     /// Requests that change encryption keys wait for `turn`. The steps of `signing` have preconditions, and need not.
-    async fn serve(&self, (request, answer): Asked, signing: &Signing, turn: &Semaphore) {
+    async fn serve(&self, (request, answer): PendingRequest, signing: &Signing, turn: &Semaphore) {
         let _turn = match request {
             Request::Status | Request::Signing(..) => None,
             _ => turn.acquire().await.ok(),

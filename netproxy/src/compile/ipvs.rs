@@ -24,7 +24,7 @@ mod objects;
 
 pub use base::base;
 pub use element::SetElement;
-pub use ledger::{Command, Found, Ledger};
+pub use ledger::{Command, InstalledObjects, Ledger};
 pub use objects::{Objects, Server, ServerKey, objects};
 
 /// The dummy device that has the addresses of all Services. kube-proxy uses the same name.

@@ -18,7 +18,7 @@ use super::addresses::{self, Device};
 use super::netlink::{Netlink, Request};
 use super::settings;
 use super::tables::{ELEMENTS_MAX, Tables};
-use crate::compile::ipvs::{Command, DEVICE, Found, ServerKey};
+use crate::compile::ipvs::{Command, DEVICE, InstalledObjects, ServerKey};
 use crate::compile::nftables::{TABLE, Transaction};
 
 /// Kernel settings of the network namespace that Services need.
@@ -109,11 +109,14 @@ impl Ipvs {
     ///
     /// # Errors
     /// The kernel rejected a request.
-    pub fn found(&mut self, node: &BTreeSet<IpAddr>) -> io::Result<Found> {
+    pub fn found(&mut self, node: &BTreeSet<IpAddr>) -> io::Result<InstalledObjects> {
         let all = addresses::list(&mut self.route)?;
         let own =
             all.into_iter().filter(|(device, address)| *device == self.device && !is_link_local(*address));
-        let mut found = Found { addresses: own.map(|(_, address)| address).collect(), ..Found::default() };
+        let mut found = InstalledObjects {
+            addresses: own.map(|(_, address)| address).collect(),
+            ..InstalledObjects::default()
+        };
         for (key, ServerState { affinity, is_marked }) in self.family.servers(&mut self.generic)? {
             let at = key.address;
             let node_port = NODE_PORTS.contains(&at.port()) && node.contains(&at.ip());

@@ -1,4 +1,6 @@
 //! All Services and EndpointSlices that the proxy knows, and the frontends that follow from them.
+//!
+//! Upstream: `pkg/proxy`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

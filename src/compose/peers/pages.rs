@@ -19,9 +19,9 @@ use tokio::time::Instant;
 use super::contacts::Contacts;
 use super::{join, members, requests, upgrade};
 use crate::backup::schedule::Backups;
-use crate::compose::invitation::Redeemed;
-use crate::compose::server_token::{self, Accepted};
-use crate::keys::rotation::Asked;
+use crate::compose::invitation::Redemption;
+use crate::compose::server_token::{self, AcceptedToken};
+use crate::keys::rotation::PendingRequest;
 
 /// The users that logs name for the join token and, followed by its public id, for a token from `kontiki token create`.
 const JOIN_USER: &str = "kontiki:join-token";
@@ -31,10 +31,10 @@ const REFUSAL_LOGGED_EVERY: Duration = Duration::from_secs(10);
 
 /// Builds the handler for all pages.
 pub(super) fn pages(
-    token: Accepted,
+    token: AcceptedToken,
     dir: PathBuf,
     backups: Backups,
-    keys: tokio::sync::mpsc::Sender<Asked>,
+    keys: tokio::sync::mpsc::Sender<PendingRequest>,
     contacts: Arc<Contacts>,
 ) -> OwnPages {
     let pages = Arc::new(Pages { token, dir, backups, keys, contacts, refusal_logged: Mutex::default() });
@@ -64,21 +64,21 @@ pub(super) fn pages(
 }
 
 struct Pages {
-    token: Accepted,
+    token: AcceptedToken,
     dir: PathBuf,
     backups: Backups,
-    keys: tokio::sync::mpsc::Sender<Asked>,
+    keys: tokio::sync::mpsc::Sender<PendingRequest>,
     contacts: Arc<Contacts>,
     /// When the last unknown token was logged.
     refusal_logged: Mutex<Option<Instant>>,
 }
 
 /// A status code with its text, and the user that the audit log names.
-type Answer = ((u16, String), Option<UserInfo>);
+type PageResponse = ((u16, String), Option<UserInfo>);
 
 impl Pages {
     /// `shown` is the token of the client, and `peer` its address.
-    async fn answer(&self, page: Page, (shown, peer): (&str, Option<IpAddr>), query: &str) -> Answer {
+    async fn answer(&self, page: Page, (shown, peer): (&str, Option<IpAddr>), query: &str) -> PageResponse {
         let from = peer.map(tracing::field::display);
         if !self.token.is(shown) {
             return match JoinToken::parse(shown).filter(|_| page == Page::Join) {
@@ -115,28 +115,28 @@ impl Pages {
     }
 
     /// Answers a server that joins with a token from `kontiki token create`.
-    async fn invited(&self, token: JoinToken, peer: Option<IpAddr>) -> Answer {
+    async fn invited(&self, token: JoinToken, peer: Option<IpAddr>) -> PageResponse {
         // Only an answer with the keys counts as a use.
         let (200, keys) = join::page(&self.dir, &self.backups.store) else {
             return ((503, "not ready yet\n".to_owned()), None);
         };
         let (from, user) = (peer.map(tracing::field::display), format!("{INVITED_USER}{}", token.id()));
         let answer = match self.token.redeem(token, &self.dir).await {
-            Ok(Redeemed::Counted { used, uses }) => {
+            Ok(Redemption::Counted { used, uses }) => {
                 tracing::info!(from, token = %user, used, uses, "sent the keys of the cluster to a server that joins");
                 (200, keys)
             }
-            Ok(Redeemed::Ended(why)) => {
+            Ok(Redemption::Ended(why)) => {
                 tracing::warn!(from, token = %user, why, "refused a server that asked to join");
                 refusal()
             }
-            Ok(Redeemed::Unknown) => return self.unknown(peer),
+            Ok(Redemption::Unknown) => return self.unknown(peer),
             Err(why) => return ((503, format!("cannot check the token: {why}\n")), None),
         };
         (answer, Some(UserInfo::authenticated(&user, &[])))
     }
 
-    fn unknown(&self, peer: Option<IpAddr>) -> Answer {
+    fn unknown(&self, peer: Option<IpAddr>) -> PageResponse {
         let mut logged = self.refusal_logged.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.is_none_or(|at| at.elapsed() >= REFUSAL_LOGGED_EVERY) {
             *logged = Some(Instant::now());

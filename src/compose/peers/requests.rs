@@ -26,7 +26,7 @@ pub(super) async fn backups(query: &str, backups: Backups, dir: PathBuf) -> (u16
     )
 }
 
-pub(super) async fn keys(query: &str, keys: mpsc::Sender<rotation::Asked>) -> (u16, String) {
+pub(super) async fn keys(query: &str, keys: mpsc::Sender<rotation::PendingRequest>) -> (u16, String) {
     let answering = async {
         let (sender, answer) = oneshot::channel();
         keys.send((decode(query)?, sender)).await.step("the server is stopping")?;

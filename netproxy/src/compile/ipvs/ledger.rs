@@ -51,7 +51,7 @@ impl Command {
 
 /// The objects of an earlier run that the kernel still has.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct InstalledObjects {
     /// The virtual servers, each with its active backends and with those that are being drained.
     pub servers: BTreeMap<ServerKey, (Server, BTreeSet<SocketAddr>)>,
     /// The addresses of the dummy device.
@@ -71,7 +71,7 @@ impl Ledger {
     /// Returns the ledger for the given Services, and the commands that turn the objects of an earlier run into theirs.
     /// Objects in both sets are not touched, so that a restart of the proxy interrupts no connection. The nftables sets
     /// are expected to be empty.
-    pub fn new(found: Found, wanted: &[(ServiceId, Objects)]) -> (Self, Vec<Command>) {
+    pub fn new(found: InstalledObjects, wanted: &[(ServiceId, Objects)]) -> (Self, Vec<Command>) {
         let mut ledger = Self::default();
         let mut whole = Objects::default();
         for (service, objects) in wanted {

@@ -10,7 +10,7 @@ use std::ops::Bound;
 
 use super::super::addresses;
 use super::{Ipvs, SETTINGS};
-use crate::compile::ipvs::{Command, DEVICE, Found, Server, ServerKey};
+use crate::compile::ipvs::{Command, DEVICE, InstalledObjects, Server, ServerKey};
 use crate::model::Protocol;
 
 /// The number of virtual servers that one check reads.
@@ -26,7 +26,7 @@ pub(super) struct ExpectedObjects {
 }
 
 impl ExpectedObjects {
-    pub(super) fn of(found: &Found) -> Self {
+    pub(super) fn of(found: &InstalledObjects) -> Self {
         let servers = found.servers.iter().map(|(key, (server, _))| (*key, server.clone())).collect();
         Self { servers, addresses: found.addresses.clone(), checked: None }
     }

@@ -199,7 +199,7 @@ fn a_restart_changes_only_differences() {
         ..Server::default()
     };
     let key = |text: &str| ServerKey { protocol: Protocol::Tcp, address: text.parse().expect("an address") };
-    let found = Found {
+    let found = InstalledObjects {
         servers: BTreeMap::from([
             (key("10.96.0.7:80"), (server(&["5"]), BTreeSet::from([backend("6"), backend("7")]))),
             (key("10.96.0.8:80"), (server(&["5"]), BTreeSet::new())),
