@@ -33,6 +33,7 @@ use firewalld::Firewalld;
 use members::{AllowedSources, Members};
 pub use requirements::{Requirements, has_module};
 use ruleset::Ruleset;
+pub(crate) use verdict::Mechanism;
 pub use verdict::Verdict;
 
 const CHECK: Duration = Duration::from_secs(5);

@@ -37,6 +37,13 @@ pub trait Plane: Send {
     /// The kernel rejected a command.
     fn change(&mut self, changes: &[Change]) -> impl Future<Output = io::Result<()>> + Send;
 
+    /// Checks whether the kernel accepts the objects that do not depend on any Service, and leaves the Services as they are.
+    /// After an error of another method, this tells a fault of the host from one of a Service.
+    ///
+    /// # Errors
+    /// This host cannot implement any Service.
+    fn probe(&mut self) -> impl Future<Output = io::Result<()>> + Send;
+
     /// Waits until `maintain` has something to do. The future can be dropped at any time.
     fn wait_for_work(&mut self) -> impl Future<Output = ()> + Send {
         std::future::pending()

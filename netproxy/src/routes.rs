@@ -16,6 +16,7 @@ mod claims;
 mod link;
 mod masquerade;
 mod overlay;
+mod probe;
 mod reach;
 mod replies;
 mod table;
@@ -33,6 +34,7 @@ use runtime::{Event, PatchKind, Resource, Source, Watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::host::Verdict;
 use crate::kernel::{Nft, Presence};
 use crate::model::{Family, Range};
 pub(crate) use masquerade::TABLE as MASQUERADE_TABLE;
@@ -71,6 +73,8 @@ pub struct OwnNode {
     pub name: String,
     /// A client that may change it.
     pub client: kube::Client,
+    /// Learns whether the kernel accepts routes.
+    pub verdict: Option<Verdict>,
 }
 
 /// Keeps the routes of this machine up to date until `stop`. They remain afterwards, so that pods can still be reached.
@@ -82,14 +86,9 @@ pub fn run(client: kube::Client, options: Options, stop: CancellationToken) -> B
         let source = Source::all(&Resource::of::<Endpoints>())
             .fields("metadata.namespace=default,metadata.name=kubernetes");
         let servers = Watch::<Endpoints>::new(client, source);
-        let routes = match Routes::new(options) {
-            Ok(routes) => routes,
-            Err(error) => {
-                tracing::error!(%error, "cannot read the addresses of this host: it has no routes to pods");
-                return;
-            }
-        };
-        stop.run_until_cancelled(routes.follow(nodes, servers)).await;
+        if let Some(routes) = stop.run_until_cancelled(Routes::open(options)).await.flatten() {
+            stop.run_until_cancelled(routes.follow(nodes, servers)).await;
+        }
     })
 }
 
@@ -198,6 +197,7 @@ impl Routes {
                     pause = (pause * 2).min(RETRY_MAX);
                 }
             }
+            self.report(&result).await;
             if self.gives_up(&result) {
                 return;
             }
@@ -341,6 +341,11 @@ impl Routes {
         is_used || !self.far_servers.is_empty()
     }
 
+    /// Whether this host needs the VXLAN device whatever the Node objects of other hosts say.
+    fn requires_vxlan(&self) -> bool {
+        self.always_tunnels || !self.far_servers.is_empty()
+    }
+
     /// The nodes that get routes.
     fn reached(&self) -> impl Iterator<Item = &NodeRouting> + Clone {
         self.nodes.iter().filter(|(name, _)| !self.losers.contains_key(*name)).map(|(_, reach)| reach)
@@ -370,7 +375,11 @@ impl Routes {
     /// The kernel rejected a change, or this host could not publish its networks.
     pub async fn replace_all(&mut self) -> io::Result<()> {
         self.is_applied = false;
-        let mut rejected = self.prepare_vxlan()?;
+        // One node with a distant address must not take away the routes of a host that has no VXLAN.
+        let mut rejected = match self.prepare_vxlan() {
+            Err(error) if !self.requires_vxlan() => tolerated(Err(error))?,
+            prepared => prepared?,
+        };
         self.prepare_wireguard().await?;
         let wanted = self.wanted_routes();
         let mut table = Table::open(self.devices)?;

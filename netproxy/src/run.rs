@@ -17,6 +17,7 @@ use crate::diff::Applied;
 use crate::dns::{self, Clients, Resolver, Sockets, Zone};
 use crate::foreign::{ForeignPods, PodSet};
 use crate::health::Health;
+use crate::host::{Fault, Mechanism, Verdict};
 use crate::inputs::{COMPONENT, Inputs};
 use crate::kernel::{self, Ipvs, Presence};
 use crate::metrics::Metrics;
@@ -58,6 +59,8 @@ pub struct Options {
     pub upstreams: Vec<SocketAddr>,
     /// Where the proxy counts its work.
     pub metrics: Metrics,
+    /// Learns whether the kernel accepts rules. `None` if this process has no node.
+    pub verdict: Option<Verdict>,
 }
 
 /// Runs the service proxy and the DNS resolver until `stop`.
@@ -215,6 +218,7 @@ struct Proxy<P> {
     family: Family,
     exposures: Exposures,
     metrics: Metrics,
+    verdict: Option<Verdict>,
 }
 
 impl<P: Plane> Proxy<P> {
@@ -240,6 +244,7 @@ impl<P: Plane> Proxy<P> {
             pod_set: options.foreign_pods.clone().map(PodSet::new),
             is_applied: false,
             metrics: options.metrics.clone(),
+            verdict: options.verdict.clone(),
         }
     }
 
@@ -277,6 +282,10 @@ impl<P: Plane> Proxy<P> {
             tracing::warn!(%error, "failed to apply service rules, retrying");
             self.is_applied = false;
             self.metrics.failed();
+            if let Some(verdict) = &self.verdict {
+                let fault = self.plane.probe().await.err().map(|error| Fault::of_probe(&error));
+                verdict.report_attempt(Mechanism::Services, fault, Instant::now());
+            }
             self.applied = Applied::default();
             self.inputs.mark_all_changed();
             tokio::time::sleep(RETRY).await;
@@ -309,6 +318,9 @@ impl<P: Plane> Proxy<P> {
             self.apply_pods().await?;
             // Before the first rules, the kernel may not have connection tracking.
             kernel::tune_connection_tracking();
+            if let Some(verdict) = &self.verdict {
+                verdict.report_attempt(Mechanism::Services, None, Instant::now());
+            }
         }
         self.metrics.synced(began.elapsed(), changes.len());
         self.health.iter().for_each(|health| health.set_leaving(self.inputs.is_leaving));

@@ -201,7 +201,7 @@ pub(super) fn spawn(
         let policies = spawn_features(tasks, &clients, (&node, cluster, metrics), own, stop);
         options.network_gate = policies.or(foreign_pods.clone().map(network::foreign_gate));
     }
-    host::spawn(tasks, &clients, (&node, cluster), &mut options, stop);
+    let verdict = host::spawn(tasks, &clients, (&node, cluster), &mut options, stop);
     options.pod_mtu = netproxy::routes::mtu(node.address).ok();
     options.images = prepare_pulls(&node, cluster)?;
     options.tls = Some(clients.tls);
@@ -212,7 +212,7 @@ pub(super) fn spawn(
     options.host_stopping = shutdown.begun.clone();
     let running = shutdown.ended.clone().drop_guard();
     let (cancel, failure) = (stop.clone(), failed.clone());
-    let own = netproxy::routes::OwnNode { name: node.name.clone(), client: clients.agent.clone() };
+    let agent_client = clients.agent.clone();
     tasks.spawn(async move {
         let _running = running;
         let start = |stop| nodeagent::run(clients.agent.clone(), options.clone(), POD_RULES, stop);
@@ -221,13 +221,7 @@ pub(super) fn spawn(
         }
     });
     if node.cni_conf_dir.is_some() {
-        let routes = netproxy::routes::Options {
-            node: Some(own),
-            address: node.address,
-            pod_cidrs: pod_cidrs.clone(),
-            encrypts: cluster.pod_encryption,
-            always_tunnels: node.always_tunnels,
-        };
+        let routes = route_options(&node, cluster, agent_client, verdict.clone());
         spawn_routes(tasks, clients.proxy.clone(), routes, stop);
     }
     if clients.is_separate {
@@ -246,9 +240,26 @@ pub(super) fn spawn(
         mode: node.proxy_mode,
         upstreams: resolvers.unwrap_or(node.name_servers),
         metrics: metrics.proxy.clone(),
+        verdict,
     };
     tasks.spawn(run_proxy(clients.proxy, options, stop.clone(), failed));
     Ok(shutdown)
+}
+
+/// `client` has the permissions of the node agent.
+fn route_options(
+    node: &Node,
+    cluster: &ClusterSettings,
+    client: kube::Client,
+    verdict: Option<netproxy::host::Verdict>,
+) -> netproxy::routes::Options {
+    netproxy::routes::Options {
+        node: Some(netproxy::routes::OwnNode { name: node.name.clone(), client, verdict }),
+        address: node.address,
+        pod_cidrs: cluster.cluster_cidr.texts(),
+        encrypts: cluster.pod_encryption,
+        always_tunnels: node.always_tunnels,
+    }
 }
 
 async fn run_proxy(

@@ -153,6 +153,7 @@ pub async fn proxy(api: Connection, wanted: Proxy) -> Result<(), Failure> {
         mode: wanted.mode,
         upstreams: Vec::new(),
         metrics: netproxy::Metrics::default(),
+        verdict: None,
     };
     tokio::select! {
         result = signals()? => result,

@@ -1,5 +1,9 @@
 //! Decides whether the faults of a host make its node NotReady.
+//!
+//! Faults come from the preparation of the host, and from the loops that program the kernel. Those loops report only a failure
+//! of their probe, which contains no Service and no other node: what a user creates must never make nodes NotReady.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -8,14 +12,32 @@ use super::fault::Fault;
 
 /// How long a fault lasts before a Ready node stops being so. A firewall that restarts refuses changes for a moment.
 const GRACE: Duration = Duration::from_secs(20);
+/// How many attempts in a row have to fail besides. A single one can take longer than [`GRACE`].
+const ATTEMPTS_MIN: u32 = 3;
 /// The file beside the directory of the node agent that says that faults of the host count for this node.
 const MARK: &str = "checks-host";
 
-/// The result of the last attempt to prepare the host.
+/// The results of the last attempts to prepare the host and to program its kernel.
 #[derive(Debug, Clone)]
 pub struct Verdict {
     state: Arc<Mutex<State>>,
     records: PathBuf,
+}
+
+/// A loop that programs the kernel for pods.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Mechanism {
+    Routes,
+    Services,
+}
+
+/// The failed attempts of a mechanism since its last success.
+#[derive(Debug)]
+struct Failures {
+    complaint: String,
+    since: Instant,
+    count: u32,
+    is_lasting: bool,
 }
 
 #[derive(Debug)]
@@ -25,6 +47,7 @@ struct State {
     /// When the first of the last failed attempts ended.
     since: Option<Instant>,
     is_lasting: bool,
+    failing: BTreeMap<Mechanism, Failures>,
 }
 
 impl Verdict {
@@ -32,7 +55,8 @@ impl Verdict {
     pub fn new(records: PathBuf) -> Self {
         let is_inherited = Self::is_inherited(&records);
         let complaint = Some("the host is being prepared for pods".to_owned());
-        let state = State { is_inherited, complaint, since: None, is_lasting: false };
+        let state =
+            State { is_inherited, complaint, since: None, is_lasting: false, failing: BTreeMap::new() };
         let verdict = Self { state: Arc::new(Mutex::new(state)), records };
         if !is_inherited {
             verdict.mark();
@@ -49,7 +73,29 @@ impl Verdict {
     /// Why the node must not be Ready. `is_ready` says whether it is now.
     pub fn complaint(&self, is_ready: bool) -> Option<String> {
         let state = self.state.lock().expect("no holder panics");
-        state.complaint.clone().filter(|_| !state.is_inherited && (state.is_lasting || !is_ready))
+        let of_host = state.complaint.iter().map(|complaint| (complaint, state.is_lasting));
+        let of_mechanisms = state.failing.values().map(|failures| (&failures.complaint, failures.is_lasting));
+        let counts = |is_lasting: bool| !state.is_inherited && (is_lasting || !is_ready);
+        of_host
+            .chain(of_mechanisms)
+            .find(|(_, is_lasting)| counts(*is_lasting))
+            .map(|(complaint, _)| complaint.clone())
+    }
+
+    /// Records one attempt of a mechanism. `fault` is `None` if the host has done its part.
+    pub(crate) fn report_attempt(&self, mechanism: Mechanism, fault: Option<Fault>, now: Instant) {
+        let mut state = self.state.lock().expect("no holder panics");
+        let earlier = state.failing.remove(&mechanism);
+        let Some(Fault { cause, fix, .. }) = fault else { return };
+        let (since, count) =
+            earlier.map_or((now, 1), |earlier| (earlier.since, earlier.count.saturating_add(1)));
+        let operation = match mechanism {
+            Mechanism::Routes => "cannot set the routes to the pods of other nodes",
+            Mechanism::Services => "cannot apply the rules of Services",
+        };
+        let complaint = format!("{operation}: {cause} (fix: {fix})");
+        let is_lasting = count >= ATTEMPTS_MIN && now.duration_since(since) >= GRACE;
+        state.failing.insert(mechanism, Failures { complaint, since, count, is_lasting });
     }
 
     pub(super) fn report(&self, faults: &[Fault], now: Instant) {
@@ -110,6 +156,39 @@ mod tests {
         verdict.report(&fault, now + GRACE * 2);
         assert_eq!(permits(&verdict), [false, true], "the time begins again");
         std::fs::remove_dir_all(records.with_file_name("")).expect("removes");
+    }
+
+    /// Each word is one attempt of the routes, ten seconds after the one before: `x` fails, `o` succeeds, and `-` is a pause.
+    /// Returns [`permits`] after the last one.
+    fn after(attempts: &str) -> [bool; 2] {
+        let (records, mut now) = (folder("attempts"), Instant::now());
+        let verdict = Verdict::new(records.clone());
+        verdict.report(&[], now);
+        for attempt in attempts.split(' ') {
+            now += GRACE / 2;
+            if attempt != "-" {
+                verdict.report_attempt(
+                    Mechanism::Routes,
+                    (attempt == "x").then(|| Fault::new("no wg", "install it")),
+                    now,
+                );
+                verdict.report_attempt(Mechanism::Services, None, now);
+                verdict.report(&[], now);
+            }
+        }
+        let expected = "cannot set the routes to the pods of other nodes: no wg (fix: install it)";
+        assert_eq!(verdict.complaint(false).as_deref(), attempts.ends_with('x').then_some(expected));
+        std::fs::remove_dir_all(records.with_file_name("")).expect("removes");
+        permits(&verdict)
+    }
+
+    #[test]
+    fn a_mechanism_ends_the_readiness_only_if_it_fails_often_and_for_long() {
+        assert_eq!(after("x"), [false, true]);
+        assert_eq!(after("x - - x"), [false, true], "too few attempts");
+        assert_eq!(after("x x x"), [false, false]);
+        assert_eq!(after("x x x o"), [true, true], "the first success clears the fault");
+        assert_eq!(after("x x o x x"), [false, true], "the count begins again");
     }
 
     #[test]

@@ -54,6 +54,18 @@ impl Nft {
         Ok(script)
     }
 
+    /// Lets the kernel check a script without changing anything.
+    pub(crate) async fn check(self, script: &str) -> io::Result<()> {
+        feed(tool("nft").args(["--check", "-f", "-"]), script).await.map(drop).map_err(|error| {
+            let what = if error.kind() == io::ErrorKind::Other {
+                "nft rejected the rules"
+            } else {
+                "cannot run nft"
+            };
+            io::Error::new(error.kind(), format!("{what}: {error}"))
+        })
+    }
+
     /// Executes a script of nftables commands in one transaction.
     pub(crate) async fn apply(self, script: &str) -> io::Result<()> {
         feed(tool("nft").args(["-f", "-"]), script).await.map(drop).map_err(|error| match error.kind() {

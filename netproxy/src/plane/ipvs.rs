@@ -239,6 +239,13 @@ impl Plane for IpvsPlane {
         Ok(())
     }
 
+    async fn probe(&mut self) -> io::Result<()> {
+        // This adds and removes a virtual server, and creates the dummy device if it is missing.
+        drop(Ipvs::open()?);
+        let script: String = self.networks.iter().map(base).collect();
+        Nft.check(&script).await
+    }
+
     async fn wait_for_work(&mut self) {
         let drain_check = async {
             match self.next_drain_check {

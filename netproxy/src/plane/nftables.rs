@@ -94,6 +94,11 @@ impl Plane for NftablesPlane {
         self.send(None, changes).await
     }
 
+    async fn probe(&mut self) -> io::Result<()> {
+        let script: String = self.networks.iter().map(base).collect();
+        Nft.check(&script).await
+    }
+
     fn sent_bytes(&self) -> u64 {
         self.tables.sent_bytes()
     }

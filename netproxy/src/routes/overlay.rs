@@ -107,7 +107,9 @@ impl Overlay {
             None => Self::create(underlay)?,
         };
         let address = if underlay.address.is_ipv4() { 20 } else { 40 };
-        overlay.0.set_up(underlay.mtu, OVERHEAD + address, own)?;
+        overlay.0.set_up(underlay.mtu, OVERHEAD + address, own).map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot enable {DEVICE} on UDP port {PORT}: {error}"))
+        })?;
         overlay.accept_any_source();
         Ok(overlay)
     }

@@ -76,6 +76,11 @@ impl WireGuard {
         Ok(Self { index: link.device.0, private_key, public_key })
     }
 
+    /// Lets the device receive packets on its port, and leaves its peers as they are.
+    pub(super) async fn listen() -> io::Result<()> {
+        wg(&["set", DEVICE, "listen-port", &PORT.to_string()], "").await.map(drop)
+    }
+
     /// The index of the device.
     pub(super) fn index(&self) -> u32 {
         self.index

@@ -170,6 +170,11 @@ impl<'a, P: TestedPlane> Proxied<'a, P> {
         self.applied.record(changes);
     }
 
+    /// Runs the probe of the plane.
+    pub fn probe(&mut self) -> io::Result<()> {
+        self.runtime.block_on(self.plane.probe())
+    }
+
     /// Returns the plane.
     pub fn into_plane(self) -> P {
         self.plane

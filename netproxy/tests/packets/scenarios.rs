@@ -52,6 +52,9 @@ pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<Strin
             .err()
             .map(|why| format!("a held address has no node ports: {why}")),
     );
+    wrong.extend(
+        a_probe_changes_nothing(net, proxied).err().map(|why| format!("a probe changes nothing: {why}")),
+    );
     wrong.extend(loopback_is_private(net).err());
     wrong.extend(packets_for_the_node_have_no_mark(net).err());
     proxied.set("");
@@ -270,6 +273,13 @@ fn a_held_address_has_no_node_ports<P: TestedPlane>(
         .try_for_each(|(to, answer)| expect(&request(net, Flow::Tcp, "client", to, answer), answer));
     net.on_node("ip", &format!("addr del {}/32 dev to-client", held.ip()));
     result
+}
+
+/// The probe runs while the kernel still has the last rules that it accepted.
+fn a_probe_changes_nothing<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Result<(), String> {
+    proxied.set("ab");
+    proxied.probe().map_err(|error| error.to_string())?;
+    expect(&request(net, Flow::Tcp, "client", net.destination("cluster", Family::V4), "ab node"), "ab node")
 }
 
 /// The first of two Services with the same external address gets it, and the other one gets it back.

@@ -5,7 +5,8 @@ mod host;
 mod net;
 mod throughput;
 
-use std::net::IpAddr;
+use std::io::ErrorKind;
+use std::net::{IpAddr, UdpSocket};
 use std::process::Command;
 
 use k8s_openapi::api::core::v1::Node;
@@ -199,8 +200,30 @@ fn a_bad_node_does_not_stop_the_routes_to_others() {
     let nodes = vec![bad_node("10.244.0.0/24", "10.0.1.255", ""), net.node("one"), net.node("far")];
     let listed = net.inside("one", || local_runtime().block_on(one.on(Event::Listed(nodes))));
     assert!(listed.is_err_and(|error| error.to_string().contains("10.0.1.255")));
+    net.inside("one", || local_runtime().block_on(one.probe())).expect("that is no fault of this host");
     net.tell("one", &mut one, Event::Applied(net.node("two")));
     assert!(reaches("pod-two") && reaches("pod-far"), "later changes are applied: {}", routes());
+}
+
+/// Another program has the port of VXLAN. That makes a node NotReady if a server is behind the tunnel, but not for another Node
+/// object, which a user may have made up.
+#[test]
+fn a_missing_tunnel_is_a_fault_of_the_host_only_if_it_needs_one_itself() {
+    let Some(net) = Net::new("port", Underlay::V4) else { return };
+    let mut one = net.routes("one", true);
+    let (listed, server) = (net.listed(), net.address("far", true));
+    let routes = net.inside("one", || {
+        let (runtime, taken) = (local_runtime(), UdpSocket::bind("0.0.0.0:8472").expect("a free port"));
+        runtime.block_on(one.on(listed)).expect_err("the distant node gets no routes");
+        runtime.block_on(one.probe()).expect("the host needs no tunnel itself");
+        let routes = net.run("one", "ip", "route show proto 107");
+        runtime.block_on(one.on_servers(&[server])).expect_err("the server gets no routes");
+        let fault = runtime.block_on(one.probe()).expect_err("the host needs a tunnel");
+        assert_eq!(fault.kind(), ErrorKind::AddrInUse, "{fault}");
+        drop(taken);
+        routes
+    });
+    assert!(routes.contains("10.244.2.0/24") && !routes.contains("10.244.3.0/24"), "{routes}");
 }
 
 /// A node that is newer than the others.

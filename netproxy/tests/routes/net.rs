@@ -200,7 +200,7 @@ impl Net {
         });
         // The client has a task of its own.
         let _entered = self.api.enter();
-        let own = OwnNode { name: name.to_owned(), client: kube::Client::new(api, "default") };
+        let own = OwnNode { name: name.to_owned(), client: kube::Client::new(api, "default"), verdict: None };
         let options = Options {
             address: self.address(name, self.underlay != Underlay::V6),
             pod_cidrs: POD_CIDRS.map(str::to_owned).to_vec(),

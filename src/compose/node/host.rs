@@ -18,17 +18,17 @@ use crate::config::features::Feature;
 const CNI_RESULTS: &str = "/var/lib/cni/results";
 const CNI_FILE: &str = "10-kontiki.conflist";
 
-/// Has to be called before the node agent starts.
+/// Has to be called before the node agent starts. Returns where the routes and the service proxy report their faults.
 pub(super) fn spawn(
     tasks: &mut JoinSet<()>,
     clients: &Clients,
     (node, cluster): (&Node, &ClusterSettings),
     options: &mut nodeagent::Options,
     stop: &CancellationToken,
-) {
+) -> Option<Verdict> {
     let folder = node.cni_conf_dir.as_ref();
     if clients.is_separate && folder.is_none() {
-        return;
+        return None;
     }
     let has_services = !clients.is_separate && node.features.has(Feature::Proxy);
     let bridge =
@@ -41,10 +41,11 @@ pub(super) fn spawn(
         prefers_ipvs: has_services && matches!(node.proxy_mode, ProxyMode::Auto | ProxyMode::Ipvs),
     };
     let verdict = Verdict::new(options.state_dir());
-    let (client, asked) = (clients.proxy.clone(), verdict.clone());
+    let (client, asked, kept) = (clients.proxy.clone(), verdict.clone(), verdict.clone());
     options.host_check = Some(nodeagent::HostCheck(Arc::new(move |is_ready| asked.complaint(is_ready))));
     let keep = move || {
-        netproxy::host::keep(client.clone(), Host::new(requirements.clone(), bridge.clone()), verdict.clone())
+        netproxy::host::keep(client.clone(), Host::new(requirements.clone(), bridge.clone()), kept.clone())
     };
     tasks.spawn(stop.clone().run_until_cancelled_owned(retrying("host-network", keep)).map(drop));
+    Some(verdict)
 }
