@@ -16,6 +16,7 @@ use serde_json::json;
 use tokio::sync::{broadcast, mpsc};
 
 use crate::pod::spec;
+use crate::request;
 
 /// Number of events that may wait to be written. Further ones are dropped.
 const QUEUE_MAX: usize = 1024;
@@ -161,14 +162,14 @@ async fn write(client: Client, node_name: String, records: &mut mpsc::Receiver<R
         );
         if let Some(written) = history.written.get_mut(&identity) {
             written.count += 1;
-            if repeat(&client, written, record.at).await.is_ok() {
+            if request::within(request::LONG, repeat(&client, written, record.at)).await.is_ok() {
                 continue;
             }
             // The event has expired or its creation failed, so a new one is created.
             history.written.remove(&identity);
             history.order.retain(|other| *other != identity);
         }
-        match create(&client, &node_name, record).await {
+        match request::within(request::LONG, create(&client, &node_name, record)).await {
             Ok(written) => history.remember(identity, written),
             Err(error) => tracing::debug!(%error, "failed to write event"),
         }

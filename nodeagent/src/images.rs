@@ -398,7 +398,7 @@ impl Request<'_> {
         let (mut keyring, mut unusable) = (Keyring::default(), Vec::new());
         for reference in spec::spec(pod).image_pull_secrets.iter().flatten() {
             let name = &reference.name;
-            match self.images.objects.secret(spec::namespace(pod), name).await {
+            match self.images.objects.pod_secret((spec::uid(pod), spec::namespace(pod)), name).await {
                 Ok(Some(secret)) => {
                     if let Err(why) = keyring.add(&secret) {
                         unusable.push(format!("{name}: {why}"));

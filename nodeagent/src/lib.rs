@@ -34,6 +34,7 @@ mod plugins;
 mod pod;
 mod pressure;
 mod probe;
+mod request;
 pub mod runtime;
 pub mod selinux;
 pub mod server;

@@ -61,6 +61,7 @@ impl Shared {
             pod_ips,
             allocatable_cpu: i128::from(self.facts.allocatable_cpu()),
             allocatable_memory: i128::from(self.facts.allocatable_memory()),
+            allocatable_disk: i128::from(self.facts.allocatable_disk()),
         }
     }
 }

@@ -19,6 +19,8 @@ pub struct DownwardValues {
     pub allocatable_cpu: i128,
     /// Memory that pods may use, in bytes. Replaces a limit that is not set.
     pub allocatable_memory: i128,
+    /// The same for ephemeral storage.
+    pub allocatable_disk: i128,
 }
 
 /// Returns the value of a field. `metadata.labels` without a key gives all labels, one per line.
@@ -90,10 +92,13 @@ pub fn resource(
     let fallback = || match name {
         "cpu" => downward_values.allocatable_cpu,
         "memory" => downward_values.allocatable_memory * 1000,
+        "ephemeral-storage" => downward_values.allocatable_disk * 1000,
         _ => 0,
     };
+    let limit = |list: &Option<BTreeMap<String, Quantity>>| from(list).filter(|limit| *limit != 0);
+    let of_pod = spec::spec(pod).resources.as_ref().filter(|_| matches!(name, "cpu" | "memory"));
     let value = match list {
-        "limits" => from(&requirements.limits).unwrap_or_else(fallback),
+        "limits" => limit(&requirements.limits).or_else(|| limit(&of_pod?.limits)).unwrap_or_else(fallback),
         "requests" => from(&requirements.requests).unwrap_or(0),
         _ => return Err(format!("unsupported container resource : {}", selector.resource)),
     };
@@ -103,4 +108,35 @@ pub fn resource(
 
 fn millis(quantity: &Quantity) -> Option<i128> {
     quantity::millis(&quantity.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_missing_limit_is_that_of_the_pod_or_else_of_the_node() {
+        let node = DownwardValues {
+            allocatable_cpu: 4000,
+            allocatable_memory: 900,
+            allocatable_disk: 7000,
+            ..Default::default()
+        };
+        for (own, of_pod, name, expected) in [
+            (json!({"cpu": "1"}), json!({"cpu": "2"}), "limits.cpu", "1"),
+            (json!({}), json!({"cpu": "1250m"}), "limits.cpu", "2"),
+            (json!({"memory": "0"}), json!({"memory": "64"}), "limits.memory", "64"),
+            (json!({}), json!({"cpu": "2"}), "limits.memory", "900"),
+            (json!({}), json!({}), "limits.ephemeral-storage", "7000"),
+            (json!({}), json!({"cpu": "2"}), "requests.cpu", "0"),
+        ] {
+            let containers = json!([{"name": "c", "resources": {"limits": own}}]);
+            let pod = json!({"spec": {"resources": {"limits": of_pod}, "containers": containers}});
+            let selector = from_value(json!({"containerName": "c", "resource": name})).expect("a selector");
+            let found = resource(&from_value(pod).expect("a pod"), None, &node, &selector);
+            assert_eq!(found.as_deref(), Ok(expected), "{name}");
+        }
+    }
 }

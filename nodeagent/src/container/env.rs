@@ -358,6 +358,7 @@ mod tests {
             pod_ips: vec!["10.244.1.2".into(), "fd00::2".into()],
             allocatable_cpu: 2000,
             allocatable_memory: 1 << 30,
+            allocatable_disk: 0,
         };
         let container = &spec::main_containers(&pod)[0];
         let text = match environment(&pod, container, &downward_values, &sources(), &[]) {

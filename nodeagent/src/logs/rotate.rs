@@ -24,8 +24,14 @@ pub async fn run(runtime: &dyn Runtime, settings: &Kubelet, pods: Pods, shutdown
             () = tokio::time::sleep(CHECK_EVERY) => {}
         }
         for (id, path) in pods.running_logs() {
-            if std::fs::metadata(&path)
-                .is_ok_and(|metadata| metadata.len() > settings.container_log_max_size.0)
+            let size = std::fs::metadata(&path).map(|metadata| metadata.len());
+            // The runtime would fill the disk through a file that was deleted, and no log could be read.
+            if size.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) && path.is_absolute()
+            {
+                if let Err(error) = runtime.reopen_log(id).await {
+                    tracing::debug!(%error, log = %path.display(), "failed to replace a deleted log");
+                }
+            } else if size.is_ok_and(|size| size > settings.container_log_max_size.0)
                 && let Err(error) = rotate(runtime, id, &path, Timestamp::now())
                     .await
                     .and_then(|()| remove_oldest(&path, settings.container_log_max_files))

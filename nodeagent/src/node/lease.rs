@@ -13,6 +13,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use crate::request;
+
 /// Time between two renewals; upstream's value.
 const RENEW_EVERY: Duration = Duration::from_secs(10);
 /// Pause after a failed renewal.
@@ -26,7 +28,7 @@ const NAMESPACE: &str = "kube-node-lease";
 pub async fn run(client: Client, node: Node, shutdown: CancellationToken) {
     let mut last: Option<Value> = None;
     loop {
-        let renewed = renew(&client, &node, last.take()).await;
+        let renewed = request::within(request::SHORT, renew(&client, &node, last.take())).await;
         let pause = match renewed {
             Ok(lease) => {
                 last = Some(lease);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ::runtime::failure::{is_already_exists, is_not_found};
 use ::runtime::{PatchKind, Resource};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Node, NodeStatus};
+use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -17,6 +17,7 @@ use super::support::Support;
 use super::{cni, extended, handlers, lease};
 use crate::events::Severity;
 use crate::plugins::csi_node;
+use crate::request;
 use crate::runtime::report::Report;
 use crate::shared::Shared;
 use crate::volumes;
@@ -32,7 +33,7 @@ const SEND_EVERY: SignedDuration = SignedDuration::from_secs(300);
 pub async fn register(shared: &Shared, port: Option<u16>) -> Node {
     let mut pause = Duration::from_millis(100);
     loop {
-        match register_once(shared, port).await {
+        match request::within(request::LONG, register_once(shared, port)).await {
             Ok(node) => return node,
             Err(error) => tracing::debug!(%error, "failed to register node, retrying"),
         }
@@ -62,8 +63,10 @@ async fn register_once(shared: &Shared, port: Option<u16>) -> Result<Node, kube:
     get(shared).await
 }
 
-async fn get(shared: &Shared) -> Result<Node, kube::Error> {
-    shared.objects.client().get(&Resource::of::<Node>(), "", &shared.options.node_name).await
+/// Reads the Node object.
+pub async fn get(shared: &Shared) -> Result<Node, kube::Error> {
+    let (client, nodes) = (shared.objects.client(), Resource::of::<Node>());
+    request::within(request::SHORT, client.get(&nodes, "", &shared.options.node_name)).await
 }
 
 /// Corrects the labels and the annotation of a node that was registered earlier.
@@ -89,7 +92,8 @@ async fn patch(
     patch: &Value,
 ) -> Result<Node, kube::Error> {
     let place = ("", shared.options.node_name.as_str(), subresource);
-    shared.objects.client().patch(&Resource::of::<Node>(), place, kind, patch).await?;
+    let (client, nodes) = (shared.objects.client(), Resource::of::<Node>());
+    request::within(request::SHORT, client.patch(&nodes, place, kind, patch)).await?;
     get(shared).await
 }
 
@@ -130,7 +134,7 @@ async fn restore(shared: &Shared) -> Result<(), String> {
 async fn correct_volumes(shared: &Shared, node: &Node) {
     let listed = node.status.as_ref().and_then(|status| status.volumes_in_use.as_deref()).unwrap_or_default();
     if volumes::in_use(shared).is_ok_and(|used| used != listed)
-        && let Err(error) = volumes::report_in_use(shared).await
+        && let Ok(Err(error)) = tokio::time::timeout(request::SHORT, volumes::report_in_use(shared)).await
     {
         tracing::debug!(error = error.to_string(), "failed to report the volumes in use, retrying");
     }
@@ -143,6 +147,7 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
     let mut stored = node.status.clone().unwrap_or_default();
     let mut cidrs = pod_cidrs(&shared, &node);
     let mut sent: Option<Timestamp> = None;
+    let mut accepted = NodeStatus::default();
     let (mut node_pressure, mut devices) =
         (shared.node_pressure.subscribe(), shared.devices.offers.subscribe());
     loop {
@@ -151,6 +156,9 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
             Ok(node) => {
                 cidrs = pod_cidrs(&shared, &node);
                 stored = merged(stored, &node);
+                if own_part(&node, &stored) != accepted {
+                    sent = None;
+                }
                 if node.metadata.uid != dependents.uid {
                     dependents = Dependents::start(&shared, &node, true, &shutdown);
                     sent = None;
@@ -171,6 +179,7 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
                 Ok(node) => {
                     announce(&shared, &node, &stored, &status);
                     cidrs = pod_cidrs(&shared, &node);
+                    accepted = own_part(&node, &status);
                     stored = merged(status, &node);
                     sent = Some(now);
                 }
@@ -226,6 +235,26 @@ fn merged(mut status: NodeStatus, node: &Node) -> NodeStatus {
         }
     }
     status
+}
+
+/// The stored values of what the agent reports in `own`, in the spelling of the API server. If they change between two
+/// reports, another client has overwritten them. Of the conditions, only the types count, because [`merged`] compares them.
+fn own_part(node: &Node, own: &NodeStatus) -> NodeStatus {
+    let stored = node.status.clone().unwrap_or_default();
+    let is_own = |name: &String| own.capacity.as_ref().is_some_and(|all| all.contains_key(name));
+    let [capacity, allocatable] = [stored.capacity, stored.allocatable]
+        .map(|list| Some(list.into_iter().flatten().filter(|(name, _)| is_own(name)).collect()));
+    let is_stored = |kind: &String| stored.conditions.iter().flatten().any(|known| known.type_ == *kind);
+    let kinds = own.conditions.iter().flatten().map(|condition| condition.type_.clone()).filter(is_stored);
+    NodeStatus {
+        conditions: Some(kinds.map(|type_| NodeCondition { type_, ..NodeCondition::default() }).collect()),
+        addresses: stored.addresses,
+        daemon_endpoints: stored.daemon_endpoints,
+        node_info: stored.node_info,
+        capacity,
+        allocatable,
+        ..NodeStatus::default()
+    }
 }
 
 fn pod_cidrs(shared: &Shared, node: &Node) -> Vec<String> {
@@ -340,6 +369,7 @@ fn explained(
 #[cfg(test)]
 mod tests {
     use proto::cri::RuntimeCondition;
+    use serde_json::{Value, from_value, json};
 
     #[test]
     fn only_the_runtime_and_its_network_decide_readiness() {
@@ -351,5 +381,27 @@ mod tests {
             complaint.starts_with("container runtime network not ready: NetworkReady=false"),
             "{complaint}"
         );
+    }
+
+    #[test]
+    fn a_status_that_another_client_has_overwritten_is_noticed() {
+        let condition = |kind: &str| json!({"type": kind, "status": "True"});
+        let own = json!({"capacity": {"cpu": "2"}, "allocatable": {"cpu": "2"}, "conditions": [condition("Ready")],
+            "addresses": [{"type": "InternalIP", "address": "10.0.0.1"}]});
+        let part = |status: &Value| {
+            let node = from_value(json!({ "status": status })).expect("a node");
+            super::own_part(&node, &from_value(own.clone()).expect("a status"))
+        };
+        for (field, value, is_noticed) in [
+            ("addresses", json!([]), true),
+            ("allocatable", json!({"cpu": "0"}), true),
+            ("conditions", json!([]), true),
+            ("capacity", json!({"cpu": "2", "example.com/dongle": "1"}), false),
+            ("conditions", json!([condition("Ready"), condition("KernelDeadlock")]), false),
+        ] {
+            let mut changed = own.clone();
+            changed[field] = value;
+            assert_eq!(part(&changed) != part(&own), is_noticed, "{changed}");
+        }
     }
 }

@@ -8,8 +8,6 @@ use super::spec::Role;
 pub enum Action {
     /// Create directories, cgroups and volumes.
     SetUp,
-    /// Update the volumes whose sources may have changed.
-    RefreshVolumes,
     /// Create a sandbox.
     RunSandbox {
         /// Number of earlier sandboxes.

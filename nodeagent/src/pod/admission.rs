@@ -2,6 +2,7 @@
 //!
 //! Upstream: `pkg/kubelet/lifecycle`.
 
+use api_objects::node_affinity::{NodeAffinity, NodeIdentity};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::failure::{PodFailure, Reason};
@@ -23,6 +24,21 @@ pub fn admit_sysctls(pod: &Pod, allowed: &[String]) -> Result<(), PodFailure> {
     sysctls::forbidden(pod, allowed).map_or(Ok(()), |message| Err(refusal(Reason::SysctlForbidden, message)))
 }
 
+/// Rejects a pod whose node selector or required node affinity does not match the node.
+pub fn admit_affinity(pod: &Pod, node: NodeIdentity<'_>) -> Result<(), PodFailure> {
+    let spec = spec::spec(pod);
+    let declared = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
+    let affinity: NodeAffinity =
+        serde_json::to_value(declared).and_then(serde_json::from_value).unwrap_or_default();
+    let allows = affinity.allows(&spec.node_selector.clone().unwrap_or_default(), node);
+    if allows { Ok(()) } else { Err(wrong_node()) }
+}
+
+fn wrong_node() -> PodFailure {
+    let message = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
+    refusal(Reason::NodeAffinity, message.into())
+}
+
 /// Rejects a pod whose node selector does not match the node, or that does not fit beside the accepted pods.
 pub fn admit<'a>(
     pod: &Pod,
@@ -32,8 +48,7 @@ pub fn admit<'a>(
 ) -> Result<(), PodFailure> {
     let selector = spec::spec(pod).node_selector.iter().flatten();
     if selector.into_iter().any(|(key, value)| labels.get(key) != Some(value)) {
-        let message = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
-        return Err(refusal(Reason::NodeAffinity, message.into()));
+        return Err(wrong_node());
     }
     let mut used = Totals::default();
     let mut count = 0;

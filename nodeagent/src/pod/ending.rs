@@ -33,8 +33,10 @@ impl Ending {
     /// Adds the condition that marks a disruption.
     pub fn mark(&self, status: &mut PodStatus) {
         let conditions = status.conditions.get_or_insert_default();
-        if let Some(at) = self.disrupted.filter(|_| conditions.iter().all(|known| known.type_ != DISRUPTION))
-        {
+        let is_marked = conditions.iter().any(|known| known.type_ == DISRUPTION && known.status == "True");
+        if let Some(at) = self.disrupted.filter(|_| !is_marked) {
+            // The controllers set the condition to False after an eviction that did not happen.
+            conditions.retain(|known| known.type_ != DISRUPTION);
             conditions.push(PodCondition {
                 type_: DISRUPTION.to_owned(),
                 status: "True".to_owned(),

@@ -1,21 +1,18 @@
 //! Executes the actions of a plan. All decisions are in the plan.
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use super::action::Action;
 use super::memory::{Volumes, Waiting};
 use super::resources::{self, Totals};
 use super::round::{ActionFailed, Round, START_RETRY, Update};
-use super::{isolation, resize, spec, start, stop};
+use super::{isolation, remains, resize, spec, start, stop};
 use crate::container::sandbox;
 use crate::events::Severity;
 use crate::hardware::claims;
 use crate::hardware::grant::{self, Denial};
 use crate::node;
 use crate::volumes;
-
-/// Shortest time between two updates of the volumes.
-const RETRY: SignedDuration = SignedDuration::from_secs(2);
 
 /// Executes the actions in order, until one fails or the round is cancelled.
 pub async fn run(round: Round, actions: Vec<Action>) -> Result<(), ActionFailed> {
@@ -32,7 +29,6 @@ impl Round {
     async fn act(&self, action: Action) -> Result<(), ActionFailed> {
         match action {
             Action::SetUp => self.set_up().await,
-            Action::RefreshVolumes => self.refresh().await,
             Action::RunSandbox { attempt } => self.run_sandbox(attempt).await,
             Action::StopSandbox { id } => {
                 self.checked("stop sandbox", self.shared.runtime.stop_sandbox(id)).await
@@ -60,10 +56,7 @@ impl Round {
                 resize::run(self).await;
                 Ok(())
             }
-            Action::Remove { id } => {
-                self.remove_log_link(&id);
-                self.checked("remove container", self.shared.runtime.remove_container(id)).await
-            }
+            Action::Remove { id } => self.remove_container(&id).await,
             Action::TearDown => self.tear_down().await,
             Action::RemoveDirectories => self.remove_directories(),
         }
@@ -107,6 +100,10 @@ impl Round {
             self.send(Update::Volumes(self.memory.volumes.after_failure(self.now())));
             return Ok(());
         }
+        // The handler is recorded now, so that a pod of an earlier agent restarts without the API server.
+        if !self.observed.containers.is_empty() {
+            self.unless_cancelled(isolation::handler(&self.shared, pod, &self.observed)).await;
+        }
         // Running containers have their hardware, also while its driver is absent.
         if self.observed.running().next().is_none()
             && self.unless_cancelled(Box::pin(self.get_hardware())).await != Some(true)
@@ -121,7 +118,9 @@ impl Round {
             now: self.now(),
         };
         match self.unless_cancelled(volumes::set_up(context, pod)).await {
-            Some(Ok(refresh_at)) => self.send(Update::Volumes(Volumes::Ready { refresh_at })),
+            Some(Ok(())) => {
+                self.send(Update::Volumes(Volumes::Ready { count: spec::needed_volumes(pod).count() }))
+            }
             Some(Err(failure)) => {
                 self.shared.recorder.pod(pod, Severity::Warning, "FailedMount", failure.to_string());
                 self.send(Update::Volumes(self.memory.volumes.after_failure(self.now())));
@@ -165,37 +164,13 @@ impl Round {
         Ok(())
     }
 
-    async fn refresh(&self) -> Result<(), ActionFailed> {
-        let pod_dir = self.shared.options.pod_dir(spec::uid(&self.pod));
-        let downward_values = self.shared.downward_values(&self.pod, &self.ips());
-        let now = self.now();
-        let context = volumes::Context {
-            shared: &self.shared,
-            pod_dir: &pod_dir,
-            downward_values: &downward_values,
-            now,
-        };
-        let result = self.unless_cancelled(volumes::update(context, &self.pod)).await;
-        // The old content remains if a source cannot be read.
-        let refresh_at = match result {
-            Some(Ok(refresh_at)) => refresh_at.max(now + RETRY),
-            Some(Err(failure)) => {
-                self.shared.recorder.pod(&self.pod, Severity::Warning, "FailedMount", failure.to_string());
-                now + SignedDuration::from_secs(60)
-            }
-            None => now + RETRY,
-        };
-        self.send(Update::Volumes(Volumes::Ready { refresh_at }));
-        Ok(())
-    }
-
     async fn run_sandbox(&self, attempt: u32) -> Result<(), ActionFailed> {
         let (options, pod) = (&self.shared.options, &self.pod);
         if attempt > 0 {
             let message = "Pod sandbox changed, it will be killed and re-created.";
             self.shared.recorder.pod(pod, Severity::Normal, "SandboxChanged", message);
         }
-        let created = match isolation::of(&self.shared, pod).await {
+        let created = match isolation::of(&self.shared, pod, &self.observed).await {
             Ok(isolation) => {
                 let dns = self.dns();
                 for (reason, message) in dns.warnings {
@@ -248,29 +223,30 @@ impl Round {
         // Deleting through a mount would destroy data that does not belong to the pod.
         assert!(self.memory.torn_down, "directories are removed only after the volumes are unmounted");
         let (options, pod) = (&self.shared.options, &self.pod);
-        for container in &self.observed.containers {
-            self.remove_log_link(&container.id);
-        }
+        remains::remove_logs(options, spec::uid(pod));
         let removed = volumes::remove(&options.pod_dir(spec::uid(pod)));
         if let Err(error) = removed {
             tracing::warn!(pod = spec::full_name(pod), %error, "failed to remove pod directory");
         }
-        // Only the uid is known of a pod that an earlier agent has left behind.
-        let suffix = format!("_{}", spec::uid(pod));
-        for entry in std::fs::read_dir(&options.logs_dir).into_iter().flatten().flatten() {
-            if entry.file_name().to_string_lossy().ends_with(&suffix)
-                && let Err(error) = std::fs::remove_dir_all(entry.path())
-            {
-                tracing::warn!(pod = spec::full_name(pod), %error, "failed to remove logs");
-            }
-        }
         Ok(())
     }
 
-    fn remove_log_link(&self, id: &str) {
-        let container = self.observed.containers.iter().find(|container| container.id == id);
-        if let Some(link) = container.and_then(|container| self.log_link(&container.name, id)) {
+    async fn remove_container(&self, id: &str) -> Result<(), ActionFailed> {
+        self.checked("remove container", self.shared.runtime.remove_container(id.to_owned())).await?;
+        let Some(removed) = self.observed.containers.iter().find(|container| container.id == id) else {
+            return Ok(());
+        };
+        if let Some(link) = self.log_link(&removed.name, id) {
             let _ = std::fs::remove_file(link);
         }
+        let runs = || self.observed.containers.iter().filter(|container| container.name == removed.name);
+        let newest = runs().map(|run| run.attempt).max().unwrap_or(0);
+        // The plan removes the runs before this one as well.
+        let existing: Vec<u32> = runs()
+            .filter(|run| run.attempt > removed.attempt || run.is_running())
+            .map(|run| run.attempt)
+            .collect();
+        remains::remove_runs(&self.shared.options, &self.pod, &removed.name, newest, &existing);
+        Ok(())
     }
 }

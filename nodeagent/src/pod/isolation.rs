@@ -13,22 +13,23 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use serde_json::{Value, json};
 
+use super::observed::Observed;
 use super::spec;
 use crate::container::isolation::Isolation;
 use crate::container::security::IDS_PER_POD;
+use crate::request;
 use crate::shared::Shared;
 
 /// The file with the ids of a pod, in its directory. Name and content are upstream's, so that a node can be taken over.
 const FILE: &str = "userns";
+/// The file with the handler of the pod's runtime class, in its directory.
+const HANDLER_FILE: &str = "runtime-handler";
 /// Only one pod at a time gets ids, so that two pods never get the same.
 static ASSIGNING: Mutex<()> = Mutex::new(());
 
 /// Returns the isolation of a pod, or the reason why the node cannot provide it.
-pub async fn of(shared: &Shared, pod: &Pod) -> Result<Isolation, String> {
-    let handler = match spec::spec(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) {
-        Some(name) => handler(shared, name).await?,
-        None => String::new(),
-    };
+pub async fn of(shared: &Shared, pod: &Pod, observed: &Observed) -> Result<Isolation, String> {
+    let handler = handler(shared, pod, observed).await?;
     let (namespaces, recursive_read_only) = {
         let support = shared.support.read().expect("no panic while held");
         (support.user_namespaces(&handler), support.recursive_read_only(&handler))
@@ -53,12 +54,28 @@ fn unsupported(handler: &str) -> String {
     format!("can't set `spec.hostUsers: false`, {who} does not support user namespaces")
 }
 
-async fn handler(shared: &Shared, name: &str) -> Result<String, String> {
-    let class = shared.objects.client().get::<RuntimeClass>(&Resource::of::<RuntimeClass>(), "", name).await;
-    class.map(|class| class.handler).map_err(|error| match is_not_found(&error) {
+/// Returns the handler of the pod's runtime class; that of the runtime has an empty name. A pod keeps its handler once it has
+/// a container, and then restarts without the API server. Until then, users can replace a wrong class.
+pub async fn handler(shared: &Shared, pod: &Pod, observed: &Observed) -> Result<String, String> {
+    let Some(name) = spec::spec(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
+        return Ok(String::new());
+    };
+    let file = shared.options.pod_dir(spec::uid(pod)).join(HANDLER_FILE);
+    // The line break shows that the file is complete.
+    let recorded = std::fs::read_to_string(&file).unwrap_or_default();
+    if let Some(handler) = recorded.strip_suffix('\n').filter(|_| !observed.containers.is_empty()) {
+        return Ok(handler.to_owned());
+    }
+    let (client, classes) = (shared.objects.client(), Resource::of::<RuntimeClass>());
+    let class = request::within(request::SHORT, client.get::<RuntimeClass>(&classes, "", name)).await;
+    let handler = class.map(|class| class.handler).map_err(|error| match is_not_found(&error) {
         true => format!("runtimeclass.node.k8s.io {name:?} not found"),
         false => format!("failed to lookup RuntimeClass {name}: {error}"),
-    })
+    })?;
+    if let Err(error) = std::fs::write(&file, format!("{handler}\n")) {
+        tracing::warn!(file = %file.display(), %error, "failed to record the runtime handler of a pod");
+    }
+    Ok(handler)
 }
 
 /// Returns the first of the ids of the node that a pod's user namespace uses. `pods` contains the directories of all pods.

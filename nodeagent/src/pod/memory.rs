@@ -38,8 +38,8 @@ pub enum Volumes {
     Unknown,
     /// All volumes are set up.
     Ready {
-        /// Time of the next update of their content.
-        refresh_at: Timestamp,
+        /// Their number. An ephemeral container may need another one.
+        count: usize,
     },
     /// A volume could not be set up.
     Failed {
@@ -69,6 +69,8 @@ pub struct Memory {
     pub unhealthy: BTreeMap<String, FailedProbe>,
     /// Names of the containers that the current round starts. Their back-off has been checked already.
     pub starting: std::collections::BTreeSet<String>,
+    /// Ids of the containers whose postStart hook has not ended. They are neither ready nor probed.
+    pub in_hook: std::collections::BTreeSet<String>,
     /// CPU and memory that the containers have, by id.
     pub sizes: BTreeMap<String, Amounts>,
     /// CPU and memory that the pod's cgroup has. Zero if another agent created it; `None` before it exists.
@@ -98,6 +100,11 @@ pub struct Pull {
 }
 
 impl Volumes {
+    /// Whether every volume that the pod needs is set up.
+    pub fn are_ready(&self, pod: &Pod) -> bool {
+        matches!(self, Volumes::Ready { count } if *count == spec::needed_volumes(pod).count())
+    }
+
     /// Returns the state after a failure at `now`. The pause doubles from half a second to two minutes, as
     /// upstream's.
     pub fn after_failure(&self, now: Timestamp) -> Self {

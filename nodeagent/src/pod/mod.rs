@@ -27,6 +27,8 @@ pub mod plan;
 pub mod pods;
 pub mod preemption;
 pub mod pull;
+pub mod refresh;
+pub mod remains;
 pub mod report;
 pub mod reset;
 pub mod resize;

@@ -84,7 +84,7 @@ fn plan_run(view: &View<'_>) -> Plan {
     let mut plan = match volume_step(view) {
         Step::Do(action) => return Plan::act(action),
         Step::Wait(at) => return Plan { wake_at: Some(at), ..Plan::default() },
-        Step::Done(next_update) => Plan { wake_at: next_update, ..Plan::default() },
+        Step::Done => Plan::default(),
     };
     let sources = reset::sources(view.pod, view.observed);
     if sources.iter().any(|source| back_off(view, source).is_none()) {
@@ -110,7 +110,7 @@ fn plan_run(view: &View<'_>) -> Plan {
 enum Step {
     Do(Action),
     Wait(Timestamp),
-    Done(Option<Timestamp>),
+    Done,
 }
 
 /// Returns the action for the volumes. No container may start before they are set up.
@@ -120,8 +120,8 @@ fn volume_step(view: &View<'_>) -> Step {
         Volumes::Failed { retry_at, .. } if view.now >= retry_at => Step::Do(Action::SetUp),
         // Running containers continue. Probes are not acted upon until the volumes are set up.
         Volumes::Failed { retry_at, .. } => Step::Wait(retry_at),
-        Volumes::Ready { refresh_at } if view.now >= refresh_at => Step::Do(Action::RefreshVolumes),
-        Volumes::Ready { refresh_at } => Step::Done(Some(refresh_at)),
+        Volumes::Ready { .. } if view.memory.volumes.are_ready(view.pod) => Step::Done,
+        Volumes::Ready { .. } => Step::Do(Action::SetUp),
     }
 }
 
@@ -156,13 +156,15 @@ fn plan_sandbox(view: &View<'_>, mut plan: Plan) -> Plan {
     if !wants_sandbox(view) {
         return plan;
     }
-    // A sandbox whose pause process has died still occupies its network.
-    plan.actions.extend(stop_sandboxes(view.observed));
     match view.memory.sandbox_retry_at {
         Some(retry_at) if view.now < retry_at => plan.wake(retry_at),
         _ => {
+            // A sandbox whose pause process has died still occupies its network.
+            plan.actions.extend(stop_sandboxes(view.observed));
             let attempt = view.observed.sandboxes.first().map_or(0, |sandbox| sandbox.attempt + 1);
             plan.actions.push(Action::RunSandbox { attempt });
+            // Sandboxes that die at once would otherwise accumulate.
+            plan.actions.extend(remove_surplus(view.observed));
         }
     }
     plan
@@ -307,10 +309,14 @@ fn plan_running(
         FailedProbe::Liveness => "liveness",
         FailedProbe::Startup => "startup",
     };
-    let restarts = spec::restart_policy(view.pod, container) != "Never";
-    let message = format!("{subject} failed {which} probe{}", suffix(restarts));
-    // The restart is planned when the container has ended.
+    let policy = spec::restart_policy(view.pod, container);
+    let message = format!("{subject} failed {which} probe{}", suffix(policy != "Never"));
     plan.actions.push(Action::Kill(vec![Kill::new(running, message, Cause::Probe(probe))]));
+    // A container that answers the stop signal with the exit code 0 has not succeeded. With the other policies, the restart is
+    // planned when the container has ended.
+    if policy == "OnFailure" {
+        plan.actions.push(start(view, sandbox, role, container));
+    }
 }
 
 /// The name of a role in events.

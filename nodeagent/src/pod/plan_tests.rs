@@ -25,13 +25,13 @@ fn now() -> Timestamp {
     Timestamp::UNIX_EPOCH + SignedDuration::from_hours(24)
 }
 
-struct Situation {
-    pod: Pod,
-    observed: Observed,
-    memory: Memory,
+pub(super) struct Situation {
+    pub pod: Pod,
+    pub observed: Observed,
+    pub memory: Memory,
 }
 
-fn situation(text: &str, remembered: &str) -> Situation {
+pub(super) fn situation(text: &str, remembered: &str) -> Situation {
     let mut parts = text.split('|').map(str::trim);
     let pod = parts.next().expect("a pod");
     let sandbox = parts.next().expect("a sandbox");
@@ -129,12 +129,11 @@ fn container_of(text: &str, index: usize) -> Container {
 }
 
 fn memory(text: &str) -> Memory {
-    let refresh_at = now() + SignedDuration::from_secs(60);
-    let mut memory = Memory { volumes: Volumes::Ready { refresh_at }, ..Memory::default() };
+    let mut memory = Memory { volumes: Volumes::Ready { count: 0 }, ..Memory::default() };
     for word in text.split(", ").filter(|word| !word.is_empty()) {
         match word.split(' ').collect::<Vec<_>>().as_slice() {
             ["novolumes"] => memory.volumes = Volumes::Unknown,
-            ["stale"] => memory.volumes = Volumes::Ready { refresh_at: now() },
+            ["stale"] => memory.volumes = Volumes::Ready { count: 1 },
             ["torndown"] => memory.torn_down = true,
             ["backoff", name, seconds] => {
                 let delay = SignedDuration::from_secs(seconds.parse().expect("a number"));
@@ -165,7 +164,6 @@ fn print(plan: &Plan) -> String {
 fn action(action: &Action) -> String {
     match action {
         Action::SetUp => "set up".into(),
-        Action::RefreshVolumes => "refresh".into(),
         Action::RunSandbox { attempt } => format!("run sandbox {attempt}"),
         Action::StopSandbox { .. } => "stop sandbox".into(),
         Action::RemoveSandbox { .. } => "remove sandbox".into(),
@@ -219,7 +217,7 @@ fn from_nothing_to_running() {
 #[test]
 fn running_containers_are_left_alone() {
     check("Always a | ready | a#7 running", "", "");
-    check("Always a | ready | a#7 running", "stale", "refresh");
+    check("Always a | ready | a#7 running", "stale", "set up");
     check("Never a | ready | a#0 running", "", "");
 }
 
@@ -241,7 +239,7 @@ fn restarts_wait_for_their_back_off() {
     check("Always a | ready | a#1 exit 1 3", "backoff a 10, starting a", "");
     let plan = planned(Goal::Run, "Always a | ready | a#1 exit 1 3", "backoff a 80");
     assert_eq!(plan.held_back[0].1, "back-off 1m20s restarting failed container=a pod=p_ns(u)");
-    assert_eq!(plan.wake_at, Some(now() + SignedDuration::from_secs(60)));
+    assert_eq!(plan.wake_at, Some(now() + SignedDuration::from_secs(77)));
 }
 
 #[test]
@@ -336,6 +334,7 @@ fn ephemeral_containers_start_at_once_and_only_once() {
 #[test]
 fn failed_probes_stop_the_container() {
     check("Always a b | ready | a#0 running, b#0 running", "liveness b0", "kill b");
+    check("OnFailure a | ready | a#0 running", "liveness a0", "kill a, start a#1");
     let kill = |text: &str| match planned(Goal::Run, text, "liveness a0").actions.as_slice() {
         [Action::Kill(kills)] => kills[0].message.clone(),
         other => panic!("{other:?}"),
@@ -356,6 +355,19 @@ fn a_dead_sandbox_is_replaced() {
     // In a new sandbox all containers start again, including init containers.
     check("Always init:x a | ready | ~x#0 exit 0 9, ~a#0 exit 137 9", "", "start x#1");
     check("Always init:x a | ready | ~x#0 exit 0 9, ~a#0 exit 137 9, x#1 exit 0 1", "", "start a#1");
+}
+
+/// An action during the pause would be repeated without a pause.
+#[test]
+fn a_failed_sandbox_is_retried_after_a_pause_and_dead_ones_are_removed() {
+    let Situation { pod, mut observed, mut memory } = situation("Always a | dead", "");
+    observed.sandboxes.push(Sandbox { id: "older".into(), ..observed.sandboxes[0].clone() });
+    let shown = |memory: &Memory| {
+        print(&plan(&View { pod: &pod, observed: &observed, memory, goal: Goal::Run, now: now() }))
+    };
+    assert_eq!(shown(&memory), "stop sandbox, stop sandbox, run sandbox 1, remove sandbox");
+    memory.sandbox_retry_at = Some(now() + SignedDuration::from_secs(1));
+    assert_eq!(shown(&memory), "");
 }
 
 #[test]

@@ -6,15 +6,19 @@
 
 use std::time::Duration;
 
+use ::runtime::failure::is_not_found;
 use ::runtime::{Client, DeleteOptions, PatchKind, Resource};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 
 use super::{resize, spec};
+use crate::request;
 
 /// Pause after a failed request.
 const RETRY: Duration = Duration::from_secs(2);
+/// Pause before the same difference is corrected again, so that two clients do not overwrite each other at full speed.
+const REPEAT: Duration = Duration::from_millis(250);
 
 /// The desired state of the pod's object.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -27,17 +31,32 @@ pub struct Report {
     pub delete: bool,
     /// The status that the API server has, according to the watch.
     pub stored: PodStatus,
+    /// The resource version of `stored`. A client that undoes a write of the agent may leave the same status as before it.
+    pub version: Option<String>,
 }
 
-/// Sends reports until the channel closes or the object no longer exists.
+impl Report {
+    /// Whether this report has the same difference as an earlier one.
+    fn repeats(&self, earlier: &Report) -> bool {
+        (&self.status, &self.stored, self.delete) == (&earlier.status, &earlier.stored, earlier.delete)
+            && self.status.as_ref().is_some_and(|status| patch(&self.stored, status).is_some())
+    }
+}
+
+/// Sends reports until the channel closes or the agent has deleted the object.
 pub async fn run(client: Client, pod: std::sync::Arc<Pod>, mut reports: watch::Receiver<Report>) {
     let mut has_warned = false;
+    let mut sent = Report::default();
     loop {
+        let is_repeated = reports.borrow().repeats(&sent);
+        if is_repeated {
+            tokio::time::sleep(REPEAT).await;
+        }
         let report = reports.borrow_and_update().clone();
-        match send(&client, &pod, &report).await {
-            // The object that shows a static pod is created again.
-            Ok(SendOutcome::Deleted) if !spec::is_static(&pod) => return,
-            Ok(_) => {
+        match request::within(request::LONG, send(&client, &pod, &report)).await {
+            Ok(SendOutcome::Deleted) => return,
+            Ok(SendOutcome::Done) => {
+                sent = report;
                 if reports.changed().await.is_err() {
                     return;
                 }
@@ -71,10 +90,9 @@ async fn send(client: &Client, pod: &Pod, report: &Report) -> Result<SendOutcome
         let body = json!({ "metadata": { "uid": object }, "status": status });
         let place = (spec::namespace(pod), spec::name(pod), "status");
         let result = client.patch(&resource, place, PatchKind::Strategic, &body).await;
-        if is_deleted(&result) {
-            return Ok(SendOutcome::Deleted);
-        }
         match result {
+            // The watch delivers the deletion, or another version if the object exists after all.
+            Err(error) if is_not_found(&error) => return Ok(SendOutcome::Done),
             // The last status of a pod is lost with its object anyway.
             Err(error) if report.delete && is_refused(&error) => {
                 let pod = spec::full_name(pod);
@@ -83,7 +101,8 @@ async fn send(client: &Client, pod: &Pod, report: &Report) -> Result<SendOutcome
             other => drop(other?),
         }
     }
-    if !report.delete {
+    // The object that shows a static pod belongs to the task of the mirrors.
+    if !report.delete || spec::is_static(pod) {
         return Ok(SendOutcome::Done);
     }
     let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::of(spec::uid(pod)) };
@@ -97,7 +116,7 @@ async fn send(client: &Client, pod: &Pod, report: &Report) -> Result<SendOutcome
 
 /// Whether the same request would be refused again.
 fn is_refused(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if (400..500).contains(&status.code) && status.code != 429)
+    matches!(error, kube::Error::Api(status) if (400..500).contains(&status.code) && ![409, 429].contains(&status.code))
 }
 
 /// Whether the object no longer exists. Another object with the same name counts as well.
@@ -226,12 +245,8 @@ mod tests {
         let client = Client::new(kube::Client::new(service, "default"));
         let status = Some(PodStatus { phase: Some("Failed".into()), ..PodStatus::default() });
         let object = Some("u".to_owned());
-        let report = |delete| Report {
-            object: object.clone(),
-            status: status.clone(),
-            delete,
-            stored: PodStatus::default(),
-        };
+        let report =
+            |delete| Report { object: object.clone(), status: status.clone(), delete, ..Report::default() };
         assert!(send(&client, &Pod::default(), &report(false)).await.is_err(), "it is sent again");
         assert!(matches!(send(&client, &Pod::default(), &report(true)).await, Ok(SendOutcome::Deleted)));
     }
@@ -259,5 +274,39 @@ mod tests {
             json!({"conditions": [{"type": "Initialized", "status": "True"}, of("True", None)]}),
             json!({"conditions": [{"type": "Ready", "status": "True", "reason": null}]}),
         );
+    }
+
+    /// The server gives these answers in order; 0 stands for none. Each time it has accepted the status or has not found the
+    /// pod, the watch delivers a new version with the old status.
+    #[tokio::test(start_paused = true)]
+    async fn a_status_is_sent_until_the_stored_one_is_equal() {
+        const CODES: [u16; 6] = [0, 409, 200, 404, 200, 200];
+        let (asked, mut requests) = tokio::sync::mpsc::unbounded_channel();
+        let mut codes = CODES.into_iter();
+        let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
+            let code = codes.next().expect("no further request");
+            asked.send(code).expect("the test listens");
+            async move {
+                if code == 0 {
+                    std::future::pending::<()>().await;
+                }
+                let status = json!({"kind": "Status", "status": "Failure", "code": code, "metadata": {}});
+                let body = http_body_util::Full::new(bytes::Bytes::from(status.to_string()));
+                http::Response::builder().status(code).body(body)
+            }
+        });
+        let status = PodStatus { phase: Some("Running".into()), ..PodStatus::default() };
+        let first = Report { object: Some("u".into()), status: Some(status.clone()), ..Report::default() };
+        let (reports, receiver) = watch::channel(first);
+        tokio::spawn(run(Client::new(kube::Client::new(service, "default")), Default::default(), receiver));
+        for (index, code) in CODES.into_iter().enumerate() {
+            let request = tokio::time::timeout(request::LONG * 2, requests.recv()).await;
+            assert_eq!(request.ok().flatten(), Some(code), "{index}");
+            if matches!(code, 200 | 404) {
+                reports.send_modify(|report| report.version = Some(index.to_string()));
+            }
+        }
+        reports.send_modify(|report| report.stored = status);
+        assert!(tokio::time::timeout(Duration::from_secs(600), requests.recv()).await.is_err());
     }
 }

@@ -77,7 +77,10 @@ pub fn is_done(pod: &Pod, observed: &Observed) -> bool {
 
 /// Returns the status of a container that was removed, given its status before; `None` if it did not run before.
 pub fn removed(old: &ContainerStatus) -> Option<ContainerStatus> {
-    old.state.as_ref().filter(|state| state.waiting.is_none())?;
+    // While a container waits for its back-off, its end is its last state.
+    let last = old.last_state.as_ref().and_then(|state| state.terminated.as_ref()?.container_id.as_ref());
+    let is_held_back = last.is_some() && last == old.container_id.as_ref();
+    old.state.as_ref().filter(|state| state.waiting.is_none() || is_held_back)?;
     let waiting = ContainerStateWaiting { reason: Some(REASON.into()), message: Some(MESSAGE.into()) };
     let terminated = ContainerStateTerminated {
         exit_code: 137,

@@ -111,7 +111,7 @@ async fn apply(round: &Round) -> Result<(), String> {
         let used = cgroups.container(pod, &running.id).and_then(|path| cgroups.used_memory(&path));
         fits(&format!("container {:?}", container.name), used, Some(wanted.memory_limit))?;
     }
-    fits("the pod", cgroups.used_memory_of(pod), resources::totals(pod).memory_limit)?;
+    fits("pod", cgroups.used_memory_of(pod), resources::totals(pod).memory_limit)?;
     // A container's limit may not exceed the pod's at any time. The pod therefore grows first and shrinks last.
     cgroups.raise(pod).await.map_err(|error| error.to_string())?;
     for (container, running, wanted) in outdated {
@@ -128,7 +128,7 @@ async fn apply(round: &Round) -> Result<(), String> {
 fn fits(what: &str, used: Option<u64>, limit: Option<i128>) -> Result<(), String> {
     match (used, limit.filter(|limit| *limit != 0)) {
         (Some(used), Some(limit)) if i128::from(used) >= limit => {
-            Err(format!("{what} uses {used} bytes of memory, and its new limit is {limit}"))
+            Err(format!("attempting to set {what} memory limit ({limit}) below current usage ({used})"))
         }
         _ => Ok(()),
     }

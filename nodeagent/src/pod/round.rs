@@ -22,7 +22,7 @@ pub const START_RETRY: SignedDuration = SignedDuration::from_secs(10);
 /// A change of the worker's memory, sent while actions are executed.
 #[derive(Debug)]
 pub enum Update {
-    /// Result of setting up or updating the volumes.
+    /// Result of setting up the volumes.
     Volumes(Volumes),
     /// No sandbox is created before this time.
     SandboxRetry(Option<Timestamp>),
@@ -32,6 +32,8 @@ pub enum Update {
     Retry(String, Option<Timestamp>),
     /// The state of the pulls of an image.
     Pull(String, Option<Pull>),
+    /// Whether the container with this id waits for the end of its postStart hook.
+    InHook(String, bool),
     /// The preStop hook of the container with this id has started.
     Stopping(String),
     /// The container with this id has this CPU and memory.
@@ -63,6 +65,8 @@ impl Update {
             Update::Waiting(name, waiting) => put(&mut memory.waiting, name, waiting),
             Update::Retry(name, at) => put(&mut memory.retry_at, name, at),
             Update::Pull(image, pull) => put(&mut memory.pulls, image, pull),
+            Update::InHook(id, true) => drop(memory.in_hook.insert(id)),
+            Update::InHook(id, false) => drop(memory.in_hook.remove(&id)),
             Update::Stopping(id) => {
                 memory.stopping.entry(id).or_insert_with(Timestamp::now);
             }

@@ -12,7 +12,7 @@ use super::kill::{Cause, Kill};
 use super::memory::Waiting;
 use super::round::{Round, START_RETRY, Update};
 use super::spec::{self, Role};
-use super::{env_files, isolation, pull, resources, stop};
+use super::{env_files, isolation, pull, remains, resources, stop};
 use crate::container::env::{self, Environment, Sources};
 use crate::container::isolation::Isolation;
 use crate::container::{config, files, sandbox};
@@ -51,7 +51,9 @@ async fn pass_gate(round: &Round, sandbox_id: &str) -> Result<(), String> {
     let (Some(gate), metadata) = (&round.shared.options.network_gate, &round.pod.metadata) else {
         return Ok(());
     };
-    if spec::host_network(&round.pod) || spec::is_static(&round.pod) {
+    // The gate asks the API server. A sandbox with a container has passed it, so that a restart does not wait.
+    let has_passed = round.observed.containers.iter().any(|container| container.sandbox == sandbox_id);
+    if has_passed || spec::host_network(&round.pod) || spec::is_static(&round.pod) {
         return Ok(());
     }
     let sandbox = round.observed.sandboxes.iter().filter(|sandbox| sandbox.id == sandbox_id);
@@ -75,9 +77,21 @@ pub async fn start(round: &Round, sandbox_id: String, name: &str, role: Role, at
     };
     let result = match result {
         Ok(id) => {
+            // The runtime may have lost earlier containers, and a restart of all containers leaves their files.
+            let runs = round.observed.containers.iter().filter(|other| other.name == name);
+            let existing: Vec<u32> = runs.map(|run| run.attempt).collect();
+            remains::remove_runs(&round.shared.options, &round.pod, name, attempt, &existing);
             let size = resources::amounts(&round.pod, container.resources.as_ref());
+            let has_hook = container.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
+            if has_hook {
+                round.send(Update::InHook(id.clone(), true));
+            }
             round.send(Update::Sized(id.clone(), size));
-            begin(round, container, role, &id).await
+            let begun = begin(round, container, role, &id).await;
+            if has_hook && !round.cancelled.is_cancelled() {
+                round.send(Update::InHook(id, false));
+            }
+            begun
         }
         Err(failure) => Err(failure),
     };
@@ -109,11 +123,7 @@ fn attempts_on_disk(round: &Round, name: &str) -> u32 {
     let pod = &round.pod;
     let dir =
         round.shared.options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod)).join(name);
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let numbers = entries.filter_map(|entry| {
-        entry.file_name().to_string_lossy().split('.').next().and_then(|number| number.parse::<u32>().ok())
-    });
-    numbers.max().map_or(0, |last| last + 1)
+    remains::entries(&dir).filter_map(|file| remains::attempt(&file)).max().map_or(0, |last| last + 1)
 }
 
 async fn create(
@@ -132,7 +142,7 @@ async fn create(
     let environment = environment.map_err(record)?;
     let images = image_volumes::mount(round, volumes).await;
     let images = images.map_err(Failure::new("CreateContainerError")).map_err(record)?;
-    let isolation = isolation::of(&round.shared, &round.pod).await;
+    let isolation = isolation::of(&round.shared, &round.pod, &round.observed).await;
     let isolation = isolation.map_err(Failure::new("CreateContainerConfigError")).map_err(record)?;
     let inputs = StartInputs { environment: &environment, images: &images, isolation: &isolation };
     let described = describe(round, container, image, attempt, inputs);
@@ -169,6 +179,13 @@ async fn with_hardware(
             permissions: if volume.is_some_and(volumes::is_read_only) { "r" } else { "mrw" }.to_owned(),
         });
     }
+    let groups = &mut config
+        .linux
+        .get_or_insert_default()
+        .security_context
+        .get_or_insert_default()
+        .supplemental_groups;
+    groups.extend(volumes::groups(&shared.options.pod_dir(spec::uid(pod))));
     config.cdi_devices = claims::devices(shared, pod, container)?;
     let limits = config.linux.get_or_insert_default().resources.get_or_insert_default();
     cpusets::confine(shared, spec::uid(pod), &container.name, limits)?;
@@ -177,17 +194,17 @@ async fn with_hardware(
 }
 
 async fn environment(round: &Round, container: &Container) -> Result<Environment, String> {
-    let namespace = spec::namespace(&round.pod);
+    let owner = (spec::uid(&round.pod), spec::namespace(&round.pod));
     let references = env::references(container);
     let objects = &round.shared.objects;
     let mut sources = Sources::default();
     for name in references.config_maps {
-        let found = objects.config_map(namespace, &name).await.map_err(|error| error.to_string())?;
+        let found = objects.pod_config_map(owner, &name).await.map_err(|error| error.to_string())?;
         sources.config_maps.insert(name, found);
         sources.check_size()?;
     }
     for name in references.secrets {
-        let found = objects.secret(namespace, &name).await.map_err(|error| error.to_string())?;
+        let found = objects.pod_secret(owner, &name).await.map_err(|error| error.to_string())?;
         sources.secrets.insert(name, found);
         sources.check_size()?;
     }

@@ -130,6 +130,17 @@ pub fn is_final(status: &PodStatus) -> bool {
     matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
+/// Takes over a final phase that another client has stored, as the controllers do for the pods of a lost node. They may have
+/// replaced the pod already, so it must not run again.
+pub fn adopt_final_phase(own: &mut PodStatus, pod: &Pod) {
+    let Some(stored) = pod.status.as_ref().filter(|stored| is_final(stored)) else { return };
+    if !is_final(own) && !spec::is_static(pod) {
+        own.phase.clone_from(&stored.phase);
+        own.reason.clone_from(&stored.reason);
+        own.message.clone_from(&stored.message);
+    }
+}
+
 /// Returns the status of a pod whose containers never started.
 fn never_started(view: &View<'_>) -> PodStatus {
     let mut status = view.old.clone();
@@ -272,7 +283,7 @@ pub(super) fn is_before_restart(latest: Option<State>, old: &ContainerStatus) ->
 /// Whether the status shows the reason why the container does not run.
 fn waits_for_start(view: &View<'_>, role: Role, container: &Spec, latest: Option<&Container>) -> bool {
     if view.ending {
-        return latest.is_none();
+        return latest.is_none() && !view.stopped;
     }
     if latest.is_some_and(|latest| !latest.is_running() && view.memory.replaced.contains(&latest.id)) {
         return true;
@@ -292,12 +303,16 @@ fn observed_status(
     old: Option<&ContainerStatus>,
 ) -> ContainerStatus {
     let previous = view.observed.previous(&container.name);
-    // The runtime may have deleted the previous container, but the last status still describes it.
-    let remembered = spec::container_statuses(view.old)
-        .filter(|status| status.name == container.name && status.restart_count > 0)
-        .find_map(|status| status.last_state.clone());
     let requirements = container.resources.clone().unwrap_or_default();
     let id = format!("{}://{}", view.runtime_name, latest.id);
+    // The runtime may have deleted the previous container, but the last status still describes it.
+    let is_earlier = |state: &&ContainerState| {
+        state.terminated.as_ref().is_some_and(|end| end.container_id.as_ref() != Some(&id))
+    };
+    let remembered = old.and_then(|old| {
+        let replaced = old.state.iter().filter(|_| old.container_id.as_ref() != Some(&id));
+        replaced.chain(&old.last_state).find(is_earlier).cloned()
+    });
     // Without this, a pod would be pending again because the runtime has lost one of its containers.
     let ran = old.filter(|old| old.container_id.as_ref() == Some(&id) && !is_waiting(old));
     let lost = ran.is_some() && latest.state == State::Unknown;
@@ -378,8 +393,9 @@ fn unobserved_status(
     old: Option<&ContainerStatus>,
     has_init: bool,
 ) -> ContainerStatus {
+    let is_resetting = reset::is_in_progress(view.pod, view.observed, view.old);
     if let Some(old) = old.filter(|_| role != Role::Ephemeral)
-        && reset::is_in_progress(view.pod, view.observed, view.old)
+        && is_resetting
         && let Some(removed) = reset::removed(old)
     {
         return removed;
@@ -398,9 +414,9 @@ fn unobserved_status(
     let reason = waiting_reason(has_init);
     let mains_exist =
         spec::main_containers(view.pod).iter().any(|main| view.observed.latest(&main.name).is_some());
-    status.state = Some(if view.ending && view.stopped {
+    status.state = Some(if view.ending && view.stopped && was_reached(view, container) {
         end(137, UNKNOWN, DISAPPEARED)
-    } else if role == Role::Init && mains_exist {
+    } else if role == Role::Init && mains_exist && !is_resetting {
         end(
             0,
             "Completed",
@@ -419,6 +435,29 @@ fn unobserved_status(
         status.restart_count += i32::from(!spec::is_deleting(view.pod));
     }
     status
+}
+
+/// Whether a container of a pod that has ended may have run. Those behind an init container that never succeeded keep
+/// waiting, because they certainly have not.
+fn was_reached(view: &View<'_>, container: &Spec) -> bool {
+    let old = |container: &Spec| spec::container_statuses(view.old).find(|old| old.name == container.name);
+    let has_run = |container: &Spec| {
+        view.observed.latest(&container.name).is_some()
+            || old(container).is_some_and(|old| {
+                !is_waiting(old) || old.last_state.as_ref().is_some_and(|state| state.terminated.is_some())
+            })
+    };
+    let inits = spec::init_containers(view.pod);
+    if let Some(position) = inits.iter().position(|init| init.name == container.name) {
+        return position == 0 || inits[position..].iter().any(has_run);
+    }
+    let is_complete = |last: &Spec| {
+        old(last)
+            .is_some_and(|old| if spec::is_sidecar(last) { old.started == Some(true) } else { old.ready })
+    };
+    has_run(container)
+        || inits.last().is_none_or(is_complete)
+        || spec::main_containers(view.pod).iter().any(has_run)
 }
 
 fn end(exit_code: i32, reason: &str, message: &str) -> ContainerState {
@@ -451,8 +490,9 @@ fn set_readiness(view: &View<'_>, role: Role, container: &Spec, status: &mut Con
     let running = state.is_some_and(|state| state.running.is_some());
     let latest = view.observed.latest(&container.name);
     let id = latest.map(|latest| latest.id.as_str()).unwrap_or_default();
-    let started =
-        running && (container.startup_probe.is_none() || view.memory.started.get(id) == Some(&true));
+    let started = running
+        && !view.memory.in_hook.contains(id)
+        && (container.startup_probe.is_none() || view.memory.started.get(id) == Some(&true));
     status.started = Some(started);
     status.ready = match role {
         Role::Init => state.and_then(|state| state.terminated.as_ref()).is_some_and(|end| end.exit_code == 0),
@@ -471,7 +511,11 @@ fn volume_mounts(container: &Spec) -> Option<Vec<VolumeMountStatus>> {
             name: mount.name.clone(),
             mount_path: mount.mount_path.clone(),
             read_only: mount.read_only.filter(|read_only| *read_only),
-            recursive_read_only: (mount.read_only == Some(true)).then(|| "Disabled".to_owned()),
+            recursive_read_only: (mount.read_only == Some(true)).then(|| {
+                // A container that demands the mode does not start without it.
+                let is_demanded = mount.recursive_read_only.as_deref() == Some("Enabled");
+                if is_demanded { "Enabled" } else { "Disabled" }.to_owned()
+            }),
             volume_status: None,
         })
         .collect();

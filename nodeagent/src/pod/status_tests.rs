@@ -4,11 +4,15 @@
 //! `again CODE` (exited with the code and waits for its restart).
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use serde_json::{Value, json};
 
 use super::conditions::{self, ConditionInputs};
+use super::ending::{self, Ending};
+use super::memory::Waiting;
 use super::phase::{self, PhaseInputs};
+use super::plan_tests::{Situation, situation};
+use super::spec;
 
 fn pod(text: &str) -> Pod {
     let mut words = text.split(' ');
@@ -175,4 +179,103 @@ fn a_condition_keeps_the_time_of_its_last_change() {
     let times = |index: usize| second[index].last_transition_time.as_ref().map(|time| time.0);
     assert_eq!(times(1), Some(Timestamp::UNIX_EPOCH), "Initialized did not change");
     assert_eq!(times(2), Some(later), "Ready changed");
+}
+
+/// The status after `old` in a situation of the plan tests. `held` waits for its back-off.
+fn next(old: &PodStatus, text: &str, held: Option<&str>, stopped: bool) -> PodStatus {
+    let Situation { pod, observed, mut memory } = situation(text, "");
+    let waiting = Waiting { reason: "CrashLoopBackOff".into(), message: String::new() };
+    memory.waiting.extend(held.map(|name| (name.to_owned(), waiting)));
+    super::status::status(&super::status::View {
+        pod: &pod,
+        old,
+        observed: &observed,
+        memory: &memory,
+        node_ips: &[],
+        runtime_name: "fake",
+        forced: None,
+        refused: false,
+        ending: stopped,
+        stopped,
+        now: Timestamp::UNIX_EPOCH,
+    })
+}
+
+/// Each container as `NAME#RESTARTS STATE`, and `after CODE` if it has a last state. Main containers come first.
+fn containers(status: &PodStatus) -> String {
+    let one = |status: &ContainerStatus| {
+        let state = status.state.clone().unwrap_or_default();
+        let state = match (state.terminated, state.running) {
+            (Some(end), _) => format!("exit {}", end.exit_code),
+            (None, Some(_)) => "running".to_owned(),
+            (None, None) => "waiting".to_owned(),
+        };
+        let last = status.last_state.as_ref().and_then(|last| last.terminated.as_ref());
+        let last = last.map(|end| format!(" after {}", end.exit_code)).unwrap_or_default();
+        format!("{}#{} {state}{last}", status.name, status.restart_count)
+    };
+    spec::container_statuses(status).map(one).collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn containers_behind_an_init_container_that_did_not_succeed_keep_waiting() {
+    for (text, held, expected) in [
+        ("Never init:x init:y a | dead | x#0 exit 1 1", None, "a#0 waiting, x#0 exit 1, y#0 waiting"),
+        ("Always init:x init:y a | none", None, "a#0 waiting, x#0 exit 137, y#0 waiting"),
+        ("Always init:x a | dead | x#0 exit 0 1", None, "a#0 exit 137, x#0 exit 0"),
+        ("Always a | dead", Some("a"), "a#0 exit 137"),
+    ] {
+        let first = next(&PodStatus::default(), text, held, false);
+        let ended = next(&first, text, held, true);
+        assert_eq!((ended.phase.as_deref(), containers(&ended).as_str()), (Some("Failed"), expected));
+        assert_eq!(next(&ended, text, held, true), ended, "{text}");
+    }
+}
+
+/// The worker observes while the containers are removed, and the one that caused it already has its next back-off.
+#[test]
+fn a_restart_of_all_containers_counts_once_and_leaves_a_last_state() {
+    let mut status = PodStatus::default();
+    for (observed, held) in [
+        ("x#0 exit 0 9, a#0 exit 42 1, b#0 running", None),
+        ("x#0 exit 0 9, a#0 exit 42 1, b#0 exit 137 0", Some("a")),
+        ("a#0 exit 42 1", Some("a")),
+        ("a#0 exit 42 1", Some("a")),
+        ("", Some("a")),
+        ("x#1 exit 0 1, a#1 running, b#1 running", None),
+    ] {
+        status = next(&status, &format!("Never init:x a! b | ready | {observed}"), held, false);
+    }
+    assert_eq!(containers(&status), "a#1 running after 137, b#1 running after 137, x#1 exit 0 after 137");
+}
+
+#[test]
+fn the_last_state_outlives_its_container_and_is_never_the_present_one() {
+    let ended = next(&PodStatus::default(), "Always a | ready | a#0 exit 3 1", None, false);
+    let restarted = next(&ended, "Always a | ready | a#1 running", None, false);
+    assert_eq!(containers(&restarted), "a#1 running after 3");
+    let held = next(&ended, "Always a | ready | a#0 exit 3 1", Some("a"), false);
+    assert_eq!(containers(&held), "a#0 waiting after 3");
+    assert_eq!(containers(&next(&held, "Always a | dead | a#0 exit 3 1", None, true)), "a#0 exit 3");
+    let lost = next(&restarted, "Always a | ready | a#1 unknown", None, false);
+    assert_eq!(containers(&lost), "a#1 exit 137 after 3");
+}
+
+#[test]
+fn a_deadline_counts_from_the_start_of_the_pod() {
+    let mut pod = pod("Always a");
+    pod.spec.as_mut().expect("a specification").active_deadline_seconds = Some(5);
+    let status = next(&PodStatus::default(), "Always a | none", None, false);
+    let is_late = |second| ending::overdue(&pod, &status, Timestamp::constant(second, 0)).is_some();
+    assert!(!is_late(4) && is_late(5));
+}
+
+#[test]
+fn a_disruption_replaces_one_that_was_withdrawn() {
+    let conditions = json!([{"type": "DisruptionTarget", "status": "False"}]);
+    let mut status: PodStatus =
+        serde_json::from_value(json!({ "conditions": conditions })).expect("a status");
+    Ending { why: ending::misplaced(), grace: 1, disrupted: Some(Timestamp::UNIX_EPOCH) }.mark(&mut status);
+    let shown: Vec<&str> = status.conditions.iter().flatten().map(|one| one.status.as_str()).collect();
+    assert_eq!(shown, ["True"]);
 }

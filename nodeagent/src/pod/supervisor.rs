@@ -1,5 +1,6 @@
 //! Starts and ends the workers: one for each pod that is bound to this node or still exists in the runtime.
 
+mod affinity;
 mod critical;
 mod statics;
 
@@ -18,7 +19,7 @@ use super::allocation::{self, PendingResizes};
 use super::failure::{PodFailure, Reason};
 use super::pods::{DesiredPod, Entry, Observation, Pods};
 use super::worker::{self, WorkerInputs};
-use super::{features, resize, spec};
+use super::{features, remains, resize, spec};
 use crate::container::{NODE_LABEL, labels};
 use crate::events::Severity;
 use crate::hardware::grant;
@@ -26,6 +27,9 @@ use crate::node::labels::Labels;
 use crate::runtime::Inventory;
 use crate::shared::Shared;
 use crate::statics::{Files, mirror};
+
+/// Pause before the directory of a pod is removed again.
+const SWEEP_RETRY: Duration = Duration::from_secs(60);
 
 struct Handle {
     desired: watch::Sender<DesiredPod>,
@@ -45,8 +49,10 @@ struct Supervisor {
     unreadable: BTreeSet<String>,
     finished: (mpsc::UnboundedSender<String>, mpsc::UnboundedReceiver<String>),
     states: HashMap<String, Vec<(String, i32)>>,
-    /// Whether directories of an earlier agent were searched for pods that no longer exist.
-    swept: bool,
+    /// When to search the directories for pods that no longer exist: at the start, and after a removal has failed.
+    sweep_at: Option<Instant>,
+    /// The labels that were read for the admission of the pods of the current event.
+    fresh_labels: Option<Labels>,
     shutdown: CancellationToken,
 }
 
@@ -76,7 +82,8 @@ pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: Ca
         unreadable: BTreeSet::new(),
         finished: mpsc::unbounded_channel(),
         states: HashMap::new(),
-        swept: false,
+        sweep_at: Some(Instant::now()),
+        fresh_labels: None,
         shutdown: shutdown.clone(),
     };
     // Admission needs the labels of the node, which static pods do not wait for.
@@ -92,7 +99,9 @@ pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: Ca
                 if let Event::Listed(pods) = &event {
                     supervisor.adopt_before(pods).await;
                 }
+                supervisor.read_labels_for(&event).await;
                 supervisor.on_event(event);
+                supervisor.fresh_labels = None;
                 supervisor.accept_resizes();
             }
             () = files.changed() => supervisor.sync_statics(),
@@ -284,7 +293,7 @@ impl Supervisor {
     /// Decides whether the node accepts a new pod, and returns the pods that have to end for it. A pod that has run here
     /// before is always accepted.
     fn admit(&self, pod: &Pod) -> Result<Vec<Arc<Pod>>, PodFailure> {
-        if has_started(pod) || spec::is_deleting(pod) || spec::is_finished(pod) {
+        if !needs_admission(pod) {
             return Ok(Vec::new());
         }
         let strict_groups = self.shared.support.read().expect("no panic while held").strict_groups();
@@ -295,6 +304,7 @@ impl Supervisor {
             return Err(refusal);
         }
         admission::admit_sysctls(pod, &self.shared.options.kubelet.allowed_unsafe_sysctls)?;
+        self.admit_affinity(pod)?;
         self.fits(pod).map(|()| Vec::new()).or_else(|refusal| self.victims(pod, refusal))
     }
 
@@ -378,6 +388,9 @@ impl Supervisor {
         let handle = self.handles.remove(uid);
         assert!(handle.is_some(), "a worker ends only once");
         self.states.remove(uid);
+        if self.shared.options.pod_dir(uid).exists() {
+            self.sweep_at.get_or_insert(Instant::now() + SWEEP_RETRY);
+        }
         self.pods.entries.write().expect("no panic while held").remove(uid);
     }
 
@@ -429,8 +442,8 @@ impl Supervisor {
         let sandboxes = inventory.sandboxes.iter().map(|sandbox| &sandbox.labels);
         let all = sandboxes.chain(inventory.containers.iter().map(|container| &container.labels));
         let mut uids: BTreeSet<String> = all.filter_map(|all| all.get(labels::POD_UID).cloned()).collect();
-        if !std::mem::replace(&mut self.swept, true) {
-            uids.extend(directories(&self.shared.options.pods_dir.join("pods")));
+        if self.sweep_at.take_if(|at| *at <= Instant::now()).is_some() {
+            uids.extend(remains::owners(&self.shared.options));
         }
         uids.retain(|uid| {
             !self.handles.contains_key(uid) && !self.unreadable.contains(uid) && !known.contains(uid.as_str())
@@ -451,10 +464,8 @@ fn has_started(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| status.start_time.is_some())
 }
 
-/// Returns the uids of the pods that have a directory.
-fn directories(pods_dir: &std::path::Path) -> Vec<String> {
-    let entries = std::fs::read_dir(pods_dir).into_iter().flatten().flatten();
-    entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+fn needs_admission(pod: &Pod) -> bool {
+    !(has_started(pod) || spec::is_deleting(pod) || spec::is_finished(pod))
 }
 
 /// Reconstructs a pod whose object no longer exists from the labels of its containers.

@@ -4,6 +4,8 @@
 //! actions, one round at a time, while the worker continues to observe and report. If the goal changes, the worker
 //! cancels the round.
 
+mod probes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,20 +21,20 @@ use super::action::Action;
 use super::backoff::Backoff;
 use super::ending::{self, deadline, overdue};
 use super::failure::PodFailure;
-use super::memory::{self, FailedProbe, Memory, Waiting};
+use super::memory::{self, Memory, Waiting};
 use super::observe::{Cache, observe};
 use super::observed::{Container, Observed, State};
 use super::plan::{self, Goal, Plan};
 use super::pods::{DesiredPod, Observation};
+use super::refresh::Refresher;
 use super::report::{self, Report};
 use super::round::{ActionFailed, Round, Update, std_duration};
 use super::{execute, reset, resize, spec, status};
 use crate::events::Severity;
 use crate::hardware;
 use crate::metrics::Work;
-use crate::probe::attempt::ProbedContainer;
-use crate::probe::task::{Task, TaskInputs, Verdict};
-use crate::probe::{self, Kind};
+use crate::probe::Kind;
+use crate::probe::task::{Task, Verdict};
 use crate::shared::Shared;
 
 /// The name of the workers in the count of panics.
@@ -74,6 +76,7 @@ struct Worker {
     updates: (mpsc::UnboundedSender<Update>, mpsc::UnboundedReceiver<Update>),
     verdicts: (mpsc::UnboundedSender<Verdict>, mpsc::UnboundedReceiver<Verdict>),
     probes: BTreeMap<(String, Kind), Task>,
+    refresher: Refresher,
     reports: watch::Sender<Report>,
     /// When this worker began.
     began: Instant,
@@ -131,6 +134,7 @@ async fn run_worker(inputs: WorkerInputs) {
         report::run(client.clone(), Arc::clone(&pod), receiver.clone())
     }));
     let worker = Worker {
+        refresher: Refresher::new(&inputs.shared, &inputs.desired),
         memory,
         shared: inputs.shared,
         desired: inputs.desired,
@@ -246,6 +250,7 @@ impl Worker {
             self.generation = desired.pod.metadata.generation;
             self.memory.retry_at.clear();
         }
+        status::adopt_final_phase(&mut self.status, &desired.pod);
         let forced = desired.refused.clone().or_else(|| Some(desired.ending.as_ref()?.why.clone()));
         let forced = forced.or_else(|| self.memory.is_misplaced.then(ending::misplaced));
         let forced = forced.or_else(|| overdue(&desired.pod, &self.status, now));
@@ -265,6 +270,7 @@ impl Worker {
             "a pod that should run has not been torn down"
         );
         self.goal = goal;
+        self.refresher.set_running(goal == Goal::Run && self.memory.volumes.are_ready(&desired.pod));
         let view =
             plan::View { pod: &desired.pod, observed: &self.observed, memory: &self.memory, goal, now };
         let mut plan = plan::plan(&view);
@@ -359,8 +365,8 @@ impl Worker {
             return;
         }
         let stored = desired.pod.status.clone().unwrap_or_default();
-        let now =
-            Report { object: desired.object.clone(), status: Some(self.status.clone()), delete, stored };
+        let (object, version) = (desired.object.clone(), desired.pod.metadata.resource_version.clone());
+        let now = Report { object, status: Some(self.status.clone()), delete, stored, version };
         self.reports.send_if_modified(|report| {
             let changed = *report != now;
             *report = now;
@@ -468,91 +474,15 @@ impl Worker {
     }
 
     fn after_round(&mut self, result: Option<Result<(), ActionFailed>>) {
+        if result.is_none() {
+            self.memory.in_hook.clear();
+        }
         self.panics = if result.is_none() { self.panics.saturating_add(1) } else { 0 };
         match result {
             Some(Ok(())) => {}
             Some(Err(ActionFailed)) => self.hold_until = Some(Timestamp::now() + PAUSE),
             None => self.hold_until = Some(Timestamp::now() + panics::pause(self.panics)),
         }
-    }
-
-    fn on_verdict(&mut self, verdict: Verdict) {
-        let Verdict { id, kind, good } = verdict;
-        match (kind, good) {
-            (Kind::Readiness, _) => {
-                self.memory.ready.insert(id, good);
-            }
-            (Kind::Startup, true) => {
-                self.memory.started.insert(id, true);
-            }
-            (Kind::Startup, false) => {
-                self.memory.unhealthy.insert(id, FailedProbe::Startup);
-            }
-            (Kind::Liveness, true) => {}
-            (Kind::Liveness, false) => {
-                self.memory.unhealthy.insert(id, FailedProbe::Liveness);
-            }
-        }
-    }
-
-    /// Starts and ends probe tasks, so that each probe that is due has one.
-    fn sync_probes(&mut self, pod: &Arc<Pod>, goal: Goal) {
-        let observed = Arc::clone(&self.observed);
-        let is_due = |id: &str, kind: Kind| {
-            let running = observed.running().any(|container| container.id == id);
-            running && (goal == Goal::Run || kind == Kind::Readiness)
-        };
-        self.probes.retain(|(id, kind), _| is_due(id, *kind));
-        for running in observed.running() {
-            let Some((role, container)) = spec::container(pod, &running.name) else { continue };
-            let container = container.as_ref();
-            if matches!(role, spec::Role::Init | spec::Role::Ephemeral) {
-                continue;
-            }
-            let started =
-                container.startup_probe.is_none() || self.memory.started.get(&running.id) == Some(&true);
-            for kind in Kind::ALL {
-                let Some(question) = kind.of(container) else { continue };
-                let turn = started != (kind == Kind::Startup);
-                let key = (running.id.clone(), kind);
-                if !turn || !is_due(&running.id, kind) || self.probes.contains_key(&key) {
-                    continue;
-                }
-                let task = self.spawn_probe(pod, running, container, kind, question);
-                self.probes.insert(key, task);
-            }
-        }
-        debug_assert!(
-            goal == Goal::Run || self.probes.keys().all(|(_, kind)| *kind == Kind::Readiness),
-            "only readiness is probed while a pod ends"
-        );
-    }
-
-    fn spawn_probe(
-        &self,
-        pod: &Arc<Pod>,
-        running: &super::observed::Container,
-        container: &k8s_openapi::api::core::v1::Container,
-        kind: Kind,
-        probe: &k8s_openapi::api::core::v1::Probe,
-    ) -> Task {
-        let ips = self.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
-        let downward_values = self.shared.downward_values(pod, &ips);
-        probe::task::spawn(TaskInputs {
-            pod: Arc::clone(pod),
-            subject: ProbedContainer {
-                runtime: Arc::clone(&self.shared.runtime),
-                id: running.id.clone(),
-                container: container.clone(),
-                pod_ip: downward_values.pod_ips.first().cloned().unwrap_or_default(),
-            },
-            kind,
-            probe: probe.clone(),
-            started: running.started.unwrap_or(running.created),
-            recorder: self.shared.recorder.clone(),
-            verdicts: self.verdicts.0.clone(),
-            results: self.shared.options.metrics.probe(pod, &container.name, kind),
-        })
     }
 
     /// Executes the last actions of the worker.

@@ -17,7 +17,7 @@ use crate::pod::ending::Ending;
 use crate::pod::failure::{PodFailure, Reason};
 use crate::pod::observed::Observed;
 use crate::pod::pods::Pods;
-use crate::pod::{resources, spec};
+use crate::pod::{remains, resources, spec};
 use crate::settings::Signal;
 use crate::shared::Shared;
 use crate::usage::cgroup::Files;
@@ -228,12 +228,10 @@ impl Evictor<'_> {
             for container in &observed.containers {
                 let _ = self.shared.runtime.remove_container(container.id.clone()).await;
             }
-            let _ = tokio::fs::remove_dir_all(self.shared.options.pod_log_dir(
-                spec::namespace(&pod),
-                spec::name(&pod),
-                spec::uid(&pod),
-            ))
-            .await;
+            let shared = Arc::clone(self.shared);
+            let _ =
+                tokio::task::spawn_blocking(move || remains::remove_logs(&shared.options, spec::uid(&pod)))
+                    .await;
         }
     }
 

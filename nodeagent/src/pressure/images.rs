@@ -44,7 +44,11 @@ impl Collector {
             let is_old = settings.image_age_max.0.is_positive()
                 && now.duration_since(used.unwrap_or(seen)) > settings.image_age_max.0;
             if bytes > 0 || is_old {
-                shared.runtime.remove_image(id.clone()).await?;
+                // An image that cannot be removed stays the oldest one, and must not protect the others.
+                if let Err(error) = shared.runtime.remove_image(id.clone()).await {
+                    tracing::warn!(image = id, %error, "failed to remove unused image");
+                    continue;
+                }
                 tracing::info!(image = id, size, "removed unused image");
                 bytes = bytes.saturating_sub(size);
             }

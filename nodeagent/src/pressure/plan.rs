@@ -114,6 +114,7 @@ impl NodePressure {
         let bears_memory = resources::qos(pod) != Qos::BestEffort
             || tolerations.any(|one| {
                 matches!(one.key.as_deref(), None | Some("" | "node.kubernetes.io/memory-pressure"))
+                    && matches!(one.effect.as_deref(), None | Some("" | "NoSchedule"))
             });
         if resources::is_critical(pod)
             || self.conditions.iter().all(|condition| *condition == MEMORY && bears_memory)
@@ -187,5 +188,23 @@ mod tests {
             )
         };
         assert!([of(0, "1", 50), of(0, "90", 100), of(9, "1", 500), of(-9, "900", 800)].is_sorted());
+    }
+
+    #[test]
+    fn pressure_keeps_new_pods_away_unless_they_can_bear_it() {
+        let burstable = json!([{ "name": "a", "resources": { "requests": { "memory": "1" } } }]);
+        let tolerating = |effect| json!([{ "operator": "Exists", "effect": effect }]);
+        for (condition, spec, is_refused) in [
+            (MEMORY, json!({ "containers": [] }), true),
+            (MEMORY, json!({ "containers": burstable }), false),
+            (MEMORY, json!({ "containers": [], "tolerations": tolerating("NoSchedule") }), false),
+            (MEMORY, json!({ "containers": [], "tolerations": tolerating("NoExecute") }), true),
+            ("DiskPressure", json!({ "containers": burstable }), true),
+            ("DiskPressure", json!({ "containers": [], "priority": 2_000_000_000 }), false),
+        ] {
+            let pressure = NodePressure { conditions: [condition].into(), is_shutting_down: false };
+            let pod = from_value(json!({ "spec": spec })).unwrap();
+            assert_eq!(pressure.refusal(&pod).is_some(), is_refused, "{condition} {spec}");
+        }
     }
 }

@@ -34,6 +34,7 @@ pub fn router(agent: Agent) -> Router {
         .route("/stats/summary", any(stats::summary))
         .route("/configz", any(configz::configz))
         .route("/pods", any(pods))
+        .route("/runningpods", any(running_pods))
         .route("/containerLogs/{namespace}/{pod}/{container}", any(logs::logs))
         .route("/logs", get(files::files))
         .route("/logs/{*path}", get(files::files))
@@ -147,6 +148,23 @@ async fn pods(State(agent): State<Agent>) -> Response {
     let items = agent.pods.all();
     let list = json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items });
     reply::json(&list)
+}
+
+/// The pods that run according to the runtime, with only the names and images of their running containers.
+async fn running_pods(State(agent): State<Agent>) -> Response {
+    let mut items = Vec::new();
+    for (pod, observed) in agent.pods.observed() {
+        let containers: Vec<_> = observed
+            .running()
+            .map(|container| json!({ "name": container.name, "image": container.image }))
+            .collect();
+        if !containers.is_empty() || observed.sandboxes.iter().any(|sandbox| sandbox.ready) {
+            let meta = &pod.metadata;
+            let metadata = json!({ "name": meta.name, "namespace": meta.namespace, "uid": meta.uid });
+            items.push(json!({ "metadata": metadata, "spec": { "containers": containers }, "status": {} }));
+        }
+    }
+    reply::json(&json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items }))
 }
 
 /// Makes `//pods/` equal to `/pods`: clients join paths carelessly, and the kubelet accepts both.

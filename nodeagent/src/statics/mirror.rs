@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::pod::spec;
+use crate::request;
 use crate::shared::Shared;
 
 /// Pause before actions are tried again that have failed or whose effect the watch has not delivered.
@@ -116,7 +117,7 @@ pub async fn run(shared: Arc<Shared>, views: Views, shutdown: CancellationToken)
         let actions = plan(&changes.borrow_and_update());
         let is_done = actions.is_empty();
         for action in actions {
-            if let Err(error) = execute(&shared, &action).await {
+            if let Err(error) = request::within(request::LONG, execute(&shared, &action)).await {
                 tracing::debug!(%error, ?action, "failed to show a static pod in the API, retrying");
             }
         }

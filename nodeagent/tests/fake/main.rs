@@ -6,8 +6,10 @@
 mod api;
 mod claims;
 mod critical;
+mod healing;
 mod isolation;
 mod network;
+mod objects;
 #[path = "../rig/pki.rs"]
 mod pki;
 mod replace;
@@ -224,6 +226,7 @@ fn volumes_are_set_up_and_removed() {
             {"name": "settings", "configMap": {"name": "settings", "items": [{"key": "color", "path": "a/b"}]}},
             {"name": "me", "downwardAPI": {"items": [{"path": "name", "fieldRef": {"fieldPath": "metadata.name"}}]}},
         ]);
+        objects::mount(&mut web["spec"]["containers"][0], &["scratch", "settings", "me"]);
         bench.api.put(PODS, web);
         let pod = bench.until("web", "the pod is ready", is_ready).await;
         let uid = pod["metadata"]["uid"].as_str().expect("a uid");

@@ -192,6 +192,8 @@ fn paths_and_their_answers() {
         let pods = served.ask(Some(API_SERVER), "GET /pods").await;
         assert!(pods.starts_with("200 OK | content-length: "), "{pods}");
         assert!(pods.contains(", content-type: application/json | {"), "{pods}");
+        let running = served.ask(Some(API_SERVER), "GET /runningpods/").await;
+        assert!(running.contains(r#""name":"web""#) && running.contains(r#""name":"a""#), "{running}");
         let head = served.ask(Some(API_SERVER), "HEAD /healthz").await;
         assert_eq!(head, "200 OK | content-length: 2, content-type: text/plain; charset=utf-8 | ");
         served.agent.stop().await;

@@ -15,7 +15,6 @@ pub(super) fn check(view: &View<'_>, plan: &Plan) {
     for action in &plan.actions {
         match action {
             Action::SetUp
-            | Action::RefreshVolumes
             | Action::RunSandbox { .. }
             | Action::Start { .. }
             | Action::Replace(_)

@@ -68,10 +68,15 @@ impl Supervisor {
             let mirror = self.mirrors.values().find(|mirror| is_mirror_of(mirror, &desired.pod));
             let object = mirror.map(|mirror| spec::uid(mirror).to_owned());
             let status = mirror.and_then(|mirror| mirror.status.clone());
-            if object != desired.object || status != desired.pod.status {
+            let version = mirror.and_then(|mirror| mirror.metadata.resource_version.clone());
+            if object != desired.object
+                || status != desired.pod.status
+                || version != desired.pod.metadata.resource_version
+            {
                 handle.desired.send_modify(|desired| {
                     desired.object = object;
-                    Arc::make_mut(&mut desired.pod).status = status;
+                    let pod = Arc::make_mut(&mut desired.pod);
+                    (pod.status, pod.metadata.resource_version) = (status, version);
                 });
             }
             view.pods.push(StaticPod { pod: self.plain(&desired.pod), ends: desired.removed });
@@ -89,7 +94,7 @@ impl Supervisor {
 
     /// The labels of the node. Before its registration, only those that the agent sets are known.
     pub(super) fn node_labels(&self) -> Labels {
-        let known = self.sources.labels.borrow().clone();
+        let known = self.fresh_labels.clone().or_else(|| self.sources.labels.borrow().clone());
         known.unwrap_or_else(|| object::own_labels(&self.shared.options, &self.shared.facts))
     }
 }
