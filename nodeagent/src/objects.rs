@@ -1,22 +1,31 @@
 //! API objects that pods refer to.
 //!
-//! ConfigMaps and Secrets are read when they are needed. Services are watched, because the environment of every
+//! The ConfigMaps and Secrets of pods are cached; see [`watched`]. Services are watched, because the environment of every
 //! container contains them. Tokens are cached until four fifths of their lifetime have passed.
 //!
 //! Upstream: `pkg/kubelet/configmap`, `pkg/kubelet/secret`, `pkg/kubelet/token`.
+
+mod watched;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ::runtime::failure::is_not_found;
-use ::runtime::{Cache, Client, Resource, Source, Typed};
+use ::runtime::{Cache, Client, Key, Resource, Source, Typed};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount};
 use serde_json::{Value, json};
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+
+use self::watched::{Content, Watched};
+use crate::request::{LONG, SHORT, within};
 
 /// A token is renewed after this time at the latest, like upstream's.
 const TOKEN_AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
+
+/// The uid and the namespace of the pod that needs an object.
+pub type PodIdentity<'a> = (&'a str, &'a str);
 
 /// Everything that distinguishes two tokens.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,6 +66,8 @@ impl From<ReadError> for String {
 pub struct Objects {
     client: Client,
     services: Cache<Typed<Service>>,
+    config_maps: Watched<ConfigMap>,
+    secrets: Watched<Secret>,
     tokens: Arc<Mutex<BTreeMap<TokenKey, Token>>>,
     /// The tokens for credential providers. Unlike those of volumes, they are renewed only when they are used.
     pull_tokens: Arc<Mutex<BTreeMap<TokenKey, Token>>>,
@@ -66,9 +77,18 @@ impl Objects {
     /// Starts to watch Services until `shutdown`.
     pub fn new(client: Client, shutdown: CancellationToken) -> Self {
         let services = Cache::new();
+        let config_maps = Watched::new(client.clone(), shutdown.clone());
+        let secrets = Watched::new(client.clone(), shutdown.clone());
         let source = Source::all(&Resource::of::<Service>());
         tokio::spawn(services.follow(client.clone(), source, shutdown));
-        Objects { client, services, tokens: Arc::default(), pull_tokens: Arc::default() }
+        Objects {
+            client,
+            services,
+            config_maps,
+            secrets,
+            tokens: Arc::default(),
+            pull_tokens: Arc::default(),
+        }
     }
 
     /// The same objects with the tokens for credential providers.
@@ -91,14 +111,50 @@ impl Objects {
         self.services.all()
     }
 
-    /// Returns a ConfigMap, if it exists.
-    pub async fn config_map(&self, namespace: &str, name: &str) -> Result<Option<ConfigMap>, kube::Error> {
-        optional(self.client.get(&Resource::of::<ConfigMap>(), namespace, name).await)
+    /// Keeps the ConfigMaps and Secrets that a pod reads, until [`Objects::forget`]. The result is notified of their changes.
+    pub fn register(&self, pod_uid: &str) -> Arc<Notify> {
+        let changed = Arc::new(Notify::new());
+        self.config_maps.register(pod_uid, &changed);
+        self.secrets.register(pod_uid, &changed);
+        changed
     }
 
-    /// Returns a Secret, if it exists.
+    /// Returns a ConfigMap of a pod, if it exists.
+    pub async fn pod_config_map(
+        &self,
+        (uid, namespace): PodIdentity<'_>,
+        name: &str,
+    ) -> Result<Option<ConfigMap>, kube::Error> {
+        self.config_maps.get(uid, &Key::new(namespace, name)).await
+    }
+
+    /// Returns a Secret of a pod, if it exists.
+    pub async fn pod_secret(
+        &self,
+        (uid, namespace): PodIdentity<'_>,
+        name: &str,
+    ) -> Result<Option<Secret>, kube::Error> {
+        self.secrets.get(uid, &Key::new(namespace, name)).await
+    }
+
+    /// Reads a ConfigMap that a pod will need, unless the pod has read it.
+    pub async fn keep_config_map(&self, pod: PodIdentity<'_>, name: &str) {
+        keep(&self.config_maps, pod, name).await;
+    }
+
+    /// Reads a Secret that a pod will need, unless the pod has read it.
+    pub async fn keep_secret(&self, pod: PodIdentity<'_>, name: &str) {
+        keep(&self.secrets, pod, name).await;
+    }
+
+    /// Reads a ConfigMap from the server, if it exists.
+    pub async fn config_map(&self, namespace: &str, name: &str) -> Result<Option<ConfigMap>, kube::Error> {
+        optional(within(SHORT, self.client.get(&Resource::of::<ConfigMap>(), namespace, name)).await)
+    }
+
+    /// Reads a Secret from the server, if it exists.
     pub async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, kube::Error> {
-        optional(self.client.get(&Resource::of::<Secret>(), namespace, name).await)
+        optional(within(SHORT, self.client.get(&Resource::of::<Secret>(), namespace, name)).await)
     }
 
     /// Returns an object of any kind, if it exists.
@@ -108,7 +164,7 @@ impl Objects {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Value>, kube::Error> {
-        optional(self.client.get(resource, namespace, name).await)
+        optional(within(SHORT, self.client.get(resource, namespace, name)).await)
     }
 
     /// Returns an object that a pod needs.
@@ -118,7 +174,7 @@ impl Objects {
         namespace: &str,
         name: &str,
     ) -> Result<Value, ReadError> {
-        let read = self.client.get(resource, namespace, name).await;
+        let read = within(SHORT, self.client.get(resource, namespace, name)).await;
         read.map_err(|error| ReadError {
             kind: resource.kind.to_string(),
             name: name.to_owned(),
@@ -168,7 +224,9 @@ impl Objects {
             },
         });
         let place = (key.namespace.as_str(), key.service_account.as_str(), "token");
-        let answer = self.client.create_whole(&Resource::of::<ServiceAccount>(), place, &request).await?;
+        let answer =
+            within(LONG, self.client.create_whole(&Resource::of::<ServiceAccount>(), place, &request))
+                .await?;
         let status = &answer["status"];
         let lifetime = SignedDuration::from_secs(key.expiration_seconds);
         let expires_at = status["expirationTimestamp"].as_str().and_then(|time| time.parse().ok());
@@ -184,11 +242,22 @@ impl Objects {
         tokens.iter().filter(|(key, _)| key.pod_uid == pod_uid).map(|(_, token)| token.refresh_at).min()
     }
 
-    /// Removes the tokens of a pod.
+    /// Removes the tokens of a pod, and the objects that no other pod uses.
     pub fn forget(&self, pod_uid: &str) {
+        self.config_maps.forget(pod_uid);
+        self.secrets.forget(pod_uid);
         for tokens in [&self.tokens, &self.pull_tokens] {
             tokens.lock().unwrap_or_else(PoisonError::into_inner).retain(|key, _| key.pod_uid != pod_uid);
         }
+    }
+}
+
+async fn keep<K: Content>(objects: &Watched<K>, (uid, namespace): PodIdentity<'_>, name: &str) {
+    let key = Key::new(namespace, name);
+    // The API accepts a pull secret without a name.
+    if !name.is_empty() && !objects.has(uid, &key) {
+        // The start of the container that needs the object reports a failure.
+        let _ = objects.get(uid, &key).await;
     }
 }
 

@@ -8,7 +8,7 @@ kubectl config set-context --current --namespace shop
 kubectl create deployment web --image busybox:1.36 -- sh -c 'trap exit TERM; sleep 9999 & wait'
 apply v1 Pod crashing "spec: {containers: [{name: main, image: 'busybox:1.36', command: [sh, -c, 'echo \"$markup\"; exit 3']}]}"
 pod huge 'resources: {requests: {cpu: 999}}'
-pod unmounted '' 'volumes: [{name: files, configMap: {name: absent}}]'
+pod unmounted 'volumeMounts: [{name: files, mountPath: /files}]' 'volumes: [{name: files, configMap: {name: absent}}]'
 apply v1 ConfigMap settings 'data: {mode: first}'
 moment=$(date -u +%FT%T.%NZ)
 kubectl patch configmap settings --field-manager "$markup" -p "data: {mode: '$markup'}"

@@ -34,8 +34,14 @@ pub struct File {
 /// Files by their path relative to the volume.
 pub type Payload = BTreeMap<String, File>;
 
-/// Makes `dir` hold exactly `payload`. Returns whether anything changed.
-pub fn write(dir: &Path, payload: &Payload, now: Timestamp) -> io::Result<bool> {
+/// Makes `dir` hold exactly `payload`. Returns whether anything changed. `prepare` runs when new files are written, before
+/// a reader can see them.
+pub fn write(
+    dir: &Path,
+    payload: &Payload,
+    now: Timestamp,
+    prepare: impl FnOnce() -> io::Result<()>,
+) -> io::Result<bool> {
     for path in payload.keys() {
         check_path(path)?;
     }
@@ -51,8 +57,9 @@ pub fn write(dir: &Path, payload: &Payload, now: Timestamp) -> io::Result<bool> 
     std::fs::create_dir(&target)?;
     std::fs::set_permissions(&target, Permissions::from_mode(0o755))?;
     for (path, file) in payload {
-        write_file(&target.join(path), file)?;
+        write_file(&target, Path::new(path), file)?;
     }
+    prepare()?;
     remove_any(&dir.join(DATA_NEXT))?;
     symlink(&version, dir.join(DATA_NEXT))?;
     std::fs::rename(dir.join(DATA_NEXT), dir.join(DATA))?;
@@ -69,12 +76,14 @@ fn check_path(path: &str) -> io::Result<()> {
     Ok(())
 }
 
-fn write_file(path: &Path, file: &File) -> io::Result<()> {
-    if let Some(parent) = path.parent() {
-        std::fs::create_dir_all(parent)?;
+/// Modes are set explicitly, because the umask restricts them at creation.
+fn write_file(version: &Path, relative: &Path, file: &File) -> io::Result<()> {
+    let path = &version.join(relative);
+    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    for parent in relative.ancestors().skip(1) {
+        std::fs::set_permissions(version.join(parent), Permissions::from_mode(0o755))?;
     }
     std::fs::write(path, &file.data)?;
-    // Set explicitly, because the umask restricts the mode at creation.
     std::fs::set_permissions(path, Permissions::from_mode(file.mode))?;
     match file.owner {
         Some(owner) => chown(path, Some(owner), None),
@@ -153,6 +162,10 @@ fn remove_any(path: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    fn write(dir: &Path, payload: &Payload, now: Timestamp) -> io::Result<bool> {
+        super::write(dir, payload, now, || Ok(()))
+    }
+
     fn payload(files: &[(&str, &str)]) -> Payload {
         let file = |data: &str| File { data: data.as_bytes().to_vec(), mode: 0o644, owner: None };
         files.iter().map(|(path, data)| ((*path).to_owned(), file(data))).collect()
@@ -220,5 +233,17 @@ mod tests {
             let result = write(dir.path(), &payload(&[(path, "x")]), Timestamp::UNIX_EPOCH);
             assert!(result.is_err(), "{path} was accepted");
         }
+    }
+
+    /// A user who reads through fsGroup could not open a new token until its group was changed.
+    #[test]
+    fn new_files_are_visible_only_after_they_are_prepared() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let read = || std::fs::read_to_string(dir.path().join("a"));
+        write(dir.path(), &payload(&[("a", "old")]), Timestamp::UNIX_EPOCH).expect("written");
+        let (later, mut seen) = (Timestamp::constant(1, 0), String::new());
+        let prepare = || read().map(|text| seen = text);
+        super::write(dir.path(), &payload(&[("a", "new")]), later, prepare).expect("written");
+        assert_eq!([seen, read().expect("readable")], ["old", "new"]);
     }
 }

@@ -2,10 +2,12 @@
 //!
 //! The scheduler or the author of the pod chose this node; the API server lets the agent read the claims of its pods and
 //! the volumes that are bound to them. A directory of the node or of a file server is mounted into the pod's directory. For
-//! a device or a volume of a storage driver, the pod's directory has a link.
+//! a device or a volume of a storage driver, the pod's directory has a link. A hostPath goes to the runtime as it is, like
+//! the hostPath of a pod.
 //!
 //! Upstream: `pkg/kubelet/volumemanager/populator`, `pkg/volume/local`.
 
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use ::runtime::Resource;
@@ -28,6 +30,13 @@ use crate::pod::spec;
 /// The objects in the specification of a persistent volume that are not its source.
 const NOT_SOURCES: [&str; 3] = ["nodeAffinity", "claimRef", "capacity"];
 
+/// The directory of a pod with the links to the hostPaths of its claims.
+const HOST_PATHS: &str = "host-paths";
+/// Annotation of a persistent volume: a group that the containers of its pods become members of.
+const GROUP: &str = "pv.beta.kubernetes.io/gid";
+/// The directory of a pod that has an empty directory named after each such group.
+const GROUPS: &str = "volume-groups";
+
 /// The reason why a pod cannot use the volume of a claim on this node.
 #[derive(Debug, thiserror::Error)]
 pub enum ClaimError {
@@ -35,6 +44,8 @@ pub enum ClaimError {
     NotBound { claim: String },
     #[error("PersistentVolumeClaim {claim:?} was not created for this pod")]
     NotOwned { claim: String },
+    #[error("PersistentVolumeClaim {claim:?} is being deleted")]
+    Deleted { claim: String },
     #[error("volume {volume} has volumeMode {mode}, but is specified in {field}")]
     WrongMode { volume: String, mode: String, field: &'static str },
     #[error("no matching NodeSelectorTerms: the data of the volume is on another node")]
@@ -60,7 +71,7 @@ impl Volume for Claim {
 
     fn path(&self, pod_dir: &Path, volume: &Spec) -> PathBuf {
         let own = own_path(pod_dir, volume);
-        own.read_link().unwrap_or(own)
+        host_path_link(pod_dir, volume).read_link().or_else(|_| own.read_link()).unwrap_or(own)
     }
 
     fn changes(&self) -> bool {
@@ -72,17 +83,30 @@ impl Volume for Claim {
     }
 }
 
+/// The groups that the persistent volumes of a pod give to its containers.
+pub fn groups(pod_dir: &Path) -> Vec<i64> {
+    let entries = std::fs::read_dir(pod_dir.join(GROUPS)).into_iter().flatten().flatten();
+    let mut groups: Vec<i64> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    groups.sort_unstable();
+    groups
+}
+
 async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
-    let (pod, path) = (request.pod, &own_path(request.context.pod_dir, request.volume));
-    if mounts::is_mounted(path).map_err(VolumeError::io("read the mounts of", path))? {
+    let (pod, pod_dir) = (request.pod, request.context.pod_dir);
+    let (path, host_link) = (&own_path(pod_dir, request.volume), host_path_link(pod_dir, request.volume));
+    if host_link.exists() || mounts::is_mounted(path).map_err(VolumeError::io("read the mounts of", path))? {
         return holders::adopt(&request, &claim_name(pod, request.volume)).await;
     }
     let (claim, volume) = bound_volume(&request).await?;
     let spec = &volume["spec"];
     if !path.is_symlink() {
+        check_kept(&claim)?;
         check_mode(&request, spec).and(check_node(&request, spec).await)?;
     }
     holders::acquire(&request, (&claim, &volume), |other| has_mounted(&request, other)).await?;
+    if let Some(group) = directories::annotation(&volume, GROUP).and_then(|group| group.parse::<u32>().ok()) {
+        empty_dir::directory(&pod_dir.join(GROUPS).join(group.to_string()))?;
+    }
     let is_own = directories::directory(&volume).is_some();
     if is_own || spec["local"].is_object() || spec["csi"].is_object() || disk::source(spec).is_some() {
         labels::permit(&request)?;
@@ -108,18 +132,48 @@ async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
         let writer = Some(pod).filter(|_| !Claim.is_read_only(request.volume));
         return mount(&reclaim::open(name, &volume, writer).await?, path);
     }
-    let source = source(spec)?;
-    host_path::check(&source)?;
-    let from =
-        std::fs::canonicalize(&source.path).map_err(VolumeError::io("open", Path::new(&source.path)))?;
-    if spec["volumeMode"] == "Block" {
-        return link(&from, path);
+    of_node(own, spec).await
+}
+
+/// Removes the links to the hostPaths of a pod, so that it no longer counts as their user.
+pub(super) fn release(pod_dir: &Path) -> Result<(), VolumeError> {
+    let links = pod_dir.join(HOST_PATHS);
+    let mut entries = std::fs::read_dir(&links).into_iter().flatten().flatten();
+    entries.try_for_each(|link| std::fs::remove_file(link.path())).map_err(VolumeError::io("remove", &links))
+}
+
+/// Sets up a volume of the type local or hostPath.
+async fn of_node(request: Request<'_>, spec: &Value) -> Result<(), VolumeError> {
+    let (source, is_read_only) = (source(spec)?, Claim.is_read_only(request.volume));
+    let (is_local, is_raw) = (spec["local"].is_object(), spec["volumeMode"] == "Block");
+    let named = Path::new(&source.path);
+    let has_file_system =
+        is_local && !is_raw && named.metadata().is_ok_and(|file| file.file_type().is_block_device());
+    if !has_file_system {
+        host_path::check(&source)?;
     }
-    // The files of a hostPath belong to the node.
-    if spec["local"].is_object() && !Claim.is_read_only(request.volume) {
-        ownership::give_to_pod(&from, pod).await.map_err(VolumeError::io("change the group of", &from))?;
+    if !is_local && !is_raw {
+        return link(named, &host_path_link(request.context.pod_dir, request.volume));
     }
-    mount(&from, path)
+    let from = std::fs::canonicalize(named).map_err(VolumeError::io("open", named))?;
+    if is_raw {
+        return link(&from, request.path);
+    }
+    if has_file_system {
+        return disk::mount_device(request, &from, (spec, &spec["local"]), is_read_only).await;
+    }
+    if !is_read_only {
+        ownership::give_to_pod(&from, request.pod)
+            .await
+            .map_err(VolumeError::io("change the group of", &from))?;
+    }
+    mount(&from, request.path)?;
+    mounts::restrict(request.path, &strings_at(spec, "mountOptions"))
+}
+
+/// The link to a hostPath. It is not at the volume's own path, because an earlier version would mount on its target.
+fn host_path_link(pod_dir: &Path, volume: &Spec) -> PathBuf {
+    pod_dir.join(HOST_PATHS).join(&volume.name)
 }
 
 fn own_path(pod_dir: &Path, volume: &Spec) -> PathBuf {
@@ -133,7 +187,7 @@ fn has_mounted(request: &Request<'_>, pod: &Pod) -> bool {
     let volumes = spec::spec(pod).volumes.iter().flatten();
     let mut paths = volumes
         .filter(|volume| Claim.matches(volume) && claim_name(pod, volume) == claim)
-        .map(|volume| own_path(&pod_dir, volume));
+        .flat_map(|volume| [host_path_link(&pod_dir, volume), own_path(&pod_dir, volume)]);
     paths.any(|path| path.is_symlink() || mounts::is_mounted(&path).unwrap_or(true))
 }
 
@@ -168,6 +222,15 @@ fn claim_name(pod: &Pod, volume: &Spec) -> String {
         Some(source) => source.claim_name.clone(),
         None => format!("{}-{}", pod.metadata.name.as_deref().unwrap_or_default(), volume.name),
     }
+}
+
+/// A claim that is being deleted stays for its pods only while it has the finalizer that protects it.
+fn check_kept(claim: &Value) -> Result<(), ClaimError> {
+    let is_protected = strings_at(claim, "metadata.finalizers").contains(&"kubernetes.io/pvc-protection");
+    if is_protected || str_at(claim, "metadata.deletionTimestamp").is_empty() {
+        return Ok(());
+    }
+    Err(ClaimError::Deleted { claim: str_at(claim, "metadata.name").to_owned() })
 }
 
 fn check_mode(request: &Request<'_>, volume: &Value) -> Result<(), VolumeError> {
@@ -238,15 +301,7 @@ fn link(target: &Path, path: &Path) -> Result<(), VolumeError> {
 
 fn mount(from: &Path, path: &Path) -> Result<(), VolumeError> {
     let opened = std::fs::File::open(from).map_err(VolumeError::io("open", from))?;
-    let is_directory = opened.metadata().map_err(VolumeError::io("read the metadata of", from))?.is_dir();
-    if is_directory {
-        empty_dir::directory(path)?;
-    } else {
-        if let Some(parent) = path.parent() {
-            empty_dir::directory(parent)?;
-        }
-        std::fs::File::create(path).map_err(VolumeError::io("create", path))?;
-    }
+    empty_dir::directory(path)?;
     mounts::bind_fd(&opened.into(), path)
 }
 
@@ -283,5 +338,16 @@ mod tests {
             json!({ "glusterfs": { "path": "b" }, "nodeAffinity": {} }),
             "persistent volumes of type glusterfs are not supported by this node",
         );
+    }
+
+    #[test]
+    fn a_claim_that_is_being_deleted_needs_its_finalizer() {
+        let is_kept = |time: Option<&str>, finalizer: &str| {
+            check_kept(&json!({ "metadata": { "deletionTimestamp": time, "finalizers": [finalizer] } }))
+                .is_ok()
+        };
+        let deleted = Some("2026-01-01T00:00:00Z");
+        assert!(is_kept(None, "other") && is_kept(deleted, "kubernetes.io/pvc-protection"));
+        assert!(!is_kept(deleted, "other"));
     }
 }

@@ -40,7 +40,8 @@ impl Volume for ConfigMapVolume {
 
 /// The files of a ConfigMap in the pod's namespace.
 pub async fn payload(request: Request<'_>, name: &str, items: Items<'_>) -> Result<Payload, ContentError> {
-    let found = request.context.shared.objects.config_map(spec::namespace(request.pod), name).await;
+    let owner = (spec::uid(request.pod), spec::namespace(request.pod));
+    let found = request.context.shared.objects.pod_config_map(owner, name).await;
     let found = found.map_err(|error| ContentError::Read(Box::new(error)))?;
     let Some(ConfigMap { data, binary_data, .. }) = found else {
         return items.without_object("configmap", name);

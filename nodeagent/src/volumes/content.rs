@@ -143,12 +143,13 @@ pub fn write(request: Request<'_>, medium: Medium, payload: &Payload) -> Result<
     if medium == Medium::Memory {
         mounts::tmpfs(path, None)?;
     }
-    atomic::write(path, payload, request.context.now).map_err(VolumeError::io("write", path))?;
-    match spec::fs_group(request.pod) {
-        Some(group) => ownership::change_group(path, group, ownership::Access::ReadOnly)
-            .map_err(VolumeError::io("change the group of", path)),
+    let change_group = || match spec::fs_group(request.pod) {
+        Some(group) => ownership::change_group(path, group, ownership::Access::ReadOnly),
         None => Ok(()),
-    }
+    };
+    let written = atomic::write(path, payload, request.context.now, change_group);
+    // The links are created after the files.
+    written.and_then(|_| change_group()).map_err(VolumeError::io("write", path))
 }
 
 #[cfg(test)]
@@ -171,5 +172,27 @@ mod tests {
         assert_eq!(volumes, 255);
         let directories = files(&AtomicUsize::new(0), 100, &"a/".repeat(2000), 0);
         assert!(directories.is_err_and(|text| text.contains("exceed 256 MiB")));
+    }
+
+    #[test]
+    fn items_select_keys_and_modes_and_only_optional_ones_may_be_missing() {
+        let files = |keys: &[&str], optional: bool| {
+            let item =
+                |key: &&str| KeyToPath { key: (*key).into(), path: format!("x/{key}"), mode: Some(0o400) };
+            let chosen: Vec<KeyToPath> = keys.iter().map(item).collect();
+            let all = [("a".to_owned(), vec![1]), ("b".to_owned(), vec![2])].into();
+            let items = Items::new(Some(&chosen), Some(optional), 0o644);
+            assert_eq!(items.without_object("secret", "s").is_ok(), optional);
+            match items.of(&Budget::new(&AtomicUsize::new(0)), all, "secret") {
+                Ok(files) => {
+                    Vec::from_iter(files.iter().map(|(path, file)| format!("{path} {:o}", file.mode)))
+                        .join(", ")
+                }
+                Err(error) => error.to_string(),
+            }
+        };
+        assert_eq!(files(&[], false), "a 644, b 644");
+        assert_eq!(files(&["a", "c"], true), "x/a 400");
+        assert_eq!(files(&["a", "c"], false), "references non-existent secret key: c");
     }
 }

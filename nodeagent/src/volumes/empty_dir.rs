@@ -35,24 +35,27 @@ impl Volume for EmptyDir {
 
     fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         let source = request.volume.empty_dir.as_ref().expect("the volume matches this type");
-        Box::pin(std::future::ready(create(request.path, source, request.pod)))
+        Box::pin(std::future::ready(create(request, source)))
     }
 }
 
 /// Creates the directory, on disk or in memory.
-fn create(path: &Path, source: &EmptyDirVolumeSource, pod: &Pod) -> Result<(), VolumeError> {
-    let is_new = !path.exists();
+fn create(request: Request<'_>, source: &EmptyDirVolumeSource) -> Result<(), VolumeError> {
+    let Request { path, pod, .. } = request;
+    let mut is_new = !path.exists();
     directory(path)?;
+    // The directory of a volume in memory outlasts a restart of the host, and its content does not.
+    if source.medium.as_deref().is_some_and(|medium| !medium.is_empty()) {
+        is_new = !mounts::is_mount_point(path).map_err(VolumeError::io("read the metadata of", path))?;
+    }
     match source.medium.as_deref() {
         None | Some("") => {}
+        // A new tmpfs is open to all users, with the sticky bit.
         Some("Memory") => {
-            let size = source
-                .size_limit
-                .as_ref()
-                .and_then(|size| quantity::whole(&size.0))
-                .and_then(|size| u64::try_from(size).ok());
-            // A new tmpfs is open to all users, with the sticky bit.
-            mounts::tmpfs(path, size.filter(|size| *size > 0))?;
+            mounts::tmpfs(
+                path,
+                memory_size(source, pod, request.context.downward_values.allocatable_memory),
+            )?;
         }
         Some(medium) if medium.starts_with("HugePages") => {
             mounts::huge_pages(path, page_size(medium, pod)?)?;
@@ -66,6 +69,13 @@ fn create(path: &Path, source: &EmptyDirVolumeSource, pod: &Pod) -> Result<(), V
             .map_err(VolumeError::io("change the group of", path)),
         None => Ok(()),
     }
+}
+
+/// The least of the volume's limit, the pod's memory limit and the node's allocatable memory, in bytes.
+fn memory_size(source: &EmptyDirVolumeSource, pod: &Pod, allocatable: i128) -> Option<u64> {
+    let own = source.size_limit.as_ref().and_then(|size| quantity::whole(&size.0)).map(i128::from);
+    let limits = [own, resources::totals(pod).memory_limit, Some(allocatable)];
+    limits.into_iter().flatten().filter_map(|size| u64::try_from(size).ok()).filter(|size| *size > 0).min()
 }
 
 /// The size in a medium such as `HugePages-2Mi`, or the only one that the pod requests.
@@ -91,4 +101,28 @@ pub fn directory(path: &Path) -> Result<(), VolumeError> {
 fn allow_all(path: &Path) -> Result<(), VolumeError> {
     std::fs::set_permissions(path, Permissions::from_mode(0o777))
         .map_err(VolumeError::io("change the mode of", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn pod(resources: Value) -> Pod {
+        serde_json::from_value(json!({"spec": {"containers": [{"name": "a", "resources": resources}]}}))
+            .expect("a pod")
+    }
+
+    #[test]
+    fn a_volume_in_memory_has_the_least_of_three_sizes() {
+        let size = |own: Option<&str>, limits: Value| {
+            let source = serde_json::from_value(json!({"sizeLimit": own})).expect("a source");
+            memory_size(&source, &pod(json!({"limits": limits})), 8192)
+        };
+        assert_eq!(size(None, json!({})), Some(8192));
+        assert_eq!(size(Some("0"), json!({"memory": "4Ki"})), Some(4096));
+        assert_eq!(size(Some("2Ki"), json!({"memory": "4Ki"})), Some(2048));
+        assert_eq!(size(Some("1Gi"), json!({"memory": "1Mi"})), Some(8192));
+    }
 }

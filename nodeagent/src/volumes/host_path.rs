@@ -82,7 +82,40 @@ fn create_directory(path: &Path) -> Result<(), VolumeError> {
 }
 
 fn create_file(path: &Path) -> Result<(), VolumeError> {
-    std::fs::File::create(path).map_err(VolumeError::io("create", path))?;
+    // Another pod may have created the file in the meantime.
+    std::fs::File::options().create(true).append(true).open(path).map_err(VolumeError::io("create", path))?;
     std::fs::set_permissions(path, Permissions::from_mode(0o644))
         .map_err(VolumeError::io("change the mode of", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_type_decides_what_must_exist_and_what_is_created() {
+        let folder = tempfile::tempdir().expect("a directory");
+        for (name, kind, expected) in [
+            ("a/b", "", true),
+            ("a/b", "Directory", false),
+            ("a/b", "FileOrCreate", false),
+            ("a/b", "DirectoryOrCreate", true),
+            ("a/b", "Directory", true),
+            ("a/b", "FileOrCreate", false),
+            ("a/c", "File", false),
+            ("a/c", "FileOrCreate", true),
+            ("a/c", "File", true),
+            ("a/c", "DirectoryOrCreate", false),
+            ("a/c", "Socket", false),
+            ("/dev/null", "CharDevice", true),
+            ("/dev/null", "BlockDevice", false),
+        ] {
+            let path = folder.path().join(name).display().to_string();
+            assert_eq!(
+                check(&HostPathVolumeSource { path, type_: Some(kind.into()) }).is_ok(),
+                expected,
+                "{name} {kind}"
+            );
+        }
+    }
 }

@@ -9,11 +9,7 @@ use super::{Request, VolumeError, mounts};
 
 /// The volumes that the agent fills itself.
 fn is_of_the_agent(volume: &Spec) -> bool {
-    volume.empty_dir.is_some()
-        || volume.config_map.is_some()
-        || volume.secret.is_some()
-        || volume.downward_api.is_some()
-        || volume.projected.is_some()
+    volume.empty_dir.is_some() || super::is_generated(volume)
 }
 
 /// Whether the runtime has to relabel a volume that is mounted at `path`. The host has SELinux.

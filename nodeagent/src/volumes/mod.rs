@@ -33,12 +33,15 @@ use std::sync::atomic::AtomicUsize;
 
 use ::runtime::failure;
 use futures::future::BoxFuture;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Secret, Volume as Spec};
+use tokio_util::sync::CancellationToken;
 
+pub use self::claim::groups;
 use self::content::Budget;
 pub use self::csi::{in_use, report as report_in_use};
 use crate::container::downward::DownwardValues;
+use crate::locks::KeyedGuard;
 use crate::objects::ReadError;
 use crate::pod::spec;
 use crate::shared::Shared;
@@ -59,9 +62,6 @@ const TYPES: [&dyn Volume; 12] = [
     &image::ImageVolume,
     &claim::Claim,
 ];
-
-/// Longest time between two updates of a volume's content; upstream's sync period.
-const UPDATE_EVERY: SignedDuration = SignedDuration::from_secs(60);
 
 /// A volume type.
 trait Volume: Sync {
@@ -104,6 +104,15 @@ pub struct Context<'a> {
     /// The values for downwardAPI.
     pub downward_values: &'a DownwardValues,
     pub now: Timestamp,
+}
+
+/// The volumes that an update covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// Those whose files the agent generates from API objects.
+    Generated,
+    /// Also those of claims and storage drivers, which need requests.
+    All,
 }
 
 /// One volume to set up.
@@ -191,28 +200,33 @@ pub fn is_read_only(volume: &Spec) -> bool {
     type_of(volume).is_some_and(|kind| kind.is_read_only(volume))
 }
 
-/// Sets up all volumes. Returns the time of the next update.
-pub async fn set_up(context: Context<'_>, pod: &Pod) -> Result<Timestamp, MountFailure> {
-    let used = AtomicUsize::new(0);
-    for volume in spec::spec(pod).volumes.iter().flatten() {
-        set_up_one(context, pod, volume, &Budget::new(&used)).await?;
-    }
-    Ok(next_update(context, pod))
+/// Sets up the volumes that the pod needs. Returns the first failure.
+pub async fn set_up(context: Context<'_>, pod: &Pod) -> Result<(), MountFailure> {
+    let _guard = lock(context.shared, spec::uid(pod)).await;
+    set_up_each(context, pod, spec::needed_volumes(pod).collect()).await
 }
 
-/// Updates the volumes whose content changes. Returns the time of the next update.
-pub async fn update(context: Context<'_>, pod: &Pod) -> Result<Timestamp, MountFailure> {
-    let volumes = spec::spec(pod).volumes.iter().flatten();
-    // A volume that fails must not keep a token from being renewed.
-    let (mut result, used) = (Ok(()), AtomicUsize::new(0));
-    for volume in volumes.filter(|volume| type_of(volume).is_some_and(Volume::changes)) {
-        result = result.and(set_up_one(context, pod, volume, &Budget::new(&used)).await);
+/// Updates the volumes whose content changes, unless `stop` is cancelled. Returns the first failure.
+pub async fn update(
+    context: Context<'_>,
+    pod: &Pod,
+    scope: Scope,
+    stop: &CancellationToken,
+) -> Result<(), MountFailure> {
+    let _guard = lock(context.shared, spec::uid(pod)).await;
+    // The volumes may have been released while this task waited for the lock.
+    if stop.is_cancelled() {
+        return Ok(());
     }
-    result.map(|()| next_update(context, pod))
+    let is_due = |volume: &&Spec| {
+        type_of(volume).is_some_and(Volume::changes) && (scope == Scope::All || is_generated(volume))
+    };
+    set_up_each(context, pod, spec::needed_volumes(pod).filter(is_due).collect()).await
 }
 
 /// Releases every volume that has a directory, whether or not the pod's object still names it.
 pub async fn tear_down(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError> {
+    let _guard = lock(shared, pod_uid).await;
     let pod_dir = &shared.options.pod_dir(pod_uid);
     // Mounts of subPaths hold files of the volumes open, so they are removed first.
     unmount_below(&subpath::directory(pod_dir))?;
@@ -234,6 +248,7 @@ pub async fn tear_down(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError
         }
     }
     unmount_below(pod_dir)?;
+    claim::release(pod_dir)?;
     holders::release(shared, pod_uid).await?;
     // The object of an evicted pod remains, but its space is needed. What is left is removed with the pod's directory.
     let scratch = volumes_dir(pod_dir, empty_dir::EmptyDir.directory());
@@ -270,6 +285,28 @@ fn type_of(volume: &Spec) -> Option<&'static dyn Volume> {
     TYPES.into_iter().find(|kind| kind.matches(volume))
 }
 
+fn is_generated(volume: &Spec) -> bool {
+    volume.config_map.is_some()
+        || volume.secret.is_some()
+        || volume.downward_api.is_some()
+        || volume.projected.is_some()
+}
+
+/// Orders the set-up, the updates and the release of the volumes of a pod.
+async fn lock<'a>(shared: &'a Shared, pod_uid: &str) -> KeyedGuard<'a> {
+    shared.locks.lock(&format!("volumes/{pod_uid}")).await
+}
+
+/// A volume that fails or waits must not keep a token from being renewed.
+async fn set_up_each(context: Context<'_>, pod: &Pod, mut volumes: Vec<&Spec>) -> Result<(), MountFailure> {
+    volumes.sort_by_key(|volume| !is_generated(volume));
+    let (mut result, used) = (Ok(()), AtomicUsize::new(0));
+    for volume in volumes {
+        result = result.and(set_up_one(context, pod, volume, &Budget::new(&used)).await);
+    }
+    result
+}
+
 async fn set_up_one(
     context: Context<'_>,
     pod: &Pod,
@@ -291,12 +328,6 @@ fn unsupported(volume: &Spec) -> VolumeError {
     let tree = serde_json::to_value(volume).unwrap_or_default();
     let kind = tree.as_object().and_then(|map| map.keys().find(|key| *key != "name").cloned());
     VolumeError::UnsupportedType { kind: kind.unwrap_or_else(|| "unknown".into()) }
-}
-
-/// One update period from now, or earlier if one of the pod's tokens has to be renewed.
-fn next_update(context: Context<'_>, pod: &Pod) -> Timestamp {
-    let latest = context.now + UPDATE_EVERY;
-    context.shared.objects.token_refresh_at(spec::uid(pod)).map_or(latest, |at| at.clamp(context.now, latest))
 }
 
 fn volumes_dir(pod_dir: &Path, directory: &str) -> PathBuf {

@@ -7,14 +7,26 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use proto::containerd::FileSystem;
+use rustix::fs::StatVfsMountFlags;
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, mount_remount, unmount};
 
 use super::VolumeError;
 
+/// The options of a bind mount that forbid something: the name, the flag, and how `statvfs` shows it.
+const RESTRICTIONS: [(&str, MountFlags, StatVfsMountFlags); 4] = [
+    ("ro", MountFlags::RDONLY, StatVfsMountFlags::RDONLY),
+    ("nosuid", MountFlags::NOSUID, StatVfsMountFlags::NOSUID),
+    ("nodev", MountFlags::NODEV, StatVfsMountFlags::NODEV),
+    ("noexec", MountFlags::NOEXEC, StatVfsMountFlags::NOEXEC),
+];
+
 /// Mounts a tmpfs on a directory unless something is mounted there. `size` is in bytes.
 pub fn tmpfs(path: &Path, size: Option<u64>) -> Result<(), VolumeError> {
-    in_memory("tmpfs", path, size.map(|size| format!("size={size}")).unwrap_or_default())
+    let size = size.map(|size| format!("size={size}"));
+    let without_swap = Vec::from_iter(size.as_deref().into_iter().chain(["noswap"])).join(",");
+    // Kernels before 6.4 and user namespaces refuse the option.
+    in_memory("tmpfs", path, without_swap).or_else(|_| in_memory("tmpfs", path, size.unwrap_or_default()))
 }
 
 /// Like [`tmpfs`], with huge pages of this size in bytes.
@@ -37,7 +49,30 @@ pub fn bind_fd(source: &std::os::fd::OwnedFd, target: &Path) -> Result<(), Volum
     mount_bind(&*source, target).map_err(VolumeError::io("bind mount on", target))
 }
 
-fn is_mount_point(path: &Path) -> io::Result<bool> {
+/// Adds the restrictions among `options` to a bind mount, and keeps those that it has. A failure removes the mount.
+pub fn restrict(path: &Path, options: &[&str]) -> Result<(), VolumeError> {
+    let wanted = restrictions(options);
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let restricted = rustix::fs::statvfs(path).and_then(|system| {
+        let present = RESTRICTIONS.iter().filter(|(_, _, shown)| system.f_flag.contains(*shown));
+        let flags = present.fold(MountFlags::BIND | wanted, |all, (_, flag, _)| all | *flag);
+        mount_remount(path, flags, "")
+    });
+    restricted
+        .inspect_err(|_| drop(detach(path)))
+        .map_err(VolumeError::io("apply the mount options to", path))
+}
+
+fn restrictions(options: &[&str]) -> MountFlags {
+    let words = || options.iter().flat_map(|option| option.split(','));
+    let named = RESTRICTIONS.iter().filter(|(name, ..)| words().any(|word| word == *name));
+    named.fold(MountFlags::empty(), |all, (_, flag, _)| all | *flag)
+}
+
+/// Whether another file system is mounted on the directory.
+pub fn is_mount_point(path: &Path) -> io::Result<bool> {
     let Some(parent) = path.parent() else { return Ok(true) };
     Ok(std::fs::metadata(path)?.dev() != std::fs::metadata(parent)?.dev())
 }
@@ -129,4 +164,15 @@ pub(super) fn unescape(field: &str) -> String {
         out.push(u8::try_from(code).unwrap_or(b'?'));
     }
     String::from_utf8_lossy(&out).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_that_forbid_something_become_flags() {
+        assert_eq!(restrictions(&["noatime", "rw"]), MountFlags::empty());
+        assert_eq!(restrictions(&["ro", "noatime,noexec"]), MountFlags::RDONLY | MountFlags::NOEXEC);
+    }
 }

@@ -39,6 +39,17 @@ pub async fn give_to_pod(path: &Path, pod: &Pod) -> io::Result<()> {
     tokio::task::spawn_blocking(change).await?
 }
 
+/// Whether the pod has an fsGroup, or says that a container does not run as root.
+pub fn names_user(pod: &Pod) -> bool {
+    let is_other =
+        |user: Option<i64>, is_not_root| user.is_some_and(|user| user != 0) || is_not_root == Some(true);
+    let mut own = spec::containers(pod).filter_map(|(_, container)| container.security_context.as_ref());
+    let shared = spec::spec(pod).security_context.as_ref();
+    shared.is_some_and(|shared| {
+        shared.fs_group.is_some() || is_other(shared.run_as_user, shared.run_as_non_root)
+    }) || own.any(|own| is_other(own.run_as_user, own.run_as_non_root))
+}
+
 /// Changes the group of a directory and of everything in it. New files inherit the group.
 pub fn change_group(path: &Path, group: i64, access: Access) -> io::Result<()> {
     let group = i32::try_from(group).and_then(u32::try_from).map_err(io::Error::other)?;
@@ -60,7 +71,9 @@ impl Visitor for GroupChange {
             other => other?,
         };
         let mode = fstat(&file)?.st_mode;
-        chownat(&file, "", None, Some(self.group), AtFlags::EMPTY_PATH)?;
+        unless_refused(
+            chownat(&file, "", None, Some(self.group), AtFlags::EMPTY_PATH).map_err(io::Error::from),
+        )?;
         let added = match (FileType::from_raw_mode(mode), self.access) {
             (FileType::Symlink, _) => return Ok(()),
             (FileType::Directory, Access::ReadOnly) => 0o2550,
@@ -70,7 +83,16 @@ impl Visitor for GroupChange {
         };
         // fchmod does not accept a file that was opened as a path.
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-        std::fs::set_permissions(path, Permissions::from_mode(mode & 0o7777 | added))
+        unless_refused(std::fs::set_permissions(path, Permissions::from_mode(mode & 0o7777 | added)))
+    }
+}
+
+/// A file system may not let root change a file: a share that maps root to another user, or a directory of snapshots. The
+/// pod starts nevertheless, as in upstream.
+fn unless_refused(result: io::Result<()>) -> io::Result<()> {
+    match result.as_ref().err().and_then(Errno::from_io_error) {
+        Some(Errno::PERM | Errno::ACCESS | Errno::ROFS | Errno::NOTSUP) => Ok(()),
+        _ => result,
     }
 }
 
@@ -107,5 +129,42 @@ mod tests {
             [mode(&outside), mode(&volume.join("plain")), mode(&volume) & 0o2770],
             [0o600, 0o660, 0o2770]
         );
+    }
+
+    #[test]
+    fn a_refusal_of_the_file_system_is_no_failure() {
+        let passes = |error: Errno| unless_refused(Err(error.into())).is_ok();
+        assert_eq!(
+            [Errno::PERM, Errno::ROFS, Errno::NOTSUP, Errno::IO].map(passes),
+            [true, true, true, false]
+        );
+    }
+
+    #[tokio::test]
+    async fn a_correct_top_directory_stands_for_its_files_only_with_on_root_mismatch() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let file = folder.path().join("file");
+        std::fs::write(&file, "").expect("written");
+        for (policy, expected) in [("OnRootMismatch", 0o660), ("OnRootMismatch", 0o600), ("Always", 0o660)] {
+            std::fs::set_permissions(&file, Permissions::from_mode(0o600)).expect("changed");
+            let context = serde_json::json!({"fsGroup": rustix::process::getegid().as_raw(), "fsGroupChangePolicy": policy});
+            let pod = serde_json::json!({"spec": {"containers": [], "securityContext": context}});
+            give_to_pod(folder.path(), &serde_json::from_value(pod).expect("a pod")).await.expect("changed");
+            assert_eq!(file.metadata().expect("exists").mode() & 0o7777, expected, "{policy}");
+        }
+    }
+
+    #[test]
+    fn a_pod_names_a_user_in_any_of_its_security_contexts() {
+        for (shared, own, expected) in [
+            ("{}", r#"{"runAsUser": 0}"#, false),
+            (r#"{"fsGroup": 5}"#, "{}", true),
+            (r#"{"runAsUser": 5}"#, "{}", true),
+            ("{}", r#"{"runAsNonRoot": true}"#, true),
+        ] {
+            let container = format!(r#"{{"name": "a", "securityContext": {own}}}"#);
+            let pod = format!(r#"{{"spec": {{"securityContext": {shared}, "containers": [{container}]}}}}"#);
+            assert_eq!(names_user(&serde_json::from_str(&pod).expect("a pod")), expected, "{pod}");
+        }
     }
 }

@@ -57,8 +57,16 @@ struct Reclaimer<'a> {
 /// Returns the directory of a volume, ready for a pod. `writer` is the pod, unless it only reads.
 pub(super) async fn open(name: &str, volume: &Value, writer: Option<&Pod>) -> Result<PathBuf, VolumeError> {
     let (path, name, volume) = (Path::new(ROOT).join(name), name.to_owned(), volume.clone());
-    let opened = on_disk(move |root| root.open(&name, &volume)?.metadata()).await;
-    // Applications may depend on the permissions in a directory that an earlier version has created.
+    let is_for_user = writer.is_some_and(ownership::names_user);
+    let opened = on_disk(move |root| {
+        let path = root.open(&name, &volume)?;
+        if is_for_user {
+            root.open_to_all(&path)?;
+        }
+        path.metadata()
+    });
+    let opened = opened.await;
+    // An application that has restricted its directory may depend on the permissions in it.
     let is_open_to_all = opened.map_err(VolumeError::io("open", &path))?.mode() & 0o002 != 0;
     if let Some(pod) = writer.filter(|_| is_open_to_all) {
         ownership::give_to_pod(&path, pod).await.map_err(VolumeError::io("change the group of", &path))?;

@@ -39,7 +39,8 @@ impl Volume for SecretVolume {
 
 /// The files of a Secret in the pod's namespace.
 pub async fn payload(request: Request<'_>, name: &str, items: Items<'_>) -> Result<Payload, ContentError> {
-    let found = request.context.shared.objects.secret(spec::namespace(request.pod), name).await;
+    let owner = (spec::uid(request.pod), spec::namespace(request.pod));
+    let found = request.context.shared.objects.pod_secret(owner, name).await;
     let found = found.map_err(|error| ContentError::Read(Box::new(error)))?;
     let Some(Secret { data, .. }) = found else {
         return items.without_object("secret", name);

@@ -74,6 +74,8 @@ fn open(volume: &Path, relative: &Path) -> Result<OwnedFd, VolumeError> {
         Err(Errno::NOENT) => {
             make_beneath(&root, relative).and_then(|()| open_beneath(&root, relative, OFlags::PATH))
         }
+        Err(Errno::XDEV) => without_links(volume, relative)
+            .map_or(Err(Errno::XDEV), |resolved| open_beneath(&root, &resolved, OFlags::PATH)),
         other => other,
     };
     found.map_err(|error| match error {
@@ -82,6 +84,13 @@ fn open(volume: &Path, relative: &Path) -> Result<OwnedFd, VolumeError> {
         Errno::ROFS => SubPathError::ReadOnly { path: relative.to_owned() }.into(),
         error => VolumeError::io("open", &volume.join(relative))(error),
     })
+}
+
+/// Resolves an existing path that ends inside the volume, because the kernel refuses every absolute link. The result is
+/// checked like any other path when it is opened.
+fn without_links(volume: &Path, relative: &Path) -> Option<PathBuf> {
+    let (top, path) = (volume.canonicalize().ok()?, volume.join(relative).canonicalize().ok()?);
+    Some(Path::new(".").join(path.strip_prefix(top).ok()?))
 }
 
 fn open_beneath(root: &OwnedFd, relative: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
@@ -187,6 +196,8 @@ mod tests {
         symlink("/etc", volume.join("absolute")).expect("a link");
         open(&volume, Path::new("good/new")).expect("a link that stays inside");
         assert!(volume.join("inside/new").is_dir());
+        symlink(volume.join("inside"), volume.join("full")).expect("a link");
+        open(&volume, Path::new("full/new")).expect("an absolute link that stays inside");
         for path in ["relative", "relative/new", "dangling", "dangling/new", "absolute", "absolute/new"] {
             let error = open(&volume, Path::new(path)).expect_err(path).to_string();
             assert!(error.ends_with("leads out of the volume"), "{error}");

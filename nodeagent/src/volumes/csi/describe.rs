@@ -169,3 +169,43 @@ impl Source {
             && !NodeCapability::SetGroup.is_in(abilities)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn source(mode: &str, system: &str) -> Source {
+        let spec = json!({ "accessModes": [mode], "csi": { "fsType": system } });
+        let (target, staging) = (PathBuf::new(), Some(PathBuf::new()));
+        Source { spec, driver: "d".into(), handle: "h".into(), target, staging, read_only: false }
+    }
+
+    #[test]
+    fn the_policy_of_the_driver_decides_about_fs_group() {
+        for (policy, mode, system, expected) in [
+            ("", "ReadWriteOnce", "ext4", true),
+            ("", "ReadWriteOncePod", "ext4", true),
+            ("", "ReadWriteOnce", "", false),
+            ("", "ReadWriteMany", "ext4", false),
+            ("File", "ReadWriteMany", "", true),
+            ("None", "ReadWriteOnce", "ext4", false),
+        ] {
+            let (settings, abilities) = (json!({ "fsGroupPolicy": policy }), Abilities::default());
+            assert_eq!(
+                source(mode, system).changes_group(&settings, &abilities),
+                expected,
+                "{policy} {mode} {system}"
+            );
+            assert!(!Source { read_only: true, ..source(mode, system) }.changes_group(&settings, &abilities));
+        }
+    }
+
+    #[test]
+    fn a_driver_must_declare_inline_volumes() {
+        let inline = Source { staging: None, ..source("", "") };
+        let declared = json!({ "volumeLifecycleModes": ["Ephemeral"] });
+        let accepts =
+            |source: &Source| [&Value::Null, &declared].map(|settings| source.check_mode(settings).is_ok());
+        assert_eq!([accepts(&inline), accepts(&source("", ""))], [[false, true], [true, false]]);
+    }
+}

@@ -25,7 +25,10 @@ pub(super) async fn if_due(
 ) -> Result<(), CsiError> {
     let conditions = list_at(claim, "status.conditions");
     let is_due = conditions.iter().any(|condition| condition["type"] == PENDING)
-        || str_at(claim, "status.allocatedResourceStatuses.storage") == "NodeResizePending";
+        || matches!(
+            str_at(claim, "status.allocatedResourceStatuses.storage"),
+            "NodeResizePending" | "NodeResizeInProgress"
+        );
     if !is_due || source.read_only {
         return Ok(());
     }

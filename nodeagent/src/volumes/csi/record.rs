@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::error::CsiError;
 use crate::plugins::registry::{STORAGE, Socket};
+use crate::request::{LONG, within};
 use crate::shared::Shared;
 use crate::state::{Record, StateError};
 use crate::volumes::VolumeError;
@@ -86,29 +87,35 @@ pub async fn report(shared: &Shared) -> Result<(), VolumeError> {
     let (place, patch) =
         (("", shared.options.node_name.as_str(), "status"), json!({ "status": { "volumesInUse": used } }));
     let written =
-        shared.objects.client().patch(&Resource::of::<Node>(), place, PatchKind::Merge, &patch).await;
+        within(LONG, shared.objects.client().patch(&Resource::of::<Node>(), place, PatchKind::Merge, &patch))
+            .await;
     written.map(drop).map_err(|error| CsiError::ReportInUse(Box::new(error)).into())
 }
 
-/// Unpublishes the volumes of a pod, and unstages those that no other pod uses.
+/// Unpublishes the volumes of a pod, and unstages those that no other pod uses. A driver that fails keeps no other volume.
 pub async fn release(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError> {
-    for (key, mut mounted) in shared.state.all::<MountRecord>(&format!("{pod_uid}/"))? {
-        let _guard = shared.locks.lock(&mounted.unique_name()).await;
-        if mounted.step >= Step::Publishing {
-            unmount(shared, &mounted, "/csi.v1.Node/NodeUnpublishVolume", &mounted.target).await?;
-        }
-        let is_last = mounted.others(shared)?.iter().all(|other| other.step < Step::Staging);
-        if mounted.step >= Step::Staging && is_last && !mounted.staging.is_empty() {
-            unmount(shared, &mounted, "/csi.v1.Node/NodeUnstageVolume", &mounted.staging).await?;
-        }
-        if mounted.is_attached {
-            mounted.step = Step::Released;
-            shared.state.put(&key, Some(&mounted)).await?;
-            report(shared).await?;
-        }
-        shared.state.put::<MountRecord>(&key, None).await?;
+    let mut result = Ok(());
+    for (key, mounted) in shared.state.all::<MountRecord>(&format!("{pod_uid}/"))? {
+        result = result.and(release_one(shared, &key, mounted).await);
     }
-    Ok(())
+    result
+}
+
+async fn release_one(shared: &Shared, key: &str, mut mounted: MountRecord) -> Result<(), VolumeError> {
+    let _guard = shared.locks.lock(&mounted.unique_name()).await;
+    if mounted.step >= Step::Publishing {
+        unmount(shared, &mounted, "/csi.v1.Node/NodeUnpublishVolume", &mounted.target).await?;
+    }
+    let is_last = mounted.others(shared)?.iter().all(|other| other.step < Step::Staging);
+    if mounted.step >= Step::Staging && is_last && !mounted.staging.is_empty() {
+        unmount(shared, &mounted, "/csi.v1.Node/NodeUnstageVolume", &mounted.staging).await?;
+    }
+    if mounted.is_attached {
+        mounted.step = Step::Released;
+        shared.state.put(key, Some(&mounted)).await?;
+        report(shared).await?;
+    }
+    Ok(shared.state.put::<MountRecord>(key, None).await?)
 }
 
 async fn unmount(

@@ -6,7 +6,7 @@ mod device;
 mod error;
 mod iscsi;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use api_objects::tree::{int_at, str_at, strings_at};
 use futures::future::BoxFuture;
@@ -111,14 +111,24 @@ pub(super) async fn mount(
         return Ok(());
     }
     let device = connect(request, volume).await?;
-    let is_read_only = is_read_only || source["readOnly"] == true;
+    mount_device(request, &device, (volume, source), is_read_only).await
+}
+
+/// Mounts the file system of a device. `source` is the field of `volume` that has the type of the file system.
+pub(super) async fn mount_device(
+    request: Request<'_>,
+    device: &Path,
+    (volume, source): (&Value, &Value),
+    is_read_only: bool,
+) -> Result<(), VolumeError> {
+    let (path, is_read_only) = (request.path, is_read_only || source["readOnly"] == true);
     let mut options = strings_at(volume, "mountOptions");
     options.extend(is_read_only.then_some("ro"));
     let system = Some(str_at(source, "fsType")).filter(|name| !name.is_empty()).unwrap_or("ext4");
     empty_dir::directory(path)?;
     // Two pods must not both find the disk empty.
     let _guard = request.context.shared.locks.lock(&device.to_string_lossy()).await;
-    device::mount(&device, system, &options, path).await?;
+    device::mount(device, system, &options, path).await?;
     if !is_read_only {
         ownership::give_to_pod(path, request.pod)
             .await

@@ -66,14 +66,23 @@ impl VolumeRoot<'_> {
             fs::create_dir_all(&path)?;
             fs::set_permissions(&path, Permissions::from_mode(0o755))?;
         }
-        // Earlier versions created directories that only root could write. One that has files keeps its permissions.
-        if path.metadata()?.mode() & 0o7777 == 0o755 && path.read_dir()?.next().is_none() {
-            // Every user of a pod may write, but no user of the host.
-            fs::set_permissions(self.0, Permissions::from_mode(0o700))?;
-            fs::set_permissions(&path, Permissions::from_mode(0o777))?;
-            self.sync()?;
+        if path.read_dir()?.next().is_none() {
+            self.open_to_all(&path)?;
         }
         Ok(path)
+    }
+
+    /// Lets every user of a pod write to a directory that only root can write, as earlier versions created them. One whose
+    /// owner or mode an application has changed stays as it is.
+    pub(super) fn open_to_all(self, path: &Path) -> io::Result<()> {
+        let present = path.metadata()?;
+        if present.mode() & 0o7777 != 0o755 || present.uid() != rustix::process::geteuid().as_raw() {
+            return Ok(());
+        }
+        // No user of the host may reach it.
+        fs::set_permissions(self.0, Permissions::from_mode(0o700))?;
+        fs::set_permissions(path, Permissions::from_mode(0o777))?;
+        self.sync()
     }
 
     /// Gives a volume its deleted directory back, unless it has one.
@@ -214,6 +223,12 @@ mod tests {
         assert_eq!([mode(root.0), mode(&path)], [0o700, 0o777]);
         fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
         assert_eq!(mode(&root.open("pvc-a", &volume("a")).unwrap()), 0o755);
+        // A directory with files is opened for a pod that is not root, unless an application has restricted it.
+        for (before, after) in [(0o755, 0o777), (0o700, 0o700)] {
+            fs::set_permissions(&path, Permissions::from_mode(before)).unwrap();
+            root.open_to_all(&path).unwrap();
+            assert_eq!(mode(&path), after);
+        }
     }
 
     #[test]
