@@ -8,7 +8,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use runtime::{
     Cache, Client, DeleteOptions, Expectations, Key, LabelSelector, Metadata, OwnerReference, PatchKind,
-    Resource, View, failure,
+    Queue, Resource, View, failure,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -116,6 +116,17 @@ impl Revisions {
     }
 }
 
+/// Queues a workload of this kind when one of its revisions is deleted, so that the current one is created again.
+pub(crate) fn queue_on_loss(revisions: &Cache<Revision>, kind: &'static str, queue: Queue) {
+    revisions.on_change(move |change| {
+        let metadata = &change.latest().metadata;
+        if let Some(owner) = metadata.controller().filter(|owner| change.new.is_none() && owner.kind == kind)
+        {
+            queue.add(Key::new(metadata.namespace.clone(), owner.name.clone()));
+        }
+    });
+}
+
 /// The revisions of the workloads of one kind.
 pub(crate) struct History {
     pub(crate) client: Client,
@@ -178,16 +189,19 @@ impl History {
         in_use: &(dyn Fn(&Revision) -> bool + Sync),
         limit: usize,
     ) -> Result<(), kube::Error> {
+        let mut failed = None;
         for Revision { metadata, .. } in expired(&revisions.all, in_use, limit).into_iter().map(Arc::as_ref) {
             let options = DeleteOptions::of(&metadata.uid);
             let kind = &resources::CONTROLLER_REVISIONS;
             match self.client.delete(kind, &metadata.namespace, &metadata.name, &options).await {
-                Err(error) if !failure::is_not_found(&error) => return Err(error),
-                _ => {}
+                Err(error) if !failure::is_not_found(&error) => failed = Some(error),
+                _ => {
+                    let now = runtime::clock::now();
+                    self.written.deleted(&owner.key(), metadata.key(), metadata.uid.clone(), now);
+                }
             }
-            self.written.deleted(&owner.key(), metadata.key(), metadata.uid.clone(), runtime::clock::now());
         }
-        Ok(())
+        failed.map_or(Ok(()), Err)
     }
 
     async fn claimed(

@@ -6,7 +6,9 @@
 
 use std::sync::Arc;
 
+use api_objects::tree::{list_at, str_at};
 use runtime::client::PartialObject;
+use runtime::resource::push_segment;
 use runtime::{
     Cache, Change, Client, Key, LabelSelector, Metadata, OwnerReference, PatchKind, Resource, View, failure,
 };
@@ -15,6 +17,12 @@ use serde_json::{Value, json};
 use crate::resources;
 use crate::views::Pod;
 use crate::views::pod::{controlled_by, orphans_of};
+
+/// The finalizer of a pod that its Job has not counted.
+pub(crate) const JOB_TRACKING: &str = "batch.kubernetes.io/job-tracking";
+
+/// The pods that a controller owns, and the last failure to release another one.
+type OwnedPods = (Vec<Arc<Pod>>, Option<kube::Error>);
 
 /// The relation of an object to a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,14 +51,16 @@ pub(crate) fn claim(controller: &Metadata, selector: &LabelSelector, object: &Me
     }
 }
 
-/// Adopts and releases pods. Returns the pods that the controller owns then, and the last failure.
+/// Adopts and releases pods. Returns `None` if the controller is being deleted, which its cache does not show yet.
+///
+/// A failed adoption is an error, because a plan without that pod would create another one in its place.
 pub(crate) async fn claim_pods(
     client: &Client,
     owner: &'static Resource,
     controller: &Metadata,
     selector: &LabelSelector,
     pods: &Cache<Pod>,
-) -> Result<(Vec<Arc<Pod>>, Option<kube::Error>), kube::Error> {
+) -> Result<Option<OwnedPods>, kube::Error> {
     claim_members(client, owner, controller, selector, pods, |_| true).await
 }
 
@@ -62,34 +72,40 @@ pub(crate) async fn claim_members(
     selector: &LabelSelector,
     pods: &Cache<Pod>,
     is_member: impl Fn(&Metadata) -> bool,
-) -> Result<(Vec<Arc<Pod>>, Option<kube::Error>), kube::Error> {
+) -> Result<Option<OwnedPods>, kube::Error> {
     let claimer = Claimer { client, owner, controller, owned: &resources::PODS };
     let mut candidates = pods.group(&controlled_by(&controller.uid));
     candidates.extend(pods.group(&orphans_of(&controller.namespace)));
-    let (mut owned, mut may_adopt, mut failed) = (Vec::new(), None, None);
+    // An ended pod matters only where it occupies a name or a node, and to a Job whose finalizer it may have.
+    let adopts_ended = ["StatefulSet", "DaemonSet"].contains(&&*owner.kind);
+    let is_job = owner.kind == "Job";
+    let finalizer = is_job.then_some(JOB_TRACKING);
+    let (mut owned, mut may_adopt, mut unadopted, mut unreleased) = (Vec::new(), false, None, None);
     for pod in candidates {
-        let outcome = match claim(controller, selector, &pod.metadata) {
-            Claim::Foreign => Ok(false),
-            Claim::Owned => Ok(true),
-            // A terminal pod is not adopted, and not released before its deletion.
-            Claim::Adopt | Claim::Release if pod.terminal() => Ok(false),
-            Claim::Adopt if !is_member(&pod.metadata) => Ok(false),
-            Claim::Release => claimer.release(&pod.metadata).await.map(|()| false),
+        match claim(controller, selector, &pod.metadata) {
+            Claim::Foreign => {}
+            Claim::Owned => owned.push(pod),
+            Claim::Release if pod.terminal() && !adopts_ended && !is_job => {}
+            Claim::Release => unreleased = claimer.release(&pod.metadata).await.err().or(unreleased),
+            Claim::Adopt if (pod.terminal() && !adopts_ended) || !is_member(&pod.metadata) => {}
             Claim::Adopt => {
-                let allowed = match may_adopt {
-                    Some(allowed) => allowed,
-                    None => *may_adopt.insert(claimer.may_adopt().await?),
-                };
-                if allowed { claimer.adopt(&pod.metadata).await } else { Ok(false) }
+                may_adopt = may_adopt || claimer.may_adopt().await?;
+                if !may_adopt {
+                    return Ok(None);
+                }
+                match claimer.adopt_with(&pod.metadata, finalizer).await {
+                    Ok(true) => {
+                        let mut adopted = Pod::clone(&pod);
+                        adopted.metadata.finalizers.extend(finalizer.map(str::to_owned));
+                        owned.push(Arc::new(adopted));
+                    }
+                    Ok(false) => {}
+                    Err(error) => unadopted = Some(error),
+                }
             }
-        };
-        match outcome {
-            Ok(true) => owned.push(pod),
-            Ok(false) => {}
-            Err(error) => failed = Some(error),
         }
     }
-    Ok((owned, failed))
+    unadopted.map_or(Ok(Some((owned, unreleased))), Err)
 }
 
 /// The workloads of a kind that a change of a pod concerns: its owners, or those that select a pod without an
@@ -167,6 +183,66 @@ pub(crate) async fn write_status(
     }
 }
 
+/// Finds the resource that a reference names, and whether it has a scale subresource. If the version in the reference is
+/// no longer served, another version of the group takes its place.
+pub(crate) async fn resource_of(
+    client: &Client,
+    api_version: &str,
+    kind: &str,
+) -> Result<(Resource, bool), String> {
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    if let Some(found) = resource_in(client, (group, version), kind).await? {
+        return Ok(found);
+    }
+    let served = if group.is_empty() {
+        json!({ "versions": [{ "version": "v1" }] })
+    } else {
+        discover(client, &["apis", group]).await?
+    };
+    for other in list_at(&served, "versions").iter().map(|other| str_at(other, "version")) {
+        if other != version
+            && let Some(found) = resource_in(client, (group, other), kind).await?
+        {
+            return Ok(found);
+        }
+    }
+    Err(format!("no matches for kind {kind:?} in group {group:?}"))
+}
+
+async fn resource_in(
+    client: &Client,
+    (group, version): (&str, &str),
+    kind: &str,
+) -> Result<Option<(Resource, bool)>, String> {
+    let path = if group.is_empty() { vec!["api", version] } else { vec!["apis", group, version] };
+    let served = discover(client, &path).await?;
+    let served = list_at(&served, "resources");
+    let mut plurals = served.iter().filter(|one| str_at(one, "kind") == kind).map(|one| str_at(one, "name"));
+    let Some(plural) = plurals.find(|name| !name.contains('/')) else { return Ok(None) };
+    let resource = Resource {
+        group: group.to_owned().into(),
+        version: version.to_owned().into(),
+        plural: plural.to_owned().into(),
+        kind: kind.to_owned().into(),
+        namespaced: true,
+    };
+    let has_scale = served.iter().any(|one| str_at(one, "name").strip_suffix("/scale") == Some(plural));
+    Ok(Some((resource, has_scale)))
+}
+
+/// Reads a document of discovery. It is null if the server has none.
+async fn discover(client: &Client, segments: &[&str]) -> Result<Value, String> {
+    let mut path = String::new();
+    for segment in segments {
+        path.push('/');
+        push_segment(&mut path, segment);
+    }
+    match client.get_path(&path).await {
+        Err(error) if failure::is_not_found(&error) => Ok(Value::Null),
+        answer => answer.map_err(|error| failure::message(&error)),
+    }
+}
+
 /// Adopts and releases objects of one kind.
 pub(crate) struct Claimer<'a> {
     pub(crate) client: &'a Client,
@@ -190,9 +266,16 @@ impl Claimer<'_> {
 
     /// Makes the controller the owner of an object. Returns false if the object was deleted.
     pub(crate) async fn adopt(&self, object: &Metadata) -> Result<bool, kube::Error> {
+        self.adopt_with(object, None).await
+    }
+
+    async fn adopt_with(&self, object: &Metadata, finalizer: Option<&str>) -> Result<bool, kube::Error> {
         let reference =
             OwnerReference::controlled_by(&self.owner.api_version(), &self.owner.kind, self.controller);
-        let patch = json!({ "metadata": { "ownerReferences": [reference], "uid": object.uid } });
+        let mut patch = json!({ "metadata": { "ownerReferences": [reference], "uid": object.uid } });
+        if let Some(finalizer) = finalizer {
+            patch["metadata"]["finalizers"] = json!([finalizer]);
+        }
         let path = (object.namespace.as_str(), object.name.as_str(), "");
         match self.client.patch(self.owned, path, PatchKind::Strategic, &patch).await {
             Ok(_) => Ok(true),

@@ -5,6 +5,7 @@
 
 use std::borrow::Borrow;
 
+use futures::future::{BoxFuture, FutureExt as _, join_all};
 use jiff::Timestamp;
 use runtime::{
     Cache, Client, DeleteOptions, Expectations, Key, Metadata, Recorder, Regarding, Resource, Severity,
@@ -17,6 +18,23 @@ use crate::views::Pod;
 
 /// Bytes of JSON in the pods that one step creates. 500 ordinary pods fit, and 500 of 1 MiB would take gigabytes as trees.
 const BURST_BYTES_MAX: usize = 4 << 20;
+/// Failures after which a step creates no more of its distinct pods. A few pods that are refused for reasons of their
+/// own do not delay the others, and a cause that concerns all costs few requests.
+pub(crate) const FAILURES_MAX: usize = 8;
+
+/// Runs requests in batches of 1, 2, 4 and so on, until `failures_max` of them have failed. Returns the first failure.
+pub(crate) async fn slow_start(
+    mut requests: Vec<BoxFuture<'_, Result<(), kube::Error>>>,
+    failures_max: usize,
+) -> Result<(), kube::Error> {
+    let (mut failures, mut batch) = (Vec::new(), 1);
+    while !requests.is_empty() && failures.len() < failures_max {
+        let later = requests.split_off(batch.min(requests.len()));
+        failures.extend(join_all(requests).await.into_iter().filter_map(Result::err));
+        (requests, batch) = (later, batch * 2);
+    }
+    failures.into_iter().next().map_or(Ok(()), Err)
+}
 
 /// Takes the first pods that fit into one step, at least one. Their creation causes the next step.
 pub(crate) fn burst<P: Borrow<Value>>(pods: impl Iterator<Item = P>) -> Vec<P> {
@@ -101,20 +119,20 @@ impl PodControl {
         self.written.wrote(key, written.position(), runtime::clock::now());
     }
 
-    /// Creates pods in batches of 1, 2, 4 and so on and stops after a batch with a failure: the cause, such
-    /// as a quota, mostly concerns all pods, and one failed request tells as much as five hundred.
+    /// Creates equal pods and stops after a batch with a failure: the cause, such as a quota, concerns all of them, and
+    /// one failed request tells as much as five hundred.
     pub(crate) async fn create_all(&self, owner: &Metadata, pods: &[&Value]) -> Result<(), kube::Error> {
-        let (mut left, mut batch) = (pods, 1);
-        while !left.is_empty() {
-            let (now, later) = left.split_at(batch.min(left.len()));
-            let answers = futures::future::join_all(now.iter().map(|pod| self.create(owner, pod))).await;
-            answers.into_iter().collect::<Result<(), kube::Error>>()?;
-            (left, batch) = (later, batch * 2);
-        }
-        Ok(())
+        let requests = pods.iter().map(|pod| self.create(owner, pod).boxed()).collect();
+        slow_start(requests, 1).await
     }
 
-    async fn create(&self, owner: &Metadata, pod: &Value) -> Result<(), kube::Error> {
+    /// Creates pods that differ in their node or index, so that the server may refuse one and accept the next.
+    pub(crate) async fn create_distinct(&self, owner: &Metadata, pods: &[Value]) -> Result<(), kube::Error> {
+        let requests = pods.iter().map(|pod| self.create(owner, pod).boxed()).collect();
+        slow_start(requests, FAILURES_MAX).await
+    }
+
+    pub(crate) async fn create(&self, owner: &Metadata, pod: &Value) -> Result<(), kube::Error> {
         match self.client.create(&resources::PODS, (&owner.namespace, "", ""), pod).await {
             Ok(created) => {
                 self.wrote(&owner.key(), &created.metadata);
@@ -144,7 +162,7 @@ impl PodControl {
         pods: Vec<(String, String)>,
     ) -> Result<(), kube::Error> {
         let answers = pods.into_iter().map(|(name, uid)| self.delete(owner, name, uid));
-        futures::future::join_all(answers).await.into_iter().collect()
+        join_all(answers).await.into_iter().collect()
     }
 
     async fn delete(&self, owner: &Metadata, name: String, uid: String) -> Result<(), kube::Error> {
@@ -188,5 +206,21 @@ mod tests {
             taken
         };
         assert_eq!([8000, 1 << 20, 5 << 20].map(count), [500, 4, 1]);
+    }
+
+    #[tokio::test]
+    async fn requests_stop_after_too_many_failures() {
+        let sent = async |refused: usize, failures_max| {
+            let count = &std::sync::atomic::AtomicUsize::new(0);
+            let request = |at: usize| async move {
+                count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+                if at < refused { Err(kube::Error::LinesCodecMaxLineLengthExceeded) } else { Ok(()) }
+            };
+            let result = slow_start((0..100).map(|at| request(at).boxed()).collect(), failures_max).await;
+            assert_eq!(result.is_err(), refused > 0);
+            count.load(std::sync::atomic::Ordering::Relaxed)
+        };
+        assert_eq!([sent(0, 1).await, sent(100, 1).await], [100, 1]);
+        assert_eq!([sent(7, FAILURES_MAX).await, sent(100, FAILURES_MAX).await], [100, 15]);
     }
 }

@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 use values::quantity::{Format, Quantity};
 
 use super::proposal::{
-    Proposal, Tolerance, propose, propose_average, propose_share, propose_total, thousandths,
+    Proposal, Tolerance, measured, propose, propose_average, propose_share, propose_total, thousandths,
 };
 use super::view::{
     Identifier, Metric, MetricValue, ObjectReference, OtherMetric, Pod, PodMetrics, ResourceMetric,
 };
-use crate::resources;
+use crate::{ownership, resources};
 
 const CUSTOM: &str = "custom.metrics.k8s.io";
 const EXTERNAL: &str = "external.metrics.k8s.io";
@@ -59,25 +59,7 @@ type MetricResult = Result<MetricProposal, MetricError>;
 
 /// The resource of a kind. An error if the server has none.
 pub(super) async fn resource_of(client: &Client, target: &ObjectReference) -> Result<Resource, String> {
-    let ObjectReference { api_version, kind, .. } = target;
-    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    let path = if group.is_empty() { format!("/api/{version}") } else { format!("/apis/{group}/{version}") };
-    let unknown = || format!("no matches for kind {kind:?} in group {group:?}");
-    let served: Value = match client.get_path(&path).await {
-        Ok(served) => served,
-        Err(error) if failure::is_not_found(&error) => return Err(unknown()),
-        Err(error) => return Err(failure::message(&error)),
-    };
-    let served = list_at(&served, "resources").iter();
-    let mut plurals = served.filter(|one| str_at(one, "kind") == kind).map(|one| str_at(one, "name"));
-    let plural = plurals.find(|name| !name.contains('/')).ok_or_else(unknown)?;
-    Ok(Resource {
-        group: group.to_owned().into(),
-        version: version.to_owned().into(),
-        plural: plural.to_owned().into(),
-        kind: kind.clone().into(),
-        namespaced: true,
-    })
+    Ok(ownership::resource_of(client, &target.api_version, &target.kind).await?.0)
 }
 
 impl MetricQuery<'_> {
@@ -154,8 +136,9 @@ impl MetricQuery<'_> {
         let proposed = async {
             let values = self.custom("pods/%2A", &source.metric, self.selector).await;
             let values = values.map_err(|why| format!("unable to get metric {name}: {why}"))?;
-            let values =
-                values.iter().map(|one| (one.described_object.name.as_str(), thousandths(&one.value)));
+            let values = values
+                .iter()
+                .filter_map(|one| Some((one.described_object.name.as_str(), measured(&one.value)?)));
             let target = source.target.average_value.as_deref().map_or(0, thousandths);
             propose_average(target, self.wanted, (self.pods, &values.collect()), self.tolerance)
         };
@@ -234,7 +217,7 @@ impl MetricQuery<'_> {
                 format!("{}{dot}{}/{}", resource.plural, resource.group, segment(&object.name))
             };
             match self.custom(&place, &source.metric, "").await?.as_slice() {
-                [one] => Ok(thousandths(&one.value)),
+                [one] => value_of(one).map_err(from_custom),
                 all => {
                     let count = all.len();
                     let why = format!(
@@ -277,7 +260,7 @@ impl MetricQuery<'_> {
             if values.is_empty() {
                 return Err("no metrics returned from external metrics API".to_owned());
             }
-            Ok(values.iter().fold(0_i64, |sum, one| sum.saturating_add(thousandths(&one.value))))
+            values.iter().try_fold(0_i64, |sum, one| value_of(one).map(|value| sum.saturating_add(value)))
         };
         let (namespace, selector) = (self.namespace, go_selector(metric.selector.as_ref()));
         let failed = |why| format!("unable to get external metric {namespace}/{name}/{selector}: {why}");
@@ -306,6 +289,10 @@ impl MetricQuery<'_> {
             Err(error) => Err(failure::message(&error)),
         }
     }
+}
+
+fn value_of(metric: &MetricValue) -> Result<i64, String> {
+    measured(&metric.value).ok_or_else(|| format!("the value {:?} is not a quantity", metric.value))
 }
 
 fn from_custom(why: String) -> String {

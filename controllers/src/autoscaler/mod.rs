@@ -54,7 +54,7 @@ struct Autoscalers {
 }
 
 pub(crate) fn start(starter: &mut Starter<'_>) {
-    let (scalers, queue) = (Cache::<Scaler>::new(), Queue::new());
+    let (scalers, queue) = (Cache::<Scaler>::new(), Queue::with_retry_max(PERIOD));
     let changed = queue.clone();
     scalers.on_change(move |change| {
         // The controller's own writes change only the status.

@@ -161,8 +161,18 @@ fn ratio(value: i64, target: i64) -> f64 {
     value as f64 / target as f64
 }
 
+/// A quantity that the server has validated, in thousandths.
 pub(super) fn thousandths(text: &str) -> i64 {
-    quantity::millis(text).and_then(|value| i64::try_from(value).ok()).unwrap_or(0)
+    measured(text).unwrap_or(0)
+}
+
+/// The value of a metric in thousandths, limited to 64 bits. A text that is no quantity is unknown, not zero.
+pub(super) fn measured(text: &str) -> Option<i64> {
+    quantity::millis(text).map(saturated)
+}
+
+fn saturated(value: i128) -> i64 {
+    i64::try_from(value).unwrap_or(if value < 0 { i64::MIN } else { i64::MAX })
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "saturates, as wanted")]
@@ -174,9 +184,8 @@ fn samples<'a>(metric: &ResourceMetric, usage: &'a [PodMetrics]) -> Samples<'a> 
     let sample = |pod: &'a PodMetrics| {
         let counted = pod.containers.iter();
         let counted = counted.filter(|one| metric.container.is_empty() || one.name == metric.container);
-        let values: Option<Vec<i64>> =
-            counted.map(|one| one.usage.get(&metric.name).map(|value| thousandths(value))).collect();
-        let value = values.filter(|values| !values.is_empty())?.iter().sum();
+        let values: Option<Vec<i64>> = counted.map(|one| measured(one.usage.get(&metric.name)?)).collect();
+        let value = values.filter(|values| !values.is_empty())?.into_iter().fold(0, i64::saturating_add);
         let window = pod.window.parse().unwrap_or(SignedDuration::ZERO);
         let timestamp = pod.timestamp.unwrap_or(Timestamp::MIN);
         Some((pod.metadata.name.as_str(), Sample { value, timestamp, window }))
@@ -220,7 +229,7 @@ impl<'a> Groups<'a> {
     fn assume(&self, samples: &mut Samples<'a>, ratio: f64, requests: &Requests<'_>, target: UsageTarget) {
         let full = |name: &str| match target {
             UsageTarget::Utilization(percent) => {
-                requests.get(name).copied().unwrap_or(0) * percent.max(100) / 100
+                requests.get(name).copied().unwrap_or(0).saturating_mul(percent.max(100)) / 100
             }
             UsageTarget::Average(value) => value,
         };
@@ -261,21 +270,24 @@ struct Usage {
 impl Usage {
     fn of(samples: &Samples<'_>, requests: &Requests<'_>, target: UsageTarget) -> Result<Usage, String> {
         let counted: Vec<(&&str, i64)> = samples.iter().map(|(name, sample)| (name, sample.value)).collect();
-        let sum = |values: &[(&&str, i64)]| values.iter().map(|(_, value)| value).sum::<i64>();
+        let sum = |values: &[(&&str, i64)]| values.iter().map(|(_, value)| i128::from(*value)).sum::<i128>();
+        let mean = |values: &[(&&str, i64)]| {
+            saturated(sum(values) / i128::try_from(values.len()).unwrap_or(1).max(1))
+        };
         match target {
             UsageTarget::Average(value) => {
-                let average = sum(&counted) / i64::try_from(counted.len()).unwrap_or(1).max(1);
+                let average = mean(&counted);
                 Ok(Usage { ratio: ratio(average, value), utilization: None, average })
             }
             UsageTarget::Utilization(percent) => {
                 let known: Vec<_> =
                     counted.into_iter().filter(|(name, _)| requests.contains_key(**name)).collect();
-                let requested: i64 = known.iter().map(|(name, _)| requests[**name]).sum();
+                let requested: i128 = known.iter().map(|(name, _)| i128::from(requests[**name])).sum();
                 if requested == 0 {
                     return Err("no metrics returned matched known pods".to_owned());
                 }
-                let utilization = sum(&known) * 100 / requested;
-                let average = sum(&known) / i64::try_from(known.len()).unwrap_or(1).max(1);
+                let utilization = saturated(sum(&known) * 100 / requested).min(i64::from(i32::MAX));
+                let average = mean(&known);
                 let ratio = ratio(utilization, percent);
                 Ok(Usage { ratio, utilization: Some(utilization), average })
             }
@@ -288,16 +300,18 @@ fn requests<'a>(pods: &'a [Pod], metric: &ResourceMetric) -> Result<Requests<'a>
     let mut all = BTreeMap::new();
     for pod in pods {
         let name = pod.metadata.name.as_str();
-        let whole = &pod.spec.resources.requests;
-        if metric.container.is_empty() && !whole.is_empty() {
-            let request = whole.get(&metric.name);
-            let request = request
-                .ok_or_else(|| format!("missing pod-level request for {} in Pod {name}", metric.name))?;
-            all.insert(name, thousandths(request));
-            continue;
-        }
         let sidecars = pod.spec.init_containers.iter().filter(|one| one.restart_policy == "Always");
         let containers = pod.spec.containers.iter().chain(sidecars);
+        let whole = &pod.spec.resources.requests;
+        if metric.container.is_empty() && !whole.is_empty() {
+            // Without a request of the pod for this resource, those of its containers count.
+            let parts = containers.filter_map(|one| one.resources.requests.get(&metric.name));
+            let parts = parts.map(|request| thousandths(request)).reduce(i64::saturating_add);
+            let request = whole.get(&metric.name).map(|request| thousandths(request)).or(parts);
+            let missing = || format!("missing pod-level request for {} in Pod {name}", metric.name);
+            all.insert(name, request.ok_or_else(missing)?);
+            continue;
+        }
         let mut found = false;
         for container in containers.filter(|one| metric.container.is_empty() || one.name == metric.container)
         {
@@ -305,7 +319,8 @@ fn requests<'a>(pods: &'a [Pod], metric: &ResourceMetric) -> Result<Requests<'a>
             let request = container.resources.requests.get(&metric.name).ok_or_else(|| {
                 format!("missing request for {} in container {} of Pod {name}", metric.name, container.name)
             })?;
-            *all.entry(name).or_default() += thousandths(request);
+            let total = all.entry(name).or_insert(0_i64);
+            *total = total.saturating_add(thousandths(request));
         }
         if !found && !metric.container.is_empty() {
             return Err(format!("container {} not found in Pod {name}", metric.container));

@@ -65,6 +65,27 @@ fn pods_without_usage_make_a_change_smaller() {
     check("10 ?", 50, (2, 10));
 }
 
+#[test]
+fn an_unreadable_or_huge_usage_is_not_zero() {
+    check("10 unknown", 50, (2, 10));
+    check("99999999999999999999 10", 1, (i32::MAX, i64::from(i32::MAX)));
+}
+
+#[test]
+fn the_request_of_a_pod_counts_before_those_of_its_containers() {
+    let utilization = |pod: Value, container: Value| {
+        let spec = json!({ "resources": { "requests": pod }, "containers": [{ "resources": { "requests": container } }] });
+        let pods: [Pod; 1] = [from(json!({ "spec": spec }))];
+        let usage: [PodMetrics; 1] = [from(json!({ "containers": [{ "usage": { "memory": "10" } }] }))];
+        let metric = from(json!({ "name": "memory", "target": { "averageUtilization": 50 } }));
+        propose(&metric, 1, (&pods, &usage), TOLERANCE, at(0)).ok().and_then(|proposal| proposal.utilization)
+    };
+    assert_eq!(utilization(json!({ "memory": "100" }), json!({ "memory": "20" })), Some(10));
+    assert_eq!(utilization(json!({ "cpu": "1" }), json!({ "memory": "20" })), Some(50));
+    assert_eq!(utilization(json!({ "cpu": "1" }), json!({})), None);
+    assert_eq!(utilization(json!({}), json!({})), None);
+}
+
 /// Proposals at given seconds, each with the number of replicas that results. The number of replicas follows.
 fn limits(spec: Value, mut current: i32, steps: &[(i64, i32, i32, &str)]) {
     let spec: Spec = from(spec);
@@ -125,7 +146,12 @@ fn the_history_is_short() {
 }
 
 /// The answers of an API server by path and query.
-const ANSWERS: [(&str, &str); 7] = [
+const ANSWERS: [(&str, &str); 9] = [
+    ("/apis/networking.k8s.io", r#"{"versions": [{"version": "v1"}]}"#),
+    (
+        "/apis/external.metrics.k8s.io/v1beta1/namespaces/a/broken",
+        r#"{"metadata": {}, "items": [{"value": "NaN"}]}"#,
+    ),
     (
         "/apis",
         r#"{"groups": [{"name": "custom.metrics.k8s.io", "preferredVersion": {"version": "v9"}, "versions": [{"version": "v1beta2"}]}]}"#,
@@ -203,6 +229,8 @@ async fn metrics_of_pods_and_objects_come_from_the_custom_metrics_api() {
     let get = json!({ "matchLabels": { "verb": "GET" } });
     let answer = object(&ingress, get.clone(), json!({ "value": "500m" })).await;
     assert_eq!(answer, r#"6 by Ingress metric hits: {"value":"1500m"}"#);
+    let retired = json!({ "apiVersion": "networking.k8s.io/v1beta1", "kind": "Ingress", "name": "main" });
+    assert_eq!(object(&retired, get.clone(), json!({ "value": "500m" })).await, answer);
     let answer = object(&ingress, get, json!({ "averageValue": "500m" })).await;
     let name = "external metric hits(&LabelSelector{MatchLabels:map[string]string{verb: GET,},MatchExpressions:[]LabelSelectorRequirement{},})";
     assert_eq!(answer, format!(r#"3 by {name}: {{"averageValue":"750m"}}"#));
@@ -232,6 +260,8 @@ async fn external_metrics_are_summed() {
     };
     let answer = external("empty", Value::Null, json!({ "averageValue": "10" })).await;
     assert_eq!(answer, failed("empty", "no metrics returned from external metrics API"));
+    let answer = external("broken", Value::Null, json!({ "averageValue": "10" })).await;
+    assert_eq!(answer, failed("broken", r#"the value "NaN" is not a quantity"#));
     let answer = external("lost", Value::Null, json!({ "averageValue": "10" })).await;
     let why = "unable to fetch metrics from external metrics API: the server could not find the requested resource (get lost.external.metrics.k8s.io)";
     assert_eq!(answer, failed("lost", why));

@@ -14,10 +14,10 @@ use runtime::{
 };
 use serde_json::{Value, json};
 
-use self::plan::View;
+use self::plan::{SCHEDULED, View};
 use crate::ownership::write_status;
 use crate::views::WithText;
-use crate::views::batch::{CronJob, Job, JobReference};
+use crate::views::batch::{CronJob, CronJobStatus, Job, JobReference};
 use crate::views::pod::controlled_by;
 use crate::{Starter, resources};
 
@@ -26,7 +26,6 @@ const WORKERS: usize = 5;
 const LAG_PAUSE: Duration = Duration::from_secs(1);
 /// Added to the scheduled time, so that it has passed when the key is reconciled.
 const MARGIN: SignedDuration = SignedDuration::from_millis(100);
-const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 struct CronJobs {
     client: Client,
@@ -35,6 +34,7 @@ struct CronJobs {
     jobs: Cache<WithText<Job>>,
     jobs_written: Expectations,
     cronjob_written: Expectations,
+    queue: Queue,
 }
 
 pub(crate) fn start(
@@ -47,9 +47,10 @@ pub(crate) fn start(
     cronjobs.on_change(move |change| changed.add(change.latest().metadata().key()));
     let touched = queue.clone();
     jobs.on_change(move |change| {
-        let metadata = change.latest().metadata();
-        if let Some(owner) = metadata.controller().filter(|owner| owner.kind == "CronJob") {
-            touched.add(Key::new(metadata.namespace.clone(), owner.name.clone()));
+        for metadata in [change.old, change.new].into_iter().flatten().map(|job| job.metadata()) {
+            if let Some(owner) = metadata.controller().filter(|owner| owner.kind == "CronJob") {
+                touched.add(Key::new(metadata.namespace.clone(), owner.name.clone()));
+            }
         }
     });
     let client = starter.client("cronjob-controller");
@@ -60,6 +61,7 @@ pub(crate) fn start(
         jobs: jobs.clone(),
         jobs_written: Expectations::default(),
         cronjob_written: Expectations::default(),
+        queue: queue.clone(),
     });
     starter.work(controller, queue, WORKERS, vec![cronjobs.synced(), jobs.synced()]);
 }
@@ -84,29 +86,28 @@ impl Reconcile for CronJobs {
         let jobs = self.jobs.group(&controlled_by(&cronjob.metadata().uid));
         let view = View { cronjob: &cronjob, jobs: jobs.iter().map(|job| &***job).collect(), now };
         let step = plan::plan(&view);
-        let wake_at = step.wake_at;
-        self.execute(&cronjob, step).await?;
-        Ok(match wake_at.and_then(|at| at.checked_add(MARGIN).ok()) {
-            Some(at) => Next::After(Duration::try_from(at.duration_since(now)).unwrap_or_default()),
-            None => Next::Change,
-        })
+        // The next scheduled time does not wait for the pause after a failed step.
+        if let Some(at) = step.wake_at.and_then(|at| at.checked_add(MARGIN).ok()) {
+            self.queue.add_after(key.clone(), Duration::try_from(at.duration_since(now)).unwrap_or_default());
+        }
+        self.execute(&cronjob, step).await.map(|()| Next::Change)
     }
 }
 
 impl CronJobs {
+    /// The history, the new job and the status do not depend on each other's success.
     async fn execute(&self, cronjob: &WithText<CronJob>, step: plan::Step) -> Result<(), kube::Error> {
         let key = cronjob.metadata().key();
         for plan::Event(severity, reason, message) in step.events {
             self.event(cronjob, severity, reason, message);
         }
+        let mut failed = None;
         for (name, uid) in step.delete {
-            self.delete(cronjob, &name, uid).await?;
+            failed = self.delete(cronjob, &name, uid).await.err().or(failed);
         }
         let mut status = step.status;
-        if let Some(at) = step.create
-            && let Some(made) = self.create(cronjob, at).await?
-        {
-            status.active.push(made);
+        if let Some(at) = step.create {
+            failed = self.run(cronjob, at, step.replace, &mut status).await.err().or(failed);
         }
         if status != cronjob.status {
             let written =
@@ -115,6 +116,23 @@ impl CronJobs {
                 self.cronjob_written.wrote(&key, position, runtime::clock::now());
             }
         }
+        failed.map_or(Ok(()), Err)
+    }
+
+    /// Deletes the jobs that the one for a scheduled time replaces, then creates it. The status records what succeeded.
+    async fn run(
+        &self,
+        cronjob: &WithText<CronJob>,
+        at: Timestamp,
+        replaced: Vec<(String, String)>,
+        status: &mut CronJobStatus,
+    ) -> Result<(), kube::Error> {
+        for (name, uid) in replaced {
+            self.delete(cronjob, &name, uid).await?;
+            status.active.retain(|job| job.name != name);
+        }
+        status.active.extend(self.create(cronjob, at).await?);
+        status.last_schedule_time = Some(at);
         Ok(())
     }
 
@@ -136,7 +154,7 @@ impl CronJobs {
         }
     }
 
-    /// Creates the job for a scheduled time. Its name contains the time, so that it cannot be created twice.
+    /// Creates the job for a scheduled time.
     async fn create(
         &self,
         cronjob: &WithText<CronJob>,
@@ -189,7 +207,7 @@ fn job_of(cronjob: &WithText<CronJob>, at: Timestamp) -> Value {
         "apiVersion": "batch/v1",
         "kind": "Job",
         "metadata": {
-            "name": format!("{}-{}", metadata.name, at.as_second() / 60),
+            "name": plan::job_name(cronjob, at),
             "namespace": metadata.namespace,
             "annotations": annotations,
             "ownerReferences": [OwnerReference::controlled_by("batch/v1", "CronJob", metadata)],

@@ -9,6 +9,8 @@ use crate::views::batch::{CronJob, CronJobStatus, Job, JobReference};
 
 /// Number of missed times above which a warning is recorded, as upstream.
 const MISSED_MAX: usize = 100;
+/// Annotation of a job with the time for which it was created.
+pub(super) const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 /// The input of a plan.
 pub(super) struct View<'a> {
@@ -26,9 +28,11 @@ pub(super) struct Event(pub(super) Severity, pub(super) &'static str, pub(super)
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Step {
     pub(super) status: CronJobStatus,
-    /// Names and uids of the jobs to delete.
+    /// Names and uids of the finished jobs to delete.
     pub(super) delete: Vec<(String, String)>,
-    /// The scheduled time for which a job is created.
+    /// Names and uids of the running jobs that must be deleted before the new one is created.
+    pub(super) replace: Vec<(String, String)>,
+    /// The scheduled time for which a job is created. The status gets it when the job exists.
     pub(super) create: Option<Timestamp>,
     pub(super) events: Vec<Event>,
     pub(super) wake_at: Option<Timestamp>,
@@ -52,7 +56,16 @@ pub(super) fn plan(view: &View<'_>) -> Step {
 fn review_jobs(view: &View<'_>, step: &mut Step) {
     let before = std::mem::take(&mut step.status.active);
     for job in view.jobs.iter().filter(|job| job.finished().is_none()) {
-        step.status.active.push(reference(job));
+        // A job that a user has made from the template neither delays a scheduled one nor is replaced by it.
+        if job.metadata.annotations.contains_key(SCHEDULED)
+            || before.iter().any(|old| old.uid == job.metadata.uid)
+        {
+            step.status.active.push(reference(job));
+        } else {
+            let message =
+                format!("Saw a job that the controller did not create or forgot: {}", job.metadata.name);
+            step.events.push(Event(Severity::Warning, "UnexpectedJob", message));
+        }
     }
     step.status.active.sort_by(|left, right| left.name.cmp(&right.name));
     for old in &before {
@@ -77,10 +90,16 @@ fn review_jobs(view: &View<'_>, step: &mut Step) {
     {
         let Some(limit) = limit.and_then(|limit| usize::try_from(limit).ok()) else { continue };
         let mut finished: Vec<&&Job> = view.jobs.iter().filter(|job| job.condition(ty).is_some()).collect();
-        finished.sort_by_key(|job| (job.status.start_time, job.metadata.name.clone()));
+        finished
+            .sort_by_key(|job| (job.status.start_time.unwrap_or(Timestamp::MAX), job.metadata.name.clone()));
         let surplus = finished.len().saturating_sub(limit);
         step.delete.extend(finished[..surplus].iter().map(|job| named(job)));
     }
+}
+
+/// The name contains the scheduled time, so that its job cannot be created twice.
+pub(super) fn job_name(cronjob: &CronJob, at: Timestamp) -> String {
+    format!("{}-{}", cronjob.metadata.name, at.as_second() / 60)
 }
 
 fn named(job: &Job) -> (String, String) {
@@ -115,6 +134,11 @@ fn due(view: &View<'_>) -> Result<(Schedule, TimeZone), Event> {
 fn start(view: &View<'_>, schedule: &Schedule, zone: &TimeZone, step: &mut Step) {
     let cronjob = view.cronjob;
     step.wake_at = schedule.next_after(view.now, zone);
+    if step.wake_at.is_none() {
+        let why = "time difference between two schedules is less than 1 second";
+        let message = format!("invalid schedule: {} : {why}", cronjob.spec.schedule);
+        step.events.push(Event(Severity::Warning, "InvalidSchedule", message));
+    }
     let created = cronjob.metadata.creation_timestamp.unwrap_or(view.now);
     let mut since = cronjob.status.last_schedule_time.unwrap_or(created);
     let deadline = cronjob.spec.starting_deadline_seconds.map(SignedDuration::from_secs);
@@ -122,6 +146,12 @@ fn start(view: &View<'_>, schedule: &Schedule, zone: &TimeZone, step: &mut Step)
         since = since.max(earliest);
     }
     let Some(at) = latest(schedule, zone, since, view.now) else { return };
+    let name = job_name(cronjob, at);
+    if view.jobs.iter().any(|job| job.metadata.name == name) {
+        // An earlier step has created the job and could not write the status.
+        step.status.last_schedule_time = Some(at);
+        return;
+    }
     if too_many_missed(schedule, zone, since, view.now) {
         let message =
             "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
@@ -136,14 +166,11 @@ fn start(view: &View<'_>, schedule: &Schedule, zone: &TimeZone, step: &mut Step)
             return;
         }
         "Replace" if is_running => {
-            let running = view.jobs.iter().filter(|job| job.finished().is_none());
-            step.delete.extend(running.map(|job| named(job)));
-            step.status.active.clear();
+            step.replace = step.status.active.iter().map(|job| (job.name.clone(), job.uid.clone())).collect();
         }
         _ => {}
     }
     step.create = Some(at);
-    step.status.last_schedule_time = Some(at);
 }
 
 /// The last scheduled time in `since..=now`. The search goes backwards in steps that double, so that it costs
@@ -194,7 +221,7 @@ mod tests {
     }
 
     fn running() -> Value {
-        json!([{"metadata": {"name": "c-1", "uid": "u1"}}])
+        json!([{"metadata": {"name": "c-1", "uid": "u1", "annotations": {SCHEDULED: "2026-01-01T00:00:00Z"}}}])
     }
 
     #[test]
@@ -202,7 +229,6 @@ mod tests {
         assert_eq!(step(json!({}), json!([]), "2026-01-01T00:09:59Z").create, None);
         let due = step(json!({}), json!([]), "2026-01-01T00:35:00Z");
         assert_eq!(due.create, time("2026-01-01T00:30:00Z"));
-        assert_eq!(due.status.last_schedule_time, due.create);
         assert_eq!(due.wake_at, time("2026-01-01T00:40:00Z"));
         let late = step(json!({}), json!([]), "2026-03-01T00:05:00Z");
         assert_eq!(late.create, time("2026-03-01T00:00:00Z"));
@@ -225,7 +251,7 @@ mod tests {
         let forbid = step(json!({"concurrencyPolicy": "Forbid"}), running(), at);
         assert_eq!((forbid.create, forbid.events[0].1), (None, "JobAlreadyActive"));
         let replace = step(json!({"concurrencyPolicy": "Replace"}), running(), at);
-        assert_eq!(replace.delete, [("c-1".to_owned(), "u1".to_owned())]);
+        assert_eq!(replace.replace, [("c-1".to_owned(), "u1".to_owned())]);
         assert_eq!(replace.create, time(at));
         let allow = step(json!({}), running(), at);
         assert_eq!((allow.status.active.len(), allow.create), (1, time(at)));
@@ -247,5 +273,30 @@ mod tests {
         let deleted: Vec<&str> = step.delete.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(deleted, ["old", "bad"]);
         assert_eq!(step.status.last_successful_time, time("2026-01-01T00:00:02Z"));
+    }
+
+    #[test]
+    fn a_schedule_that_never_fires_is_reported() {
+        let never = step(json!({"schedule": "59 23 31 2 *"}), json!([]), "2026-01-01T00:35:00Z");
+        assert_eq!((never.create, never.wake_at, never.events[0].1), (None, None, "InvalidSchedule"));
+    }
+
+    #[test]
+    fn a_job_of_a_user_is_neither_replaced_nor_awaited() {
+        let at = "2026-01-01T00:10:00Z";
+        for policy in ["Forbid", "Replace"] {
+            let step =
+                step(json!({"concurrencyPolicy": policy}), json!([{"metadata": {"name": "manual"}}]), at);
+            assert_eq!((step.create, step.replace.len(), step.events[0].1), (time(at), 0, "UnexpectedJob"));
+        }
+    }
+
+    #[test]
+    fn a_job_that_the_status_lacks_is_not_run_twice() {
+        let (at, mut jobs) = ("2026-01-01T00:10:00Z", running());
+        jobs[0]["metadata"]["name"] = "c-29453770".into();
+        let step = step(json!({"concurrencyPolicy": "Replace"}), jobs, at);
+        assert_eq!((step.create, step.replace.len()), (None, 0));
+        assert_eq!((step.status.last_schedule_time, step.status.active.len()), (time(at), 1));
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use jiff::{SignedDuration, Timestamp};
+use runtime::Metadata;
 
 const FIRST: SignedDuration = SignedDuration::from_secs(1);
 const MAX: SignedDuration = SignedDuration::from_mins(15);
@@ -14,30 +15,33 @@ struct Pause {
     length: SignedDuration,
 }
 
-/// The pauses by the uid of the DaemonSet and the name of the node.
+/// The uid and the generation of a DaemonSet, and the name of a node. A corrected set does not wait for the pauses that
+/// its earlier pods caused.
+type SetOnNode = (String, i64, String);
+
 #[derive(Debug, Default)]
-pub(super) struct FailureBackoff(Mutex<BTreeMap<(String, String), Pause>>);
+pub(super) struct FailureBackoff(Mutex<BTreeMap<SetOnNode, Pause>>);
 
 impl FailureBackoff {
     /// The end of the pause on a node.
-    pub(super) fn end(&self, set: &str, node: &str) -> Option<Timestamp> {
+    pub(super) fn end(&self, set: &Metadata, node: &str) -> Option<Timestamp> {
         let pauses = self.lock();
-        let pause = pauses.get(&(set.to_owned(), node.to_owned()))?;
+        let pause = pauses.get(&(set.uid.clone(), set.generation, node.to_owned()))?;
         pause.since.checked_add(pause.length).ok()
     }
 
     /// Begins a pause after a failed pod was deleted.
-    pub(super) fn begin(&self, set: &str, node: &str, now: Timestamp) {
+    pub(super) fn begin(&self, set: &Metadata, node: &str, now: Timestamp) {
         let mut pauses = self.lock();
         pauses.retain(|_, pause| now.duration_since(pause.since) <= MAX * 2);
         let next = Pause { since: now, length: FIRST };
         pauses
-            .entry((set.to_owned(), node.to_owned()))
+            .entry((set.uid.clone(), set.generation, node.to_owned()))
             .and_modify(|pause| *pause = Pause { since: now, length: (pause.length * 2).min(MAX) })
             .or_insert(next);
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, String), Pause>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<SetOnNode, Pause>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -48,21 +52,22 @@ mod tests {
 
     #[test]
     fn pauses_grow_until_the_pods_have_run_for_long() {
-        let pauses = FailureBackoff::default();
+        let (pauses, set) = (FailureBackoff::default(), Metadata::default());
         let at = |second| Timestamp::from_second(second).expect("a time");
-        assert_eq!(pauses.end("set", "node"), None);
+        assert_eq!(pauses.end(&set, "node"), None);
         let check = |now: i64, end: i64| {
-            pauses.begin("set", "node", at(now));
-            assert_eq!(pauses.end("set", "node"), Some(at(end)));
+            pauses.begin(&set, "node", at(now));
+            assert_eq!(pauses.end(&set, "node"), Some(at(end)));
         };
         check(100, 101);
         check(102, 104);
         check(110, 114);
         for _ in 0..20 {
-            pauses.begin("set", "node", at(200));
+            pauses.begin(&set, "node", at(200));
         }
         check(200, 1100);
         check(10_000, 10_001);
-        assert_eq!(pauses.end("set", "other"), None);
+        assert_eq!(pauses.end(&set, "other"), None);
+        assert_eq!(pauses.end(&Metadata { generation: 2, ..set }, "node"), None);
     }
 }

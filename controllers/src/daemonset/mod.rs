@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use self::backoff::FailureBackoff;
 use self::placement::HASH;
 use self::plan::{EndedPod, Plan, View};
-use crate::history::{History, Revision, Revisions};
+use crate::history::{self, History, Revision, Revisions};
 use crate::ownership::{claim_pods, owners_of, write_status};
 use crate::podcontrol::{self, PodControl};
 use crate::views::pod::on_node;
@@ -71,6 +71,7 @@ pub(crate) fn start(
             concerned(change, &placed, &running).into_iter().for_each(|key| moved.add(key));
         }
     });
+    history::queue_on_loss(revisions, "DaemonSet", queue.clone());
     let client = starter.client(IDENTITY);
     let recorder = starter.recorder(&client, COMPONENT);
     let controller = Arc::new(DaemonSets {
@@ -150,7 +151,8 @@ impl Reconcile for DaemonSets {
             return Ok(Next::After(LAG_PAUSE));
         }
         let (client, kind) = (&self.control.client, &resources::DAEMON_SETS);
-        let (owned, unclaimed) = claim_pods(client, kind, metadata, selector, &self.pods).await?;
+        let claimed = claim_pods(client, kind, metadata, selector, &self.pods).await?;
+        let Some((owned, unclaimed)) = claimed else { return Ok(Next::Change) };
         let tree = set.tree();
         let collisions = set.status.collision_count.unwrap_or(0);
         let revisions = self.history.of(&tree, metadata, selector, collisions).await?;
@@ -180,7 +182,7 @@ fn hash_of(revision: &Revision) -> &str {
 
 impl DaemonSets {
     fn plan(&self, set: &Set, owned: &[Arc<Pod>], (hash, collisions): (&str, i32), now: Timestamp) -> Plan {
-        let retry_at = |node: &str| self.pauses.end(&set.metadata().uid, node);
+        let retry_at = |node: &str| self.pauses.end(set.metadata(), node);
         plan::plan(&View {
             set,
             nodes: &self.nodes.all(),
@@ -197,7 +199,7 @@ impl DaemonSets {
         for EndedPod { node, pod, has_failed } in &plan.ended {
             let pod = format!("{}/{pod}", metadata.namespace);
             let (severity, reason, text) = if *has_failed {
-                self.pauses.begin(&metadata.uid, node, runtime::clock::now());
+                self.pauses.begin(metadata, node, runtime::clock::now());
                 let text = format!("Found failed daemon pod {pod} on node {node}, will try to kill it");
                 (Severity::Warning, "FailedDaemonPod", text)
             } else {
@@ -207,7 +209,7 @@ impl DaemonSets {
             self.control.event(metadata, severity, reason, text);
         }
         let pods = podcontrol::burst(plan.create.iter().map(|node| placement::pod(set, tree, hash, node)));
-        let created = self.control.create_all(metadata, &pods.iter().collect::<Vec<_>>()).await;
+        let created = self.control.create_distinct(metadata, &pods).await;
         self.control.delete_all(metadata, plan.delete.clone()).await.and(created)
     }
 

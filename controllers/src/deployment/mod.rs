@@ -141,16 +141,24 @@ impl Reconcile for Deployments {
         let Some(selector) = selector(&deployment) else {
             return self.selects_everything(key, &deployment).await;
         };
-        let sets = self.claim(&deployment, selector).await?;
+        let Some(sets) = self.claim(&deployment, selector).await? else { return Ok(Next::Change) };
         let pods = self.running_pods(&sets);
         let view = View { deployment: &deployment, sets: &sets, pods: &pods, now };
         let plan = plan::plan(&view);
+        let mut undeleted = None;
         for action in &plan.actions {
-            if !self.execute(key, &deployment, action).await? {
-                return Ok(Next::Change);
+            match self.execute(key, &deployment, action).await {
+                Ok(true) => {}
+                Ok(false) => return Ok(Next::Change),
+                // Nothing depends on the deletion of an empty set. Each other write relies on those before it.
+                Err(error) if matches!(action, Action::Delete { .. }) => undeleted = Some(error),
+                Err(error) => return Err(error),
             }
         }
         self.write_status(key, &deployment, &plan).await?;
+        if let Some(error) = undeleted {
+            return Err(error);
+        }
         Ok(match plan.wake_at {
             Some(at) => Next::After(Duration::try_from(at.duration_since(now)).unwrap_or(LAG_PAUSE)),
             None => Next::Change,
@@ -174,11 +182,12 @@ impl Deployments {
         Ok(Next::Change)
     }
 
+    /// Adopts and releases sets. Returns `None` if the deployment is being deleted, which its cache does not show yet.
     async fn claim(
         &self,
         deployment: &WithText<Deployment>,
         selector: &LabelSelector,
-    ) -> Result<Vec<Arc<WithText<ReplicaSet>>>, kube::Error> {
+    ) -> Result<Option<Vec<Arc<WithText<ReplicaSet>>>>, kube::Error> {
         let metadata = deployment.metadata();
         let claimer = Claimer {
             client: &self.client,
@@ -188,7 +197,7 @@ impl Deployments {
         };
         let mut candidates = self.sets.group(&controlled_by(&metadata.uid));
         candidates.extend(self.sets.group(&orphans_of(&metadata.namespace)));
-        let (mut owned, mut may_adopt) = (Vec::new(), None);
+        let (mut owned, mut may_adopt) = (Vec::new(), false);
         for set in candidates {
             let ours = match claim(metadata, selector, set.metadata()) {
                 Claim::Foreign => false,
@@ -198,18 +207,18 @@ impl Deployments {
                     false
                 }
                 Claim::Adopt => {
-                    let allowed = match may_adopt {
-                        Some(allowed) => allowed,
-                        None => *may_adopt.insert(claimer.may_adopt().await?),
-                    };
-                    allowed && claimer.adopt(set.metadata()).await?
+                    may_adopt = may_adopt || claimer.may_adopt().await?;
+                    if !may_adopt {
+                        return Ok(None);
+                    }
+                    claimer.adopt(set.metadata()).await?
                 }
             };
             if ours {
                 owned.push(set);
             }
         }
-        Ok(owned)
+        Ok(Some(owned))
     }
 
     fn running_pods(&self, sets: &[Arc<WithText<ReplicaSet>>]) -> BTreeMap<String, usize> {

@@ -423,7 +423,8 @@ impl<'a> Draft<'a> {
     }
 
     fn has_old_pods(&self) -> bool {
-        let counted = self.old.iter().any(|set| set.status().replicas > 0);
+        // A set whose controller has not seen the scale-down may be creating pods.
+        let counted = self.old.iter().any(|set| set.status().replicas > 0 || !set.is_status_current());
         let new = self.new.as_ref().map_or("", |set| set.uid());
         counted || self.view.pods.iter().any(|(uid, pods)| uid != new && *pods > 0)
     }

@@ -134,6 +134,23 @@ fn recreate_waits_for_the_old_pods() {
 }
 
 #[test]
+fn recreate_waits_for_terminating_pods_and_for_a_current_status() {
+    let mut tree = deployment(3, 0, 0, "z");
+    tree["spec"]["strategy"] = json!({ "type": "Recreate" });
+    let deployment: WithText<Deployment> = serde_json::from_value(tree).unwrap();
+    let writes = |generation: i64, pods: usize| {
+        let mut set = set_of("a 0/0", 0, 3, 0);
+        set["metadata"]["generation"] = generation.into();
+        let sets = [Arc::new(serde_json::from_value(set).unwrap())];
+        let pods = BTreeMap::from([("a".to_owned(), pods)]);
+        plan(&View { deployment: &deployment, sets: &sets, pods: &pods, now: Timestamp::UNIX_EPOCH })
+            .actions
+            .len()
+    };
+    assert_eq!([writes(1, 0), writes(1, 1), writes(2, 0)], [1, 0, 0]);
+}
+
+#[test]
 fn scaling_is_proportional_during_a_rollout() {
     check("20 +3 -2 | a 8/8@10, z 5/3@10", "z:5>9 a:8>14 ; FoundNewReplicaSet");
     check("5 +3 -2 | z 3/3@3", "z:3>5 ; FoundNewReplicaSet");

@@ -3,16 +3,16 @@
 //! Upstream: `pkg/controller/disruption`.
 
 mod plan;
+mod scale;
+mod stale;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use runtime::{
-    Cache, Client, Key, LabelSelector, Next, OwnerReference, Queue, Reconcile, Recorder, Regarding, Resource,
-    Severity, Source, View as _, failure,
+    Cache, Client, Key, LabelSelector, Next, Queue, Reconcile, Recorder, Regarding, Severity, Source,
+    View as _, failure,
 };
-use serde::Deserialize;
 use serde_json::json;
 
 use self::plan::{Budget, View};
@@ -20,6 +20,9 @@ use crate::views::{Pod, WithTree};
 use crate::{Starter, resources};
 
 const WORKERS: usize = 2;
+/// Interval at which the replicas of workloads are read again. Workloads can be of any kind, so they are not watched, and
+/// no pod changes if a quota refuses the additional ones.
+const SCALE_PERIOD: Duration = Duration::from_secs(30);
 
 struct Disruption {
     client: Client,
@@ -30,7 +33,7 @@ struct Disruption {
 
 pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>) {
     let budgets = Cache::<WithTree<Budget>>::new();
-    let queue = Queue::new();
+    let queue = Queue::with_retry_max(SCALE_PERIOD);
     let changed = queue.clone();
     budgets.on_change(move |change| changed.add(change.latest().metadata().key()));
     let (touched, near) = (queue.clone(), budgets.clone());
@@ -43,6 +46,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>) {
         }
     });
     let client = starter.client("disruption-controller");
+    stale::start(starter, client.clone(), pods);
     let recorder = starter.recorder(&client, "controllermanager");
     let controller = Arc::new(Disruption { client, recorder, budgets: budgets.clone(), pods: pods.clone() });
     starter.work(controller, queue, WORKERS, vec![budgets.synced(), pods.synced()]);
@@ -59,10 +63,13 @@ impl Reconcile for Disruption {
         let Some(budget) = self.budgets.get(key) else { return Ok(Next::Change) };
         let pods = self.pods.in_namespace(&key.namespace);
         let pods: Vec<&Pod> = pods.iter().map(Arc::as_ref).filter(|pod| budget.selects(pod)).collect();
-        self.warn(&budget, &pods);
-        let scale = if budget.needs_scale() { self.scale(key, &pods).await? } else { 0 };
-        let (status, wake_at) = plan::plan(&View { budget: &budget, pods, scale, now });
+        let scale = if budget.needs_scale() { scale::total(&self.client, &pods).await } else { Ok(0) };
+        let (status, wake_at) = match &scale {
+            Ok(scale) => plan::plan(&View { budget: &budget, pods: pods.clone(), scale: *scale, now }),
+            Err(why) => (plan::failed(&budget, why, now), None),
+        };
         if status != budget.status {
+            self.warn(&budget, &pods, scale.as_ref().err());
             // The update fails if the budget has changed, because the API server may just have allowed an
             // eviction.
             let path = (key.namespace.as_str(), key.name.as_str(), "status");
@@ -74,32 +81,23 @@ impl Reconcile for Disruption {
                 answer => answer.map(|_| ())?,
             }
         }
-        Ok(match wake_at {
-            Some(at) => Next::After(Duration::try_from(at.duration_since(now)).unwrap_or_default()),
-            None => Next::Change,
-        })
+        if scale.is_err() {
+            return Ok(Next::Retry);
+        }
+        let expiry = wake_at.map(|at| Duration::try_from(at.duration_since(now)).unwrap_or_default());
+        let period = (budget.needs_scale() && !pods.is_empty()).then_some(SCALE_PERIOD);
+        Ok(expiry.into_iter().chain(period).min().map_or(Next::Change, Next::After))
     }
-}
-
-/// The fields of a workload that the scale depends on.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Workload {
-    metadata: runtime::Metadata,
-    spec: WorkloadSpec,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct WorkloadSpec {
-    replicas: i32,
 }
 
 impl Disruption {
     /// Records an event if the budget may not do what its author expects.
-    fn warn(&self, budget: &Budget, pods: &[&Pod]) {
+    fn warn(&self, budget: &Budget, pods: &[&Pod], failure: Option<&String>) {
         let regarding = Regarding::new(&resources::BUDGETS, budget.metadata());
-        if pods.is_empty() {
+        if let Some(why) = failure {
+            let text = format!("Failed to calculate the number of expected pods: {why}");
+            self.recorder.event(regarding, Severity::Warning, "CalculateExpectedPodCountFailed", text);
+        } else if pods.is_empty() {
             let text = "No matching pods found".to_owned();
             self.recorder.event(regarding, Severity::Normal, "NoPods", text);
         } else if budget.needs_scale() && pods.iter().any(|pod| pod.metadata.controller().is_none()) {
@@ -110,41 +108,6 @@ impl Disruption {
             self.recorder.event(regarding, Severity::Warning, "UnmanagedPods", text);
         }
     }
-
-    /// The sum of the replicas of the pods' workloads. A Deployment counts in place of its ReplicaSets.
-    async fn scale(&self, key: &Key, pods: &[&Pod]) -> Result<i32, kube::Error> {
-        let mut owners: Vec<OwnerReference> =
-            pods.iter().filter_map(|pod| pod.metadata.controller().cloned()).collect();
-        let (mut seen, mut total) = (BTreeSet::new(), 0_i32);
-        while let Some(owner) = owners.pop() {
-            let Some(resource) = scalable(&owner) else { continue };
-            if !seen.insert(owner.uid.clone()) {
-                continue;
-            }
-            let scaled: Workload = match self.client.get(resource, &key.namespace, &owner.name).await {
-                Ok(scaled) => scaled,
-                Err(error) if failure::is_not_found(&error) => continue,
-                Err(error) => return Err(error),
-            };
-            match scaled.metadata.controller().filter(|above| scalable(above).is_some()) {
-                Some(above) => owners.push(above.clone()),
-                None => total = total.saturating_add(scaled.spec.replicas),
-            }
-        }
-        Ok(total)
-    }
-}
-
-fn scalable(owner: &OwnerReference) -> Option<&'static Resource> {
-    let known = [
-        &resources::REPLICA_SETS,
-        &resources::REPLICATION_CONTROLLERS,
-        &resources::DEPLOYMENTS,
-        &resources::STATEFUL_SETS,
-    ];
-    known
-        .into_iter()
-        .find(|resource| resource.kind == owner.kind && resource.api_version() == owner.api_version)
 }
 
 /// A selector as upstream's messages show it.

@@ -106,6 +106,8 @@ pub(super) fn plan(view: &View<'_>) -> (BudgetStatus, Option<Timestamp>) {
     let (expected, desired) = expectation(view);
     let allowed = if expected > 0 { (current - desired).max(0) } else { 0 };
     let wake_at = evictions.values().min().and_then(|at| at.checked_add(EVICTION_AGE_MAX).ok());
+    let (state, reason) =
+        if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
     let status = BudgetStatus {
         observed_generation: budget.metadata.generation,
         disrupted_pods: evictions,
@@ -113,9 +115,15 @@ pub(super) fn plan(view: &View<'_>) -> (BudgetStatus, Option<Timestamp>) {
         current_healthy: current,
         desired_healthy: desired,
         expected_pods: expected,
-        conditions: conditions(view, allowed),
+        conditions: conditions(budget, budget.metadata.generation, [state, reason, ""], view.now),
     };
     (status, wake_at)
+}
+
+/// The status of a budget whose expected pods cannot be counted. It allows no eviction and keeps its other numbers.
+pub(super) fn failed(budget: &Budget, why: &str, now: Timestamp) -> BudgetStatus {
+    let conditions = conditions(budget, budget.status.observed_generation, ["False", "SyncFailed", why], now);
+    BudgetStatus { disruptions_allowed: 0, conditions, ..budget.status.clone() }
 }
 
 /// The allowed evictions that have not expired and whose pods are not being deleted yet.
@@ -151,20 +159,23 @@ fn share(amount: &IntOrPercent, whole: i32) -> i32 {
     }
 }
 
-fn conditions(view: &View<'_>, allowed: i32) -> Vec<BudgetCondition> {
+fn conditions(
+    budget: &Budget,
+    observed_generation: i64,
+    [status, reason, message]: [&str; 3],
+    now: Timestamp,
+) -> Vec<BudgetCondition> {
     const TYPE: &str = "DisruptionAllowed";
-    let (status, reason) =
-        if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
-    let mut conditions = view.budget.status.conditions.clone();
+    let mut conditions = budget.status.conditions.clone();
     let before = conditions.iter().find(|condition| condition.r#type == TYPE);
     let since = before.filter(|condition| condition.status == status);
     let condition = BudgetCondition {
         r#type: TYPE.to_owned(),
         status: status.to_owned(),
-        observed_generation: view.budget.metadata.generation,
-        last_transition_time: since.map_or(Some(view.now), |condition| condition.last_transition_time),
+        observed_generation,
+        last_transition_time: since.map_or(Some(now), |condition| condition.last_transition_time),
         reason: reason.to_owned(),
-        message: String::new(),
+        message: message.to_owned(),
     };
     match conditions.iter_mut().find(|condition| condition.r#type == TYPE) {
         Some(present) => *present = condition,

@@ -2,6 +2,7 @@
 //!
 //! Upstream: `pkg/controller/job`, `pkg/controller/ttlafterfinished`.
 
+mod abandoned;
 mod indexes;
 mod plan;
 mod policy;
@@ -13,9 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use runtime::client::Preconditions;
 use runtime::{
-    Cache, Change, Client, DeleteOptions, Expectations, Key, LabelSelector, Next, PatchKind, Queue,
-    Reconcile, View as _, failure,
+    Cache, Client, DeleteOptions, Expectations, Key, LabelSelector, Next, PatchKind, Queue, Reconcile,
+    View as _, failure,
 };
 use serde_json::{Value, json};
 
@@ -30,9 +32,8 @@ use crate::{Starter, resources};
 const WORKERS: usize = 5;
 /// Pause until the next attempt if a cache lacks a write of this controller.
 const LAG_PAUSE: Duration = Duration::from_secs(1);
-/// The name of this controller in `spec.managedBy`.
-const MANAGER: &str = "kubernetes.io/job-controller";
-const NAME_LABEL: &str = "batch.kubernetes.io/job-name";
+/// Length to which the server cuts the prefix of a generated name.
+const PREFIX_MAX: usize = 58;
 
 type JobWithText = WithText<Job>;
 
@@ -43,6 +44,7 @@ struct Jobs {
     jobs: Cache<JobWithText>,
     pods: Cache<Pod>,
     job_written: Expectations,
+    queue: Queue,
 }
 
 pub(crate) fn start(starter: &mut Starter<'_>, jobs: &Cache<JobWithText>, pods: &Cache<Pod>) {
@@ -54,11 +56,9 @@ pub(crate) fn start(starter: &mut Starter<'_>, jobs: &Cache<JobWithText>, pods: 
         for key in owners_of(change, &resources::JOBS.kind, &owners, |job| job.spec.selector.as_ref()) {
             touched.add(key);
         }
-        if let Some(key) = deleted_job(change, &owners) {
-            touched.add(key);
-        }
     });
     let client = starter.client("job-controller");
+    abandoned::start(starter, client.clone(), jobs, pods);
     let recorder = starter.recorder(&client, "job-controller");
     let controller = Arc::new(Jobs {
         control: PodControl::new(client, recorder, &resources::JOBS),
@@ -66,25 +66,9 @@ pub(crate) fn start(starter: &mut Starter<'_>, jobs: &Cache<JobWithText>, pods: 
         jobs: jobs.clone(),
         pods: pods.clone(),
         job_written: Expectations::default(),
+        queue: queue.clone(),
     });
     starter.work(controller, queue, WORKERS, vec![jobs.synced(), pods.synced()]);
-}
-
-/// The deleted job of a pod that still has the finalizer. The name is empty if the pod was released and its labels do not
-/// name a job.
-fn deleted_job(change: &Change<'_, Pod>, jobs: &Cache<JobWithText>) -> Option<Key> {
-    let pod = change.new.filter(|pod| plan::tracked(pod))?;
-    let name = job_name(pod)?;
-    let key = Key::new(pod.metadata.namespace.clone(), name);
-    jobs.get(&key).is_none().then_some(key)
-}
-
-fn job_name(pod: &Pod) -> Option<String> {
-    match pod.metadata.controller() {
-        Some(owner) if owner.kind == "Job" => Some(owner.name.clone()),
-        Some(_) => None,
-        None => Some(pod.metadata.labels.get(NAME_LABEL).cloned().unwrap_or_default()),
-    }
 }
 
 impl Reconcile for Jobs {
@@ -97,9 +81,12 @@ impl Reconcile for Jobs {
         let Some(job) = self.jobs.get(key) else {
             self.control.forget(key);
             self.job_written.forget(key);
-            return if self.jobs.is_unreadable(key) { Ok(Next::Retry) } else { self.release_all(key).await };
+            return Ok(Next::Change);
         };
-        if job.spec.managed_by.as_deref().is_some_and(|manager| manager != MANAGER) {
+        if let Some(condition) = job.finished() {
+            return self.clean_up(&job, condition.last_transition_time, now).await;
+        }
+        if plan::is_external(&job) {
             return Ok(Next::Change);
         }
         let fresh =
@@ -107,25 +94,19 @@ impl Reconcile for Jobs {
         if !fresh {
             return Ok(Next::After(LAG_PAUSE));
         }
-        if let Some(finished) = job.finished().and_then(|condition| condition.last_transition_time) {
-            return self.clean_up(&job, finished, now).await;
-        }
         let none = LabelSelector::default();
         let selector = job.spec.selector.as_ref().unwrap_or(&none);
         let client = &self.control.client;
-        let (owned, unclaimed) =
-            claim_pods(client, &resources::JOBS, job.metadata(), selector, &self.pods).await?;
+        let claimed = claim_pods(client, &resources::JOBS, job.metadata(), selector, &self.pods).await?;
+        let Some((owned, unclaimed)) = claimed else { return Ok(Next::Change) };
         let view = View { job: &job, pods: owned.iter().map(Arc::as_ref).collect(), now };
         let step = plan::plan(&view);
-        let wake_at = step.wake_at;
-        self.execute(&job, step).await?;
-        if let Some(error) = unclaimed {
-            return Err(error);
+        // The deadline of the job does not wait for the pause after a failed step.
+        if let Some(at) = step.wake_at {
+            self.queue.add_after(key.clone(), Duration::try_from(at.duration_since(now)).unwrap_or_default());
         }
-        Ok(match wake_at {
-            Some(at) => Next::After(Duration::try_from(at.duration_since(now)).unwrap_or_default()),
-            None => Next::Change,
-        })
+        self.execute(&job, step).await?;
+        unclaimed.map_or(Ok(Next::Change), Err)
     }
 }
 
@@ -145,13 +126,28 @@ impl Jobs {
             self.control.event(job.metadata(), event.severity, &event.reason, event.message);
         }
         let releases = step.release.iter().map(|name| self.release(&key, name));
-        futures::future::join_all(releases).await.into_iter().collect::<Result<Vec<()>, kube::Error>>()?;
-        self.control.delete_all(job.metadata(), step.delete).await?;
-        if step.create.is_empty() {
+        let answers = futures::future::join_all(releases).await;
+        let (mut delete, mut released) = (step.delete, Ok(()));
+        for (name, answer) in step.release.iter().zip(answers) {
+            // A surplus pod that is deleted with its finalizer would count as failed.
+            if answer.is_err() && !step.has_outcome {
+                delete.retain(|(other, _)| other != name);
+            }
+            released = released.and(answer);
+        }
+        let deleted = self.control.delete_all(job.metadata(), delete).await;
+        self.create(job, &step.create).await.and(deleted).and(released)
+    }
+
+    async fn create(&self, job: &JobWithText, new: &[NewPod]) -> Result<(), kube::Error> {
+        if new.is_empty() {
             return Ok(());
         }
         let common = common_pod(job);
-        let pods = podcontrol::burst(step.create.iter().map(|new| pod(common.clone(), job, new)));
+        let pods = podcontrol::burst(new.iter().map(|new| pod(common.clone(), job, new)));
+        if plan::is_indexed(job) {
+            return self.control.create_distinct(job.metadata(), &pods).await;
+        }
         self.control.create_all(job.metadata(), &pods.iter().collect::<Vec<_>>()).await
     }
 
@@ -169,24 +165,15 @@ impl Jobs {
         }
     }
 
-    /// Removes the finalizers of the pods of a deleted job.
-    async fn release_all(&self, key: &Key) -> Result<Next, kube::Error> {
-        for pod in self.pods.in_namespace(&key.namespace) {
-            if plan::tracked(&pod) && job_name(&pod).as_ref() == Some(&key.name) {
-                self.release(key, &pod.metadata.name).await?;
-            }
-        }
-        Ok(Next::Change)
-    }
-
     /// Deletes a finished job if its time to live is over.
     async fn clean_up(
         &self,
         job: &JobWithText,
-        finished: Timestamp,
+        finished: Option<Timestamp>,
         now: Timestamp,
     ) -> Result<Next, kube::Error> {
-        let Some(seconds) = job.spec.ttl_seconds_after_finished.filter(|_| !job.metadata().deleting()) else {
+        let seconds = job.spec.ttl_seconds_after_finished.filter(|_| !job.metadata().deleting());
+        let (Some(seconds), Some(finished)) = (seconds, finished) else {
             return Ok(Next::Change);
         };
         let at = finished.saturating_add(SignedDuration::from_secs(seconds)).unwrap_or(Timestamp::MAX);
@@ -194,9 +181,15 @@ impl Jobs {
             return Ok(Next::After(Duration::try_from(at.duration_since(now)).unwrap_or_default()));
         }
         let Key { namespace, name } = job.metadata().key();
+        // The time to live may have been extended since the job was cached.
+        let preconditions = Some(Preconditions {
+            uid: Some(job.metadata.uid.clone()),
+            resource_version: Some(job.metadata.resource_version.clone()),
+        });
         let options = DeleteOptions {
             propagation_policy: Some("Foreground"),
-            ..DeleteOptions::of(&job.metadata().uid)
+            preconditions,
+            ..DeleteOptions::default()
         };
         match self.cleaner.delete(&resources::JOBS, &namespace, &name, &options).await {
             Err(error) if !failure::is_not_found(&error) && !failure::is_conflict(&error) => Err(error),
@@ -209,6 +202,7 @@ impl Jobs {
 fn common_pod(job: &JobWithText) -> Value {
     let mut pod = pod_of(&job.tree(), &resources::JOBS, job.metadata());
     let mut finalizers = pod["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
+    finalizers.retain(|other| *other != FINALIZER);
     finalizers.push(json!(FINALIZER));
     pod["metadata"]["finalizers"] = Value::Array(finalizers);
     pod
@@ -217,9 +211,10 @@ fn common_pod(job: &JobWithText) -> Value {
 /// A pod of a job, with its index if the job is indexed.
 fn pod(mut pod: Value, job: &JobWithText, new: &NewPod) -> Value {
     let Some(index) = new.index else { return pod };
-    let name = format!("{}-{index}", job.metadata().name);
-    pod["metadata"]["generateName"] = json!(format!("{name}-"));
-    pod["spec"]["hostname"] = json!(name);
+    let (name, suffix) = (&job.metadata().name, format!("-{index}-"));
+    let prefix: String = name.chars().take(PREFIX_MAX - suffix.len()).collect();
+    pod["metadata"]["generateName"] = json!(prefix + &suffix);
+    pod["spec"]["hostname"] = json!(format!("{name}-{index}"));
     for field in ["annotations", "labels"] {
         if pod["metadata"][field].is_null() {
             pod["metadata"][field] = json!({});

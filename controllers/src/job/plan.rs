@@ -8,6 +8,7 @@
 mod end;
 pub(super) mod index_limits;
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
@@ -20,7 +21,9 @@ use crate::views::Pod;
 use crate::views::batch::{Job, JobCondition, JobStatus};
 
 /// The finalizer of a pod that has not been counted.
-pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+pub(super) const FINALIZER: &str = crate::ownership::JOB_TRACKING;
+/// The name of this controller in `spec.managedBy`.
+const MANAGER: &str = "kubernetes.io/job-controller";
 /// Annotation and label with the index of a pod.
 pub(super) const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
@@ -69,6 +72,8 @@ pub(super) struct Step {
     /// Names and uids of the pods to delete.
     pub(super) delete: Vec<(String, String)>,
     pub(super) events: Vec<Event>,
+    /// The result of the job is known, so that the deletion of a pod cannot change it.
+    pub(super) has_outcome: bool,
     pub(super) wake_at: Option<Timestamp>,
 }
 
@@ -76,7 +81,8 @@ pub(super) struct Step {
 pub(super) fn plan(view: &View<'_>) -> Step {
     let tally = Tally::new(view);
     let outcome = end::outcome(view, &tally);
-    let mut step = Step { status: view.job.status.clone(), ..Step::default() };
+    let mut step =
+        Step { status: view.job.status.clone(), has_outcome: outcome.is_some(), ..Step::default() };
     tally.count(view, outcome.as_ref(), &mut step);
     let deleting = view.job.metadata.deleting();
     match (&outcome, deleting) {
@@ -287,32 +293,36 @@ fn wanted(job: &Job, tally: &Tally<'_>, active: i32) -> i32 {
 /// The pods to delete: first duplicates of an index and pods of unneeded indexes, then the least useful ones.
 fn surplus(job: &Job, tally: &Tally<'_>, count: usize) -> Vec<(String, String)> {
     let mut seen = BTreeSet::new();
-    let mut ranked: Vec<(bool, bool, bool, &Pod)> = tally
-        .active
-        .iter()
-        .map(|pod| {
-            let is_needed = !is_indexed(job)
-                || index_of(pod).is_some_and(|index| {
-                    in_range(job, pod) && !tally.succeeded_indexes.contains(index) && seen.insert(index)
-                });
-            (is_needed, !pod.spec.node_name.is_empty(), pod.ready(), *pod)
-        })
-        .collect();
-    ranked.sort_by_key(|(is_needed, bound, ready, pod)| {
-        (*is_needed, *bound, *ready, pod.metadata.creation_timestamp)
-    });
+    let mut ranked: Vec<(bool, &Pod)> = tally.active.iter().map(|pod| (true, *pod)).collect();
+    if is_indexed(job) {
+        // Of the pods of an index, the one with the most progress stays.
+        ranked.sort_by_key(|(_, pod)| Reverse(progress(pod)));
+        for (is_needed, pod) in &mut ranked {
+            *is_needed = index_of(pod).is_some_and(|index| {
+                in_range(job, pod) && !tally.succeeded_indexes.contains(index) && seen.insert(index)
+            });
+        }
+    }
+    ranked.sort_by_key(|(is_needed, pod)| (*is_needed, progress(pod)));
     let count = count.max(ranked.iter().filter(|(is_needed, ..)| !is_needed).count());
     all(&ranked.into_iter().take(count.min(BURST_MAX)).map(|(.., pod)| pod).collect::<Vec<_>>())
 }
 
-/// The time before which no pod is created because the last ones failed.
+/// Orders pods by the work that their deletion loses.
+fn progress(pod: &Pod) -> impl Ord + use<> {
+    let state = (!pod.spec.node_name.is_empty(), pod.status.phase == "Running", pod.ready());
+    (state, Reverse((pod.ready_since(), pod.restarts(), pod.metadata.creation_timestamp)))
+}
+
+/// The time before which no pod is created because the last ones failed. Failures that a policy ignores count here too,
+/// because no limit ends them.
 fn backoff_until(view: &View<'_>) -> Option<Timestamp> {
     let last_success =
         view.pods.iter().filter(|pod| pod.status.phase == "Succeeded").filter_map(|pod| ended_at(pod)).max();
     let failures: Vec<Timestamp> = view
         .pods
         .iter()
-        .filter(|pod| pod.status.phase == "Failed" && policy::failure(view.job, pod) != Failure::Ignored)
+        .filter(|pod| pod.status.phase == "Failed")
         .filter_map(|pod| ended_at(pod))
         .filter(|at| last_success.is_none_or(|success| *at > success))
         .collect();
@@ -373,6 +383,11 @@ pub(super) fn has_failed(job: &Job, pod: &Pod) -> bool {
             pod.metadata.deleting() && (!waits || phase == "Pending")
         }
     }
+}
+
+/// Whether another controller runs the job.
+pub(super) fn is_external(job: &Job) -> bool {
+    job.spec.managed_by.as_deref().is_some_and(|manager| manager != MANAGER)
 }
 
 pub(super) fn is_indexed(job: &Job) -> bool {

@@ -1,14 +1,12 @@
 //! The steps of jobs for given specs and pods.
 
-use std::sync::Arc;
-
 use jiff::Timestamp;
-use runtime::{Cache, Change};
+use runtime::Cache;
 use serde_json::{Value, json};
 
-use super::deleted_job;
+use super::abandoned::is_abandoned;
 use super::plan::index_limits::FAILURES;
-use super::plan::{FINALIZER, INDEX, Step, View, plan};
+use super::plan::{FINALIZER, INDEX, NewPod, Step, View, plan};
 use crate::views::Pod;
 use crate::views::batch::{Job, JobStatus};
 
@@ -205,16 +203,68 @@ fn the_replacement_policy_decides_when_a_deleted_pod_is_replaced() {
 
 /// Otherwise the finalizer keeps a pod without an owner, and its namespace, for ever.
 #[test]
-fn a_released_pod_needs_no_job_to_lose_its_finalizer() {
-    let owner = |word: &str, labels: Value| {
-        let mut pod = pod(word);
-        pod.metadata.labels = serde_json::from_value(labels).expect("labels");
-        let pod = Arc::new(pod);
-        deleted_job(&Change { old: None, new: Some(&pod) }, &Cache::new()).map(|key| key.name)
+fn a_pod_that_no_job_will_count_loses_its_finalizer() {
+    let finished = json!({"conditions": [{"type": "Complete", "status": "True"}]});
+    let jobs = Cache::new();
+    for (name, spec, status) in [
+        ("running", json!({}), json!({})),
+        ("finished", json!({}), finished.clone()),
+        ("external", json!({"managedBy": "example.com/queue"}), finished),
+    ] {
+        let job = json!({"metadata": {"name": name, "namespace": "n", "uid": name}, "spec": spec, "status": status});
+        jobs.insert(serde_json::from_value(job).expect("a job"));
+    }
+    let owned = |version: &str, name: &str, uid: &str| {
+        let mut pod = pod("a");
+        let owners =
+            json!([{"apiVersion": version, "kind": "Job", "name": name, "uid": uid, "controller": true}]);
+        pod.metadata.owner_references = serde_json::from_value(owners).expect("owners");
+        is_abandoned(&pod, &jobs)
     };
-    assert_eq!(owner("a", json!({})), Some(String::new()));
-    assert_eq!(owner("a", json!({"batch.kubernetes.io/job-name": "j"})), Some("j".to_owned()));
-    assert_eq!(owner("a.", json!({})), None);
+    assert!(is_abandoned(&pod("a"), &jobs) && !is_abandoned(&pod("a."), &jobs));
+    assert!(owned("batch/v1", "gone", "gone") && owned("batch/v1", "finished", "finished"));
+    assert!(owned("batch/v1", "running", "earlier") && !owned("batch/v1", "running", "running"));
+    assert!(!owned("batch/v1", "external", "external") && !owned("example.com/v1", "gone", "gone"));
+}
+
+#[test]
+fn the_pods_with_the_least_progress_are_deleted() {
+    let deleted = |spec: Value| {
+        let mut pods = [pod("a#0"), pod("b#0"), pod("c#0")];
+        for (pod, second) in pods.iter_mut().zip([2, 1, 3]) {
+            pod.metadata.creation_timestamp = Timestamp::from_second(second).ok();
+        }
+        print(&plan(&View { job: &job(spec, json!({})), pods: pods.iter().collect(), now: now() }))
+    };
+    assert_eq!(deleted(json!({"parallelism": 2, "completions": 5})), "-c !c");
+    assert_eq!(
+        deleted(json!({"completionMode": "Indexed", "parallelism": 3, "completions": 3})),
+        "-c -a !a !c"
+    );
+}
+
+#[test]
+fn an_ignored_failure_causes_a_pause() {
+    let rule = json!({"action": "Ignore", "onExitCodes": {"operator": "In", "values": [42]}});
+    let (job, failed) = (job(json!({"podFailurePolicy": {"rules": [rule]}}), json!({})), pod("a-=42"));
+    let at =
+        |now: &str| print(&plan(&View { job: &job, pods: vec![&failed], now: now.parse().expect("a time") }));
+    assert_eq!([at("2026-01-01T00:30:09Z"), at("2026-01-01T00:30:10Z")], ["!a", "+1 !a"]);
+}
+
+#[test]
+fn a_pod_has_its_index_and_one_finalizer() {
+    let name = "j".repeat(60);
+    let template = json!({"metadata": {"finalizers": [FINALIZER]}, "spec": {"containers": [{}]}});
+    let job = serde_json::from_value(json!({"metadata": {"name": name}, "spec": {"template": template}}))
+        .expect("a job");
+    let pod =
+        super::pod(super::common_pod(&job), &job, &NewPod { index: Some(12), failures: None, ignored: None });
+    assert_eq!(pod["metadata"]["generateName"], format!("{}-12-", &name[..54]));
+    assert_eq!(pod["spec"]["hostname"], format!("{name}-12"));
+    assert_eq!(pod["metadata"]["finalizers"], json!([FINALIZER]));
+    assert_eq!(pod["metadata"]["labels"][INDEX], "12");
+    assert_eq!(pod["spec"]["containers"][0]["env"][0]["name"], "JOB_COMPLETION_INDEX");
 }
 
 /// Each index of a range was an element of a set, so that one Job took all memory of every server in turn.

@@ -107,9 +107,9 @@ impl Reconcile for ReplicaSets {
         if !fresh {
             return Ok(Next::After(LAG_PAUSE));
         }
-        let (owned, unclaimed) =
-            claim_pods(&self.control.client, self.kind.resource, set.metadata(), selector, &self.pods)
-                .await?;
+        let claimed =
+            claim_pods(&self.control.client, self.kind.resource, set.metadata(), selector, &self.pods);
+        let Some((owned, unclaimed)) = claimed.await? else { return Ok(Next::Change) };
         let terminating = owned.iter().filter(|pod| pod.metadata.deleting() && !pod.terminal()).count();
         let view = View {
             set: &set,

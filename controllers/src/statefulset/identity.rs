@@ -29,6 +29,13 @@ pub(super) fn claim_name(template: &str, set: &str, ordinal: i64) -> String {
     format!("{template}-{set}-{ordinal}")
 }
 
+/// The names of all sets that could have a claim of this name. Templates and sets may both contain hyphens.
+pub(super) fn sets_of_claim(claim: &str) -> impl Iterator<Item = &str> {
+    let numbered = claim.rsplit_once('-').filter(|(_, ordinal)| ordinal.parse::<u32>().is_ok());
+    let prefix = numbered.map_or("", |(prefix, _)| prefix);
+    prefix.match_indices('-').map(move |(at, _)| &prefix[at + 1..])
+}
+
 /// The labels that distinguish a pod from the others of its set.
 pub(super) fn labels(set: &str, ordinal: i64) -> Value {
     json!({ POD_NAME: pod_name(set, ordinal), POD_INDEX: ordinal.to_string() })

@@ -7,9 +7,11 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use jiff::Timestamp;
 use runtime::{
     Cache, Expectations, Key, Metadata, Next, PatchKind, Queue, Reconcile, Severity, Source, View as _,
@@ -18,7 +20,7 @@ use runtime::{
 use serde_json::{Value, json};
 
 use self::plan::{Action, Plan, View};
-use crate::history::{History, Revision, Revisions};
+use crate::history::{self, History, Revision, Revisions};
 use crate::ownership::{claim_members, owners_of, write_status};
 use crate::podcontrol::{self, PodControl};
 use crate::views::{Named, Pod, StatefulSet, WithText, WithTree};
@@ -61,6 +63,20 @@ pub(crate) fn start(
             touched.add(key);
         }
     });
+    let (affected, owners) = (queue.clone(), sets.clone());
+    claims.on_change(move |change| {
+        let has_same_owners = |(old, new): (&Arc<Claim>, &Arc<Claim>)| {
+            let (old, new) = (old.metadata(), new.metadata());
+            old.uid == new.uid && old.owner_references == new.owner_references
+        };
+        if change.old.zip(change.new).is_some_and(has_same_owners) {
+            return;
+        }
+        let claim = change.latest().metadata();
+        let keys = identity::sets_of_claim(&claim.name).map(|set| Key::new(claim.namespace.clone(), set));
+        keys.filter(|key| owners.get(key).is_some()).for_each(|key| affected.add(key));
+    });
+    history::queue_on_loss(revisions, "StatefulSet", queue.clone());
     let client = starter.client(NAME);
     let recorder = starter.recorder(&client, NAME);
     let controller = Arc::new(StatefulSets {
@@ -107,8 +123,8 @@ impl Reconcile for StatefulSets {
         let is_member = |pod: &Metadata| identity::ordinal(&key.name, &pod.name).is_some();
         let kind = &resources::STATEFUL_SETS;
         let client = &self.control.client;
-        let (owned, unclaimed) =
-            claim_members(client, kind, set.metadata(), selector, &self.pods, is_member).await?;
+        let claimed = claim_members(client, kind, set.metadata(), selector, &self.pods, is_member).await?;
+        let Some((owned, unclaimed)) = claimed else { return Ok(Next::Change) };
         let tree = set.tree();
         let collisions = set.status.collision_count.unwrap_or(0);
         let revisions = self.history.of(&tree, set.metadata(), selector, collisions).await?;
@@ -152,6 +168,7 @@ impl StatefulSets {
         })
     }
 
+    /// A failure delays only the later actions for the same ordinal, and the deletion of pods that still run.
     async fn execute(
         &self,
         set: &Set,
@@ -159,35 +176,77 @@ impl StatefulSets {
         revisions: &Revisions,
         plan: &Plan,
     ) -> Result<(), kube::Error> {
-        let (mut created, mut deleted) = (Vec::new(), Vec::new());
+        let (mut created, mut ended, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
+        let mut claims = BTreeMap::<i64, Vec<usize>>::new();
+        let (mut failed, mut unowned) = (None, BTreeSet::new());
         for action in &plan.actions {
             match action {
                 Action::Create { ordinal, revision } => created.push((*ordinal, revision)),
-                Action::Delete { name, uid } => deleted.push((name.clone(), uid.clone())),
                 Action::CreateClaim { ordinal, template } => {
-                    let template = &tree["spec"]["volumeClaimTemplates"][*template];
-                    self.create_claim(set, *ordinal, template).await?;
+                    claims.entry(*ordinal).or_default().push(*template)
                 }
-                Action::Own { claim, owners } => self.own(set, claim, json!(owners)).await?,
+                // The claim may still be owned by the pod, and would be deleted with it.
+                Action::DeleteEnded { ordinal, .. } if unowned.contains(ordinal) => {}
+                Action::DeleteEnded { name, uid, .. } => ended.push((name.clone(), uid.clone())),
+                Action::Delete { name, uid } => deleted.push((name.clone(), uid.clone())),
+                Action::Own { ordinal, claim, owners } => {
+                    if let Err(error) = self.own(set, claim, json!(owners)).await {
+                        unowned.insert(*ordinal);
+                        failed = Some(error);
+                    }
+                }
                 Action::Label { pod, ordinal } => {
-                    let labels = identity::labels(&set.metadata().name, *ordinal);
-                    let patch = json!({ "metadata": { "labels": labels } });
-                    let path = (set.metadata().namespace.as_str(), pod.as_str(), "");
-                    let client = &self.control.client;
-                    let written = client.patch(&resources::PODS, path, PatchKind::Merge, &patch).await?;
-                    self.control.wrote(&set.metadata().key(), &written.metadata);
+                    failed = self.label(set, pod, *ordinal).await.err().or(failed)
                 }
             }
         }
-        let created = podcontrol::burst(created.into_iter().map(|(ordinal, revision)| {
+        let pods = podcontrol::burst(created.iter().map(|(ordinal, revision)| {
             let mut tree = tree.clone();
             if let Some(revision) = revisions.named(revision) {
                 tree["spec"]["template"] = revision.template();
             }
-            identity::pod(set, &tree, revision, ordinal)
+            identity::pod(set, &tree, revision, *ordinal)
         }));
-        self.control.create_all(set.metadata(), &created.iter().collect::<Vec<_>>()).await?;
+        let mut requests = Vec::new();
+        for (at, (ordinal, _)) in created.iter().enumerate() {
+            let templates = claims.remove(ordinal).unwrap_or_default();
+            if let Some(pod) = pods.get(at) {
+                requests.push(self.create(set, tree, (*ordinal, templates), Some(pod)).boxed());
+            }
+        }
+        // The remaining claims are those of pending pods.
+        for missing in claims {
+            requests.push(self.create(set, tree, missing, None).boxed());
+        }
+        let created = podcontrol::slow_start(requests, podcontrol::FAILURES_MAX).await;
+        let ended = self.control.delete_all(set.metadata(), ended).await;
+        failed.map_or(Ok(()), Err).and(created).and(ended)?;
         self.control.delete_all(set.metadata(), deleted).await
+    }
+
+    /// Creates the claims of an ordinal from the templates with these indexes, and its pod if all of them exist.
+    async fn create(
+        &self,
+        set: &Set,
+        tree: &Value,
+        (ordinal, templates): (i64, Vec<usize>),
+        pod: Option<&Value>,
+    ) -> Result<(), kube::Error> {
+        for template in templates {
+            self.create_claim(set, ordinal, &tree["spec"]["volumeClaimTemplates"][template]).await?;
+        }
+        match pod {
+            Some(pod) => self.control.create(set.metadata(), pod).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn label(&self, set: &Set, pod: &str, ordinal: i64) -> Result<(), kube::Error> {
+        let patch = json!({ "metadata": { "labels": identity::labels(&set.metadata().name, ordinal) } });
+        let path = (set.metadata().namespace.as_str(), pod, "");
+        let written = self.control.client.patch(&resources::PODS, path, PatchKind::Merge, &patch).await?;
+        self.control.wrote(&set.metadata().key(), &written.metadata);
+        Ok(())
     }
 
     async fn create_claim(&self, set: &Set, ordinal: i64, template: &Value) -> Result<(), kube::Error> {

@@ -36,12 +36,14 @@ pub(super) enum Action {
     /// Create the claim of the template with this index for a pod.
     CreateClaim { ordinal: i64, template: usize },
     /// Replace the owners of a claim.
-    Own { claim: String, owners: Vec<OwnerReference> },
+    Own { ordinal: i64, claim: String, owners: Vec<OwnerReference> },
     /// Restore the labels with the identity of a pod.
     Label { pod: String, ordinal: i64 },
     /// Create a pod of this revision.
     Create { ordinal: i64, revision: String },
-    /// Delete a pod.
+    /// Delete a pod that has ended, so that the next step creates it anew.
+    DeleteEnded { ordinal: i64, name: String, uid: String },
+    /// Delete a surplus or outdated pod. This relies on the success of all other actions.
     Delete { name: String, uid: String },
 }
 
@@ -111,6 +113,12 @@ impl<'a> Planner<'a> {
     /// Creates missing pods and deletes those that are too many.
     fn replicas(&mut self) -> ControlFlow<()> {
         let (wanted, mut pods) = (self.ordinals(), self.by_ordinal());
+        // The retention policy also holds for the claims of pods that never become ready, and of those behind them.
+        for (ordinal, pod) in pods.range(wanted.start..wanted.end.max(wanted.start)) {
+            if !self.is_ordered || !pod.metadata.deleting() {
+                self.own_claims(*ordinal, pod, false);
+            }
+        }
         for ordinal in wanted.clone() {
             match pods.remove(&ordinal) {
                 Some(pod) => self.keep(ordinal, pod)?,
@@ -140,7 +148,8 @@ impl<'a> Planner<'a> {
     fn keep(&mut self, ordinal: i64, pod: &Pod) -> ControlFlow<()> {
         if pod.terminal() {
             if !pod.metadata.deleting() {
-                self.delete(pod);
+                let (name, uid) = (pod.metadata.name.clone(), pod.metadata.uid.clone());
+                self.plan.actions.push(Action::DeleteEnded { ordinal, name, uid });
             }
             return self.wait();
         }
@@ -153,7 +162,6 @@ impl<'a> Planner<'a> {
         if pod.labels().get(POD_NAME) != Some(&pod.metadata.name) {
             self.plan.actions.push(Action::Label { pod: pod.metadata.name.clone(), ordinal });
         }
-        self.own_claims(ordinal, pod, false);
         ControlFlow::Continue(())
     }
 
@@ -219,7 +227,7 @@ impl<'a> Planner<'a> {
             let name = claim_name(&template.metadata.name, &set.metadata.name, ordinal);
             let Some(claim) = (self.view.claim)(&name) else { continue };
             if let Some(owners) = claim_owners(set, &pod.metadata, is_condemned, &claim) {
-                self.plan.actions.push(Action::Own { claim: name, owners });
+                self.plan.actions.push(Action::Own { ordinal, claim: name, owners });
             }
         }
     }

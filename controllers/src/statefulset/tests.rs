@@ -91,9 +91,11 @@ fn shown(plan: &Plan) -> String {
         Action::Create { ordinal, revision } => {
             format!("+{ordinal}{}", if revision == "new" { "'" } else { "" })
         }
-        Action::Delete { name, .. } => format!("-{}", &name["web-".len()..]),
+        Action::Delete { name, .. } | Action::DeleteEnded { name, .. } => {
+            format!("-{}", &name["web-".len()..])
+        }
         Action::CreateClaim { ordinal, .. } => format!("claim {ordinal}"),
-        Action::Own { claim, owners } => {
+        Action::Own { claim, owners, .. } => {
             let owners: Vec<&str> = owners.iter().map(|owner| owner.uid.as_str()).collect();
             format!("{claim} of {}", owners.join(","))
         }
@@ -203,6 +205,15 @@ fn claims_are_created_and_deleted_with_their_owners() {
     // The claim of the deleted pod must be gone before the next pod of this name uses it.
     check("1 claims scaled |", json!({ "data-web-0": owned("Pod", "web-0", "pod-0") }), "");
     check("1 claims deleted | 0'!", json!({ "data-web-0": owned("Volume", "x", "x") }), "");
+    // The policy does not wait for the pod or its predecessors to be ready.
+    check("1 claims deleted | 0'?", json!({ "data-web-0": {} }), "data-web-0 of set");
+    check("2 claims | 0' 1'!", json!({ "data-web-1": owned("StatefulSet", "web", "set") }), "data-web-1 of ");
+    // A pod that is wanted again gives up its claim before it is replaced.
+    check(
+        "1 claims scaled | 0'x",
+        json!({ "data-web-0": owned("Pod", "web-0", "pod-0") }),
+        "data-web-0 of  -0",
+    );
 }
 
 #[test]
@@ -257,4 +268,11 @@ fn a_pod_has_a_stable_identity() {
 fn a_step_is_small_however_large_the_set_is() {
     assert_eq!(planned("2147483647 parallel start=2147483647", "", &json!({})).actions.len(), 500);
     assert_eq!(planned("2147483647 parallel templates=2000", "", &json!({})).actions.len(), 3 * 2001);
+}
+
+#[test]
+fn the_name_of_a_claim_leads_to_its_set() {
+    let sets = |claim| identity::sets_of_claim(claim).collect::<Vec<_>>();
+    assert_eq!(sets("raw-data-web-12"), ["data-web", "web"]);
+    assert!(sets("data-web").is_empty() && sets("data-web-x").is_empty() && sets("web-1").is_empty());
 }

@@ -1,0 +1,67 @@
+//! Resets the condition `DisruptionTarget` of a pod whose deletion did not follow. A Job's failure policy would otherwise
+//! take a later failure of the pod for a disruption.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use runtime::{Cache, Client, Key, Next, PatchKind, Queue, Reconcile, failure};
+use serde_json::json;
+
+use crate::views::Pod;
+use crate::{Starter, resources};
+
+const CONDITION: &str = "DisruptionTarget";
+/// Time within which the component that has set the condition deletes the pod, as upstream.
+const AGE_MAX: SignedDuration = SignedDuration::from_mins(2);
+
+struct StaleConditions {
+    client: Client,
+    pods: Cache<Pod>,
+}
+
+pub(super) fn start(starter: &mut Starter<'_>, client: Client, pods: &Cache<Pod>) {
+    let queue = Queue::new();
+    let marked = queue.clone();
+    pods.on_change(move |change| {
+        if let Some(pod) = change.new.filter(|pod| stale_at(pod).is_some()) {
+            marked.add(pod.metadata.key());
+        }
+    });
+    starter.work(Arc::new(StaleConditions { client, pods: pods.clone() }), queue, 1, vec![pods.synced()]);
+}
+
+/// A node that ends a pod does not delete it, so its condition stays.
+fn stale_at(pod: &Pod) -> Option<Timestamp> {
+    let condition = pod.condition(CONDITION).filter(|_| pod.active())?;
+    let expires = condition.status == "True" && condition.reason != "TerminationByKubelet";
+    condition.last_transition_time.filter(|_| expires)?.checked_add(AGE_MAX).ok()
+}
+
+impl Reconcile for StaleConditions {
+    fn name(&self) -> &'static str {
+        "stale_pod_disruption"
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        let now = runtime::clock::now();
+        let Some(pod) = self.pods.get(key) else { return Ok(Next::Change) };
+        let Some(at) = stale_at(&pod) else { return Ok(Next::Change) };
+        if at > now {
+            return Ok(Next::After(Duration::try_from(at.duration_since(now)).unwrap_or_default()));
+        }
+        let condition = json!({
+            "type": CONDITION, "status": "False", "reason": null, "message": null,
+            "lastTransitionTime": values::time::format(now),
+        });
+        let patch = json!({
+            "metadata": { "resourceVersion": pod.metadata.resource_version },
+            "status": { "conditions": [condition] },
+        });
+        let path = (key.namespace.as_str(), key.name.as_str(), "status");
+        match self.client.patch(&resources::PODS, path, PatchKind::Strategic, &patch).await {
+            Err(error) if !failure::is_not_found(&error) => Err(error),
+            _ => Ok(Next::Change),
+        }
+    }
+}

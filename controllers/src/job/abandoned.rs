@@ -1,0 +1,88 @@
+//! Removes the tracking finalizer from pods that no job will count. It would keep them and their namespace for ever.
+
+use std::sync::Arc;
+
+use runtime::{Cache, Client, Key, Next, PatchKind, Queue, Reconcile, failure};
+use serde_json::json;
+
+use super::plan::{FINALIZER, is_external, tracked};
+use crate::views::batch::Job;
+use crate::views::pod::controlled_by;
+use crate::views::{Pod, WithText};
+use crate::{Starter, resources};
+
+const WORKERS: usize = 5;
+
+struct AbandonedPods {
+    client: Client,
+    jobs: Cache<WithText<Job>>,
+    pods: Cache<Pod>,
+}
+
+pub(super) fn start(
+    starter: &mut Starter<'_>,
+    client: Client,
+    jobs: &Cache<WithText<Job>>,
+    pods: &Cache<Pod>,
+) {
+    let queue = Queue::new();
+    let (changed, owners) = (queue.clone(), jobs.clone());
+    pods.on_change(move |change| {
+        if let Some(pod) = change.new.filter(|pod| is_abandoned(pod, &owners)) {
+            changed.add(pod.metadata.key());
+        }
+    });
+    let (left, owned) = (queue.clone(), pods.clone());
+    jobs.on_change(move |change| {
+        let is_gone =
+            |old: &&Arc<WithText<Job>>| change.new.is_none_or(|new| new.metadata.uid != old.metadata.uid);
+        let finished = change.new.filter(|new| new.finished().is_some());
+        for job in change.old.filter(is_gone).into_iter().chain(finished) {
+            let pods = owned.group(&controlled_by(&job.metadata.uid));
+            pods.iter().filter(|pod| tracked(pod)).for_each(|pod| left.add(pod.metadata.key()));
+        }
+    });
+    let controller = Arc::new(AbandonedPods { client, jobs: jobs.clone(), pods: pods.clone() });
+    starter.work(controller, queue, WORKERS, vec![jobs.synced(), pods.synced()]);
+}
+
+/// Whether a pod has the finalizer although it has no controller, or its job is finished or gone. A job that adopts the
+/// pod adds the finalizer again.
+pub(super) fn is_abandoned(pod: &Pod, jobs: &Cache<WithText<Job>>) -> bool {
+    if !tracked(pod) {
+        return false;
+    }
+    let Some(owner) = pod.metadata.controller() else { return true };
+    if owner.kind != "Job" || owner.api_version != "batch/v1" {
+        return false;
+    }
+    let job = jobs.get(&Key::new(pod.metadata.namespace.clone(), owner.name.clone()));
+    let job = job.filter(|job| job.metadata.uid == owner.uid);
+    job.is_none_or(|job| job.finished().is_some() && !is_external(&job))
+}
+
+impl Reconcile for AbandonedPods {
+    fn name(&self) -> &'static str {
+        "job_orphan_pod"
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        let Some(pod) = self.pods.get(key).filter(|pod| is_abandoned(pod, &self.jobs)) else {
+            return Ok(Next::Change);
+        };
+        let job = pod.metadata.controller().map(|owner| Key::new(key.namespace.clone(), owner.name.clone()));
+        if job.is_some_and(|job| self.jobs.is_unreadable(&job)) {
+            return Ok(Next::Retry);
+        }
+        // The resource version keeps the finalizer of a pod that a job has just adopted.
+        let others: Vec<&String> =
+            pod.metadata.finalizers.iter().filter(|other| *other != FINALIZER).collect();
+        let patch =
+            json!({ "metadata": { "resourceVersion": pod.metadata.resource_version, "finalizers": others } });
+        let path = (key.namespace.as_str(), key.name.as_str(), "");
+        match self.client.patch(&resources::PODS, path, PatchKind::Merge, &patch).await {
+            Err(error) if !failure::is_not_found(&error) => Err(error),
+            _ => Ok(Next::Change),
+        }
+    }
+}
