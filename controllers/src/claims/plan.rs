@@ -103,20 +103,29 @@ pub(super) fn release(claim: &Value, ended: &[&str]) -> Option<Step> {
     (remaining.is_empty() && is_orphan && !is_deleted).then_some(Step::Delete)
 }
 
+/// The device of an allocation in the slices of its pool. Slices of an earlier generation may have outdated taints.
+pub(super) fn device<'a>(result: &Value, slices: &[&'a Value]) -> Option<&'a Value> {
+    let generation = |slice: &Value| slice["spec"]["pool"]["generation"].as_i64().unwrap_or(0);
+    let latest = slices.iter().copied().map(generation).max()?;
+    let current = slices.iter().copied().filter(|slice| generation(slice) == latest);
+    current.flat_map(|slice| list_at(slice, "spec.devices")).find(|device| device["name"] == result["device"])
+}
+
 /// When the taints of a device evict the pods that use it with this allocation. `None` if they may stay.
 /// A toleration begins again when an outage has ended.
 pub(super) fn evict_at(result: &Value, device: &Value, outage_ended: Timestamp) -> Option<Timestamp> {
     let taints = list_at(device, "taints").iter().filter(|taint| taint["effect"] == "NoExecute");
     let times = taints.filter_map(|taint| {
         let added: Timestamp = str_at(taint, "timeAdded").parse().unwrap_or(Timestamp::UNIX_EPOCH);
-        let mut longest = 0;
+        let mut limits = Vec::new();
         for toleration in
             list_at(result, "tolerations").iter().filter(|toleration| tolerates_device(toleration, taint))
         {
-            longest = longest.max(toleration["tolerationSeconds"].as_i64()?);
+            limits.push(toleration["tolerationSeconds"].as_i64()?);
         }
-        let start = if longest > 0 { added.max(outage_ended) } else { added };
-        start.checked_add(SignedDuration::from_secs(longest)).ok()
+        let shortest = limits.into_iter().min().unwrap_or(0).max(0);
+        let start = if shortest > 0 { added.max(outage_ended) } else { added };
+        start.checked_add(SignedDuration::from_secs(shortest)).ok()
     });
     times.min()
 }
@@ -160,10 +169,35 @@ mod tests {
         check("NoExecute", json!([{ "key": "cold" }]), Some(60));
         check("NoExecute", json!([{ "key": "hot", "tolerationSeconds": 5 }]), Some(65));
         check("NoExecute", json!([{ "operator": "Exists" }]), None);
+        let during = |seconds: i64| json!({ "key": "hot", "tolerationSeconds": seconds });
+        check("NoExecute", json!([during(9), during(5)]), Some(65));
+        check("NoExecute", json!([during(-5)]), Some(60));
+        check("NoExecute", json!([during(5), { "key": "hot" }]), None);
         let device = json!({ "taints": [{ "key": "hot", "effect": "NoExecute", "timeAdded": "1970-01-01T00:01:00Z" }] });
         let result = json!({ "tolerations": [{ "key": "hot", "tolerationSeconds": 5 }] });
         let after_outage = evict_at(&result, &device, Timestamp::from_second(900).unwrap());
         assert_eq!(after_outage.map(Timestamp::as_second), Some(905));
+    }
+
+    #[test]
+    fn only_the_latest_generation_of_a_pool_describes_a_device() {
+        let slice = |generation: i64, device: &Value| json!({ "spec": { "pool": { "generation": generation }, "devices": [device] } });
+        let (tainted, repaired) = (json!({ "name": "d", "taints": [{}] }), json!({ "name": "d" }));
+        let (result, old) = (json!({ "device": "d" }), slice(1, &tainted));
+        assert_eq!(device(&result, &[&old]), Some(&tainted));
+        assert_eq!(device(&result, &[&old, &slice(2, &repaired)]), Some(&repaired));
+        assert_eq!(device(&result, &[&old, &slice(2, &json!({ "name": "other" }))]), None);
+    }
+
+    #[test]
+    fn an_allocation_of_another_client_and_other_consumers_stay() {
+        let mut claim = json!({ "status": { "allocation": {}, "reservedFor": [{ "uid": "a" }] } });
+        assert_eq!(
+            release(&claim, &["a"]),
+            Some(Step::Status(json!({ "allocation": {}, "reservedFor": [] })))
+        );
+        claim["metadata"] = json!({ "finalizers": [FINALIZER], "deletionTimestamp": "2026-01-01T00:00:00Z" });
+        assert_eq!(release(&claim, &[]), None);
     }
 
     #[test]

@@ -70,14 +70,11 @@ impl Reconcile for Release {
             }
             Step::Unprotect => self.unprotect(key, tree).await?,
             Step::Delete => {
-                self.client
-                    .delete(
-                        &RESOURCE_CLAIMS,
-                        &key.namespace,
-                        &key.name,
-                        &DeleteOptions::of(&claim.metadata.uid),
-                    )
-                    .await?
+                // The claim may have lost its owner or got another user since the cache read it.
+                let mut options = DeleteOptions::of(&claim.metadata.uid);
+                options.preconditions.get_or_insert_default().resource_version =
+                    Some(claim.metadata.resource_version.clone());
+                self.client.delete(&RESOURCE_CLAIMS, &key.namespace, &key.name, &options).await?
             }
         }
         Ok(Next::Change)

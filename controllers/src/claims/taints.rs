@@ -20,16 +20,12 @@ use crate::uptime::Uptime;
 use crate::views::Pod;
 use crate::views::tree::{Index, Indexed};
 
-/// Finds the slices with tainted devices by their pool.
-struct TaintedSliceIndex;
+/// Finds the slices by their pool.
+struct SliceIndex;
 
-impl Index for TaintedSliceIndex {
+impl Index for SliceIndex {
     fn groups(slice: &Value) -> Vec<String> {
-        let is_tainted = list_at(slice, "spec.devices").iter().any(|device| device.get("taints").is_some());
-        is_tainted
-            .then(|| plan::pool(str_at(slice, "spec.driver"), str_at(slice, "spec.pool.name")))
-            .into_iter()
-            .collect()
+        vec![plan::pool(str_at(slice, "spec.driver"), str_at(slice, "spec.pool.name"))]
     }
 }
 
@@ -38,18 +34,24 @@ struct Taints {
     recorder: Recorder,
     pods: Cache<Pod>,
     claims: Cache<Claim>,
-    slices: Cache<Indexed<TaintedSliceIndex>>,
+    slices: Cache<Indexed<SliceIndex>>,
     uptime: Uptime,
 }
 
 pub(super) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache<Claim>) {
-    let (queue, slices) = (Queue::new(), Cache::<Indexed<TaintedSliceIndex>>::new());
+    let (queue, slices) = (Queue::new(), Cache::<Indexed<SliceIndex>>::new());
     let (changed, all) = (queue.clone(), claims.clone());
     let on_pool =
         move |group: &String| all.group(group).iter().for_each(|claim| changed.add(claim.metadata.key()));
     let on_pod = on_pool.clone();
-    slices
-        .on_change(move |change| TaintedSliceIndex::groups(&change.latest().tree).iter().for_each(&on_pool));
+    slices.on_change(move |change| {
+        let slice = &change.latest().tree;
+        let is_tainted = list_at(slice, "spec.devices").iter().any(|device| device.get("taints").is_some());
+        // Without a deleted slice, an earlier generation may be the latest one.
+        if is_tainted || change.new.is_none() {
+            SliceIndex::groups(slice).iter().for_each(&on_pool);
+        }
+    });
     pods.on_change(move |change| {
         if change.old.is_none_or(|old| old.spec.node_name.is_empty()) {
             on_pod(&change.latest().metadata.uid);
@@ -84,24 +86,26 @@ impl Reconcile for Taints {
         if let Ok(pause) = Duration::try_from(at.duration_since(runtime::clock::now())) {
             return Ok(Next::After(pause));
         }
+        // A pod that cannot be deleted does not keep the others on the device.
+        let mut evicted = Ok(());
         for user in plan::users(&claim.tree).collect::<Vec<_>>() {
             let pod = self.pods.get(&Key::new(key.namespace.as_str(), str_at(user, "name")));
             if let Some(pod) = pod.filter(|pod| {
                 user["uid"] == pod.metadata.uid && pod.active() && !pod.spec.node_name.is_empty()
             }) {
-                self.evict(&pod).await?;
+                evicted = evicted.and(self.evict(&pod).await);
             }
         }
-        Ok(Next::Change)
+        evicted.map(|()| Next::Change)
     }
 }
 
 impl Taints {
     fn evict_at(&self, result: &Value) -> Option<Timestamp> {
         let slices = self.slices.group(&plan::pool(str_at(result, "driver"), str_at(result, "pool")));
-        let mut devices = slices.iter().flat_map(|slice| list_at(&slice.tree, "spec.devices"));
+        let slices: Vec<&Value> = slices.iter().map(|slice| &slice.tree).collect();
         let outage_ended = runtime::clock::now() - self.uptime.began().elapsed();
-        plan::evict_at(result, devices.find(|device| device["name"] == result["device"])?, outage_ended)
+        plan::evict_at(result, plan::device(result, &slices)?, outage_ended)
     }
 
     async fn evict(&self, pod: &Pod) -> Result<(), kube::Error> {

@@ -71,14 +71,24 @@ impl Reconcile for Templates {
         if !self.created.satisfied(key, &self.claims, runtime::clock::now()) {
             return Ok(Next::Retry);
         }
-        let mut statuses = Vec::new();
+        // The claims of a pod are independent: one that fails does not delay the others.
+        let (mut statuses, mut next) = (Vec::new(), Ok(Next::Change));
         for wanted in &pod.spec.resource_claims {
-            if let Some(name) = wanted.resolve(&pod.status.resource_claim_statuses)
-                && (name.is_empty()
-                    || self.reserve(&pod, name).await?
-                    || !wanted.resource_claim_name.is_empty())
-            {
-                continue;
+            if let Some(name) = wanted.resolve(&pod.status.resource_claim_statuses) {
+                let is_generated = wanted.resource_claim_name.is_empty();
+                if let Some(claim) = self.claims.get(&Key::new(key.namespace.as_str(), name)) {
+                    let is_own =
+                        claim.metadata.controller().is_some_and(|owner| owner.uid == pod.metadata.uid);
+                    if (is_own || !is_generated)
+                        && let Err(error) = self.reserve(&pod, &claim).await
+                    {
+                        next = Err(error);
+                    }
+                    continue;
+                }
+                if name.is_empty() || !is_generated {
+                    continue;
+                }
             }
             match self.provide(&pod, wanted).await {
                 Ok(name) => statuses.push(json!({ "name": wanted.name, "resourceClaimName": name })),
@@ -90,7 +100,7 @@ impl Reconcile for Templates {
                         "FailedResourceClaimCreation",
                         text,
                     );
-                    return Ok(Next::Retry);
+                    next = next.map(|_| Next::Retry);
                 }
             }
         }
@@ -100,7 +110,7 @@ impl Reconcile for Templates {
                 .patch(&PODS, (&key.namespace, &key.name, "status"), PatchKind::Strategic, &patch)
                 .await?;
         }
-        Ok(Next::Change)
+        next
     }
 }
 
@@ -129,11 +139,8 @@ impl Templates {
         Ok(created.name)
     }
 
-    /// Reserves an allocated claim for a pod that has a node. Returns whether the claim exists.
-    async fn reserve(&self, pod: &Pod, name: &str) -> Result<bool, kube::Error> {
-        let Some(claim) = self.claims.get(&Key::new(pod.metadata.namespace.as_str(), name)) else {
-            return Ok(false);
-        };
+    /// Reserves an allocated claim for a pod that has a node.
+    async fn reserve(&self, pod: &Pod, claim: &Claim) -> Result<(), kube::Error> {
         let is_due = !pod.spec.node_name.is_empty()
             && !claim.metadata.deleting()
             && !claim.tree["status"]["allocation"].is_null();
@@ -143,12 +150,12 @@ impl Templates {
             self.client
                 .patch(
                     &RESOURCE_CLAIMS,
-                    (&pod.metadata.namespace, name, "status"),
+                    (&pod.metadata.namespace, &claim.metadata.name, "status"),
                     PatchKind::Strategic,
                     &patch,
                 )
                 .await?;
         }
-        Ok(true)
+        Ok(())
     }
 }
