@@ -10,6 +10,7 @@ use runtime::{View as _, failure};
 
 use super::Scheduler;
 use super::storage::VolumeChoice;
+use super::view::Pod;
 use crate::resources;
 use crate::volumes::claim::SELECTED_NODE;
 use crate::volumes::plan;
@@ -19,6 +20,7 @@ impl Scheduler {
     /// bound.
     pub(super) async fn bind_volumes(
         &self,
+        pod: &Pod,
         node: &str,
         choices: &[VolumeChoice],
         patience: Duration,
@@ -28,7 +30,7 @@ impl Scheduler {
         }
         let mut changes = self.claims_changed.subscribe();
         let bound = async {
-            while !self.are_bound(node, choices)? {
+            while !self.are_bound(pod, node, choices)? {
                 // The sender lives as long as `self`.
                 let _ = changes.changed().await;
             }
@@ -61,8 +63,9 @@ impl Scheduler {
 
     /// An error if a claim cannot be bound any more, or has got a volume that the node cannot use. The pod then needs another
     /// node.
-    fn are_bound(&self, name: &str, choices: &[VolumeChoice]) -> Result<bool, String> {
+    fn are_bound(&self, pod: &Pod, name: &str, choices: &[VolumeChoice]) -> Result<bool, String> {
         let state = self.lock();
+        state.check_preparing(pod)?;
         let (node, _) = state.snapshot.node(name).ok_or_else(|| format!("node {name:?} was deleted"))?;
         let mut all = true;
         for choice in choices {
@@ -74,6 +77,9 @@ impl Scheduler {
             if !plan::is_waiting(&claim.tree) {
                 all &= state.snapshot.storage.is_usable(&claim, node)?;
                 continue;
+            }
+            if let Some(chosen) = &choice.volume {
+                state.snapshot.storage.check_chosen(chosen, &claim)?;
             }
             // A provisioner removes the annotation if it cannot create a volume for the node.
             if choice.volume.is_none() && seen && annotation(&claim.tree, SELECTED_NODE) != Some(name) {

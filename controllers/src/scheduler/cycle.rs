@@ -166,7 +166,7 @@ fn assigned(attempt: &Attempt<'_>, node: &Node, state: &NodeState) -> Decision {
     })
 }
 
-/// A pod that no node can run, and for which evictions cannot help.
+/// A pod that no node can run, and for which evictions cannot help. No room is kept for it.
 fn impossible(snapshot: &Snapshot, plugin: Plugin, why: &str) -> Decision {
     let total = snapshot.count();
     // The end of the message is that of upstream's plugin for devices.
@@ -177,7 +177,12 @@ fn impossible(snapshot: &Snapshot, plugin: Plugin, why: &str) -> Decision {
         ),
         _ => "not found".to_owned(),
     };
-    without_eviction(format!("0/{total} nodes are available: {why}. {end}"), [plugin].into(), None)
+    Decision::Unschedulable {
+        message: format!("0/{total} nodes are available: {why}. {end}"),
+        plugins: [plugin].into(),
+        preemption: Preemption::Useless(String::new()),
+        misplaced: None,
+    }
 }
 
 fn without_eviction(message: String, plugins: BTreeSet<Plugin>, misplaced: Option<Arc<Object>>) -> Decision {

@@ -40,6 +40,20 @@ impl Scheduler {
         if metadata.deleting() {
             return Ok(());
         }
+        let text = format!("Preempted by pod {} on node {node}", preemptor.metadata.uid);
+        let is_returned = {
+            let mut state = self.lock();
+            if state.snapshot.placed(&metadata.uid).is_none() {
+                return Ok(());
+            }
+            // A pod that still waits for its volumes or devices only returns to the queue.
+            self.interrupt(&mut state, &metadata.uid, "preempted by DefaultPreemption")
+        };
+        if is_returned {
+            let text = format!("{text} (in kube-scheduler memory).");
+            self.single_event(preemptor, pod, ("Preempted", "Preempting"), text).await;
+            return Ok(());
+        }
         let condition = json!({
             "type": "DisruptionTarget",
             "status": "True",
@@ -48,7 +62,8 @@ impl Scheduler {
             "observedGeneration": metadata.generation,
             "lastTransitionTime": time::format(runtime::clock::now()),
         });
-        self.patch_status(pod, json!({ "status": { "conditions": [condition] } })).await;
+        // Without the condition, the Job of the pod would count the eviction as a failure of the program.
+        self.try_patch_status(pod, json!({ "status": { "conditions": [condition] } })).await?;
         let options = DeleteOptions::of(&metadata.uid);
         let deleted =
             self.client.delete(&resources::PODS, &metadata.namespace, &metadata.name, &options).await;
@@ -58,21 +73,25 @@ impl Scheduler {
         {
             return Err(error);
         }
-        let text = format!("Preempted by pod {} on node {node}", preemptor.metadata.uid);
         self.single_event(preemptor, pod, ("Preempted", "Preempting"), text).await;
         Ok(())
     }
 
     /// Patches the status of a pod that may have been deleted in the meantime.
-    pub(super) async fn patch_status(&self, pod: &Pod, mut patch: Value) {
+    pub(super) async fn patch_status(&self, pod: &Pod, patch: Value) {
+        if let Err(error) = self.try_patch_status(pod, patch).await {
+            let what = failure::message(&error);
+            tracing::warn!(pod = %pod.metadata.key(), error = %what, "failed to write pod status");
+        }
+    }
+
+    async fn try_patch_status(&self, pod: &Pod, mut patch: Value) -> Result<(), kube::Error> {
         let metadata = &pod.metadata;
         patch["metadata"] = json!({ "uid": metadata.uid });
         let path = (metadata.namespace.as_str(), metadata.name.as_str(), "status");
-        if let Err(error) = self.client.patch(&resources::PODS, path, PatchKind::Strategic, &patch).await
-            && !failure::is_not_found(&error)
-        {
-            let what = failure::message(&error);
-            tracing::warn!(pod = %metadata.key(), error = %what, "failed to write pod status");
+        match self.client.patch(&resources::PODS, path, PatchKind::Strategic, &patch).await {
+            Err(error) if failure::is_not_found(&error) => Ok(()),
+            patched => patched.map(drop),
         }
     }
 }

@@ -15,6 +15,7 @@ use super::devices::claims::ReservedClaim;
 use super::preempt::Preemption;
 use super::profile::Profile;
 use super::queue::ClusterEvent;
+use super::reserve::Deallocate;
 use super::view::Pod;
 use super::{AttemptContext, COMPONENT, Scheduler, contained};
 use crate::metrics::Attempt;
@@ -57,10 +58,14 @@ impl Scheduler {
                 Decision::Unschedulable { message, preemption, misplaced, .. } => {
                     ended(Attempt::Unschedulable);
                     if let Some(claim) = misplaced {
-                        scheduler.give_up(&pod, &claim.tree).await;
+                        scheduler.give_up(&pod, &claim.tree, Deallocate::Any).await;
                     }
                     scheduler.warn(&pod, &message);
-                    if contained(&pod, scheduler.report(&pod, &message, &preemption)).await.is_err() {
+                    let reported = contained(&pod, scheduler.report(&pod, &message, &preemption)).await;
+                    if matches!(preemption, Preemption::Evict(_)) {
+                        scheduler.lock().evicting.remove(&pod.metadata.uid);
+                    }
+                    if reported.is_err() {
                         scheduler.lock().pending.failed(&pod.metadata.uid);
                         scheduler.changed.notify_one();
                     }
@@ -103,7 +108,7 @@ impl Scheduler {
     async fn assign(&self, pod: &Pod, assignment: &Assignment, attempt: &AttemptContext) {
         let mut reserved = Vec::new();
         let prepared = contained(pod, self.prepare(pod, assignment, &attempt.profile, &mut reserved)).await;
-        let mut bound = prepared.flatten().map_err(BindError::Failed);
+        let mut bound = prepared.flatten().and_then(|()| self.end_preparing(pod)).map_err(BindError::Failed);
         if bound.is_ok() {
             self.release(assignment, has_device_with(assignment, "shareID"));
             bound =
@@ -116,7 +121,7 @@ impl Scheduler {
             .ended(if bound.is_ok() { Attempt::Scheduled } else { Attempt::Error }, attempt.began.elapsed());
         if let Err(error) = bound {
             for claim in &reserved {
-                self.give_up(pod, claim).await;
+                self.give_up(pod, claim, Deallocate::Scheduled).await;
             }
             return self.unbind(pod, error).await;
         }
@@ -124,6 +129,14 @@ impl Scheduler {
         scheduling.bound(attempt.attempts, Duration::try_from(waited).unwrap_or_default());
         let text = format!("Successfully assigned {} to {}", pod.metadata.key(), assignment.node);
         self.single_event(pod, pod, ("Scheduled", "Binding"), text).await;
+    }
+
+    /// From here on, the pod is evicted like one that has a node.
+    fn end_preparing(&self, pod: &Pod) -> Result<(), String> {
+        let mut state = self.lock();
+        state.check_preparing(pod)?;
+        state.preparing.remove(&pod.metadata.uid);
+        Ok(())
     }
 
     /// Writes the volumes and devices of the pod.
@@ -135,7 +148,8 @@ impl Scheduler {
         reserved: &mut Vec<Value>,
     ) -> Result<(), String> {
         if !assignment.volumes.is_empty() {
-            let bound = self.bind_volumes(&assignment.node, &assignment.volumes, profile.volumes_max).await;
+            let bound =
+                self.bind_volumes(pod, &assignment.node, &assignment.volumes, profile.volumes_max).await;
             bound
                 .map_err(|why| format!("running PreBind plugin \"VolumeBinding\": binding volumes: {why}"))?;
         }
@@ -159,6 +173,9 @@ impl Scheduler {
         }
         if frees {
             state.pending.on_event(ClusterEvent::Devices, now);
+            if assignment.volumes.iter().any(|choice| choice.volume.is_some()) {
+                state.pending.on_event(ClusterEvent::Volume, now);
+            }
         }
         self.changed.notify_one();
     }
@@ -192,6 +209,7 @@ impl Scheduler {
         let live = self.pods.get(&key).filter(|live| live.metadata.uid == *uid);
         let is_done = {
             let mut state = self.lock();
+            state.preparing.remove(uid);
             let still_assumed = state.assumed.remove(uid);
             if still_assumed {
                 state.remove_placed(uid, now);

@@ -63,7 +63,9 @@ impl Scheduler {
         if missing <= 1 {
             return Some((0, vec![first]));
         }
-        let others = state.groups.members(group).filter(|uid| **uid != first.0.metadata.uid);
+        // A pod that is being bound is still in the queue.
+        let others = state.groups.members(group).filter(|uid| !state.assumed.contains(*uid));
+        let others = others.filter(|uid| **uid != first.0.metadata.uid);
         let others: Vec<Arc<Pod>> = others.filter_map(|uid| state.pending.begin(uid, now)).collect();
         let mut pods = vec![first];
         pods.extend(others.into_iter().filter_map(|pod| self.attempt(state, pod)));

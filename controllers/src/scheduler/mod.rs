@@ -43,7 +43,7 @@ mod watches;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -86,6 +86,10 @@ struct State {
     pending: Pending,
     /// Uids of pods that have been assigned, while the cache still has them without a node.
     assumed: BTreeSet<String>,
+    /// The assumed pods whose volumes and devices are not ready yet, by uid, with the reason to stop waiting for them.
+    preparing: BTreeMap<String, Option<&'static str>>,
+    /// Uids of the pods for which evictions are under way.
+    evicting: BTreeSet<String>,
     groups: groups::Groups,
     decisions: u64,
     memo: Memo,
@@ -100,7 +104,7 @@ struct Scheduler {
     pods: Cache<Pod>,
     state: Mutex<State>,
     changed: Notify,
-    /// Changed with each claim.
+    /// Changed with everything that a pod in [`State::preparing`] may wait for.
     claims_changed: watch::Sender<()>,
     /// Notified when a pod names a PodGroup. The scheduler watches PodGroups only from then on.
     has_groups: Arc<Notify>,
@@ -211,8 +215,18 @@ impl Scheduler {
         let state = &mut *guard;
         if let Some(old) = change.old {
             let uid = &old.metadata.uid;
-            let removed = change.new.is_none_or(|new| new.metadata.uid != *uid || new.terminal());
-            if removed {
+            let same = change.new.filter(|new| new.metadata.uid == *uid && !new.terminal());
+            let staying = same.filter(|new| !new.metadata.deleting());
+            if staying.is_none() {
+                self.interrupt(state, uid, "pod does not exist any more");
+            }
+            let kept = &old.status.nominated_node_name;
+            let keeps =
+                |new: &Arc<Pod>| new.status.nominated_node_name == *kept || new.spec.node_name == *kept;
+            if !kept.is_empty() && !staying.is_some_and(keeps) {
+                state.room_was_freed(kept, now);
+            }
+            if same.is_none() {
                 state.pending.remove(uid);
                 state.assumed.remove(uid);
                 state.snapshot.nominate(old, "");
@@ -230,13 +244,13 @@ impl Scheduler {
                 state.pending.remove(uid);
                 state.assumed.remove(uid);
                 state.snapshot.nominate(new, "");
-                if state.snapshot.place(Arc::clone(new), &new.spec.node_name) {
-                    state.pending.on_event(ClusterEvent::PodPlaced, now);
-                }
+                state.update_placed(new, now);
             } else if !state.assumed.contains(uid) {
                 let nominated = |pod: &Arc<Pod>| !pod.status.nominated_node_name.is_empty();
                 if nominated(new) || change.old.is_some_and(nominated) {
-                    state.snapshot.nominate(new, &new.status.nominated_node_name);
+                    let node =
+                        if new.metadata.deleting() { "" } else { new.status.nominated_node_name.as_str() };
+                    state.snapshot.nominate(new, node);
                 }
                 if self.is_schedulable(new) {
                     state.pending.put(Arc::clone(new), now);
@@ -253,7 +267,11 @@ impl Scheduler {
         let now = runtime::clock::now();
         let mut state = self.lock();
         match (change.old, change.new) {
-            (_, None) => state.snapshot.remove_node(&change.latest().metadata.name),
+            (_, None) => {
+                state.snapshot.remove_node(&change.latest().metadata.name);
+                state.pending.on_event(ClusterEvent::NodeRemoved, now);
+                self.claims_changed.send_replace(());
+            }
             (old, Some(new)) => {
                 state.snapshot.put_node(Arc::clone(new));
                 for event in events_of(old.map(Arc::as_ref), new) {
@@ -263,6 +281,14 @@ impl Scheduler {
         }
         drop(state);
         self.changed.notify_one();
+    }
+
+    /// Ends the wait of a pod for its volumes and devices. Returns false if the pod does not wait for them.
+    fn interrupt(&self, state: &mut State, uid: &str, reason: &'static str) -> bool {
+        let Some(interrupted) = state.preparing.get_mut(uid) else { return false };
+        *interrupted = Some(reason);
+        self.claims_changed.send_replace(());
+        true
     }
 
     async fn schedule_all(self: &Arc<Self>) {
@@ -285,7 +311,13 @@ impl Scheduler {
 
     fn next(&self) -> Option<(Arc<Pod>, AttemptContext)> {
         let mut state = self.lock();
-        let next = state.pending.next(runtime::clock::now());
+        let now = runtime::clock::now();
+        let mut next = state.pending.next(now);
+        // Another attempt would not see the evictions yet, and might evict the pods of a second node.
+        while let Some(pod) = next.take_if(|pod| state.evicting.contains(&pod.metadata.uid)) {
+            state.pending.failed(&pod.metadata.uid);
+            next = state.pending.next(now);
+        }
         self.metrics.scheduling().set_waiting(state.pending.waiting());
         self.attempt(&mut state, next?)
     }
@@ -378,9 +410,31 @@ impl State {
     /// Stops counting a pod on its node, and retries the pods for which there may be room now.
     fn remove_placed(&mut self, uid: &str, now: Timestamp) {
         if let Some(node) = self.snapshot.unplace(uid) {
-            let left = self.snapshot.node(&node).map(|(_, state)| state);
-            self.pending.on_removal(left, now);
+            self.room_was_freed(&node, now);
         }
+    }
+
+    /// Counts the new state of a pod that has a node. A pod that has shrunk leaves room for others.
+    fn update_placed(&mut self, pod: &Arc<Pod>, now: Timestamp) {
+        let request =
+            |snapshot: &Snapshot| snapshot.placed(&pod.metadata.uid).map(|one| Arc::clone(&one.request));
+        let before = request(&self.snapshot);
+        if self.snapshot.place(Arc::clone(pod), &pod.spec.node_name) {
+            self.pending.on_event(ClusterEvent::PodPlaced, now);
+            if request(&self.snapshot).zip(before).is_some_and(|(after, before)| after.is_below(&before)) {
+                self.room_was_freed(&pod.spec.node_name, now);
+            }
+        }
+    }
+
+    fn room_was_freed(&mut self, node: &str, now: Timestamp) {
+        self.pending.on_removal(self.snapshot.node(node).map(|(_, state)| state), now);
+    }
+
+    /// An error if the pod should no longer wait for its volumes and devices.
+    fn check_preparing(&self, pod: &Pod) -> Result<(), String> {
+        let interrupted = self.preparing.get(&pod.metadata.uid).copied().flatten();
+        interrupted.map_or(Ok(()), |reason| Err(reason.to_owned()))
     }
 
     /// Counts a pod on its node, with its volumes and devices.
@@ -397,12 +451,18 @@ impl State {
             Decision::Node(assignment) => {
                 self.place(pod, assignment);
                 self.assumed.insert(pod.metadata.uid.clone());
+                if !(assignment.volumes.is_empty() && assignment.devices.is_empty()) {
+                    self.preparing.insert(pod.metadata.uid.clone(), None);
+                }
                 // Affinity to this pod may help others before the cache has its binding.
                 self.pending.on_event(ClusterEvent::PodPlaced, now);
             }
             Decision::Unschedulable { preemption, plugins, .. } => {
                 match preemption {
-                    Preemption::Evict(victims) => self.snapshot.nominate(pod, &victims.node),
+                    Preemption::Evict(victims) => {
+                        self.snapshot.nominate(pod, &victims.node);
+                        self.evicting.insert(pod.metadata.uid.clone());
+                    }
                     Preemption::Useless(_) => self.snapshot.nominate(pod, ""),
                     Preemption::NotNow(_) => {}
                 }

@@ -37,6 +37,8 @@ impl Default for Backoff {
 pub(crate) enum ClusterEvent {
     /// A node was created.
     NodeAdded,
+    /// A node was deleted.
+    NodeRemoved,
     /// A node's labels changed.
     NodeLabels,
     /// A node's taints or its field `unschedulable` changed.
@@ -51,7 +53,7 @@ pub(crate) enum ClusterEvent {
     Claim,
     /// A volume or a storage class changed.
     Volume,
-    /// The volume drivers of a node changed.
+    /// The volume drivers of a node changed, or a volume was detached.
     Drivers,
     /// The labels of a namespace changed.
     Namespace,
@@ -86,6 +88,8 @@ impl ClusterEvent {
                     Plugin::TaintToleration | Plugin::NodeUnschedulable | Plugin::PodTopologySpread
                 )
             }
+            // The built-in provisioner takes its space from the node's ephemeral storage.
+            ClusterEvent::NodeCapacity if plugin == Plugin::VolumeBinding => true,
             ClusterEvent::NodeCapacity | ClusterEvent::DeviceClass => {
                 matches!(plugin, Plugin::NodeResourcesFit | Plugin::DynamicResources)
             }
@@ -98,7 +102,9 @@ impl ClusterEvent {
                     | Plugin::PodTopologySpread
                     | Plugin::InterPodAffinity
             ),
-            ClusterEvent::PodPlaced => matches!(plugin, Plugin::PodTopologySpread | Plugin::InterPodAffinity),
+            ClusterEvent::PodPlaced | ClusterEvent::NodeRemoved => {
+                matches!(plugin, Plugin::PodTopologySpread | Plugin::InterPodAffinity)
+            }
             ClusterEvent::Claim => {
                 matches!(plugin, Plugin::VolumeBinding | Plugin::NodeVolumeLimits | Plugin::DynamicResources)
             }
@@ -150,6 +156,8 @@ pub(crate) struct Pending {
     pub(crate) backoff: Backoff,
     /// Number of entries in the place `Waiting`.
     unschedulable: usize,
+    /// The time of the last call of [`Pending::next`].
+    polled: Timestamp,
 }
 
 impl Pending {
@@ -163,7 +171,8 @@ impl Pending {
             return self.keep(uid, entry);
         };
         let matters = entry.pod.metadata.generation != pod.metadata.generation
-            || entry.pod.metadata.labels != pod.metadata.labels;
+            || entry.pod.metadata.labels != pod.metadata.labels
+            || entry.pod.device_claims().ne(pod.device_claims());
         entry.pod = pod;
         if matters {
             entry.request = Request::of(&entry.pod);
@@ -219,8 +228,10 @@ impl Pending {
 
     /// Takes the next pod to schedule.
     pub(crate) fn next(&mut self, now: Timestamp) -> Option<Arc<Pod>> {
+        // After the clock was set back, each pause would last longer by that much.
+        let is_set_back = now < std::mem::replace(&mut self.polled, now);
         while let Some((at, uid)) = self.timed.first().cloned()
-            && at <= now
+            && (at <= now || is_set_back)
         {
             self.change(&uid, |entry| entry.place = QueueState::Active);
         }
@@ -430,5 +441,68 @@ mod tests {
         assert!(pending.next(at(3)).is_some());
         pending.failed("a");
         assert_eq!(pending.wake_at(), Some(at(7)));
+    }
+
+    /// A queue with the pod `a`, which a plugin has rejected at the second 100.
+    fn rejected_by(plugin: Plugin) -> Pending {
+        let mut pending = Pending::default();
+        pending.put(pod("a", 0), at(100));
+        assert!(pending.next(at(100)).is_some());
+        pending.unschedulable("a", [plugin].into(), at(100));
+        pending
+    }
+
+    #[test]
+    fn an_event_retries_only_the_pods_that_it_can_help() {
+        use ClusterEvent::*;
+        for (plugin, helpful) in [
+            (Plugin::NodeUnschedulable, &[NodeTaints][..]),
+            (Plugin::TaintToleration, &[NodeTaints]),
+            (Plugin::NodeAffinity, &[NodeLabels]),
+            (Plugin::NodePorts, &[PodRemoved]),
+            (Plugin::NodeResourcesFit, &[NodeCapacity, PodRemoved, DeviceClass]),
+            (Plugin::VolumeRestrictions, &[PodRemoved]),
+            (Plugin::NodeVolumeLimits, &[PodRemoved, Drivers]),
+            (Plugin::VolumeBinding, &[NodeLabels, NodeCapacity, Volume]),
+            (Plugin::VolumeZone, &[NodeLabels, Volume]),
+            (Plugin::PodTopologySpread, &[NodeRemoved, NodeLabels, NodeTaints, PodRemoved, PodPlaced]),
+            (Plugin::InterPodAffinity, &[NodeRemoved, NodeLabels, PodRemoved, PodPlaced, Namespace]),
+            (Plugin::DynamicResources, &[NodeLabels, NodeCapacity, Devices, DeviceClass]),
+        ] {
+            let of_nodes = [NodeAdded, NodeRemoved, NodeLabels, NodeTaints, NodeCapacity];
+            let others = [PodRemoved, PodPlaced, Volume, Drivers, Namespace, Devices, DeviceClass];
+            for event in of_nodes.into_iter().chain(others) {
+                let mut pending = rejected_by(plugin);
+                pending.on_event(event, at(110));
+                let expected = event == NodeAdded || helpful.contains(&event);
+                assert_eq!(pending.next(at(110)).is_some(), expected, "{plugin:?} {event:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_change_of_the_pod_or_of_its_claims_retries_it() {
+        let claims = json!([{ "name": "c", "resourceClaimName": "other" }]);
+        for (mut changed, expected) in [
+            (json!({ "status": { "phase": "Pending" } }), false),
+            (json!({ "metadata": { "generation": 2 } }), true),
+            (json!({ "metadata": { "labels": { "app": "a" } } }), true),
+            (
+                json!({ "spec": { "resourceClaims": [{ "name": "c" }] }, "status": { "resourceClaimStatuses": claims } }),
+                true,
+            ),
+        ] {
+            let mut pending = rejected_by(Plugin::DynamicResources);
+            changed["metadata"]["uid"] = "a".into();
+            pending.put(serde_json::from_value(changed.clone()).unwrap(), at(110));
+            assert_eq!(pending.next(at(110)).is_some(), expected, "{changed}");
+        }
+    }
+
+    #[test]
+    fn a_pod_is_retried_after_five_minutes_or_when_the_clock_was_set_back() {
+        for (second, expected) in [(399, false), (400, true), (50, true)] {
+            assert_eq!(rejected_by(Plugin::NodePorts).next(at(second)).is_some(), expected, "{second}");
+        }
     }
 }

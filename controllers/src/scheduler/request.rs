@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use api_objects::pod_resources::{self, InitContainer};
 use values::quantity;
 
-use super::view::{Container, Pod, ResourceList};
+use super::view::{Container, ContainerStatus, Pod, Resizable, ResourceList};
 
 /// CPU in thousandths that the scores assume for a container without a request.
 const DEFAULT_CPU: i64 = 100;
@@ -22,15 +22,7 @@ pub(crate) struct Amounts(pub(crate) BTreeMap<String, i64>);
 
 impl Amounts {
     pub(crate) fn of(list: &ResourceList) -> Amounts {
-        let amounts = list.iter().map(|(name, text)| {
-            let amount = if name == "cpu" {
-                quantity::millis(text).map(|millis| i64::try_from(millis).unwrap_or(i64::MAX))
-            } else {
-                quantity::whole(text)
-            };
-            (name.clone(), amount.unwrap_or(0))
-        });
-        Amounts(amounts.collect())
+        Amounts(list.iter().map(|(name, text)| (name.clone(), amount(name, text))).collect())
     }
 
     pub(crate) fn get(&self, name: &str) -> i64 {
@@ -63,37 +55,74 @@ pub(crate) struct Request {
 }
 
 impl Request {
+    /// During a resize, the node holds the old amounts until its status has the new ones. The larger ones count.
     pub(crate) fn of(pod: &Pod) -> Request {
-        Request { exact: total(pod, &exact), nonzero: total(pod, &with_defaults) }
+        Request { exact: total(pod, std::convert::identity), nonzero: total(pod, with_defaults) }
+    }
+
+    /// Whether any amount is less than in `other`.
+    pub(crate) fn is_below(&self, other: &Request) -> bool {
+        other.exact.0.iter().any(|(name, amount)| self.exact.get(name) < *amount)
     }
 }
 
-fn exact(container: &Container) -> Amounts {
-    Amounts::of(&container.resources.requests)
+fn amount(name: &str, text: &str) -> i64 {
+    let amount = if name == "cpu" {
+        quantity::millis(text).map(|millis| i64::try_from(millis).unwrap_or(i64::MAX))
+    } else {
+        quantity::whole(text)
+    };
+    amount.unwrap_or(0)
 }
 
-fn with_defaults(container: &Container) -> Amounts {
-    let requests = exact(container);
+fn with_defaults(requests: Amounts) -> Amounts {
     let or = |name: &str, default| requests.0.get(name).copied().unwrap_or(default);
     let pair = [("cpu", or("cpu", DEFAULT_CPU)), ("memory", or("memory", DEFAULT_MEMORY))];
     Amounts(pair.map(|(name, amount)| (name.to_owned(), amount)).into())
 }
 
-/// The requests of the whole pod, if `requests` returns those of a container.
-fn total(pod: &Pod, requests: &dyn Fn(&Container) -> Amounts) -> Amounts {
-    let spec = &pod.spec;
-    let containers = spec.containers.iter().map(|container| requests(container).0);
-    let init_containers = spec.init_containers.iter().map(|container| InitContainer {
-        amounts: requests(container).0,
-        is_sidecar: container.restart_policy == "Always",
+/// The requests of the whole pod. `adjusted` is applied to those of each container.
+fn total(pod: &Pod, adjusted: fn(Amounts) -> Amounts) -> Amounts {
+    let (spec, status) = (&pod.spec, &pod.status);
+    let requests = |container: &Container, statuses: &[ContainerStatus]| {
+        let mut requests = Amounts::of(&container.resources.requests);
+        if let Some(status) = statuses.iter().find(|status| status.name == container.name)
+            && let Some(applied) = &status.resources
+        {
+            raise_to_held(&mut requests, pod, [&applied.requests, &status.allocated_resources]);
+        }
+        adjusted(requests).0
+    };
+    let containers = spec.containers.iter().map(|container| requests(container, &status.container_statuses));
+    let init_containers = spec.init_containers.iter().map(|container| {
+        let is_sidecar = container.restart_policy == "Always";
+        let statuses = if is_sidecar { status.init_container_statuses.as_slice() } else { &[] };
+        InitContainer { amounts: requests(container, statuses), is_sidecar }
     });
+    let mut pod_level = Amounts::of(&spec.resources.requests);
+    if let Some(applied) = status.resources.as_ref().filter(|_| !pod_level.0.is_empty()) {
+        raise_to_held(&mut pod_level, pod, [&applied.requests, &status.allocated_resources]);
+        // The status also has the sums of the containers.
+        pod_level.0.retain(|name, _| spec.resources.requests.contains_key(name));
+    }
     let mut total = pod_resources::requests(
         pod_resources::aggregate(containers, init_containers),
-        Amounts::of(&spec.resources.requests).0,
+        pod_level.0,
         &Amounts::of(&spec.overhead).0,
     );
     total.values_mut().for_each(|amount| *amount = REQUEST_MAX.min(*amount));
     Amounts(total)
+}
+
+/// Raises requests to the amounts that the node reports. Only those count if the node has refused the resize for good.
+fn raise_to_held(requests: &mut Amounts, pod: &Pod, reported: [&Resizable; 2]) {
+    let is_infeasible = pod.condition("PodResizePending").is_some_and(|one| one.reason == "Infeasible");
+    for (name, texts) in [("cpu", reported.map(|one| &one.cpu)), ("memory", reported.map(|one| &one.memory))]
+    {
+        let wanted = requests.0.remove(name).filter(|_| !is_infeasible);
+        let held = texts.into_iter().flatten().map(|text| amount(name, text));
+        requests.0.extend(held.chain(wanted).max().map(|most| (name.to_owned(), most)));
+    }
 }
 
 #[cfg(test)]
@@ -117,5 +146,34 @@ mod tests {
         check(json!({ "containers": [asks("1")], "initContainers": [asks("3"), sidecar] }), 3000);
         check(json!({ "containers": [asks("1")], "overhead": { "cpu": "250m" } }), 1250);
         check(json!({ "containers": [asks("1")], "resources": { "requests": { "cpu": "4" } } }), 4000);
+    }
+
+    #[test]
+    fn a_resize_counts_with_the_largest_amount_unless_it_is_infeasible() {
+        let requests = |cpu: &str| json!({ "requests": { "cpu": cpu } });
+        for (wanted, allocated, applied, reason, expected) in [
+            ("1", "3", "3", "", 3000),
+            ("1", "1", "3", "", 3000),
+            ("1", "3", "2", "", 3000),
+            ("1", "1", "1", "", 1000),
+            ("9", "2", "2", "Deferred", 9000),
+            ("9", "2", "2", "Infeasible", 2000),
+        ] {
+            let spec = json!({ "name": "c", "restartPolicy": "Always", "resources": requests(wanted) });
+            let status = json!({ "name": "c", "allocatedResources": { "cpu": allocated }, "resources": requests(applied) });
+            for mut pod in [
+                json!({ "spec": { "containers": [spec] }, "status": { "containerStatuses": [status] } }),
+                json!({ "spec": { "initContainers": [spec] }, "status": { "initContainerStatuses": [status] } }),
+                json!({ "spec": spec, "status": status }),
+            ] {
+                pod["status"]["conditions"] = json!([{ "type": "PodResizePending", "reason": reason }]);
+                let request = Request::of(&serde_json::from_value(pod.clone()).unwrap());
+                assert_eq!(
+                    (request.exact.get("cpu"), request.nonzero.get("cpu")),
+                    (expected, expected),
+                    "{pod}"
+                );
+            }
+        }
     }
 }

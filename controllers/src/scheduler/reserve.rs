@@ -17,6 +17,14 @@ use crate::resources::{PODS, RESOURCE_CLAIMS};
 /// Number of times that a claim is written. Each pod that is being bound may write a shared claim first.
 const WRITES_MAX: usize = super::BINDINGS_MAX + 1;
 
+/// Which allocations end together with the last reservation of their claim.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Deallocate {
+    Any,
+    /// Only those of a scheduler, which have its finalizer.
+    Scheduled,
+}
+
 impl Scheduler {
     /// Returns when the snapshot has the claims and their devices are ready. `written` gets the claims that must be given up
     /// if the pod is not bound.
@@ -41,7 +49,7 @@ impl Scheduler {
         let mut changes = self.claims_changed.subscribe();
         let ready = async {
             for claim in written.iter() {
-                while !self.is_ready(claim)? {
+                while !self.is_ready(pod, claim)? {
                     // The sender lives as long as `self`.
                     let _ = changes.changed().await;
                 }
@@ -123,8 +131,9 @@ impl Scheduler {
     }
 
     /// Whether the snapshot has a written claim, and the drivers have set the binding conditions of its devices.
-    fn is_ready(&self, written: &Value) -> Result<bool, String> {
+    fn is_ready(&self, pod: &Pod, written: &Value) -> Result<bool, String> {
         let (state, key) = (self.lock(), key_of(written));
+        state.check_preparing(pod)?;
         if state.claims_position < runtime::metadata::position(str_at(written, "metadata.resourceVersion")) {
             return Ok(false);
         }
@@ -157,8 +166,8 @@ impl Scheduler {
     }
 
     /// Ends the reservation of a claim for a pod, and frees its devices unless other pods use them.
-    pub(super) async fn give_up(&self, pod: &Pod, claim: &Value) {
-        let key = key_of(claim);
+    pub(super) async fn give_up(&self, pod: &Pod, claim: &Value, deallocate: Deallocate) {
+        let (key, uid) = (key_of(claim), &claim["metadata"]["uid"]);
         let write = async {
             // A binding without an answer may have succeeded.
             let live: Value = self.client.get(&PODS, &key.namespace, &pod.metadata.name).await?;
@@ -166,8 +175,13 @@ impl Scheduler {
                 return Ok(());
             }
             let mut claim: Value = self.client.get(&RESOURCE_CLAIMS, &key.namespace, &key.name).await?;
+            if claim["metadata"]["uid"] != *uid {
+                return Ok(());
+            }
+            let frees = deallocate == Deallocate::Any
+                || strings_at(&claim, "metadata.finalizers").contains(&FINALIZER);
             match other_users(&claim, pod) {
-                users if users.is_empty() => claim["status"] = json!({}),
+                users if users.is_empty() && frees => claim["status"] = json!({}),
                 users => claim["status"]["reservedFor"] = users.into(),
             }
             let written = self

@@ -10,7 +10,7 @@ use runtime::{Key, LabelSelector};
 
 use super::devices::inventory::Inventory;
 use super::node_state::{NodeState, PlacedPod};
-use super::request::Amounts;
+use super::request::{Amounts, Request};
 use super::rules::Namespaces;
 use super::storage::Storage;
 use super::view::{Budget, Node, Pod};
@@ -256,7 +256,10 @@ impl Snapshot {
         }
         let uid = pod.metadata.uid.clone();
         let known = self.slots.get(node).and_then(|slot| self.states[*slot].pods.get_mut(&uid));
-        if let Some(known) = known.filter(|known| compared(&known.pod) == compared(&pod)) {
+        if let Some(known) = known
+            && compared(&known.pod) == compared(&pod)
+            && *known.request == Request::of(&pod)
+        {
             known.pod = pod;
             return false;
         }

@@ -42,12 +42,9 @@ impl Spread {
         let members = |constraint: &SpreadConstraint| {
             if !own.is_empty() {
                 let selector = constraint.label_selector.as_ref();
-                return Some(Members::Selected(with_label_keys(
-                    selector,
-                    &constraint.match_label_keys,
-                    &[],
-                    pod,
-                )));
+                let selector = with_label_keys(selector, &constraint.match_label_keys, &[], pod);
+                // Unlike elsewhere in the API, an empty selector selects no pod here.
+                return Some(Members::Selected(selector.filter(|selector| !selector.is_empty())));
             }
             match pod.metadata.controller().filter(|owner| OWNERS.contains(&owner.kind.as_str())) {
                 Some(owner) => Some(Members::Owned(owner.uid.clone())),

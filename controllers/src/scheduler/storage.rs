@@ -17,7 +17,7 @@ use values::quantity;
 
 use super::node_state::NodeState;
 use super::plugin::{Plugin, Plugins, Rejection};
-use super::view::{Node, Pod};
+use super::view::{Attachment, Node, Pod, Volume};
 use crate::ephemeral;
 use crate::views::{Named, WithTree};
 use crate::volumes::claim::SELECTED_NODE;
@@ -26,11 +26,14 @@ use crate::volumes::{plan, provision};
 /// A claim, volume, storage class or CSINode.
 pub(crate) type Object = WithTree<Named>;
 
-const ZONE_LABELS: [&str; 4] = [
-    "topology.kubernetes.io/zone",
-    "topology.kubernetes.io/region",
-    "failure-domain.beta.kubernetes.io/zone",
-    "failure-domain.beta.kubernetes.io/region",
+const ZONE: &str = "topology.kubernetes.io/zone";
+const REGION: &str = "topology.kubernetes.io/region";
+/// The labels of a volume, each with the label that counts on a node without it.
+const ZONE_LABELS: [(&str, &str); 4] = [
+    (ZONE, ZONE),
+    (REGION, REGION),
+    ("failure-domain.beta.kubernetes.io/zone", ZONE),
+    ("failure-domain.beta.kubernetes.io/region", REGION),
 ];
 
 /// The storage objects of the cluster.
@@ -44,6 +47,10 @@ pub(crate) struct Storage {
     pub(crate) capacities: BTreeMap<Key, Arc<Object>>,
     /// For each node, the number of volumes that its drivers allow.
     limits: HashMap<String, Vec<(String, usize)>>,
+    /// For each node, the name of the volume by the name of its VolumeAttachment.
+    attached: HashMap<String, BTreeMap<String, String>>,
+    /// The node of each VolumeAttachment.
+    attachments: HashMap<String, String>,
     /// Number of assigned pods that use a claim.
     users: BTreeMap<Key, usize>,
     /// Names of volumes that were chosen for a claim which does not refer to them yet.
@@ -63,14 +70,25 @@ impl Storage {
         }
     }
 
-    /// The driver of a claim's volume and the name of the volume. A volume that does not exist yet has the claim's uid.
+    /// Replaces or removes a VolumeAttachment.
+    pub(crate) fn set_attachment(&mut self, name: String, attachment: Option<&Attachment>) {
+        if let Some(node) = self.attachments.remove(&name)
+            && self.attached.get_mut(&node).is_some_and(|all| all.remove(&name).is_some() && all.is_empty())
+        {
+            self.attached.remove(&node);
+        }
+        if let Some(Attachment { spec, .. }) = attachment {
+            self.attachments.insert(name.clone(), spec.node_name.clone());
+            let volume = spec.source.persistent_volume_name.clone();
+            self.attached.entry(spec.node_name.clone()).or_default().insert(name, volume);
+        }
+    }
+
+    /// The driver of a claim's volume and the name of the volume. A volume that is not known yet has the claim's uid.
     fn handle<'a>(&'a self, claim: &'a Object) -> Option<(&'a str, &'a str)> {
-        match str_at(&claim.tree, "spec.volumeName") {
-            "" => Some((str_at(&self.class(claim)?.tree, "provisioner"), &claim.metadata.uid)),
-            name => {
-                let source = at(&self.volumes.get(&Key::new("", name))?.tree, "spec.csi")?;
-                Some((str_at(source, "driver"), str_at(source, "volumeHandle")))
-            }
+        match self.volumes.get(&Key::new("", str_at(&claim.tree, "spec.volumeName"))) {
+            Some(volume) => handle_of(volume),
+            None => Some((str_at(&self.class(claim)?.tree, "provisioner"), &claim.metadata.uid)),
         }
     }
 
@@ -126,6 +144,18 @@ impl Storage {
         }
     }
 
+    /// An error if a volume that was chosen for a claim has been deleted, or no longer refers to the claim.
+    pub(super) fn check_chosen(&self, chosen: &Object, claim: &Object) -> Result<(), String> {
+        let name = &chosen.metadata.name;
+        let volume = self.volumes.get(&chosen.metadata.key());
+        let volume = volume.ok_or_else(|| format!("persistentvolume {name:?} was deleted"))?;
+        let is_seen = volume.metadata.position() > chosen.metadata.position();
+        if is_seen && str_at(&volume.tree, "spec.claimRef.uid") != claim.metadata.uid {
+            return Err(format!("ClaimRef got reset for pv {name:?}"));
+        }
+        Ok(())
+    }
+
     fn class(&self, claim: &Object) -> Option<&Arc<Object>> {
         self.classes.get(&Key::new("", plan::class_of(&claim.tree)))
     }
@@ -148,9 +178,12 @@ struct Candidate<'a> {
 impl Candidate<'_> {
     fn of(volume: &Arc<Object>) -> Candidate<'_> {
         let required = at(&volume.tree, "spec.nodeAffinity.required");
-        Candidate { volume, nodes: required.and_then(|nodes| serde_json::from_value(nodes.clone()).ok()) }
+        // A selector that cannot be read allows no node.
+        let nodes = required.map(|nodes| serde_json::from_value(nodes.clone()).unwrap_or_default());
+        Candidate { volume, nodes }
     }
 
+    /// Upstream ignores `matchFields` here, and so starts a pod on a node that does not have its data.
     fn usable(&self, node: &Node) -> bool {
         self.nodes.as_ref().is_none_or(|nodes| nodes.matches(node.identity()))
     }
@@ -193,6 +226,8 @@ pub(crate) struct Claims<'a> {
     unbound: Vec<UnboundClaim<'a>>,
     /// Claims that only one pod may use.
     exclusive: Vec<Key>,
+    /// The disks that the pod names without a claim.
+    disks: Vec<&'a Volume>,
     /// See [`Storage::handle`].
     handles: Vec<(&'a str, &'a str)>,
     /// Bytes of the built-in provisioner's volumes on each host. Empty if the pod needs none of them.
@@ -201,17 +236,19 @@ pub(crate) struct Claims<'a> {
 
 impl<'a> Claims<'a> {
     /// An error if the pod can run on no node.
-    pub(crate) fn of(pod: &Pod, storage: &'a Storage) -> Result<Claims<'a>, String> {
+    pub(crate) fn of(pod: &'a Pod, storage: &'a Storage) -> Result<Claims<'a>, String> {
         let mut all = Claims {
             storage,
             bound: Vec::new(),
             is_lost: false,
             unbound: Vec::new(),
             exclusive: Vec::new(),
+            disks: pod.spec.volumes.iter().filter(|volume| volume.is_disk()).collect(),
             handles: Vec::new(),
             provisioned: BTreeMap::new(),
         };
-        for (key, is_ephemeral) in pod.volume_claims() {
+        let mut seen = BTreeSet::new();
+        for (key, is_ephemeral) in pod.volume_claims().filter(|claim| seen.insert(claim.clone())) {
             let name = &key.name;
             let claim = storage.claims.get(&key).ok_or_else(|| {
                 if is_ephemeral {
@@ -220,6 +257,12 @@ impl<'a> Claims<'a> {
                 }
                 format!("persistentvolumeclaim {name:?} not found")
             })?;
+            if str_at(&claim.tree, "status.phase") == "Lost" {
+                let volume = str_at(&claim.tree, "spec.volumeName");
+                return Err(format!(
+                    "persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"
+                ));
+            }
             if claim.metadata.deleting() {
                 return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
             }
@@ -232,6 +275,7 @@ impl<'a> Claims<'a> {
             all.handles.extend(storage.handle(claim));
             all.add(claim)?;
         }
+        all.unbound.sort_by_key(|unbound| bytes(&unbound.claim.tree, "spec.resources.requests.storage"));
         if all.unbound.iter().any(UnboundClaim::is_local) {
             for volume in storage.volumes.values().filter(|volume| provision::is_own(&volume.tree)) {
                 let size = bytes(&volume.tree, "spec.capacity.storage");
@@ -242,17 +286,14 @@ impl<'a> Claims<'a> {
     }
 
     /// Whether the node has too little storage for the volumes that it would have to provide.
-    fn is_full(&self, node: &Node) -> bool {
-        let mut rooms = self
-            .unbound
-            .iter()
-            .filter(|unbound| unbound.free(node, &[]).is_none())
-            .filter_map(|unbound| unbound.room.as_ref());
+    fn is_full(&self, node: &Node, choices: &[VolumeChoice]) -> bool {
+        let created = self.unbound.iter().zip(choices).filter(|(_, choice)| choice.volume.is_none());
+        let created = created.map(|(unbound, _)| unbound);
+        let mut rooms = created.clone().filter_map(|unbound| unbound.room.as_ref());
         if rooms.any(|room| !room.iter().any(|nodes| nodes.matches(&node.metadata.labels))) {
             return true;
         }
-        let new =
-            self.unbound.iter().filter(|unbound| unbound.is_local() && unbound.free(node, &[]).is_none());
+        let new = created.filter(|unbound| unbound.is_local());
         let new: i64 = new.map(|unbound| bytes(&unbound.claim.tree, "spec.resources.requests.storage")).sum();
         let capacity = (new > 0).then(|| node.status.allocatable.get("ephemeral-storage")).flatten();
         let Some(capacity) = capacity.and_then(|size| quantity::whole(size)) else {
@@ -282,7 +323,11 @@ impl<'a> Claims<'a> {
             selected.is_none()
                 && reserved.get(&volume.metadata.name).is_none_or(|owner| *owner == claim.metadata().key())
         });
-        let matching = plan::matching(&claim.tree, free, |volume| &volume.tree);
+        let mut matching = plan::matching(&claim.tree, free, |volume| &volume.tree);
+        // A volume that refers to the claim comes first. The claim must not get a second one.
+        if matching.first().is_some_and(|volume| at(&volume.tree, "spec.claimRef").is_some()) {
+            matching.truncate(1);
+        }
         let candidates = matching.into_iter().map(Candidate::of).collect();
         self.unbound.push(UnboundClaim {
             claim,
@@ -295,7 +340,7 @@ impl<'a> Claims<'a> {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.bound.is_empty() && self.unbound.is_empty() && !self.is_lost
+        self.bound.is_empty() && self.unbound.is_empty() && self.disks.is_empty() && !self.is_lost
     }
 
     /// Returns the first reason against a node. `original` is the state in which the pods of the node are
@@ -309,6 +354,12 @@ impl<'a> Claims<'a> {
     ) -> Option<Rejection> {
         if self.is_empty() {
             return None;
+        }
+        let taken = || state.pods.values().flat_map(|placed| &placed.pod.spec.volumes);
+        if filters.has(Plugin::VolumeRestrictions)
+            && self.disks.iter().any(|disk| taken().any(|other| disk.conflicts(other)))
+        {
+            return Some(Rejection::new(Plugin::VolumeRestrictions, "node(s) had no available disk", false));
         }
         if filters.has(Plugin::VolumeRestrictions)
             && self.exclusive.iter().any(|claim| self.in_use(claim, state, original))
@@ -335,10 +386,10 @@ impl<'a> Claims<'a> {
         if !self.bound.iter().all(|volume| volume.usable(node)) {
             return Some("node(s) didn't match PersistentVolume's node affinity");
         }
-        if self.choose(node).is_none() {
+        let Some(choices) = self.choose(node) else {
             return Some("node(s) didn't find available persistent volumes to bind");
-        }
-        self.is_full(node).then_some("node(s) did not have enough free storage")
+        };
+        self.is_full(node, &choices).then_some("node(s) did not have enough free storage")
     }
 
     fn in_use(&self, claim: &Key, state: &NodeState, original: &NodeState) -> bool {
@@ -349,17 +400,26 @@ impl<'a> Claims<'a> {
         everywhere != 0 && everywhere + on(state) > on(original)
     }
 
-    /// Whether the node would have more volumes of a driver than the driver allows.
+    /// Whether the node would have more volumes of a driver than the driver allows. The volume of a deleted pod counts
+    /// until it is detached.
     fn is_too_many(&self, node: &Node, state: &NodeState) -> bool {
         let storage = self.storage;
+        let attached = storage.attached.get(&node.metadata.name);
+        let at_most = state.volumes + attached.map_or(0, BTreeMap::len) + self.handles.len();
         storage.limits.get(&node.metadata.name).into_iter().flatten().any(|(driver, limit)| {
             let new = self.handles.iter().copied().filter(|(name, _)| name == driver);
-            if new.clone().next().is_none() || state.volumes + self.handles.len() <= *limit {
+            if new.clone().next().is_none() || at_most <= *limit {
                 return false;
             }
             let claims = state.pods.values().flat_map(|placed| placed.pod.claims());
             let used = claims.filter_map(|claim| storage.handle(storage.claims.get(&claim)?));
-            used.filter(|(name, _)| name == driver).chain(new).collect::<BTreeSet<_>>().len() > *limit
+            let volumes = attached.into_iter().flat_map(BTreeMap::values);
+            let volumes =
+                volumes.filter_map(|name| handle_of(storage.volumes.get(&Key::new("", name.as_str()))?));
+            let mut all: BTreeSet<_> = used.chain(volumes).filter(|(name, _)| name == driver).collect();
+            let before = all.len();
+            all.extend(new);
+            all.len() > before.max(*limit)
         })
     }
 
@@ -379,6 +439,12 @@ impl<'a> Claims<'a> {
         }
         Some(choices)
     }
+}
+
+/// The driver of a volume and its name for the volume.
+fn handle_of(volume: &Object) -> Option<(&str, &str)> {
+    let source = at(&volume.tree, "spec.csi")?;
+    Some((str_at(source, "driver"), str_at(source, "volumeHandle")))
 }
 
 fn bytes(object: &Value, path: &str) -> i64 {
@@ -405,13 +471,14 @@ fn provisions(class: &Value, node: &Node) -> bool {
 /// Whether the zone labels of a volume allow the node. Several zones are separated by `__`.
 fn in_zone(volume: &Object, node: &Node) -> bool {
     let labels = &node.metadata.labels;
-    if volume.metadata.labels.is_empty() || !ZONE_LABELS.iter().any(|key| labels.contains_key(*key)) {
+    if volume.metadata.labels.is_empty() || !ZONE_LABELS.iter().any(|(key, _)| labels.contains_key(*key)) {
         return true;
     }
-    ZONE_LABELS.iter().all(|key| {
+    ZONE_LABELS.iter().all(|(key, successor)| {
         let zones = volume.metadata.labels.get(*key);
         zones.is_none_or(|zones| {
-            labels.get(*key).is_some_and(|mine| zones.split("__").any(|zone| zone == mine))
+            let mine = labels.get(*key).or_else(|| labels.get(*successor));
+            mine.is_some_and(|mine| zones.split("__").any(|zone| zone == mine))
         })
     })
 }

@@ -2,7 +2,9 @@
 
 mod faults;
 mod profiles;
+mod rules;
 mod sharing;
+mod volumes;
 
 use std::sync::Arc;
 

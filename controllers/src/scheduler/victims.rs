@@ -28,7 +28,8 @@ impl Victims {
         // Without this offset, several pods of a negative priority would cost less than one.
         let sum = self.pods.iter().map(|pod| i64::from(pod.spec.priority) + i64::from(i32::MAX) + 1).sum();
         let most_important = self.pods.iter().filter(|pod| pod.spec.priority == highest);
-        let started = most_important.filter_map(|pod| pod.status.start_time).min();
+        // A pod that has not started loses the least work.
+        let started = most_important.map(|pod| pod.status.start_time.unwrap_or(Timestamp::MAX)).min();
         (self.violations, highest, sum, self.pods.len(), Reverse(started))
     }
 }

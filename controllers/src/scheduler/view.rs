@@ -84,6 +84,43 @@ pub(crate) struct Volume {
     pub(crate) name: String,
     pub(crate) persistent_volume_claim: Option<ClaimSource>,
     pub(crate) ephemeral: Option<serde::de::IgnoredAny>,
+    iscsi: Option<Box<Disk>>,
+    rbd: Option<Box<Disk>>,
+    gce_persistent_disk: Option<Box<Disk>>,
+    aws_elastic_block_store: Option<Box<Disk>>,
+}
+
+/// The fields that identify a disk which a pod names without a claim. Each type has only some of them.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Disk {
+    #[serde(alias = "iqn", alias = "image", alias = "pdName", alias = "volumeID")]
+    name: String,
+    lun: i32,
+    pool: String,
+    monitors: Vec<String>,
+    read_only: bool,
+}
+
+impl Volume {
+    pub(crate) fn is_disk(&self) -> bool {
+        self.disks().iter().any(Option::is_some)
+    }
+
+    /// Whether both volumes name one disk, and cannot share it on a node. Even readers cannot share an EBS volume.
+    pub(crate) fn conflicts(&self, other: &Volume) -> bool {
+        let mut pairs = self.disks().into_iter().zip(other.disks()).filter_map(|(one, other)| one.zip(other));
+        pairs.any(|(mine, theirs)| {
+            (&mine.name, mine.lun, &mine.pool) == (&theirs.name, theirs.lun, &theirs.pool)
+                && (self.rbd.is_none() || mine.monitors.iter().any(|one| theirs.monitors.contains(one)))
+                && !(mine.read_only && theirs.read_only && self.aws_elastic_block_store.is_none())
+        })
+    }
+
+    fn disks(&self) -> [Option<&Disk>; 4] {
+        [&self.iscsi, &self.rbd, &self.gce_persistent_disk, &self.aws_elastic_block_store]
+            .map(Option::as_deref)
+    }
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -150,6 +187,35 @@ pub(crate) struct PodStatus {
     pub(crate) extended_resource_claim_status: Option<Box<DeviceClaim>>,
     #[serde(deserialize_with = "runtime::exact")]
     pub(crate) conditions: Vec<Condition>,
+    #[serde(deserialize_with = "runtime::exact")]
+    pub(crate) container_statuses: Vec<ContainerStatus>,
+    #[serde(deserialize_with = "runtime::exact")]
+    pub(crate) init_container_statuses: Vec<ContainerStatus>,
+    pub(crate) resources: Option<AppliedResources>,
+    pub(crate) allocated_resources: Resizable,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct ContainerStatus {
+    pub(crate) name: String,
+    pub(crate) resources: Option<AppliedResources>,
+    pub(crate) allocated_resources: Resizable,
+}
+
+/// The resources with which a container or a pod runs.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct AppliedResources {
+    pub(crate) requests: Resizable,
+}
+
+/// The quantities that a resize can change. A [`ResourceList`] would take several times the memory for each pod.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Resizable {
+    pub(crate) cpu: Option<Box<str>>,
+    pub(crate) memory: Option<Box<str>>,
 }
 
 impl SpreadConstraint {
@@ -240,6 +306,33 @@ impl Pod {
             };
             Some((Key::new(namespace.clone(), name), is_ephemeral))
         })
+    }
+}
+
+/// A VolumeAttachment.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Attachment {
+    pub(crate) metadata: Metadata,
+    pub(crate) spec: AttachmentSpec,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct AttachmentSpec {
+    pub(crate) node_name: String,
+    pub(crate) source: AttachmentSource,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct AttachmentSource {
+    pub(crate) persistent_volume_name: String,
+}
+
+impl View for Attachment {
+    fn metadata(&self) -> &Metadata {
+        &self.metadata
     }
 }
 

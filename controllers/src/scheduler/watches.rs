@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::devices::slice::Slice;
 use super::queue::ClusterEvent;
 use super::storage::{self, Storage};
-use super::view::{Budget, Node};
+use super::view::{Attachment, Budget, Node};
 use super::{Scheduler, State};
 use crate::resources;
 use crate::views::{Named, Service};
@@ -60,6 +60,12 @@ pub(super) fn start(
     all.put::<storage::Object>(&resources::CSI_NODES, |state, key, object| {
         state.snapshot.storage.set_limits(key.name, object.as_deref());
         state.pending.on_event(ClusterEvent::Drivers, runtime::clock::now());
+    });
+    all.put::<Attachment>(&resources::ATTACHMENTS, |state, key, attachment| {
+        state.snapshot.storage.set_attachment(key.name, attachment.as_deref());
+        if attachment.is_none() {
+            state.pending.on_event(ClusterEvent::Drivers, runtime::clock::now());
+        }
     });
     all.put::<Service>(&resources::SERVICES, |state, key, service| {
         state

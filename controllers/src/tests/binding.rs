@@ -1,4 +1,7 @@
-//! A pod is bound to the node of its volume.
+//! A pod is bound to a node that has room, its volumes and its devices.
+
+mod devices;
+mod room;
 
 use serde_json::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -19,6 +22,10 @@ fn schedule(api: &Api, annotations: Value) -> DropGuard {
     let mut spec = using("data");
     spec["schedulerName"] = "default-scheduler".into();
     api.merge("pods", "db", json!({ "spec": spec }));
+    start_scheduler(api)
+}
+
+fn start_scheduler(api: &Api) -> DropGuard {
     let cancel = CancellationToken::new();
     tokio::spawn(run(|_| api.client(), Config::default(), 0, crate::Metrics::default(), cancel.clone()));
     cancel.drop_guard()
@@ -59,4 +66,41 @@ async fn a_pod_follows_a_volume_that_was_created_in_another_zone() {
     };
     provision(&api, other).await;
     assert_eq!(api.get("pods", "db")["spec"]["nodeName"], other);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_stops_waiting_for_its_volume_when_the_node_is_deleted() {
+    let api = Api::new();
+    let _scheduling = schedule(&api, json!({ SELECTED_NODE: "east" }));
+    pass(5).await;
+    assert_eq!(api.get("pods", "db")["status"], Value::Null);
+    api.delete("nodes", "east");
+    pass(30).await;
+    assert_eq!(api.get("pods", "db")["status"]["conditions"][0]["status"], "False");
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_volume_is_chosen_when_the_first_is_deleted_or_taken() {
+    for is_deleted in [true, false] {
+        let api = Api::new();
+        let free = json!({ "spec": { "storageClassName": "late" }, "status": { "phase": "Available" } });
+        for name in ["one", "two"] {
+            api.merge("persistentvolumes", name, free.clone());
+        }
+        let _scheduling = schedule(&api, json!({}));
+        pass(5).await;
+        let claim_of = |name| api.get("persistentvolumes", name)["spec"]["claimRef"]["name"].clone();
+        assert_eq!((claim_of("one"), claim_of("two")), (json!("data"), Value::Null));
+        if is_deleted {
+            api.delete("persistentvolumes", "one");
+        } else {
+            api.merge(
+                "persistentvolumes",
+                "one",
+                json!({ "spec": { "claimRef": { "name": "x", "uid": "x" } } }),
+            );
+        }
+        pass(30).await;
+        assert_eq!(claim_of("two"), "data");
+    }
 }

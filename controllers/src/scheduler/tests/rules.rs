@@ -1,0 +1,115 @@
+//! The less common cases of taints, ports, topology spread and preemption.
+
+use super::*;
+
+/// Whether a node accepts a pod with `spec` beside a pod with `other`.
+fn fits(change: Value, other: Value, spec: Value) -> bool {
+    let mut snapshot = Snapshot::default();
+    snapshot.put_node(node("a1", change));
+    snapshot.place(pod("x", other), "a1");
+    result(&pod("w", spec), &snapshot) == "a1"
+}
+
+#[test]
+fn a_toleration_must_match_the_taint_or_the_cordon() {
+    let tainted = json!({ "spec": { "taints": [{ "key": "k", "value": "v", "effect": "NoExecute" }] } });
+    let cordoned = json!({ "spec": { "unschedulable": true } });
+    for (node, toleration, expected) in [
+        (&tainted, json!({ "key": "k", "value": "v" }), true),
+        (&tainted, json!({ "key": "k", "value": "w" }), false),
+        (&tainted, json!({ "key": "k", "value": "v", "effect": "NoSchedule" }), false),
+        (&tainted, json!({ "operator": "Exists" }), true),
+        (&cordoned, json!({ "key": "k", "operator": "Exists" }), false),
+        (&cordoned, json!({ "key": "node.kubernetes.io/unschedulable", "operator": "Exists" }), true),
+    ] {
+        assert_eq!(
+            fits(node.clone(), json!({}), json!({ "tolerations": [toleration] })),
+            expected,
+            "{toleration}"
+        );
+    }
+}
+
+#[test]
+fn a_sidecar_keeps_its_host_port_and_an_init_container_does_not() {
+    let container = |policy: &str| json!({ "restartPolicy": policy, "ports": [{ "hostPort": 80 }] });
+    for (policy, expected) in [("Always", false), ("", true)] {
+        let other = json!({ "initContainers": [container(policy)] });
+        assert_eq!(fits(json!({}), other, json!({ "containers": [container("")] })), expected);
+    }
+}
+
+#[test]
+fn an_overbooked_resource_rejects_only_the_pods_that_request_it() {
+    assert!(fits(json!({}), cpu("9"), cpu("0")));
+    assert!(!fits(json!({}), cpu("9"), cpu("1m")));
+}
+
+/// The node a1 has a pod of the application, and b1 is tainted.
+#[test]
+fn the_policies_and_the_selector_decide_what_a_spread_counts() {
+    let (plain, in_a) = (json!({}), json!({ "zone": "a" }));
+    for (change, selector, other, expected) in [
+        (json!({}), &plain, json!({}), false),
+        (json!({ "nodeTaintsPolicy": "Honor" }), &plain, json!({}), true),
+        (json!({}), &in_a, json!({}), true),
+        (json!({ "nodeAffinityPolicy": "Ignore" }), &in_a, json!({}), false),
+        (json!({ "minDomains": 2 }), &in_a, json!({}), false),
+        (json!({ "labelSelector": { "matchLabels": { "app": "x" } } }), &plain, json!({}), true),
+        (json!({ "labelSelector": {} }), &plain, json!({}), true),
+        (json!({}), &plain, json!({ "namespace": "far" }), true),
+        (json!({}), &plain, json!({ "deletionTimestamp": "2026-01-01T00:00:00Z" }), true),
+    ] {
+        let mut snapshot = Snapshot::default();
+        snapshot.put_node(node("a1", json!({})));
+        snapshot
+            .put_node(node("b1", json!({ "spec": { "taints": [{ "key": "k", "effect": "NoSchedule" }] } })));
+        let mut metadata = json!({ "uid": "w1", "namespace": "a", "labels": { "app": "w" } });
+        merge(&mut metadata, other);
+        snapshot.place(serde_json::from_value(json!({ "metadata": metadata })).unwrap(), "a1");
+        let mut constraint =
+            json!({ "maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule" });
+        merge(&mut constraint, change);
+        if constraint.get("labelSelector").is_none() {
+            constraint["labelSelector"] = json!({ "matchLabels": { "app": "w" } });
+        }
+        let spec = json!({ "nodeSelector": selector, "topologySpreadConstraints": [constraint] });
+        assert_eq!(result(&pod("w2", spec.clone()), &snapshot) == "a1", expected, "{spec} {metadata}");
+    }
+}
+
+#[test]
+fn of_equal_victims_the_one_that_started_last_or_not_at_all_is_evicted() {
+    let started = |name: &str, cores: i64, second: Option<i64>| {
+        let mut pod = Pod::clone(&ranked(name, 0, cores));
+        pod.status.start_time = second.map(|second| jiff::Timestamp::from_second(second).unwrap());
+        Arc::new(pod)
+    };
+    let nodes = [node("a1", json!({})), node("b1", json!({}))];
+    for later in [Some(2), None] {
+        let apart = [(started("x", 4, Some(1)), "a1"), (started("y", 4, later), "b1")];
+        check(&nodes, &apart, &ranked("w", 9, 2), "b1: -y");
+        let together = [(started("x", 2, later), "a1"), (started("y", 2, Some(1)), "a1")];
+        check(&nodes[..1], &together, &ranked("w", 9, 2), "a1: -x");
+    }
+}
+
+#[test]
+fn a_pod_evicts_no_others_while_its_victim_ends() {
+    let mut snapshot = Snapshot::default();
+    ["a1", "b1"].into_iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
+    let mut victim = Pod::clone(&ranked("x", 0, 4));
+    victim.metadata.deletion_timestamp = Some(jiff::Timestamp::UNIX_EPOCH);
+    let condition =
+        json!([{ "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler" }]);
+    victim.status.conditions = serde_json::from_value(condition).unwrap();
+    snapshot.place(Arc::new(victim), "a1");
+    snapshot.place(ranked("y", 0, 4), "b1");
+    let mut waiting = Pod::clone(&ranked("w", 9, 4));
+    waiting.status.nominated_node_name = "a1".to_owned();
+    assert!(
+        result(&waiting, &snapshot).ends_with("not eligible due to a terminating pod on the nominated node.")
+    );
+    snapshot.put_node(node("a1", json!({ "spec": { "unschedulable": true } })));
+    assert_eq!(result(&waiting, &snapshot), "b1: -y");
+}

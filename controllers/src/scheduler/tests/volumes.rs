@@ -1,0 +1,190 @@
+//! What claims, volumes and disks say against the nodes a1 and b1.
+
+use runtime::Key;
+
+use super::*;
+use crate::scheduler::storage::Object;
+
+fn object(mut tree: Value, change: Value) -> Arc<Object> {
+    merge(&mut tree, change);
+    Arc::new(serde_json::from_value(tree).unwrap())
+}
+
+/// Two nodes, and the class `s` of the driver `d`, which binds late.
+fn cluster(class: Value) -> Snapshot {
+    let mut snapshot = Snapshot::default();
+    for name in ["a1", "b1"] {
+        let labels = json!({ "topology.kubernetes.io/zone": &name[..1] });
+        snapshot.put_node(node(name, json!({ "metadata": { "labels": labels } })));
+    }
+    let late = json!({ "metadata": { "name": "s" }, "provisioner": "d", "volumeBindingMode": "WaitForFirstConsumer" });
+    snapshot.storage.classes.insert(Key::new("", "s"), object(late, class));
+    snapshot
+}
+
+fn add_volume(snapshot: &mut Snapshot, name: &str, change: Value) {
+    let volume = json!({
+        "metadata": { "name": name },
+        "spec": { "storageClassName": "s", "capacity": { "storage": "1Gi" }, "csi": { "driver": "d", "volumeHandle": name } },
+        "status": { "phase": "Available" },
+    });
+    snapshot.storage.volumes.insert(Key::new("", name), object(volume, change));
+}
+
+fn add_claim(snapshot: &mut Snapshot, name: &str, change: Value) {
+    let claim = json!({
+        "metadata": { "name": name, "namespace": "a", "uid": name },
+        "spec": { "storageClassName": "s", "resources": { "requests": { "storage": "1Gi" } } },
+    });
+    snapshot.storage.claims.insert(Key::new("a", name), object(claim, change));
+}
+
+fn bound_to(volume: &str) -> Value {
+    json!({ "metadata": { "annotations": { "pv.kubernetes.io/bind-completed": "yes" } }, "spec": { "volumeName": volume } })
+}
+
+fn using(name: &str, claims: &[&str]) -> Arc<Pod> {
+    let volumes: Vec<Value> =
+        claims.iter().map(|claim| json!({ "persistentVolumeClaim": { "claimName": claim } })).collect();
+    pod(name, json!({ "volumes": volumes }))
+}
+
+/// A volume that only the node b1 can use.
+fn on_b1() -> Value {
+    let term = json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": ["b1"] }] });
+    json!({ "spec": { "nodeAffinity": { "required": { "nodeSelectorTerms": [term] } } } })
+}
+
+#[track_caller]
+fn expect(snapshot: &Snapshot, pod: &Pod, expected: &str) {
+    let result = result(pod, snapshot);
+    assert!(result.contains(expected), "{result}");
+}
+
+#[test]
+fn a_bound_volume_allows_the_nodes_of_its_affinity_and_its_zones() {
+    let labeled = |key: &str, zones: &str| json!({ "metadata": { "labels": { key: zones } } });
+    for (volume, expected) in [
+        (on_b1(), "b1"),
+        (labeled("topology.kubernetes.io/zone", "c__b"), "b1"),
+        (labeled("failure-domain.beta.kubernetes.io/zone", "b"), "b1"),
+        (labeled("topology.kubernetes.io/region", "r"), "2 node(s) had no available volume zone"),
+    ] {
+        let mut snapshot = cluster(json!({}));
+        add_volume(&mut snapshot, "v", volume);
+        add_claim(&mut snapshot, "c", bound_to("v"));
+        expect(&snapshot, &using("w", &["c"]), expected);
+    }
+}
+
+#[test]
+fn a_claim_that_is_lost_deleted_or_of_another_pod_allows_no_node() {
+    let mut snapshot = cluster(json!({}));
+    for (claim, expected) in [
+        (bound_to("gone"), "2 node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"),
+        (json!({ "status": { "phase": "Lost" } }), "bound to non-existent persistentvolume"),
+        (json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }), "is being deleted"),
+        (json!({ "spec": { "volumeName": "v" } }), "unbound immediate"),
+    ] {
+        add_claim(&mut snapshot, "c", claim);
+        expect(&snapshot, &using("w", &["c"]), expected);
+    }
+    let ephemeral = pod("w", json!({ "volumes": [{ "name": "v", "ephemeral": {} }] }));
+    expect(&snapshot, &ephemeral, "waiting for ephemeral volume controller");
+    add_claim(&mut snapshot, "w-v", json!({}));
+    expect(&snapshot, &ephemeral, "was not created for pod");
+}
+
+#[test]
+fn each_claim_gets_one_volume_and_each_volume_one_claim() {
+    let mut snapshot = cluster(json!({ "provisioner": "kubernetes.io/no-provisioner" }));
+    ["c", "d"].into_iter().for_each(|name| add_claim(&mut snapshot, name, json!({})));
+    add_volume(&mut snapshot, "free", json!({}));
+    expect(&snapshot, &using("w", &["c", "c"]), "a1");
+    expect(&snapshot, &using("w", &["c", "d"]), "2 node(s) didn't find available persistent volumes");
+    let mut promised = on_b1();
+    promised["spec"]["claimRef"] = json!({ "namespace": "a", "name": "c" });
+    add_volume(&mut snapshot, "promised", promised);
+    expect(&snapshot, &using("w", &["c"]), "b1");
+}
+
+#[test]
+fn a_new_volume_needs_an_allowed_topology_and_capacity() {
+    let in_b = json!([{ "matchLabelExpressions": [{ "key": "zone", "values": ["b"] }] }]);
+    let mut snapshot = cluster(json!({ "allowedTopologies": in_b }));
+    ["c", "d"].into_iter().for_each(|name| add_claim(&mut snapshot, name, json!({})));
+    let both = using("w", &["c", "d"]);
+    expect(&snapshot, &both, "b1");
+    add_volume(&mut snapshot, "free", json!({}));
+    let key = Key::new("", "d");
+    snapshot
+        .storage
+        .drivers
+        .insert(key.clone(), object(json!({ "spec": { "storageCapacity": true } }), json!({})));
+    for (capacity, expected) in [
+        (json!({ "capacity": "1Mi" }), "1 node(s) did not have enough free storage"),
+        (
+            json!({ "capacity": "9Gi", "maximumVolumeSize": "1Mi" }),
+            "1 node(s) did not have enough free storage",
+        ),
+        (json!({ "capacity": "9Gi", "nodeTopology": null }), "1 node(s) did not have enough free storage"),
+        (json!({ "capacity": "9Gi" }), "b1"),
+    ] {
+        let everywhere = json!({ "storageClassName": "s", "nodeTopology": {} });
+        snapshot.storage.capacities.insert(key.clone(), object(everywhere, capacity));
+        expect(&snapshot, &both, expected);
+    }
+}
+
+#[test]
+fn only_further_volumes_count_against_the_limit_of_a_driver() {
+    let mut snapshot = cluster(json!({}));
+    snapshot.remove_node("b1");
+    let drivers = json!({ "spec": { "drivers": [{ "name": "d", "allocatable": { "count": 1 } }] } });
+    snapshot.storage.set_limits("a1".to_owned(), Some(&object(drivers, json!({}))));
+    for name in ["c", "d"] {
+        add_volume(&mut snapshot, name, json!({ "status": { "phase": "Bound" } }));
+        add_claim(&mut snapshot, name, bound_to(name));
+    }
+    add_claim(&mut snapshot, "new", json!({}));
+    snapshot.place(using("x", &["c", "d"]), "a1");
+    expect(&snapshot, &using("w", &["c"]), "a1");
+    expect(&snapshot, &using("w", &["new"]), "1 node(s) exceed max volume count");
+}
+
+#[test]
+fn the_user_of_an_exclusive_claim_is_evicted_for_a_more_important_pod() {
+    let mut snapshot = cluster(json!({}));
+    let mut claim = bound_to("v");
+    claim["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
+    add_volume(&mut snapshot, "v", json!({}));
+    add_claim(&mut snapshot, "c", claim);
+    snapshot.place(using("x", &["c"]), "b1");
+    let mut important = Pod::clone(&using("w", &["c"]));
+    important.spec.priority = 9;
+    expect(&snapshot, &important, "b1: -x");
+}
+
+#[test]
+fn only_readers_share_a_disk_on_a_node() {
+    let iscsi = |lun: i32, reads: bool| json!({ "iscsi": { "iqn": "q", "lun": lun, "readOnly": reads } });
+    let rbd = |monitor: &str| json!({ "rbd": { "image": "i", "pool": "p", "monitors": [monitor, "m"] } });
+    let ebs = json!({ "awsElasticBlockStore": { "volumeID": "q", "readOnly": true } });
+    let gce = |name: &str| json!({ "gcePersistentDisk": { "pdName": name } });
+    for (first, second, conflicts) in [
+        (iscsi(0, false), iscsi(0, true), true),
+        (iscsi(0, true), iscsi(0, true), false),
+        (iscsi(0, false), iscsi(1, false), false),
+        (iscsi(0, false), gce("q"), false),
+        (gce("q"), gce("q"), true),
+        (gce("q"), gce("r"), false),
+        (rbd("a"), rbd("b"), true),
+        (ebs.clone(), ebs, true),
+    ] {
+        let mut snapshot = cluster(json!({}));
+        snapshot.remove_node("b1");
+        snapshot.place(pod("x", json!({ "volumes": [first] })), "a1");
+        let expected = if conflicts { "1 node(s) had no available disk" } else { "a1" };
+        expect(&snapshot, &pod("w", json!({ "volumes": [second] })), expected);
+    }
+}
