@@ -53,6 +53,8 @@ pub(super) struct Disks(Arc<Mutex<State>>);
 struct State {
     volumes: BTreeMap<String, BTreeSet<String>>,
     busy: BTreeSet<String>,
+    /// The disks that Node objects list as attached, each with the name of the node.
+    listed: BTreeSet<(String, String)>,
 }
 
 /// The right to attach a disk. It ends when it is dropped.
@@ -76,6 +78,22 @@ impl Disks {
                 state.volumes.entry(name).or_default().insert(str_at(new, "metadata.name").to_owned());
             }
         }
+    }
+
+    /// Follows a change of the disks that a Node object lists.
+    pub(super) fn update_listed(&self, node: &str, old: &BTreeSet<String>, new: &BTreeSet<String>) {
+        let mut state = self.lock();
+        for id in old.difference(new) {
+            state.listed.remove(&(id.clone(), node.to_owned()));
+        }
+        state.listed.extend(new.difference(old).map(|id| (id.clone(), node.to_owned())));
+    }
+
+    /// The nodes that list a disk as attached.
+    pub(super) fn listing(&self, id: &str) -> Vec<String> {
+        let state = self.lock();
+        let from = state.listed.range((id.to_owned(), String::new())..);
+        from.take_while(|(listed, _)| listed == id).map(|(_, node)| node.clone()).collect()
     }
 
     /// The volumes whose disk has one of these names.

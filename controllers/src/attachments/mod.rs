@@ -146,8 +146,11 @@ impl Reconcile for Attacher {
         let Some(disk) = caches.disk(&key.name, &names) else { return Ok(Next::Change) };
         let pods = disk.volumes.iter().flat_map(|(_, pods)| pods);
         let mut nodes: BTreeSet<&str> = pods.map(|pod| pod.spec.node_name.as_str()).collect();
-        nodes.extend(disk.attachments.keys().map(String::as_str));
+        let outdated = caches.listing_without_attachment(&disk);
+        nodes.extend(disk.attachments.keys().chain(&outdated).map(String::as_str));
         let (mut wait, mut retries, mut holders) = (None, false, disk.holders.clone());
+        // A failure on one node delays no other node.
+        let mut result = Ok(());
         for name in nodes {
             let place = caches.place(&disk, name);
             let is_taken = disk.is_exclusive && holders.iter().any(|holder| holder != name);
@@ -156,14 +159,14 @@ impl Reconcile for Attacher {
                 Some(step) if step != Step::Attach && caches.has_unreadable_user(&place) => retries = true,
                 Some(step) => {
                     holders.extend((step == Step::Attach).then(|| name.to_owned()));
-                    self.execute(&place, step).await?;
+                    result = result.and(self.execute(&place, step).await);
                     // Without an attachment, the change of the node does not lead back to this disk.
                     retries |= step == Step::Unlist;
                 }
                 None => self.report_failure(&place),
             }
         }
-        Ok(if retries { Next::Retry } else { wait.map_or(Next::Change, Next::After) })
+        result.map(|()| if retries { Next::Retry } else { wait.map_or(Next::Change, Next::After) })
     }
 }
 
@@ -196,6 +199,10 @@ impl Caches {
             for attachment in all.attachments.group(&format!("node={name}")) {
                 all.queue_attachment(&due, &attachment.tree);
             }
+            let [old, new] =
+                [change.old, change.new].map(|node| node.map(|node| listed(node)).unwrap_or_default());
+            all.disks.update_listed(name, &old, &new);
+            new.difference(&old).for_each(|id| due.add(Key::new("", id.as_str())));
             let state = |node: Option<&Arc<Node>>| node.map(|node| (is_managed(node), node.is_ready()));
             if state(change.old) != state(change.new) {
                 all.pods.group(&on_node(name)).iter().for_each(|pod| all.queue_pod(&due, pod));
@@ -277,6 +284,16 @@ impl Caches {
             disk.holders.extend(running.pop_first());
         }
         Some(disk)
+    }
+
+    /// The nodes that list the disk although its attachment is gone, for example because another client has removed it.
+    fn listing_without_attachment(&self, disk: &Disk<'_>) -> Vec<String> {
+        let mut nodes = self.disks.listing(disk.id);
+        nodes.retain(|node| {
+            let key = Key::new("", csi::attachment_name(disk.driver, disk.handle, node));
+            self.attachments.get(&key).is_none() && !self.attachments.is_unreadable(&key)
+        });
+        nodes
     }
 
     /// The pods for which the volume must be attached.
@@ -420,6 +437,12 @@ impl Attacher {
 
 fn is_managed(node: &Node) -> bool {
     node.metadata.annotations.contains_key(MANAGED)
+}
+
+/// The disks that this controller has listed as attached in a Node object.
+fn listed(node: &Node) -> BTreeSet<String> {
+    let all = node.status.volumes_attached.iter().filter(|_| is_managed(node));
+    all.filter_map(|one| one["name"].as_str()).map(str::to_owned).collect()
 }
 
 fn node_of(attachment: &Value) -> &str {

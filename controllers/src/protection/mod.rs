@@ -10,6 +10,7 @@ mod used;
 use std::sync::Arc;
 
 use api_objects::directories;
+use api_objects::tree::str_at;
 use runtime::client::List;
 use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Resource, Source, View as _, failure};
 use serde_json::Value;
@@ -61,7 +62,7 @@ fn start_claims(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<Pod>)
         finalizer: plan::CLAIM_FINALIZER,
         objects: storage.claims.clone(),
     };
-    starter.work(Arc::new(Claims(protection)), queue, 1, vec![storage.claims.synced()]);
+    starter.work(Arc::new(Claims(protection, pods.clone())), queue, 1, vec![storage.claims.synced()]);
 }
 
 fn start_volumes(starter: &mut Starter<'_>, storage: &Storage) {
@@ -112,7 +113,7 @@ pub(crate) fn start_groups(starter: &mut Starter<'_>, gated: &GatedResources, po
     gated.follow(starter, &groups, &resources::POD_GROUPS);
     let client = starter.client("podgroup-protection-controller");
     let protection = Protection { client, resource: &resources::POD_GROUPS, finalizer, objects: groups };
-    starter.work(Arc::new(Groups(protection)), queue, 1, Vec::new());
+    starter.work(Arc::new(Groups(protection, pods.clone())), queue, 1, Vec::new());
 }
 
 fn queue_on_change(objects: &Cache<Object>, queue: &Queue, finalizer: &'static str) {
@@ -124,6 +125,12 @@ fn queue_on_change(objects: &Cache<Object>, queue: &Queue, finalizer: &'static s
             queue.add(object.metadata().key());
         }
     });
+}
+
+/// When to look at an object again that a pod of its namespace uses. A cache that lists again may never have that pod, and
+/// then does not report its end.
+fn await_end(pods: &Cache<Pod>, used: &Key, pod: &str) -> Next {
+    if pods.get(&Key::new(used.namespace.as_str(), pod)).is_some() { Next::Change } else { Next::Retry }
 }
 
 /// Adds and removes the finalizer of one kind.
@@ -161,7 +168,7 @@ impl Protection {
     }
 }
 
-struct Claims(Protection);
+struct Claims(Protection, Cache<Pod>);
 
 impl Reconcile for Claims {
     fn name(&self) -> &'static str {
@@ -172,14 +179,14 @@ impl Reconcile for Claims {
         let Some(claim) = self.0.candidate(key).await? else { return Ok(Next::Change) };
         // The server is asked, because a pod that the cache does not contain yet would lose its volume.
         let pods: List<Value> = self.0.client.list(&resources::PODS, &key.namespace, &[]).await?;
-        if pods.items.iter().any(|pod| plan::pod_uses(pod, &claim.tree)) {
-            return Ok(Next::Change);
+        if let Some(user) = pods.items.iter().find(|pod| plan::pod_uses(pod, &claim.tree)) {
+            return Ok(await_end(&self.1, key, str_at(user, "metadata.name")));
         }
         self.0.release(key, &claim).await
     }
 }
 
-struct Groups(Protection);
+struct Groups(Protection, Cache<Pod>);
 
 impl Reconcile for Groups {
     fn name(&self) -> &'static str {
@@ -191,8 +198,8 @@ impl Reconcile for Groups {
         let pods: List<Pod> = self.0.client.list(&resources::PODS, &key.namespace, &[]).await?;
         let is_member =
             |pod: &Pod| pod.spec.scheduling_group.as_ref().is_some_and(|own| own.key(&pod.metadata) == *key);
-        if pods.items.iter().any(|pod| is_member(pod) && !pod.terminal()) {
-            return Ok(Next::Change);
+        if let Some(member) = pods.items.iter().find(|pod| is_member(pod) && !pod.terminal()) {
+            return Ok(await_end(&self.1, key, &member.metadata.name));
         }
         self.0.release(key, &group).await
     }

@@ -47,10 +47,20 @@ impl Reconcile for Marker {
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let Some(pod) = self.pods.get(key).filter(|pod| has_run(pod)) else { return Ok(Next::Change) };
         let claims: Vec<Key> = pod.claims().map(|name| Key::new(key.namespace.as_str(), name)).collect();
+        let (mut next, mut result) = (Next::Change, Ok(()));
         for key in claims {
-            let Some(claim) = self.claims.get(&key) else { continue };
-            let name = str_at(&claim.tree, "spec.volumeName");
-            let Some(volume) = self.volumes.get(&Key::new("", name)) else { continue };
+            let claim = self.claims.get(&key);
+            let volume = claim
+                .as_ref()
+                .and_then(|claim| self.volumes.get(&Key::new("", str_at(&claim.tree, "spec.volumeName"))));
+            let Some((claim, volume)) = claim.zip(volume) else {
+                // These caches may lag behind that of the pods, and only the start of a pod queues it.
+                if !pod.terminal() {
+                    next = Next::Retry;
+                }
+                continue;
+            };
+            let name = volume.metadata.name.as_str();
             let is_bound = directories::claim_uid(&volume.tree) == claim.metadata.uid;
             let is_marked = directories::annotation(&volume.tree, USED).is_some();
             if !directories::is_own(&volume.tree) || !is_bound || is_marked {
@@ -60,11 +70,11 @@ impl Reconcile for Marker {
             marked["metadata"]["annotations"][USED] = "yes".into();
             directories::record_owner(&mut marked, &claim.metadata.uid);
             match self.client.update(&resources::VOLUMES, ("", name, ""), &marked).await {
-                Err(error) if failure::is_conflict(&error) => return Ok(Next::Retry),
-                Err(error) if !failure::is_not_found(&error) => return Err(error),
+                Err(error) if failure::is_conflict(&error) => next = Next::Retry,
+                Err(error) if !failure::is_not_found(&error) => result = Err(error),
                 _ => {}
             }
         }
-        Ok(Next::Change)
+        result.map(|()| next)
     }
 }

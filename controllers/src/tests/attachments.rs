@@ -162,3 +162,17 @@ async fn a_deleted_attachment_returns_to_the_node_of_the_running_pod() {
     pass(60).await;
     assert_eq!(attached(&api), "two");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_stops_listing_a_disk_whose_attachment_is_gone() {
+    let api = cluster();
+    let leading = lead(&api, &CONTROLLERS);
+    let name = mount(&api, "one").await;
+    drop(leading);
+    pass(1).await;
+    ["pods", "persistentvolumes"].into_iter().for_each(|resource| api.delete(resource, "db"));
+    api.delete("volumeattachments", &name);
+    let _leading = lead(&api, &CONTROLLERS);
+    pass(60).await;
+    assert_eq!(api.get("nodes", "one")["status"]["volumesAttached"], json!([]));
+}

@@ -4,6 +4,7 @@ mod api;
 mod attachments;
 mod binding;
 mod nodes;
+mod volumes;
 mod workloads;
 
 use std::time::Duration;

@@ -10,7 +10,8 @@ pub(crate) mod plan;
 pub(crate) mod provision;
 mod reclaim;
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api_objects::directories;
@@ -63,35 +64,55 @@ pub(crate) fn start(starter: &mut Starter<'_>, storage: &Storage) {
 }
 
 fn listen(storage: &Storage, classes: &Cache<Object>, queue: &Queue) {
-    let changed = queue.clone();
+    // The claims that volumes refer to, each with the name of the volume. A claim need not refer back.
+    let referred = Arc::<Mutex<BTreeSet<(Key, String)>>>::default();
+    let (changed, known) = (queue.clone(), Arc::clone(&referred));
     storage.claims.on_change(move |change| {
-        let claim = change.latest();
-        changed.add(claim.metadata().key());
+        let (claim, key) = (change.latest(), change.latest().metadata().key());
+        changed.add(key.clone());
         let volume = str_at(&claim.tree, "spec.volumeName");
         if !volume.is_empty() {
             changed.add(Key::new("", volume));
-        } else if change.new.is_none() {
-            // The claim may have gone between the creation of its volume and the binding.
-            changed.add(Key::new("", format!("pvc-{}", claim.metadata.uid)));
         }
+        let known = known.lock().unwrap_or_else(PoisonError::into_inner);
+        let volumes = known.range((key.clone(), String::new())..).take_while(|(claim, _)| *claim == key);
+        volumes.for_each(|(_, volume)| changed.add(Key::new("", volume.as_str())));
     });
     let (changed, claims) = (queue.clone(), storage.claims.clone());
     storage.volumes.on_change(move |change| {
         let volume = change.latest();
+        let [old, new] = [change.old, change.new].map(|volume| {
+            let (namespace, name) = plan::claim_key(&volume?.tree)?;
+            Some(Key::new(namespace, name))
+        });
+        let entry = |claim: &Key| (claim.clone(), volume.metadata.name.clone());
+        let mut known = referred.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(old) = &old {
+            known.remove(&entry(old));
+        }
+        known.extend(new.as_ref().map(entry));
+        drop(known);
+        // A claim whose volume has lost the reference takes it back before another claim can have it.
+        old.clone().filter(|_| old != new).into_iter().for_each(|claim| changed.add(claim));
         changed.add(volume.metadata().key());
-        match plan::claim_key(&volume.tree) {
-            Some((namespace, name)) => changed.add(Key::new(namespace, name)),
-            None if str_at(&volume.tree, "status.phase") == "Available" => queue_waiting(&claims, &changed),
+        match new {
+            Some(claim) => changed.add(claim),
+            None if str_at(&volume.tree, "status.phase") == "Available" => {
+                queue_waiting(&claims, &changed, Some(volume.metadata.name.as_str()));
+            }
             None => {}
         }
     });
     let (changed, claims) = (queue.clone(), storage.claims.clone());
-    classes.on_change(move |_| queue_waiting(&claims, &changed));
+    classes.on_change(move |_| queue_waiting(&claims, &changed, None));
 }
 
-fn queue_waiting(claims: &Cache<Object>, queue: &Queue) {
-    let waiting = claims.all().into_iter().filter(|claim| plan::is_waiting(&claim.tree));
-    waiting.for_each(|claim| queue.add(claim.metadata().key()));
+/// Queues the claims that name a free volume, also lost ones, and then those that wait for any volume.
+fn queue_waiting(claims: &Cache<Object>, queue: &Queue, volume: Option<&str>) {
+    let all = claims.all();
+    let naming = all.iter().filter(|claim| Some(str_at(&claim.tree, "spec.volumeName")) == volume);
+    let waiting = all.iter().filter(|claim| plan::is_waiting(&claim.tree));
+    naming.chain(waiting).for_each(|claim| queue.add(claim.metadata().key()));
 }
 
 impl Reconcile for Binder {
@@ -106,9 +127,8 @@ impl Reconcile for Binder {
             self.claim(key).await.map(|()| Next::Change)
         };
         match outcome {
-            // The cache lags behind, or another client changed the object.
-            Err(error) if failure::is_conflict(&error) => Ok(Next::Retry),
-            Err(error) if failure::is_not_found(&error) => Ok(Next::Change),
+            // The cache lags behind, or another client changed or deleted an object.
+            Err(error) if failure::is_conflict(&error) || failure::is_not_found(&error) => Ok(Next::Retry),
             outcome => outcome,
         }
     }

@@ -368,7 +368,7 @@ fn policy(volume: &Value) -> &str {
 }
 
 /// The step for a volume whose claim was deleted. An external provisioner deletes the volumes that it
-/// created. Other volumes cannot be deleted or recycled, and fail if their policy requires that.
+/// created, and those of its storage driver. Other volumes cannot be deleted or recycled, and fail if their policy requires that.
 fn released(volume: &Value) -> VolumeStep {
     let was = str_at(volume, "status.phase");
     if !matches!(was, "Released" | "Failed") {
@@ -376,7 +376,7 @@ fn released(volume: &Value) -> VolumeStep {
     }
     let note = match policy(volume) {
         "Recycle" => warning("VolumeFailedRecycle", "No recycler plugin found for the volume!"),
-        "Delete" if annotation(volume, PROVISIONED_BY).is_none() => {
+        "Delete" if annotation(volume, PROVISIONED_BY).is_none() && at(volume, "spec.csi").is_none() => {
             let name = str_at(volume, "metadata.name");
             let text =
                 format!("error getting deleter volume plugin for volume {name:?}: no volume plugin matched");

@@ -3,7 +3,7 @@
 use super::*;
 
 /// `NAME SIZE [WORD=VALUE]...`; the words are `class`, `phase`, `modes`, `ref` (a claim's `namespace/name` or
-/// `namespace/name/uid`), `mode` and `policy`.
+/// `namespace/name/uid`), `mode`, `driver` and `policy`.
 fn volume(text: &str) -> Value {
     let mut words = text.split_whitespace();
     let (name, size) = (words.next().expect("a name"), words.next().expect("a size"));
@@ -16,6 +16,7 @@ fn volume(text: &str) -> Value {
         match word.split_once('=').expect("a word with a value") {
             ("class", class) => set(&mut volume, "spec.storageClassName", class),
             ("phase", phase) => set(&mut volume, "status.phase", phase),
+            ("driver", driver) => set(&mut volume, "spec.csi.driver", driver),
             ("mode", mode) => set(&mut volume, "spec.volumeMode", mode),
             ("policy", policy) => set(&mut volume, "spec.persistentVolumeReclaimPolicy", policy),
             ("modes", modes) => {
@@ -162,6 +163,7 @@ fn the_phase_of_a_volume_follows_its_claim() {
     check("v 1Gi ref=n/c/u phase=Bound", Some(("newer", "v")), "Released");
     check("v 1Gi ref=n/c/u phase=Released policy=Retain", None, "nothing");
     check("v 1Gi ref=n/c/u phase=Released policy=Delete", None, "Failed VolumeFailedDelete");
+    check("v 1Gi ref=n/c/u phase=Released policy=Delete driver=d", None, "nothing");
     check("v 1Gi ref=n/c/u phase=Failed policy=Delete", None, "nothing");
     check("v 1Gi ref=n/c/u phase=Released policy=Recycle", None, "Failed VolumeFailedRecycle");
     check("v 1Gi ref=n/c/u", Some(("u", "w")), "unbind null");
@@ -179,5 +181,18 @@ fn a_claim_with_a_data_source_gets_no_empty_volume() {
         assert_eq!(step(&claim, &[], &class), "wait ProvisioningFailed");
         assert_eq!(step(&claim, &["free 1Gi class=x"], &class), "wait ProvisioningFailed");
         assert_eq!(step(&claim, &["filled 1Gi class=x ref=n/c/u"], &class), "bind filled");
+    }
+}
+
+#[test]
+fn a_volume_that_is_being_deleted_or_has_other_attributes_is_not_bound() {
+    for field in ["metadata.deletionTimestamp", "spec.volumeAttributesClassName"] {
+        let (mut claim, mut volume) = (claim("1Gi", ""), volume("v 1Gi"));
+        set(&mut volume, field, "x");
+        for name in ["", "v"] {
+            set(&mut claim, "spec.volumeName", name);
+            let step = claim_step(&claim, &Objects { volumes: &[&volume], classes: &[] });
+            assert!(matches!(step, ClaimStep::Wait(Some(_))), "{field} {name}: {step:?}");
+        }
     }
 }
