@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/proxy`.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1 as core;
@@ -17,6 +17,7 @@ pub const INGRESS_NAMESPACE: &str = "kontiki-ingress";
 const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+const RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 const HEADLESS: &str = "None";
 /// The API's default for Services with client affinity and no timeout.
 const AFFINITY_SECONDS: i32 = 10_800;
@@ -90,17 +91,40 @@ pub fn service(service: &core::Service) -> Option<Service> {
         cluster: addresses(cluster.iter()),
         external,
         balancer,
-        source_ranges: spec
-            .load_balancer_source_ranges
-            .iter()
-            .flatten()
-            .filter_map(|text| Range::parse(text))
-            .collect(),
+        source_ranges: source_ranges(service, spec, is_built_in),
         ports: spec.ports.iter().flatten().filter_map(port).collect(),
         affinity: affinity(spec),
         internal_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
         external_local: spec.external_traffic_policy.as_deref() == Some("Local"),
     })
+}
+
+/// The clients that may use the addresses of the load balancer. Without a range of its family, an address is open to all.
+///
+/// For another load balancer, only the field counts and only within each family, as in upstream's proxy. The built-in one
+/// has no other component that enforces the rest.
+fn source_ranges(service: &core::Service, spec: &core::ServiceSpec, is_built_in: bool) -> Vec<Range> {
+    let mut texts: Vec<&str> =
+        spec.load_balancer_source_ranges.iter().flatten().map(String::as_str).collect();
+    if texts.is_empty() && is_built_in {
+        let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(RANGES_ANNOTATION));
+        texts.extend(
+            annotation.filter(|text| !text.trim().is_empty()).into_iter().flat_map(|text| text.split(',')),
+        );
+    }
+    let mut ranges: Vec<Range> = texts.iter().filter_map(|text| Range::parse(text)).collect();
+    if !texts.is_empty() && (is_built_in || ranges.len() < texts.len()) {
+        // No client has the unspecified address, so its range closes a family.
+        for none in [
+            Range::around(Ipv4Addr::UNSPECIFIED.into(), 32),
+            Range::around(Ipv6Addr::UNSPECIFIED.into(), 128),
+        ] {
+            if !ranges.iter().any(|range| range.family() == none.family()) {
+                ranges.push(none);
+            }
+        }
+    }
+    ranges
 }
 
 fn balancer_addresses(service: &core::Service, is_proxy: bool) -> Vec<IpAddr> {
@@ -186,4 +210,41 @@ fn hints(hints: &discovery::EndpointHints) -> Hints {
 
 fn id_of(namespace: &str, name: &str) -> ServiceId {
     ServiceId { namespace: namespace.to_owned(), name: name.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_restriction_of_clients_never_leaves_a_load_balancer_open() {
+        let check = |built_in: &str, field: &[&str], annotation: &str, expect: &str| {
+            let condition = json!({
+                "type": BALANCER_CONDITION, "status": built_in, "reason": "", "message": "",
+                "lastTransitionTime": "2026-01-01T00:00:00Z",
+            });
+            let tree = json!({
+                "apiVersion": "v1", "kind": "Service",
+                "metadata": { "namespace": "a", "name": "web", "annotations": { RANGES_ANNOTATION: annotation } },
+                "spec": { "clusterIP": "10.96.0.9", "loadBalancerSourceRanges": field },
+                "status": { "conditions": [condition] },
+            });
+            let ranges = service(&serde_json::from_value(tree).unwrap()).unwrap().source_ranges;
+            assert_eq!(
+                Vec::from_iter(ranges.iter().map(Range::to_string)).join(" "),
+                expect,
+                "{field:?} {annotation}"
+            );
+        };
+        check("True", &[], " ", "");
+        check("True", &[], " 192.0.2.0/24, 2001:db8::/32", "192.0.2.0/24 2001:db8::/32");
+        check("True", &["198.51.100.0/24 "], "192.0.2.0/24", "198.51.100.0/24 ::/128");
+        check("True", &["2001:db8::/32"], "", "2001:db8::/32 0.0.0.0/32");
+        check("True", &[], "office", "0.0.0.0/32 ::/128");
+        check("False", &["192.000.2.0/24"], "", "0.0.0.0/32 ::/128");
+        check("False", &["2001:db8::/32"], "", "2001:db8::/32");
+        check("False", &[], "192.0.2.0/24", "");
+    }
 }
