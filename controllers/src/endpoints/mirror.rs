@@ -95,7 +95,9 @@ struct DesiredSlice {
 
 fn wanted_slices(endpoints: &Endpoints, plan: &mut Plan) -> BTreeMap<String, DesiredSlice> {
     let mut slices = BTreeMap::<String, DesiredSlice>::new();
-    for (ports, addresses) in subsets(endpoints, plan) {
+    for (ports, mut addresses) in subsets(endpoints, plan) {
+        // The limit is for ready addresses first.
+        addresses.sort_by_key(|(_, ready)| !ready);
         let (mut added, keys) = (0, ["IPv4", "IPv6"].map(|family| key_of(family, &ports)));
         for (address, ready) in addresses {
             let Ok(ip) = text(address, "ip").parse::<IpAddr>() else {
@@ -127,7 +129,7 @@ fn wanted_slices(endpoints: &Endpoints, plan: &mut Plan) -> BTreeMap<String, Des
 type Addresses<'a> = Vec<(&'a Value, bool)>;
 
 /// Merges subsets with the same addresses, so that each set of addresses has all its ports. An address is
-/// ready for a port if any subset with the port contains it as ready.
+/// ready for a port unless a subset with the port contains it as not ready.
 fn subsets<'a>(endpoints: &'a Endpoints, plan: &mut Plan) -> Vec<(Vec<Value>, Addresses<'a>)> {
     let all = endpoints.subsets.as_deref().unwrap_or_default();
     let list = |at: usize, field: &str| all[at][field].as_array().map_or(&[][..], Vec::as_slice);
@@ -154,7 +156,7 @@ fn subsets<'a>(endpoints: &'a Endpoints, plan: &mut Plan) -> Vec<(Vec<Value>, Ad
             (room, plan.skipped) = (room - taken.len(), plan.skipped + skipped.len());
             for address in taken {
                 let target = address["targetRef"]["uid"].as_str().unwrap_or_default();
-                addresses.entry(format!("{}|{target}", text(address, "ip"))).or_insert((address, ready)).1 |=
+                addresses.entry(format!("{}|{target}", text(address, "ip"))).or_insert((address, ready)).1 &=
                     ready;
             }
         }
@@ -376,14 +378,14 @@ mod tests {
             json!([
                 { "addresses": [{ "ip": "10.0.0.1" }], "ports": [port(80)] },
                 { "addresses": [{ "ip": "10.0.0.1" }], "ports": [port(81)] },
-                { "notReadyAddresses": [{ "ip": "10.0.0.1" }], "ports": [port(80)] },
+                { "notReadyAddresses": [{ "ip": "10.0.0.1" }], "ports": [port(80), port(81)] },
             ]),
         );
         let plan = plan(Some(&endpoints), Some(&plain()), &[]);
         let trees = created(&plan);
         assert_eq!(trees.len(), 1);
         assert_eq!(trees[0]["ports"].as_array().map(Vec::len), Some(2));
-        assert_eq!(trees[0]["endpoints"][0]["conditions"]["ready"], true);
+        assert_eq!(trees[0]["endpoints"][0]["conditions"]["ready"], false);
     }
 
     #[test]
@@ -391,9 +393,10 @@ mod tests {
         let addresses: Vec<Value> = (0..ADDRESSES_MAX + 5)
             .map(|at| json!({ "ip": format!("10.0.{}.{}", at / 250, at % 250) }))
             .collect();
-        let endpoints = endpoints(json!({}), json!([{ "addresses": addresses }]));
-        let plan = plan(Some(&endpoints), Some(&plain()), &[]);
-        assert_eq!(plan.skipped, 5);
+        let subset = json!({ "addresses": addresses, "notReadyAddresses": [{ "ip": "1.0.0.1" }] });
+        let plan = plan(Some(&endpoints(json!({}), json!([subset]))), Some(&plain()), &[]);
+        assert_eq!(plan.skipped, 6);
+        assert_eq!(created(&plan)[0]["endpoints"][0]["conditions"]["ready"], true);
         assert_eq!(created(&plan)[0]["endpoints"].as_array().map(Vec::len), Some(ADDRESSES_MAX));
     }
 }

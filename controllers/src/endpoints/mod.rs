@@ -81,11 +81,12 @@ fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<Wit
 fn start_endpoints(starter: &mut Starter<'_>, sources: &Sources, endpoints: &Cache<WithTree<Endpoints>>) {
     let queue = Queue::new();
     sources.feed(&queue);
-    let touched = queue.clone();
+    let (touched, services) = (queue.clone(), sources.services.clone());
     endpoints.on_change(move |change| {
-        let latest = change.latest();
-        if subsets::is_managed(latest) {
-            touched.add(latest.metadata().key());
+        let key = change.latest().metadata().key();
+        let is_lost = change.new.is_none() && services.get(&key).is_some_and(|service| service.selects());
+        if is_lost || subsets::is_managed(change.latest()) {
+            touched.add(key);
         }
     });
     let client = starter.client("endpoint-controller");
@@ -177,7 +178,9 @@ impl Sources {
     fn zones(&self, pods: &[Arc<Pod>]) -> BTreeMap<String, String> {
         let zone = |name: &str| Some(self.nodes.get(&Key::new("", name))?.metadata.labels.get(ZONE)?.clone());
         let names = pods.iter().map(|pod| pod.spec.node_name.clone());
-        names.filter_map(|name| zone(&name).map(|zone| (name, zone))).collect()
+        names
+            .filter_map(|name| zone(&name).filter(|zone| !zone.is_empty()).map(|zone| (name, zone)))
+            .collect()
     }
 }
 
@@ -203,6 +206,8 @@ fn services_of(change: &Change<'_, Pod>, services: &Cache<Service>) -> Vec<Key> 
         )
     };
     if let (Some(old), Some(new)) = (change.old, change.new)
+        // A new list can replace a pod with its successor in one change.
+        && old.metadata.uid == new.metadata.uid
         && shown(old) == shown(new)
     {
         return Vec::new();
@@ -229,7 +234,7 @@ impl Reconcile for SliceController {
             self.triggers.forget(key);
             return Ok(Next::Change);
         };
-        if !service.selects() || service.metadata.deleting() {
+        if !service.selects() {
             return Ok(Next::Change);
         }
         if !self.writer.written.satisfied(key, &self.slices, runtime::clock::now()) {

@@ -67,7 +67,14 @@ pub(crate) fn plan(view: &View<'_>) -> Vec<Action> {
     for slice in view.slices.iter().filter(|slice| !families.contains(&slice.address_type.as_str())) {
         actions.push(delete(slice));
     }
+    // A Service with a finalizer still has clients, but a new slice would prolong its deletion.
+    actions.retain(|action| !(view.service.metadata.deleting() && matches!(action, Action::Create(_))));
     actions
+}
+
+/// Whether the Service owns a slice. The garbage collector deletes those of an earlier Service with this name.
+fn is_own(view: &View<'_>, slice: &EndpointSlice) -> bool {
+    slice.metadata.owner_references.iter().any(|owner| owner.uid == view.service.metadata.uid)
 }
 
 /// Makes one update of each pair of a creation and a deletion. No client then sees the old slice beside the new one.
@@ -76,11 +83,7 @@ fn reused(view: &View<'_>, actions: Vec<Action>) -> Vec<Action> {
         actions.into_iter().partition(|action| matches!(action, Action::Delete { .. }));
     let mut creations = writes.iter_mut().filter(|action| matches!(action, Action::Create(_)));
     deletions.retain(|deletion| {
-        // The garbage collector deletes the slices of an earlier Service with this name.
-        let is_own = |slice: &&Arc<WithTree<EndpointSlice>>| {
-            slice.metadata.controller().is_some_and(|owner| owner.uid == view.service.metadata.uid)
-        };
-        let old = view.slices.iter().filter(is_own).find(|slice| delete(slice) == *deletion);
+        let old = view.slices.iter().find(|slice| is_own(view, slice) && delete(slice) == *deletion);
         let Some((old, creation)) = old.and_then(|old| Some((old, creations.next()?))) else { return true };
         let Action::Create(new) = creation else { return true };
         let mut tree = old.tree.clone();
@@ -112,6 +115,7 @@ fn plan_family(view: &View<'_>, ipv6: bool, family: &str) -> Vec<Action> {
         let own: Vec<&WithTree<EndpointSlice>> = slices
             .iter()
             .copied()
+            .filter(|slice| is_own(view, slice))
             .filter(|slice| key_of(slice.ports.as_deref().unwrap_or_default()) == key)
             .collect();
         used.extend(own.iter().map(|slice| slice.metadata.name.clone()));
@@ -129,10 +133,8 @@ fn wanted(view: &View<'_>, ipv6: bool) -> BTreeMap<String, (Vec<Value>, DesiredE
     let (service, mut is_complete) = (view.service, true);
     for pod in view.pods.iter().filter(|pod| is_endpoint(pod, true)) {
         let Some(address) = address_of(pod, ipv6) else { continue };
+        // A pod that defines none of the named ports stays, so that its name resolves.
         let numbers = numbers(service, pod);
-        if numbers.iter().all(Option::is_none) && !(service.spec.ports.is_empty() && service.headless()) {
-            continue;
-        }
         if groups.len() * numbers.len() >= PORTS_MAX && !groups.contains_key(&numbers) {
             is_complete = false;
             continue;

@@ -159,7 +159,8 @@ fn address(service: &Service, pod: &Pod, ip: &str) -> Value {
     address
 }
 
-/// Returns the subsets, and whether addresses beyond the limit are left out. Those that are not ready go first.
+/// Returns the subsets, and whether addresses beyond the limit are left out. Those that are not ready go first, and
+/// each subset keeps its share, so that no port loses all of its addresses to another.
 fn truncated(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
     let (ipv6, publishes) = (
         service.spec.ip_families.first().is_some_and(|family| family == "IPv6"),
@@ -174,10 +175,17 @@ fn truncated(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
         .for_each(|(_, members)| members.sort_by_key(|at| (&ips[*at], &pods[*at].metadata.uid)));
     let (mut trees, mut room) = (vec![Map::new(); subsets.len()], ADDRESSES_MAX);
     for (field, is_ready) in [("addresses", true), ("notReadyAddresses", false)] {
+        let fits = |at: &&usize| (pods[**at].ready() || publishes) == is_ready;
+        let count = |members: &[usize]| members.iter().filter(fits).count();
+        let (total, shared) = (subsets.iter().map(|(_, members)| count(members)).sum::<usize>(), room);
         for ((_, members), tree) in subsets.iter().zip(&mut trees) {
-            let members = members.iter().filter(|at| (pods[**at].ready() || publishes) == is_ready);
-            let list: Vec<Value> =
-                members.take(room).map(|at| address(service, &pods[*at], &ips[*at])).collect();
+            let share = (count(members) * shared).div_ceil(total.max(1)).min(room);
+            let list: Vec<Value> = members
+                .iter()
+                .filter(fits)
+                .take(share)
+                .map(|at| address(service, &pods[*at], &ips[*at]))
+                .collect();
             room -= list.len();
             tree.extend((!list.is_empty()).then(|| (field.to_owned(), list.into())));
         }

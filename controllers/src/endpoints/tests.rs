@@ -39,7 +39,8 @@ fn pod(word: &str) -> Arc<Pod> {
         tree["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     }
     if !has('_') {
-        tree["status"]["podIPs"] = json!([{ "ip": format!("10.1.0.{name}") }]);
+        let number: u16 = name.parse().unwrap();
+        tree["status"]["podIPs"] = json!([{ "ip": format!("10.1.{}.{}", number / 256, number % 256) }]);
     }
     Arc::new(serde_json::from_value(tree).unwrap())
 }
@@ -140,6 +141,56 @@ fn pods_with_different_ports_have_separate_slices() {
     assert_eq!(print(&slices), ": p1! p2!~-");
     let slice = slices.values().next().unwrap();
     assert_eq!(slice["metadata"]["labels"]["service.kubernetes.io/headless"], "");
+}
+
+#[test]
+fn a_pod_without_the_named_port_is_an_endpoint_without_ports() {
+    for address in ["None", "10.96.0.9"] {
+        let port = json!({ "port": 7000, "protocol": "TCP", "targetPort": "gossip" });
+        let (peers, mut slices) =
+            (service(json!({ "clusterIP": address, "ports": [port] })), BTreeMap::new());
+        run(&peers, "", &mut slices);
+        assert_eq!(run(&peers, "1!", &mut slices), 1);
+        assert_eq!(print(&slices), ": p1!~");
+        assert_eq!(run(&peers, "1!", &mut slices), 0);
+    }
+}
+
+#[test]
+fn a_service_that_is_being_deleted_keeps_its_slices_current_and_gets_no_new_ones() {
+    let (mut web, mut slices) = (service(json!({})), BTreeMap::new());
+    run(&web, "1!", &mut slices);
+    web.metadata.deletion_timestamp = Some(jiff::Timestamp::UNIX_EPOCH);
+    run(&web, "2!", &mut slices);
+    assert_eq!(print(&slices), "8080: p2!~");
+    assert_eq!(run(&web, "2!", &mut BTreeMap::new()), 0);
+}
+
+#[test]
+fn the_slices_of_an_earlier_service_are_replaced() {
+    for pods in ["", "1!"] {
+        let (mut web, mut slices) = (service(json!({})), BTreeMap::new());
+        run(&web, pods, &mut slices);
+        web.metadata.uid = "later".to_owned();
+        assert_eq!(run(&web, pods, &mut slices), 2);
+        let owners = slices.values().map(|slice| slice["metadata"]["ownerReferences"][0]["uid"].as_str());
+        assert_eq!(Vec::from_iter(owners), [Some("later")]);
+        assert_eq!(run(&web, pods, &mut slices), 0);
+    }
+}
+
+#[test]
+fn each_subset_keeps_its_share_of_a_thousand_addresses() {
+    let named = service(json!({ "ports": [{ "port": 80, "protocol": "TCP", "targetPort": "http" }] }));
+    let words: String = (0..1250).map(|at| format!("{at}!:{} ", if at < 1000 { 81 } else { 82 })).collect();
+    let Some(subsets::Action::Create(tree)) = subsets::plan(&named, &pods(&(words + "1250:81")), None, None)
+    else {
+        panic!("no object")
+    };
+    let sizes = [0, 1].map(|at| tree["subsets"][at]["addresses"].as_array().unwrap().len());
+    assert_eq!(sizes, [800, 200]);
+    assert!(tree["subsets"][0]["notReadyAddresses"].is_null());
+    assert_eq!(tree["metadata"]["annotations"]["endpoints.kubernetes.io/over-capacity"], "truncated");
 }
 
 #[test]

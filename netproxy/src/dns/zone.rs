@@ -180,10 +180,14 @@ impl Zone {
     /// Adds or replaces the endpoints of an EndpointSlice; an empty list removes them.
     pub fn set_slice(&mut self, id: &ServiceId, slice: &str, endpoints: Vec<EndpointRecord>) {
         let old = self.endpoints.get_mut(id).and_then(|slices| slices.remove(slice));
+        let mut removed = BTreeSet::new();
         for endpoint in old.unwrap_or_default() {
             self.remove_owner(endpoint.address, &owner_of(id, &endpoint));
+            removed.insert(endpoint.address);
         }
-        for endpoint in &endpoints {
+        // An endpoint that moves to another slice is in both for a moment.
+        let others = self.endpoints.get(id).into_iter().flat_map(BTreeMap::values).flatten();
+        for endpoint in others.filter(|other| removed.contains(&other.address)).chain(&endpoints) {
             let owners = self.names_of_address.entry(endpoint.address).or_default();
             owners.insert(owner_of(id, endpoint));
         }

@@ -126,3 +126,18 @@ fn removed_services_and_slices_have_no_names() {
     zone.set_service(&id, None);
     assert_eq!(zone.answer("db.ns.svc.cluster.local", Question::Srv), Answer::NoSuchName);
 }
+
+#[test]
+fn an_endpoint_without_ports_keeps_its_names_when_it_moves_to_another_slice() {
+    let (mut zone, id) = (zone(), ServiceId { namespace: "ns".into(), name: "db".into() });
+    let address = IpAddr::from([10, 244, 0, 5]);
+    let moved = EndpointRecord { address, hostname: "db-0".into(), ready: true, ports: Vec::new() };
+    zone.set_slice(&id, "db-2", vec![moved]);
+    zone.set_slice(&id, "db-1", Vec::new());
+    let name = "db-0.db.ns.svc.cluster.local";
+    assert_eq!(zone.answer(name, Question::A), Answer::Records(vec![Data::Address(address)]));
+    assert_eq!(
+        zone.answer("5.0.244.10.in-addr.arpa", Question::Ptr),
+        Answer::Records(vec![Data::Ptr(name.into())])
+    );
+}
