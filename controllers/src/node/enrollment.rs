@@ -11,10 +11,10 @@ const LABELS: [(&str, &str); 2] =
     [("kubernetes.io/os", "beta.kubernetes.io/os"), ("kubernetes.io/arch", "beta.kubernetes.io/arch")];
 const TTL: &str = "node.alpha.kubernetes.io/ttl";
 /// Seconds by the number of nodes up to which they apply.
-const TTLS: [(usize, &str); 5] = [(100, "0"), (500, "15"), (1000, "30"), (2000, "60"), (10_000, "300")];
-const TTL_MAX: &str = "600";
+const TTLS: [(usize, &str); 4] = [(100, "0"), (500, "15"), (1000, "30"), (2000, "60")];
+const TTL_MAX: &str = "300";
 
-/// The patch for a new node in a cluster of this size. `None` if it needs none.
+/// The patch for a node in a cluster of this size. `None` if it needs none.
 pub(super) fn patch(node: &Metadata, nodes: usize) -> Option<Value> {
     let mut labels = Map::new();
     for (name, old) in LABELS {

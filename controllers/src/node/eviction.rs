@@ -11,19 +11,33 @@ use crate::views::Pod;
 use crate::views::node::Taint;
 use crate::views::pod::Toleration;
 
-/// The taints of one node that its pods tolerate for a limited time, with the start of that time.
+/// The planned evictions from one node, by uid of the pod.
 ///
 /// The time begins when this process sees the pod and the taint, as upstream. `timeAdded` of the taint is not used, because
 /// the time since then may include an outage, in which the node could not report.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct TolerationTimers(BTreeMap<ToleratedTaint, Instant>);
+pub(crate) struct TolerationTimers(BTreeMap<String, Timer>);
 
-/// Uid of the pod, key and value of the taint.
-type ToleratedTaint = (String, String, String);
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Timer {
+    start: Instant,
+    limit: Duration,
+    /// The generation of the pod from whose tolerations the limit is.
+    generation: i64,
+}
+
+impl Timer {
+    /// `None` if the time is too far away to be represented.
+    fn end(&self) -> Option<Instant> {
+        self.start.checked_add(self.limit)
+    }
+}
 
 impl TolerationTimers {
-    /// Returns the time at which the pod is evicted; `None` if it may stay. `self` gets the waits of the pod, which keep
-    /// their start from `before`.
+    /// Returns the time at which the pod is evicted; `None` if it may stay. `self` gets the timer of the pod.
+    ///
+    /// An eviction that was planned `before` is not postponed when one taint takes the place of another. Otherwise the
+    /// pods of a node that alternates between NotReady and Unknown would stay for ever.
     pub(crate) fn evict_at(
         &mut self,
         before: &TolerationTimers,
@@ -31,26 +45,23 @@ impl TolerationTimers {
         pod: &Pod,
         now: Instant,
     ) -> Option<Instant> {
-        let mut earliest: Option<Instant> = None;
-        for taint in taints.iter().filter(|taint| taint.effect == "NoExecute") {
-            let at = match limit(taint, &pod.spec.tolerations) {
-                Limit::None => continue,
-                Limit::NotTolerated => return Some(now),
-                Limit::Seconds(seconds) => {
-                    let wait = (pod.metadata.uid.clone(), taint.key.clone(), taint.value.clone());
-                    let start = before.0.get(&wait).copied().unwrap_or(now);
-                    self.0.insert(wait, start);
-                    start.checked_add(Duration::from_secs(seconds))
-                }
-            };
-            earliest = earliest.into_iter().chain(at).min();
-        }
-        earliest
+        let evicting = taints.iter().filter(|taint| taint.effect == "NoExecute");
+        let limit = evicting.filter_map(|taint| limit(taint, &pod.spec.tolerations)).min()?;
+        let new = Timer { start: now, limit, generation: pod.metadata.generation };
+        let end = new.end()?;
+        let timer = match before.0.get(&pod.metadata.uid) {
+            // A toleration can be edited.
+            Some(old) if old.generation != new.generation => Timer { start: old.start, ..new },
+            Some(old) if old.end().is_some_and(|planned| planned <= end) => *old,
+            _ => new,
+        };
+        self.0.insert(pod.metadata.uid.clone(), timer);
+        timer.end()
     }
 
-    /// Lets the waits begin again that began before an outage ended.
+    /// Lets the timers begin again that began before an outage ended.
     pub(crate) fn begin_after(&mut self, outage_ended: Instant) {
-        self.0.values_mut().for_each(|start| *start = outage_ended.max(*start));
+        self.0.values_mut().for_each(|timer| timer.start = outage_ended.max(timer.start));
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -59,30 +70,15 @@ impl TolerationTimers {
 
     /// Whether the eviction of the pod is planned.
     pub(crate) fn contains(&self, pod: &Pod) -> bool {
-        let uid = &pod.metadata.uid;
-        let first = (uid.clone(), String::new(), String::new());
-        self.0.range(first..).next().is_some_and(|((other, _, _), _)| other == uid)
+        self.0.contains_key(&pod.metadata.uid)
     }
 }
 
-/// How long a pod may stay.
-enum Limit {
-    None,
-    NotTolerated,
-    Seconds(u64),
-}
-
-fn limit(taint: &Taint, tolerations: &[Toleration]) -> Limit {
-    let tolerating: Vec<&Toleration> = tolerations
-        .iter()
-        .filter(|toleration| toleration.tolerates(&taint.key, &taint.value, &taint.effect))
-        .collect();
-    if tolerating.is_empty() {
-        return Limit::NotTolerated;
-    }
-    // The shortest time counts. A toleration without a time has no limit.
-    let limit = tolerating.iter().filter_map(|toleration| toleration.toleration_seconds).min();
-    limit.map_or(Limit::None, |seconds| Limit::Seconds(seconds.max(0).unsigned_abs()))
+/// How long a pod may stay beside a taint; `None` if there is no limit. The first toleration that matches decides.
+fn limit(taint: &Taint, tolerations: &[Toleration]) -> Option<Duration> {
+    let first = tolerations.iter().find(|one| one.tolerates(&taint.key, &taint.value, &taint.effect));
+    let seconds = first.map_or(Some(0), |toleration| toleration.toleration_seconds)?;
+    Some(Duration::from_secs(seconds.max(0).unsigned_abs()))
 }
 
 #[cfg(test)]
@@ -134,6 +130,26 @@ mod tests {
         check(&["a"], &["a=9223372036854775807"], None);
         check(&["a", "b"], &["a=300", "b=60"], Some(60));
         check(&["a", "b"], &["a"], Some(0));
+        check(&["a"], &["", "a=300"], None);
+        check(&["a"], &["a=300", "=60"], Some(300));
+    }
+
+    #[test]
+    fn another_taint_does_not_postpone_a_planned_eviction() {
+        let (mut pod, zero) = (pod(&["a=30", "b=300", "c=10", "d"]), Instant::now());
+        let mut before = TolerationTimers::default();
+        let mut end = |pod: &Pod, now: u64, on_node: &[&str]| {
+            let (old, now) = (std::mem::take(&mut before), zero + Duration::from_secs(now));
+            before.evict_at(&old, &taints(on_node), pod, now).map(|at| (at - zero).as_secs())
+        };
+        assert_eq!(end(&pod, 0, &["a"]), Some(30));
+        assert_eq!(end(&pod, 10, &["b"]), Some(30));
+        // A shorter toleration counts from the arrival of its taint.
+        assert_eq!(end(&pod, 15, &["b", "c"]), Some(25));
+        assert_eq!(end(&pod, 20, &["d"]), None);
+        assert_eq!(end(&pod, 40, &["a"]), Some(70));
+        (pod.metadata.generation, pod.spec.tolerations[0].toleration_seconds) = (2, Some(100));
+        assert_eq!(end(&pod, 50, &["a"]), Some(140));
     }
 
     /// The controller looks at the node again with every heartbeat.

@@ -22,7 +22,8 @@ use crate::{Starter, resources};
 const ENDED_MAX: usize = 12_500;
 /// Time in which a deleted node may be created again before its pods are deleted.
 const QUARANTINE: Duration = Duration::from_secs(40);
-/// Pause before terminal pods are counted, so that one count serves many changes.
+/// Pause before terminal pods are counted, so that one count serves many changes. It is upstream's period, and also the
+/// longest pause after a failure and the time that a deleted pod without a node has to lose its finalizers.
 const COUNT_PAUSE: Duration = Duration::from_secs(20);
 
 /// A key is a pod, a node (without a namespace), or all terminal pods (the empty key).
@@ -42,7 +43,7 @@ fn lock(missing: &MissingNodes) -> MutexGuard<'_, BTreeMap<String, Instant>> {
 }
 
 pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
-    let queue = Queue::new();
+    let queue = Queue::with_retry_max(COUNT_PAUSE);
     let missing = MissingNodes::default();
     let (deleted, all, absent) = (queue.clone(), pods.clone(), Arc::clone(&missing));
     nodes.on_change(move |change| {
@@ -62,7 +63,8 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<
         let Some(pod) = change.new else { return };
         let node = Key::new("", pod.spec.node_name.clone());
         if is_stranded(pod, &known) {
-            changed.add(pod.metadata.key());
+            let pause = if node.name.is_empty() { COUNT_PAUSE } else { Duration::ZERO };
+            changed.add_after(pod.metadata.key(), pause);
         } else if !node.name.is_empty() && known.get(&node).is_none() {
             changed.add(node);
         }
@@ -87,14 +89,18 @@ fn is_stranded(pod: &Pod, nodes: &Cache<Node>) -> bool {
     pod.metadata.deleting() && (name.is_empty() || nodes.get(&Key::new("", name)).is_some_and(is_off))
 }
 
-/// The terminal pods beyond the limit, the oldest first.
+/// The terminal pods beyond the limit: those that their node has evicted first, and then the oldest.
 fn surplus(pods: &[Arc<Pod>], max: usize) -> Vec<&Arc<Pod>> {
     let mut terminal: Vec<&Arc<Pod>> =
         pods.iter().filter(|pod| pod.terminal() && !pod.metadata.deleting()).collect();
-    terminal.sort_by_key(|pod| (pod.metadata.creation_timestamp, pod.metadata.key()));
+    terminal.sort_by_key(|pod| (!is_evicted(pod), pod.metadata.creation_timestamp, pod.metadata.key()));
     let surplus = terminal.len().saturating_sub(max);
     terminal.truncate(surplus);
     terminal
+}
+
+fn is_evicted(pod: &Pod) -> bool {
+    pod.status.phase == "Failed" && &*pod.status.reason == "Evicted"
 }
 
 impl Reconcile for PodGc {
@@ -105,19 +111,17 @@ impl Reconcile for PodGc {
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         if key.name.is_empty() {
             let pods = self.pods.all();
+            let mut outcome = Ok(());
             for pod in surplus(&pods, ENDED_MAX) {
-                self.delete(pod, "PodGC: node no longer exists").await?;
+                outcome = outcome.and(self.delete(pod, None).await);
             }
+            outcome?;
         } else if key.namespace.is_empty() {
             return self.collect_orphans(key).await;
         } else if let Some(pod) = self.pods.get(key)
             && is_stranded(&pod, &self.nodes)
         {
-            self.delete(
-                &pod,
-                if pod.spec.node_name.is_empty() { "" } else { "PodGC: node is out of service" },
-            )
-            .await?;
+            self.delete(&pod, None).await?;
         }
         Ok(Next::Change)
     }
@@ -140,27 +144,32 @@ impl PodGc {
             Err(error) if !failure::is_not_found(&error) => return Err(error),
             Err(_) => {}
         }
+        let mut outcome = Ok(());
         for pod in &pods {
-            self.delete(pod, "PodGC: node no longer exists").await?;
+            outcome = outcome.and(self.delete(pod, Some("PodGC: node no longer exists")).await);
         }
+        outcome?;
         // The next pass forgets the node if it has no pods left.
         Ok(Next::After(QUARANTINE))
     }
 
-    /// Deletes a pod without a grace period. With a reason, a pod that is not terminal is marked as failed
-    /// before.
-    async fn delete(&self, pod: &Pod, why: &str) -> Result<(), kube::Error> {
+    /// Deletes a pod without a grace period. A pod that is not terminal is marked as failed before, because a Job may wait
+    /// for that. `disruption` is the message of the condition that it gets.
+    async fn delete(&self, pod: &Pod, disruption: Option<&str>) -> Result<(), kube::Error> {
         let metadata = &pod.metadata;
         let (namespace, name) = (metadata.namespace.as_str(), metadata.name.as_str());
-        if !pod.terminal() && !why.is_empty() {
-            let condition = json!({
-                "type": "DisruptionTarget",
-                "status": "True",
-                "reason": "DeletionByPodGC",
-                "message": why,
-                "lastTransitionTime": time::format(runtime::clock::now()),
-            });
-            let patch = json!({ "metadata": { "uid": metadata.uid }, "status": { "phase": "Failed", "conditions": [condition] } });
+        if !pod.terminal() {
+            let mut patch = json!({ "metadata": { "uid": metadata.uid }, "status": { "phase": "Failed" } });
+            if let Some(message) = disruption {
+                patch["status"]["conditions"] = json!([{
+                    "type": "DisruptionTarget",
+                    "status": "True",
+                    "observedGeneration": metadata.generation,
+                    "reason": "DeletionByPodGC",
+                    "message": message,
+                    "lastTransitionTime": time::format(runtime::clock::now()),
+                }]);
+            }
             let path = (namespace, name, "status");
             match self.client.patch(&resources::PODS, path, PatchKind::Strategic, &patch).await {
                 Err(error) if failure::is_not_found(&error) => return Ok(()),
@@ -201,5 +210,9 @@ mod tests {
         assert_eq!(names(1), ["c"]);
         assert_eq!(names(0), ["c", "a"]);
         assert!(names(2).is_empty());
+        let mut evicted = Pod::clone(&pod("d", "Failed", "2026-01-04T00:00:00Z"));
+        evicted.status.reason = "Evicted".into();
+        let pods = [pods[2].clone(), Arc::new(evicted)];
+        assert_eq!(surplus(&pods, 1)[0].metadata.name, "d");
     }
 }

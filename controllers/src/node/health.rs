@@ -18,6 +18,8 @@ const SMALL_ZONE: usize = 50;
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+/// A node with this label does not count when the health of the cluster is judged.
+const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
 
 /// The state of one node.
 pub(crate) struct View<'a> {
@@ -37,6 +39,19 @@ pub(crate) enum Readiness {
     Ready,
     NotReady,
     Unknown,
+}
+
+/// How fast the nodes of a zone that are not ready get the taint that evicts their pods.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pace {
+    Normal,
+    /// Most nodes of a large zone are not ready.
+    Slow,
+    /// Most nodes of a small zone are not ready. No further node gets the taint.
+    Stopped,
+    /// No node is ready. More likely this process cannot receive their reports than that all of them failed at once, so
+    /// the taints are removed.
+    Cancelled,
 }
 
 /// The changes to write.
@@ -171,29 +186,45 @@ fn wanted(view: &View<'_>, readiness: Readiness) -> Vec<Taint> {
     wanted
 }
 
-/// Whether pods of a node may be evicted, given how many nodes are not ready.
-///
-/// If no node seems ready, then more likely this process cannot receive their reports than that all of them
-/// failed at once, and no pods are evicted.
-pub(crate) fn may_evict<'a>(node: &Node, all: impl Iterator<Item = &'a Node>) -> bool {
+/// Whether the node has a taint of this controller that evicts its pods.
+pub(crate) fn is_evicting(node: &Node) -> bool {
+    node.spec.taints.iter().any(|taint| taint.effect == "NoExecute" && is_managed(taint))
+}
+
+/// The pace in the zone of a node, given how many nodes are not ready.
+pub(crate) fn pace<'a>(node: &Node, all: impl Iterator<Item = &'a Node>) -> Pace {
     let zone_of_node = zone(node);
-    let (mut all_down, mut total, mut down) = (true, 0, 0);
-    for other in all {
-        let is_down = readiness(other) != Readiness::Ready;
-        all_down &= is_down;
-        if zone(other) == zone_of_node {
+    let (mut is_any_up, mut is_any_down, mut total, mut down) = (false, false, 0, 0);
+    for (zone, is_up) in all.filter_map(standing) {
+        is_any_up |= is_up;
+        is_any_down |= !is_up;
+        if zone == zone_of_node {
             total += 1;
-            down += usize::from(is_down);
+            down += usize::from(!is_up);
         }
     }
     let is_disrupted = down > 2 && down < total && down * 100 >= total * DISRUPTED_PERCENT;
-    !all_down && (!is_disrupted || total > SMALL_ZONE)
+    match () {
+        () if is_any_down && !is_any_up => Pace::Cancelled,
+        () if !is_disrupted => Pace::Normal,
+        () if total > SMALL_ZONE => Pace::Slow,
+        () => Pace::Stopped,
+    }
 }
 
-/// The region and the zone of a node.
-fn zone(node: &Node) -> (&str, &str) {
-    let label = |name: &str| node.metadata.labels.get(name).map_or("", String::as_str);
-    (label("topology.kubernetes.io/region"), label("topology.kubernetes.io/zone"))
+/// All that [`pace`] reads of a node: its zone, and whether it is ready. `None` if the node does not count.
+pub(crate) fn standing(node: &Node) -> Option<((&str, &str), bool)> {
+    (!node.metadata.labels.contains_key(EXCLUDED)).then(|| (zone(node), node.is_ready()))
+}
+
+/// The region and the zone of a node. The old names of the labels have precedence, as upstream.
+pub(crate) fn zone(node: &Node) -> (&str, &str) {
+    let labels = &node.metadata.labels;
+    let label = |old: &str, new: &str| labels.get(old).or_else(|| labels.get(new)).map_or("", String::as_str);
+    (
+        label("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
+        label("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
+    )
 }
 
 #[cfg(test)]
@@ -270,17 +301,28 @@ mod tests {
     }
 
     #[test]
-    fn no_pods_are_evicted_if_no_node_is_ready() {
-        let (up, down) = (node("True", json!([])), node("Unknown", json!([])));
-        let check = |ups: usize, downs: usize, expect: bool| {
-            let all: Vec<&Node> =
-                std::iter::repeat_n(&up, ups).chain(std::iter::repeat_n(&down, downs)).collect();
-            assert_eq!(may_evict(&down, all.into_iter()), expect, "{ups} up, {downs} down");
+    fn the_pace_of_evictions_depends_on_the_other_nodes() {
+        // Each group is a number of nodes, their readiness and a label. The node in question is of the first group.
+        let check = |groups: &[(usize, &str, &str)], expect: Pace| {
+            let mut all = Vec::new();
+            for (count, ready, label) in groups {
+                let mut node = node(ready, json!([]));
+                node.metadata.labels.insert((*label).to_owned(), "a".to_owned());
+                all.extend(std::iter::repeat_n(node, *count));
+            }
+            assert_eq!(pace(&all[0], all.iter()), expect, "{groups:?}");
         };
-        check(0, 1, false);
-        check(1, 1, true);
-        check(1, 2, true);
-        check(2, 3, false);
-        check(40, 60, true);
+        check(&[(1, "Unknown", "")], Pace::Cancelled);
+        check(&[(1, "Unknown", ""), (1, "True", "")], Pace::Normal);
+        check(&[(2, "False", ""), (1, "True", "")], Pace::Normal);
+        check(&[(3, "Unknown", ""), (2, "True", "")], Pace::Stopped);
+        check(&[(60, "Unknown", ""), (40, "True", "")], Pace::Slow);
+        for zone in ["topology.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/zone"] {
+            check(&[(3, "Unknown", zone), (1, "True", "")], Pace::Normal);
+            check(&[(3, "Unknown", zone), (1, "True", zone), (9, "True", "")], Pace::Stopped);
+        }
+        check(&[(2, "Unknown", ""), (1, "True", EXCLUDED)], Pace::Cancelled);
+        check(&[(1, "Unknown", ""), (3, "Unknown", EXCLUDED), (1, "True", "")], Pace::Normal);
+        check(&[(1, "Unknown", EXCLUDED)], Pace::Normal);
     }
 }

@@ -18,26 +18,36 @@ use values::time;
 
 use super::enrollment;
 use super::eviction::TolerationTimers;
-use super::health::{self, Plan, Readiness, View, may_evict};
+use super::health::{self, Pace, Plan, Readiness, View};
 use crate::uptime::Uptime;
 use crate::views::node::Taint;
 use crate::views::pod::on_node;
 use crate::views::{Lease, Node, Pod};
 use crate::{Starter, resources};
 
-/// Shortest time between two nodes whose pods are evicted, as upstream.
-const EVICTION_PAUSE: SignedDuration = SignedDuration::from_secs(10);
+/// Shortest time between two nodes of a zone whose pods are evicted, as upstream.
+const EVICTION_PAUSE: Duration = Duration::from_secs(10);
+/// The same in a large zone in which most nodes are not ready.
+const EVICTION_PAUSE_SLOW: Duration = Duration::from_secs(100);
+/// Time for which the other nodes must permit an eviction before it begins, so that nodes which fail or return
+/// together are judged together. Upstream judges all nodes every five seconds.
+const JUDGEMENT_PAUSE: Duration = Duration::from_secs(2);
+/// Longest pause after a failure. The timers of a node are not looked at during it.
+const RETRY_MAX: Duration = Duration::from_secs(5);
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The reason why the pods of a node are not evicted yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum EvictionHold {
     No,
-    /// Too many nodes are not ready. A change of one of them queues the node again.
+    /// The node is not yet stored as not ready, or too many nodes are. A change of one of them queues the node again.
     ForCluster,
-    /// The eviction from another node began shortly before.
-    Until(Timestamp),
+    /// The failure is new, or the eviction from another node began shortly before.
+    Until(Instant),
 }
+
+/// The node of a zone whose eviction began last, and when.
+type Turns = BTreeMap<(String, String), (String, Instant)>;
 
 /// The last sign of life of a node.
 #[derive(Debug, Clone, PartialEq)]
@@ -48,7 +58,10 @@ struct Report {
     arrived: Instant,
     /// The same moment, or the end of a later outage, on the wall clock as it is now.
     at: Timestamp,
-    was_ready: bool,
+    /// Whether the pods have been marked since the node was last ready.
+    are_pods_marked: bool,
+    /// Since when the other nodes permit the eviction of its pods.
+    evictable_since: Option<Instant>,
 }
 
 struct Lifecycle {
@@ -62,7 +75,7 @@ struct Lifecycle {
     reports: Mutex<BTreeMap<String, Report>>,
     /// By name of the node. Nodes without a NoExecute taint have no entry.
     waits: Mutex<BTreeMap<String, TolerationTimers>>,
-    next_eviction: Mutex<Timestamp>,
+    turns: Mutex<Turns>,
     /// Time without a report after which a node is not ready.
     grace: SignedDuration,
     uptime: Uptime,
@@ -74,15 +87,15 @@ pub(crate) fn start(
     nodes: &Cache<Node>,
     grace: SignedDuration,
 ) {
-    let queue = Queue::new();
+    let queue = Queue::with_retry_max(RETRY_MAX);
     let leases = Cache::<Lease>::new();
     let changed = queue.clone();
     let others = nodes.clone();
     nodes.on_change(move |change| {
         changed.add(change.latest().metadata().key());
         // Whether pods may be evicted from a node depends on how many other nodes are not ready.
-        let readiness = |node: Option<&Arc<Node>>| node.map(|node| health::readiness(node));
-        if readiness(change.old) != readiness(change.new) {
+        let [old, new] = [change.old, change.new].map(|node| health::standing(node?));
+        if old != new {
             for node in others.group(Node::NOT_READY) {
                 changed.add(node.metadata().key());
             }
@@ -113,7 +126,7 @@ pub(crate) fn start(
         pods: pods.clone(),
         reports: Mutex::default(),
         waits: Mutex::default(),
-        next_eviction: Mutex::new(Timestamp::MIN),
+        turns: Mutex::default(),
         grace,
         uptime: starter.uptime.clone(),
     });
@@ -133,12 +146,11 @@ impl Reconcile for Lifecycle {
             return Ok(Next::Change);
         };
         if !self.lock().contains_key(&key.name) {
-            self.enroll(&node).await?;
+            let text = format!("Node {0} event: Registered Node {0} in Controller", key.name);
+            self.node_event(&node, "RegisteredNode", text);
         }
         let report = self.report(&node, now);
-        // Nearly every call is for the heartbeat of a healthy node, which does not depend on the other nodes.
-        let is_healthy = node.is_ready() && now.duration_since(report.at) < self.grace;
-        let hold = if is_healthy { EvictionHold::No } else { self.hold(&node, now) };
+        let hold = self.hold(&node);
         let view = View {
             node: &node,
             reported: report.at,
@@ -147,43 +159,33 @@ impl Reconcile for Lifecycle {
             now,
         };
         let plan = health::plan(&view);
-        self.write(&node, &plan).await?;
-        // An agent that reports a problem itself is not silent.
-        let claims_ready = node.condition("Ready").is_some_and(|ready| ready.status == "True");
-        if plan.readiness != Readiness::Ready && report.was_ready && claims_ready {
-            let text = format!("Node {} status is now: NodeNotReady", key.name);
-            let regarding = Regarding::new(&resources::NODES, &node.metadata);
-            self.recorder.event(regarding, Severity::Normal, "NodeNotReady", text);
-        }
-        if plan.readiness == Readiness::Unknown || (plan.readiness == Readiness::NotReady && report.was_ready)
-        {
-            self.mark_pods_not_ready(&key.name).await?;
-        }
-        if let Some(report) = self.lock().get_mut(&key.name) {
-            report.was_ready = plan.readiness == Readiness::Ready;
-        }
-        let taints = plan.taints.as_deref().unwrap_or(&node.spec.taints);
-        let next_eviction = self.evict(&key.name, taints).await?;
+        let version = self.write_conditions(&node, &plan).await?;
+        // From here on, a step that fails does not prevent those that do not depend on it.
+        let tainted = self.write_taints(&key.name, &plan, version).await;
+        let marked = self.mark_pods(&node, &plan, &report).await;
+        tainted?;
+        let evicted = self.evict(&key.name, plan.taints.as_deref().unwrap_or(&node.spec.taints)).await;
+        self.enroll(&node).await.and(marked)?;
         let turn = match hold {
-            EvictionHold::Until(at) if plan.readiness != Readiness::Ready => Some(at),
-            _ => None,
+            EvictionHold::Until(at) => Some(at - Instant::now()),
+            EvictionHold::No | EvictionHold::ForCluster => None,
         };
         let until = |at: Timestamp| Duration::try_from(at.duration_since(now)).unwrap_or_default();
-        let pause = [plan.wake_at.map(until), next_eviction, turn.map(until)].into_iter().flatten().min();
+        let pause = [plan.wake_at.map(until), evicted?, turn].into_iter().flatten().min();
         Ok(pause.map_or(Next::Change, Next::After))
     }
 }
 
 impl Lifecycle {
     async fn enroll(&self, node: &Node) -> Result<(), kube::Error> {
-        let name = node.metadata.name.as_str();
-        if let Some(patch) = enrollment::patch(&node.metadata, self.nodes.count()) {
-            self.client.patch(&resources::NODES, ("", name, ""), PatchKind::Merge, &patch).await?;
-        }
-        let text = format!("Node {name} event: Registered Node {name} in Controller");
+        let Some(patch) = enrollment::patch(&node.metadata, self.nodes.count()) else { return Ok(()) };
+        let path = ("", node.metadata.name.as_str(), "");
+        self.client.patch(&resources::NODES, path, PatchKind::Merge, &patch).await.map(drop)
+    }
+
+    fn node_event(&self, node: &Node, reason: &'static str, text: String) {
         let regarding = Regarding::new(&resources::NODES, &node.metadata);
-        self.recorder.event(regarding, Severity::Normal, "RegisteredNode", text);
-        Ok(())
+        self.recorder.event(regarding, Severity::Normal, reason, text);
     }
 
     /// Updates the time of the node's last report. It is the time of this process, because the node's clock
@@ -201,65 +203,105 @@ impl Lifecycle {
             times,
             arrived: Instant::now(),
             at: now,
-            was_ready: health::readiness(node) == Readiness::Ready,
+            are_pods_marked: health::readiness(node) == Readiness::NotReady,
+            evictable_since: None,
         });
-        if report.times != times {
-            report.times = times;
+        // The deletion of the lease is no sign of life.
+        let is_new = |new: Option<Timestamp>, old| new.is_some() && new != old;
+        if is_new(times.0, report.times.0) || is_new(times.1, report.times.1) {
             report.arrived = Instant::now();
         }
+        report.times = times;
         report.at = now - self.uptime.elapsed(report.arrived);
         report.clone()
     }
 
-    /// Writes conditions and taints. The taints have the resource version as a precondition, because all of
-    /// them are replaced.
-    async fn write(&self, node: &Node, plan: &Plan) -> Result<(), kube::Error> {
-        let name = node.metadata.name.as_str();
-        let mut version: Value = node.metadata.resource_version.as_str().into();
-        if !plan.conditions.is_empty() {
-            let patch = json!({ "status": { "conditions": plan.conditions } });
-            let path = ("", name, "status");
-            let written = self.client.patch(&resources::NODES, path, PatchKind::Strategic, &patch).await?;
-            version = written.metadata.resource_version.into();
+    /// Marks a silent node, unless it has reported since it was read. Returns its resource version.
+    async fn write_conditions(&self, node: &Node, plan: &Plan) -> Result<String, kube::Error> {
+        let (name, version) = (node.metadata.name.as_str(), &node.metadata.resource_version);
+        if plan.conditions.is_empty() {
+            return Ok(version.clone());
         }
-        if let Some(taints) = &plan.taints {
-            let patch = json!({ "metadata": { "resourceVersion": version }, "spec": { "taints": taints } });
-            self.client.patch(&resources::NODES, ("", name, ""), PatchKind::Merge, &patch).await?;
+        let patch = json!({ "metadata": { "resourceVersion": version }, "status": { "conditions": plan.conditions } });
+        let path = ("", name, "status");
+        let written = self.client.patch(&resources::NODES, path, PatchKind::Strategic, &patch).await?;
+        if node.is_ready() {
+            self.node_event(node, "NodeNotReady", format!("Node {name} status is now: NodeNotReady"));
+        }
+        Ok(written.metadata.resource_version)
+    }
+
+    /// The taints have the resource version as a precondition, because all of them are replaced.
+    async fn write_taints(&self, name: &str, plan: &Plan, version: String) -> Result<(), kube::Error> {
+        let Some(taints) = &plan.taints else { return Ok(()) };
+        let patch = json!({ "metadata": { "resourceVersion": version }, "spec": { "taints": taints } });
+        self.client.patch(&resources::NODES, ("", name, ""), PatchKind::Merge, &patch).await.map(drop)
+    }
+
+    /// Whether the eviction of the node's pods must wait. Only stored conditions count: a node that has just fallen
+    /// silent is judged in the next pass, in which it is one of the nodes that are not ready.
+    fn hold(&self, node: &Node) -> EvictionHold {
+        // Nearly every call is for the heartbeat of a healthy node, which does not depend on the other nodes.
+        let has_failed = node.condition("Ready").is_some() && !node.is_ready();
+        let pace = has_failed.then(|| health::pace(node, self.nodes.all().iter().map(Arc::as_ref)));
+        let (name, now) = (node.metadata.name.as_str(), Instant::now());
+        let mut reports = self.lock();
+        let Some(report) = reports.get_mut(name) else { return EvictionHold::ForCluster };
+        let since = report.evictable_since.take().unwrap_or(now);
+        let pause = match pace {
+            None | Some(Pace::Cancelled) => return EvictionHold::ForCluster,
+            Some(_) if health::is_evicting(node) => return EvictionHold::No,
+            Some(Pace::Stopped) => return EvictionHold::ForCluster,
+            Some(Pace::Slow) => EVICTION_PAUSE_SLOW,
+            Some(Pace::Normal) => EVICTION_PAUSE,
+        };
+        report.evictable_since = Some(since);
+        drop(reports);
+        let (region, zone) = health::zone(node);
+        let zone = (region.to_owned(), zone.to_owned());
+        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        // A node keeps its turn if the write of its taint fails.
+        let turn =
+            turns.get(&zone).filter(|(other, _)| other != name).map_or(now, |(_, began)| *began + pause);
+        let at = turn.max(since + JUDGEMENT_PAUSE);
+        if now < at {
+            return EvictionHold::Until(at);
+        }
+        turns.retain(|_, (_, began)| now - *began < EVICTION_PAUSE_SLOW);
+        turns.insert(zone, (name.to_owned(), now));
+        EvictionHold::No
+    }
+
+    /// Marks the pods of a node that is not ready as not ready, so that they are no longer endpoints. While the node
+    /// reports, this happens once, and its agent has the last word.
+    async fn mark_pods(&self, node: &Node, plan: &Plan, report: &Report) -> Result<(), kube::Error> {
+        let (name, is_silent) = (node.metadata.name.as_str(), plan.wake_at.is_none());
+        let has_failed =
+            is_silent || (plan.readiness != Readiness::Ready && node.condition("Ready").is_some());
+        if has_failed && (is_silent || !report.are_pods_marked) {
+            let mut outcome = Ok(());
+            for pod in self.pods.group(&on_node(name)).iter().filter(|pod| pod.ready()) {
+                outcome = outcome.and(self.mark_pod(pod).await);
+            }
+            outcome?;
+        }
+        if let Some(report) = self.lock().get_mut(name) {
+            report.are_pods_marked = has_failed;
         }
         Ok(())
     }
 
-    /// Whether the eviction of the node's pods must wait for other nodes.
-    fn hold(&self, node: &Node, now: Timestamp) -> EvictionHold {
-        let all = self.nodes.all();
-        if !may_evict(node, all.iter().map(Arc::as_ref)) {
-            return EvictionHold::ForCluster;
-        }
-        let is_evicting =
-            |taint: &Taint| taint.effect == "NoExecute" && taint.key.starts_with("node.kubernetes.io/");
-        if health::readiness(node) == Readiness::Ready || node.spec.taints.iter().any(is_evicting) {
-            return EvictionHold::No;
-        }
-        let mut next = self.next_eviction.lock().unwrap_or_else(PoisonError::into_inner);
-        if now < *next {
-            return EvictionHold::Until(*next);
-        }
-        *next = now + EVICTION_PAUSE;
-        EvictionHold::No
-    }
-
-    /// Marks the pods of a node that is not ready as not ready, so that they are no longer endpoints.
-    async fn mark_pods_not_ready(&self, node: &str) -> Result<(), kube::Error> {
-        for pod in self.pods.group(&on_node(node)).iter().filter(|pod| pod.ready()) {
-            let condition = json!({
-                "type": "Ready",
-                "status": "False",
-                "lastTransitionTime": time::format(runtime::clock::now()),
-            });
-            self.patch_pod(pod, json!({ "conditions": [condition] })).await?;
-            let regarding = Regarding::new(&resources::PODS, &pod.metadata);
-            self.recorder.event(regarding, Severity::Warning, "NodeNotReady", "Node is not ready".to_owned());
-        }
+    async fn mark_pod(&self, pod: &Pod) -> Result<(), kube::Error> {
+        let condition = json!({
+            "type": "Ready",
+            "status": "False",
+            "lastTransitionTime": time::format(runtime::clock::now()),
+        });
+        // The agent may be back, and have written a newer status.
+        let unchanged = json!({ "resourceVersion": pod.metadata.resource_version });
+        self.patch_pod(pod, unchanged, condition).await?;
+        let regarding = Regarding::new(&resources::PODS, &pod.metadata);
+        self.recorder.event(regarding, Severity::Warning, "NodeNotReady", "Node is not ready".to_owned());
         Ok(())
     }
 
@@ -287,9 +329,11 @@ impl Lifecycle {
             return Ok(None);
         }
         self.waits.lock().unwrap_or_else(PoisonError::into_inner).insert(node.to_owned(), waits);
+        let mut outcome = Ok(());
         for (pod, _) in ends.iter().filter(|(_, at)| *at <= now) {
-            self.evict_one(pod).await?;
+            outcome = outcome.and(self.evict_one(pod).await);
         }
+        outcome?;
         Ok(ends.into_iter().filter(|(_, at)| *at > now).map(|(_, at)| at - now).min())
     }
 
@@ -299,11 +343,12 @@ impl Lifecycle {
         let condition = json!({
             "type": "DisruptionTarget",
             "status": "True",
+            "observedGeneration": pod.metadata.generation,
             "reason": "DeletionByTaintManager",
             "message": "Taint manager: deleting due to NoExecute taint",
             "lastTransitionTime": time::format(runtime::clock::now()),
         });
-        self.patch_pod(pod, json!({ "conditions": [condition] })).await?;
+        self.patch_pod(pod, json!({ "uid": pod.metadata.uid }), condition).await?;
         let options = DeleteOptions::of(&pod.metadata.uid);
         match self.client.delete(&resources::PODS, &key.namespace, &key.name, &options).await {
             Err(error) if !failure::is_not_found(&error) => Err(error),
@@ -316,9 +361,9 @@ impl Lifecycle {
         self.evictions.event(regarding, Severity::Normal, "TaintManagerEviction", text);
     }
 
-    async fn patch_pod(&self, pod: &Pod, status: Value) -> Result<(), kube::Error> {
+    async fn patch_pod(&self, pod: &Pod, precondition: Value, condition: Value) -> Result<(), kube::Error> {
         let metadata = &pod.metadata;
-        let patch = json!({ "metadata": { "uid": metadata.uid }, "status": status });
+        let patch = json!({ "metadata": precondition, "status": { "conditions": [condition] } });
         let path = (metadata.namespace.as_str(), metadata.name.as_str(), "status");
         match self.client.patch(&resources::PODS, path, PatchKind::Strategic, &patch).await {
             Err(error) if !failure::is_not_found(&error) => Err(error),

@@ -1,11 +1,14 @@
-//! What happens to the pods of a node after an outage of the servers, and after the deletion of its object.
+//! What happens to the pods of a node when it fails, after an outage of the servers, and after the deletion of its object.
 
 use std::time::Duration;
 
-use serde_json::json;
+use http::{Request, Response};
+use kube::client::Body;
+use serde_json::{Value, json};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Api, add_node, lead, pass};
-use crate::Controller;
+use crate::{Controller, Options};
 
 fn report(api: &Api, node: &str, ready: &str) {
     let now = values::time::format(runtime::clock::now());
@@ -19,6 +22,176 @@ async fn pass_reporting(api: &Api, seconds: u64) {
         report(api, "good", "True");
         report(api, "bad", "False");
         pass(5).await;
+    }
+}
+
+/// Creates a ready pod. It tolerates no taint, or every taint for some seconds.
+fn add_pod(api: &Api, name: &str, node: &str, seconds: Option<u64>) {
+    let tolerations: Vec<Value> =
+        seconds.iter().map(|seconds| json!({ "operator": "Exists", "tolerationSeconds": seconds })).collect();
+    let status = json!({ "conditions": [{ "type": "Ready", "status": "True" }] });
+    api.merge(
+        "pods",
+        name,
+        json!({ "spec": { "nodeName": node, "tolerations": tolerations }, "status": status }),
+    );
+}
+
+fn is_ready(api: &Api, pod: &str) -> bool {
+    api.get("pods", pod)["status"]["conditions"][0]["status"] == "True"
+}
+
+/// Runs a controller with a server that refuses the requests whose path contains `refused`.
+fn lead_refused(api: &Api, controller: Controller, refused: &'static str) -> DropGuard {
+    let client = api.client();
+    let service = tower::service_fn(move |request: Request<Body>| {
+        let client = client.clone();
+        async move {
+            if !request.uri().path().contains(refused) {
+                return client.send(request).await;
+            }
+            let status = json!({ "kind": "Status", "status": "Failure", "code": 403, "reason": "Forbidden" });
+            Ok(Response::builder().status(403).body(Body::from(status.to_string().into_bytes())).unwrap())
+        }
+    });
+    let (client, cancel) = (kube::Client::new(service, "default"), CancellationToken::new());
+    let options = Options { controllers: vec![controller], ..Options::new(String::new()) };
+    tokio::spawn(crate::run(|_| client.clone(), options, cancel.clone()));
+    cancel.drop_guard()
+}
+
+#[tokio::test(start_paused = true)]
+async fn pods_stay_ready_when_the_server_has_hung_for_longer_than_the_grace_period() {
+    let api = Api::new();
+    report(&api, "n", "True");
+    add_pod(&api, "p", "n", None);
+    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    pass(5).await;
+    tokio::time::advance(Duration::from_secs(45)).await;
+    pass(35).await;
+    assert!(is_ready(&api, "p"));
+    pass(15).await;
+    assert!(!is_ready(&api, "p"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_pod_is_evicted_when_all_nodes_fall_silent() {
+    let api = Api::new();
+    for name in ["a", "b", "c"] {
+        report(&api, name, "True");
+        add_pod(&api, name, name, None);
+    }
+    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    pass(100).await;
+    assert!(["a", "b", "c"].iter().all(|name| !is_ready(&api, name)));
+    assert_eq!(api.all("pods").len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_nodes_lose_their_pods_one_after_the_other() {
+    let api = Api::new();
+    for name in ["a", "b"] {
+        report(&api, name, "True");
+        add_pod(&api, name, name, None);
+    }
+    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    for (seconds, pods) in [(30, 2), (17, 1), (10, 0)] {
+        report(&api, "good", "True");
+        pass(seconds).await;
+        assert_eq!(api.all("pods").len(), pods);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_never_ready_loses_its_pods() {
+    let api = Api::new();
+    add_pod(&api, "p", "bad", Some(30));
+    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    for state in ["False", "Unknown", "False", "Unknown"] {
+        assert!(!api.get("pods", "p").is_null());
+        report(&api, "good", "True");
+        report(&api, "bad", state);
+        pass(10).await;
+    }
+    assert!(api.get("pods", "p").is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_keeps_its_pods_until_its_first_report_is_overdue() {
+    let api = Api::new();
+    api.merge("nodes", "new", json!({}));
+    add_pod(&api, "p", "new", None);
+    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    for is_there in [true, true, false] {
+        report(&api, "good", "True");
+        pass(25).await;
+        assert_eq!((is_ready(&api, "p"), api.all("pods").len()), (is_there, usize::from(is_there)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_agent_of_a_node_that_reports_has_the_last_word_on_its_pods() {
+    let api = Api::new();
+    report(&api, "n", "True");
+    add_pod(&api, "p", "n", None);
+    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    for expect in [false, true] {
+        pass(1).await;
+        add_pod(&api, "p", "n", None);
+        report(&api, "n", "Unknown");
+        pass(1).await;
+        assert_eq!(is_ready(&api, "p"), expect);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_cannot_be_written_does_not_hold_back_the_others() {
+    for controller in [Controller::NodeLifecycle, Controller::PodGc] {
+        let api = Api::new();
+        ["guarded", "plain"].into_iter().for_each(|name| add_pod(&api, name, "n", None));
+        if controller == Controller::NodeLifecycle {
+            report(&api, "n", "Unknown");
+        }
+        let _leading = lead_refused(&api, controller, "/pods/guarded");
+        for _ in 0..2 {
+            report(&api, "good", "True");
+            pass(25).await;
+        }
+        assert!(api.get("pods", "plain").is_null() && is_ready(&api, "guarded"), "{controller:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_pod_that_no_agent_ends_is_failed_and_removed() {
+    let api = Api::new();
+    let off = json!({ "taints": [{ "key": "node.kubernetes.io/out-of-service", "effect": "NoExecute" }] });
+    for (name, ready) in [("off", "Unknown"), ("on", "True")] {
+        report(&api, name, ready);
+        api.merge("nodes", name, json!({ "spec": off }));
+    }
+    for (name, node) in [("unscheduled", ""), ("off", "off"), ("on", "on")] {
+        let deleted = json!({ "deletionTimestamp": "2026-01-01T00:00:00Z" });
+        api.merge("pods", name, json!({ "metadata": deleted, "spec": { "nodeName": node } }));
+    }
+    // The status is written first, so a refusal of it keeps the pods.
+    let leading = lead_refused(&api, Controller::PodGc, "/status");
+    pass(25).await;
+    assert_eq!(api.all("pods").len(), 3);
+    drop(leading);
+    let _leading = lead(&api, &[Controller::PodGc]);
+    pass(25).await;
+    assert_eq!(api.all("pods"), [api.get("pods", "on")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_old_labels_of_a_node_follow_the_new_ones() {
+    let api = Api::new();
+    add_node(&api, "n");
+    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    for arch in ["amd64", "arm64"] {
+        api.merge("nodes", "n", json!({ "metadata": { "labels": { "kubernetes.io/arch": arch } } }));
+        pass(1).await;
+        assert_eq!(api.get("nodes", "n")["metadata"]["labels"]["beta.kubernetes.io/arch"], arch);
     }
 }
 

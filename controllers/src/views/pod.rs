@@ -177,6 +177,7 @@ impl Toleration {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct PodStatus {
     pub(crate) phase: String,
+    pub(crate) reason: Box<str>,
     pub(crate) resource_claim_statuses: Box<[DeviceClaim]>,
     #[serde(deserialize_with = "runtime::exact")]
     pub(crate) conditions: Vec<Condition>,
