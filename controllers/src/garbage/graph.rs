@@ -271,7 +271,8 @@ impl Graph {
             found.wrong.push(WrongNamespace { dependent, reference });
             return true;
         }
-        !owner.matches(reference)
+        // A dependent that arrives during a foreground deletion would block it for ever.
+        !owner.matches(reference) || (owner.foreground() && dependent.blocks(&reference.uid))
     }
 
     /// Checks the references to an owner that was observed after its dependents.
@@ -410,6 +411,7 @@ mod tests {
         check(&[("o", ""), ("d<!o", ""), ("o?", "d o"), ("o?", ""), ("-d", "o")]);
         check(&[("o", ""), ("d<!o", ""), ("o?", "d o"), ("d<o", "o")]);
         check(&[("o", ""), ("d<!o", ""), ("o?", "d o"), ("d", "o"), ("-o", "")]);
+        check(&[("o", ""), ("d<!o", ""), ("o?", "d o"), ("late<!o", "late")]);
     }
 
     #[test]

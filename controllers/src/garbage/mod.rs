@@ -279,6 +279,11 @@ impl Collector {
         let owner = match self.client.get_metadata(&resource, namespace, &reference.name).await {
             Ok(owner) if owner.metadata.uid == reference.uid => owner.metadata,
             Err(error) if !failure::is_not_found(&error) => return Err(error),
+            // A version that is no longer served says nothing about an owner whose deletion no watch has reported.
+            Err(error) if failure::is_unserved(&error) && self.known.lock().get(&reference.uid).is_some() => {
+                self.monitors.refresh();
+                return Ok(Owner::UnknownKind);
+            }
             _ => {
                 self.known.lock().add_absent(reference, namespace);
                 return Ok(Owner::State(OwnerState::Dangling, true));
@@ -313,7 +318,7 @@ impl Collector {
         match self.client.get_metadata(resource, &identity.namespace, &identity.name).await {
             Ok(object) if object.metadata.uid == identity.uid => Ok(Some(object)),
             Ok(_) => Ok(None),
-            Err(error) if failure::is_not_found(&error) => Ok(None),
+            Err(error) if failure::is_not_found(&error) && !failure::is_unserved(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -402,7 +407,8 @@ impl Collector {
     ) -> Result<(), kube::Error> {
         let path = (identity.namespace.as_str(), identity.name.as_str(), "");
         match self.client.patch(resource, path, PatchKind::Strategic, strategic).await {
-            Err(error) if failure::is_not_found(&error) => return Ok(()),
+            // A dependent that keeps its reference to an orphaning owner would be deleted after it.
+            Err(error) if failure::is_not_found(&error) && !failure::is_unserved(&error) => return Ok(()),
             Err(error) if !failure::is_unsupported_media_type(&error) => return Err(error),
             Ok(_) => return Ok(()),
             Err(_) => {}

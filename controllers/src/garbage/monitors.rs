@@ -23,6 +23,8 @@ const DEFINITIONS: [&str; 2] = ["customresourcedefinitions", "apiservices"];
 const SETTLE: Duration = Duration::from_secs(1);
 /// Pause after a failed discovery.
 const RETRY: Duration = Duration::from_secs(5);
+/// Time until the next discovery if that of a group has failed. Its server can return without a change of its definition.
+const RETRY_GROUP: Duration = Duration::from_secs(30);
 /// Time after which garbage collection starts even if a resource could not be listed.
 const SYNC_MAX: Duration = Duration::from_secs(30);
 
@@ -76,18 +78,23 @@ impl Monitors {
 
     async fn refresh_all(&self) {
         loop {
-            match Catalog::read(&self.discovery).await {
+            let pause = match Catalog::read(&self.discovery).await {
                 Ok(catalog) => {
+                    let pause = (!catalog.failed.is_empty()).then_some(RETRY_GROUP);
                     self.adopt(catalog);
                     self.ready.send_replace(true);
+                    pause
                 }
                 Err(error) => {
                     tracing::debug!(%error, "discovery failed, retrying");
                     tokio::time::sleep(RETRY).await;
                     continue;
                 }
+            };
+            match pause {
+                Some(pause) => drop(tokio::time::timeout(pause, self.stale.notified()).await),
+                None => self.stale.notified().await,
             }
-            self.stale.notified().await;
             tokio::time::sleep(SETTLE).await;
         }
     }
@@ -135,7 +142,12 @@ impl Monitors {
                 served.preferred && ["delete", "list", "watch"].iter().all(|verb| served.can(verb))
             })
             // Events are numerous, own nothing and expire.
-            .filter(|served| served.resource.plural != "events")
+            .filter(|served| {
+                !matches!(
+                    (&*served.resource.group, &*served.resource.plural),
+                    ("" | "events.k8s.io", "events")
+                )
+            })
             .map(|served| served.resource.clone())
             .collect();
         let unreadable: Vec<String> =

@@ -3,6 +3,7 @@
 mod api;
 mod attachments;
 mod binding;
+mod garbage;
 mod nodes;
 mod volumes;
 mod workloads;

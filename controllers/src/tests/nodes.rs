@@ -41,23 +41,61 @@ fn is_ready(api: &Api, pod: &str) -> bool {
     api.get("pods", pod)["status"]["conditions"][0]["status"] == "True"
 }
 
-/// Runs a controller with a server that refuses the requests whose path contains `refused`.
-fn lead_refused(api: &Api, controller: Controller, refused: &'static str) -> DropGuard {
+/// Runs a controller with a server that answers itself for the paths for which `answer` has a code and a body.
+pub(super) fn lead_with(
+    api: &Api,
+    controller: Controller,
+    answer: impl Fn(&str) -> Option<(u16, Value)> + Send + 'static,
+) -> DropGuard {
     let client = api.client();
     let service = tower::service_fn(move |request: Request<Body>| {
-        let client = client.clone();
+        let (client, answer) = (client.clone(), answer(request.uri().path()));
         async move {
-            if !request.uri().path().contains(refused) {
-                return client.send(request).await;
-            }
-            let status = json!({ "kind": "Status", "status": "Failure", "code": 403, "reason": "Forbidden" });
-            Ok(Response::builder().status(403).body(Body::from(status.to_string().into_bytes())).unwrap())
+            let Some((code, body)) = answer else { return client.send(request).await };
+            Ok(Response::builder().status(code).body(Body::from(body.to_string().into_bytes())).unwrap())
         }
     });
     let (client, cancel) = (kube::Client::new(service, "default"), CancellationToken::new());
     let options = Options { controllers: vec![controller], ..Options::new(String::new()) };
     tokio::spawn(crate::run(|_| client.clone(), options, cancel.clone()));
     cancel.drop_guard()
+}
+
+/// The answer for a request that has failed.
+pub(super) fn failure(code: u16) -> (u16, Value) {
+    (code, json!({ "kind": "Status", "status": "Failure", "code": code }))
+}
+
+/// Runs a controller with a server that refuses the requests whose path contains `refused`.
+fn lead_refused(api: &Api, controller: Controller, refused: &'static str) -> DropGuard {
+    lead_with(api, controller, move |path| path.contains(refused).then(|| failure(403)))
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_zone_has_its_own_turn_and_a_disruption_cancels_no_eviction() {
+    let api = Api::new();
+    let add = |name: &str, zone: &str, ready: &str| {
+        report(&api, name, ready);
+        api.merge(
+            "nodes",
+            name,
+            json!({ "metadata": { "labels": { "topology.kubernetes.io/zone": zone } } }),
+        );
+        add_pod(&api, name, name, Some(20));
+    };
+    add("a0", "a", "True");
+    add("a1", "a", "False");
+    add("b1", "b", "False");
+    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    pass(5).await;
+    add("a2", "a", "False");
+    add("a3", "a", "False");
+    for _ in 0..2 {
+        pass(20).await;
+        report(&api, "a0", "True");
+        let pods = api.all("pods");
+        assert_eq!(Vec::from_iter(pods.iter().map(|pod| &pod["metadata"]["name"])), ["a0", "a2", "a3"]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

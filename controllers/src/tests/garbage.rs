@@ -1,0 +1,43 @@
+//! What the garbage collector does while a server does not serve a resource.
+
+use serde_json::json;
+use tokio::sync::watch;
+
+use super::nodes::{failure, lead_with};
+use super::{Api, pass};
+use crate::Controller;
+
+const VERSION: &str = "/apis/example.com/v1";
+
+#[tokio::test(start_paused = true)]
+async fn a_resource_that_is_not_served_is_neither_forgotten_nor_taken_for_deleted() {
+    let api = Api::new();
+    let (unserved, now_unserved) = watch::channel(VERSION.to_owned());
+    // The resource has the name of the built-in ones that are not followed.
+    let resource = json!({ "name": "events", "kind": "Event", "verbs": ["delete", "list", "watch"] });
+    let group =
+        json!({ "name": "example.com", "versions": [{ "groupVersion": "example.com/v1", "version": "v1" }] });
+    let _leading = lead_with(&api, Controller::GarbageCollector, move |path| match path {
+        _ if *now_unserved.borrow() == path => Some(failure(404)),
+        "/api/v1" => Some((200, json!({}))),
+        "/apis" => Some((200, json!({ "groups": [group] }))),
+        VERSION => Some((200, json!({ "resources": [resource] }))),
+        _ => None,
+    });
+    let reference = |name: &str, uid: &str| json!({ "apiVersion": "example.com/v1", "kind": "Event", "name": name, "uid": uid });
+    api.merge("events", "owner", json!({ "metadata": { "uid": "known" } }));
+    api.merge(
+        "events",
+        "stray",
+        json!({ "metadata": { "ownerReferences": [reference("absent", "unknown")] } }),
+    );
+    pass(5).await;
+    assert_eq!(api.all("events").len(), 2);
+    unserved.send_replace(format!("{VERSION}/events/owner"));
+    pass(40).await;
+    assert!(api.get("events", "stray").is_null());
+    let owners = [reference("absent", "unknown"), reference("owner", "known")];
+    api.merge("events", "dependent", json!({ "metadata": { "ownerReferences": owners } }));
+    pass(10).await;
+    assert!(!api.get("events", "dependent").is_null());
+}
