@@ -182,9 +182,13 @@ impl Namespaces {
             left.estimate = self.pods_estimate(namespace, deleted_at).await?;
         }
         let background = DeleteOptions { propagation_policy: Some("Background"), ..DeleteOptions::default() };
-        if served.can("deletecollection") {
-            self.client.delete_collection(resource, namespace, &background).await?;
-        } else {
+        let is_deleted = served.can("deletecollection")
+            && match self.client.delete_collection(resource, namespace, &background).await {
+                // An aggregated server may announce more verbs than it has.
+                Err(error) if failure::is_method_not_allowed(&error) => false,
+                answer => answer.map(|_| true)?,
+            };
+        if !is_deleted {
             self.delete_each(served, namespace, &background).await?;
         }
         if !served.can("list") {

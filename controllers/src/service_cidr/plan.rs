@@ -76,6 +76,13 @@ impl Prefix {
         let differing = (self.base ^ other.base).checked_shr(bits - self.length).unwrap_or(0);
         self.ipv6 == other.ipv6 && self.length <= other.length && differing == 0
     }
+
+    /// Whether a Service can have the address: it is neither the first one of the range nor, for IPv4, the last.
+    fn offers(self, address: Prefix) -> bool {
+        let host_bits = if self.ipv6 { 128_u32 } else { 32 }.saturating_sub(self.length);
+        let is_last = !self.ipv6 && address.base.trailing_ones() >= host_bits;
+        self.contains(address) && address.base.trailing_zeros() < host_bits && !is_last
+    }
 }
 
 fn prefixes(range: &ServiceCidr) -> impl Iterator<Item = Prefix> {
@@ -124,7 +131,7 @@ fn is_needed(
     if own.iter().all(|own| rest.iter().any(|other| other.contains(*own))) {
         return false;
     }
-    let within = |prefixes: &[Prefix], address| prefixes.iter().any(|prefix| prefix.contains(address));
+    let within = |prefixes: &[Prefix], address| prefixes.iter().any(|prefix| prefix.offers(address));
     let assigned = addresses.into_iter().filter_map(|address| address.parse().ok().map(Prefix::of));
     assigned.into_iter().any(|address| within(&own, address) && !within(&rest, address))
 }
@@ -218,6 +225,8 @@ mod tests {
         check(deleted, &["b 10.0.0.0/16"], &["10.0.0.7"], "release");
         check(deleted, &["b 10.0.0.0/28"], &["10.0.0.7"], "release");
         check(deleted, &["b 10.0.0.0/28"], &["10.0.0.7", "10.0.0.77"], "Ready=False");
+        check(deleted, &["b 10.0.0.0/28"], &["10.0.0.15"], "Ready=False");
+        check(deleted, &["b 10.0.0.16/28"], &["10.0.0.16"], "Ready=False");
         check(
             "a 10.0.0.0/24,fd00::/112 protected ready deleted@00",
             &["b 10.0.0.0/16"],

@@ -9,7 +9,7 @@ use runtime::{Client, DeleteOptions, Key, View as _, failure};
 use serde_json::{Value, json};
 
 use super::Caches;
-use super::plan::{self, CleanupAction};
+use super::plan::{self, CleanupAction, Secret};
 use crate::views::ConfigMap;
 use crate::{Starter, resources};
 
@@ -55,35 +55,37 @@ impl Cleaner {
         if since.is_none_or(|since| now < since + UNUSED_MAX) {
             return Ok(());
         }
+        let mut outcome = Ok(());
         for secret in self.caches.secrets.all() {
-            let metadata = secret.metadata();
-            let account = self.caches.accounts.get(&Key::new(metadata.namespace.clone(), secret.account()));
-            let account = account.as_ref().map(|account| &***account);
-            // The pods are listed only if the token would be marked or deleted otherwise.
-            let mut fate = plan::fate(&secret, account, false, now, UNUSED_MAX);
-            if fate != CleanupAction::Keep && self.is_mounted(&metadata.namespace, &metadata.name).await? {
-                fate = CleanupAction::Keep;
+            outcome = outcome.and(self.clean_one(&secret, now).await);
+        }
+        outcome
+    }
+
+    async fn clean_one(&self, secret: &Secret, now: Timestamp) -> Result<(), kube::Error> {
+        let metadata = secret.metadata();
+        let account = self.caches.accounts.get(&Key::new(metadata.namespace.clone(), secret.account()));
+        let account = account.as_ref().map(|account| &***account);
+        // The pods are listed only if the token would be marked or deleted otherwise.
+        let mut fate = plan::fate(secret, account, false, now, UNUSED_MAX);
+        if fate != CleanupAction::Keep && self.is_mounted(&metadata.namespace, &metadata.name).await? {
+            fate = CleanupAction::Keep;
+        }
+        match fate {
+            CleanupAction::Keep => {}
+            CleanupAction::Mark(day) => {
+                let label = json!({"metadata": {"uid": metadata.uid, "labels": {plan::INVALID_SINCE: day}}});
+                let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
+                let answer = self.client.patch(&resources::SECRETS, place, PatchKind::Merge, &label).await;
+                ignore_outdated(answer.map(drop))?;
             }
-            match fate {
-                CleanupAction::Keep => {}
-                CleanupAction::Mark(day) => {
-                    let label =
-                        json!({"metadata": {"uid": metadata.uid, "labels": {plan::INVALID_SINCE: day}}});
-                    let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
-                    let answer =
-                        self.client.patch(&resources::SECRETS, place, PatchKind::Merge, &label).await;
-                    ignore_outdated(answer.map(drop))?;
+            CleanupAction::Delete => {
+                let mut options = DeleteOptions::of(&metadata.uid);
+                if let Some(preconditions) = &mut options.preconditions {
+                    preconditions.resource_version = Some(metadata.resource_version.clone());
                 }
-                CleanupAction::Delete => {
-                    let mut options = DeleteOptions::of(&metadata.uid);
-                    if let Some(preconditions) = &mut options.preconditions {
-                        preconditions.resource_version = Some(metadata.resource_version.clone());
-                    }
-                    let (namespace, name) = (&metadata.namespace, &metadata.name);
-                    ignore_outdated(
-                        self.client.delete(&resources::SECRETS, namespace, name, &options).await,
-                    )?;
-                }
+                let (namespace, name) = (&metadata.namespace, &metadata.name);
+                ignore_outdated(self.client.delete(&resources::SECRETS, namespace, name, &options).await)?;
             }
         }
         Ok(())
