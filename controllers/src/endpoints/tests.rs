@@ -180,6 +180,56 @@ fn the_slices_of_an_earlier_service_are_replaced() {
 }
 
 #[test]
+fn each_family_has_its_slice_and_a_slice_that_is_being_deleted_is_replaced() {
+    let (mut web, mut slices) = (service(json!({ "ipFamilies": ["IPv4", "IPv6"] })), BTreeMap::new());
+    run(&web, "1!", &mut slices);
+    assert_eq!(print(&slices), "8080: p1!~ | :");
+    web.spec.ip_families.pop();
+    run(&web, "1!", &mut slices);
+    assert_eq!(print(&slices), "8080: p1!~");
+    slices.get_mut("s000").unwrap()["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    assert_eq!(run(&web, "1!", &mut slices), 1);
+    assert_eq!(print(&slices), "8080: p1!~ | 8080: p1!~");
+}
+
+#[test]
+fn an_endpoint_has_the_hostname_the_port_of_a_sidecar_and_the_family_of_the_service() {
+    let port = json!({ "port": 80, "protocol": "UDP", "targetPort": "http" });
+    let service = service(json!({ "ipFamilies": ["IPv6"], "ports": [port] }));
+    let container = |policy: &str, protocol: &str, number: i32| {
+        let port = json!({ "name": "http", "protocol": protocol, "containerPort": number });
+        json!({ "restartPolicy": policy, "ports": [port] })
+    };
+    for (subdomain, hostname) in [("web", json!("db-0")), ("other", Value::Null)] {
+        let pod = json!({
+            "metadata": { "name": "p", "uid": "u" },
+            "spec": {
+                "hostname": "db-0", "subdomain": subdomain, "containers": [container("", "TCP", 1)],
+                "initContainers": [container("", "UDP", 2), container("Always", "UDP", 3)],
+            },
+            "status": { "podIPs": [{ "ip": "10.1.0.1" }, { "ip": "fd00::1" }] },
+        });
+        let pods: [Arc<Pod>; 1] = [Arc::new(serde_json::from_value(pod).unwrap())];
+        let Some(subsets::Action::Create(tree)) = subsets::plan(&service, &pods, None, None) else {
+            panic!("no object")
+        };
+        let address = &tree["subsets"][0]["notReadyAddresses"][0];
+        assert_eq!((&address["ip"], &address["hostname"]), (&json!("fd00::1"), &hostname));
+        assert_eq!(tree["subsets"][0]["ports"][0]["port"], 3);
+        let view = slices::View {
+            service: &service,
+            pods: &pods,
+            zones: &BTreeMap::new(),
+            slices: &[],
+            trigger: None,
+        };
+        let mut written = BTreeMap::new();
+        apply(&mut written, slices::plan(&view));
+        assert_eq!(written["s000"]["endpoints"][0]["hostname"], hostname);
+    }
+}
+
+#[test]
 fn each_subset_keeps_its_share_of_a_thousand_addresses() {
     let named = service(json!({ "ports": [{ "port": 80, "protocol": "TCP", "targetPort": "http" }] }));
     let words: String = (0..1250).map(|at| format!("{at}!:{} ", if at < 1000 { 81 } else { 82 })).collect();
