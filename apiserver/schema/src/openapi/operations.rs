@@ -82,7 +82,7 @@ pub(super) const COLLECTION: [Operation; 3] = [
     },
     Operation {
         method: "delete",
-        word: "deleteCollection",
+        word: "delete",
         action: "deletecollection",
         verb: "deletecollection",
         parameters: DELETING,
@@ -134,7 +134,7 @@ pub(super) struct Subject<'a> {
     pub(super) kind: (&'a str, &'a str, &'a str),
     pub(super) definition: Option<&'a str>,
     pub(super) list: Option<&'a str>,
-    /// The end of the operation's id: `NamespacedDeploymentScale`.
+    /// The kind and the subresource in the operation's id: `DeploymentScale`.
     pub(super) suffix: String,
     /// Custom resources have neither protobuf nor strategic merge patches.
     pub(super) is_custom: bool,
@@ -200,9 +200,8 @@ pub(super) fn insert(
     let namespaced = path.contains("{namespace}");
     let mut item = Object::new();
     for operation in operations.iter().filter(|operation| verbs.contains(&operation.verb)) {
-        let word =
-            if namespaced { format!("{}Namespaced", operation.word) } else { operation.word.to_owned() };
-        item.insert(operation.method.to_owned(), write(operation, subject, &word, wanted));
+        let id = operation_id(operation, subject, &path, paths);
+        item.insert(operation.method.to_owned(), write(operation, subject, &id, wanted));
     }
     if item.is_empty() {
         return;
@@ -222,7 +221,37 @@ pub(super) fn insert(
     }
 }
 
-fn write(operation: &Operation, subject: &Subject<'_>, word: &str, wanted: &mut Vec<String>) -> Tree {
+/// Returns the id from which generated clients take the name of a method: `deleteAppsV1CollectionNamespacedDeployment`.
+/// `known` has the namespaced paths of the resource, if there are any.
+fn operation_id(operation: &Operation, subject: &Subject<'_>, path: &str, known: &Object) -> String {
+    let (base, last) = path.rsplit_once('/').unwrap_or_default();
+    let connects = base.ends_with("{name}") && matches!(last, "attach" | "exec" | "portforward" | "proxy");
+    let (verb, detail) = match operation.verb {
+        _ if connects => ("connect", identifier(operation.method, true)),
+        "deletecollection" => (operation.word, "Collection".to_owned()),
+        _ => (operation.word, String::new()),
+    };
+    let scope = if path.contains("{namespace}") { "Namespaced" } else { "" };
+    let is_everywhere = known.contains_key(&format!("{base}/namespaces/{{namespace}}/{last}"));
+    let end = if is_everywhere { "ForAllNamespaces" } else { "" };
+    let (group, version) = subject.place;
+    let place = identifier(&format!("{}.{version}", short_group(group)), true);
+    format!("{verb}{place}{detail}{scope}{}{end}", subject.suffix)
+}
+
+fn description(operation: &Operation, kind: &str) -> String {
+    match operation.verb {
+        "list" => format!("Lists or watches {kind} objects."),
+        "create" => format!("Creates one {kind}."),
+        "deletecollection" => format!("Deletes all selected {kind} objects."),
+        "get" => format!("Returns the {kind}."),
+        "update" => format!("Replaces the {kind}."),
+        "patch" => format!("Changes a part of the {kind}."),
+        _ => format!("Deletes the {kind}."),
+    }
+}
+
+fn write(operation: &Operation, subject: &Subject<'_>, id: &str, wanted: &mut Vec<String>) -> Tree {
     let (group, version, kind) = subject.kind;
     let parameters: Vec<Tree> =
         operation.parameters.iter().map(|(name, ty)| query_parameter(name, ty)).collect();
@@ -234,7 +263,8 @@ fn write(operation: &Operation, subject: &Subject<'_>, word: &str, wanted: &mut 
     let media: &[&str] = if subject.is_custom { &CUSTOM_MEDIA_TYPES } else { &MEDIA_TYPES };
     let patches: &[&str] = if subject.is_custom { &PATCH_TYPES[..3] } else { &PATCH_TYPES };
     let mut written = json!({
-        "operationId": format!("{word}{}{}", group_word(subject.place), subject.suffix),
+        "description": description(operation, kind),
+        "operationId": id,
         "responses": {
             "200": {"description": "OK", "content": content(media, answer, wanted)},
             "401": {"description": "Unauthorized"},
@@ -278,14 +308,49 @@ fn query_parameter(name: &str, ty: &str) -> Tree {
     json!({"name": name, "in": "query", "schema": {"type": ty, "uniqueItems": true}})
 }
 
-/// Returns the group in the operation's id: `AppsV1`, `CoreV1`, `RbacAuthorizationV1`.
-fn group_word((group, version): (&str, &str)) -> String {
-    let group = if group.is_empty() { "core" } else { group.trim_end_matches(".k8s.io") };
-    let words = group.split('.').chain([version]);
-    words.map(|word| word[..1].to_uppercase() + &word[1..]).collect()
+fn short_group(group: &str) -> &str {
+    if group.is_empty() { "core" } else { group.trim_end_matches(".k8s.io") }
+}
+
+/// Joins the words of a name in camel case: `rbac.authorization` becomes `rbacAuthorization`.
+fn identifier(name: &str, begins_upper: bool) -> String {
+    let mut is_upper = begins_upper;
+    let mut joined = String::new();
+    for (index, letter) in name.chars().enumerate() {
+        let is_kept = letter.is_ascii_alphabetic() || (index > 0 && letter.is_ascii_digit());
+        if is_kept {
+            joined.push(if is_upper { letter.to_ascii_uppercase() } else { letter });
+        }
+        is_upper = !is_kept;
+    }
+    joined
 }
 
 fn tag((group, version): (&str, &str)) -> String {
-    let group = if group.is_empty() { "core" } else { group.trim_end_matches(".k8s.io") };
-    format!("{}_{version}", group.replace('.', "_"))
+    format!("{}_{}", identifier(short_group(group), false), identifier(version, false))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn operations_are_named_as_generated_clients_expect() {
+        let mut all = Object::new();
+        tables::resources().iter().for_each(|resource| paths(resource, &mut all, &mut Vec::new()));
+        let pods = "/api/v1/namespaces/{namespace}/pods";
+        let roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
+        for (path, rest, method, id) in [
+            (pods, "", "get", "listCoreV1NamespacedPod"),
+            (pods, "", "delete", "deleteCoreV1CollectionNamespacedPod"),
+            (pods, "/{name}/status", "put", "replaceCoreV1NamespacedPodStatus"),
+            (pods, "/{name}/exec", "post", "connectCoreV1PostNamespacedPodExec"),
+            ("/api/v1/pods", "", "get", "listCoreV1PodForAllNamespaces"),
+            (roles, "", "get", "listRbacAuthorizationV1ClusterRole"),
+        ] {
+            assert_eq!(all[&format!("{path}{rest}")][method]["operationId"], id);
+        }
+        assert_eq!(all[roles]["get"]["tags"], json!(["rbacAuthorization_v1"]));
+        assert_eq!(identifier("cert-manager.io.v1", true), "CertManagerIoV1");
+    }
 }
