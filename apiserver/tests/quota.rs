@@ -127,3 +127,20 @@ async fn a_quota_without_counted_usage_refuses_new_objects() {
         "secrets \"a\" is forbidden: status unknown for quota: q, resources: count/secrets"
     );
 }
+
+#[tokio::test]
+async fn a_claim_for_more_devices_than_the_quota_has_is_refused() {
+    let (of_class, extended) = ("gpu.deviceclass.resource.k8s.io/devices", "requests.example.com/gpu");
+    let api = crowd(json!({of_class: "2", extended: "9"}), json!({of_class: "0", extended: "0"})).await;
+    let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "example.com/gpu"}});
+    assert_eq!(ask(&api, "POST", "/apis/resource.k8s.io/v1/deviceclasses", class).await.0, 201);
+    for (count, code) in [(1, 201), (8, 403)] {
+        let request = json!({"name": "r", "exactly": {"deviceClassName": "gpu", "count": count}});
+        let claim =
+            json!({"metadata": {"name": format!("c{count}")}, "spec": {"devices": {"requests": [request]}}});
+        let (got, answer) =
+            ask(&api, "POST", "/apis/resource.k8s.io/v1/namespaces/crowd/resourceclaims", claim).await;
+        assert_eq!(got, code, "{answer}");
+    }
+    assert_eq!(used(&api).await, json!({of_class: "1", extended: "1"}));
+}

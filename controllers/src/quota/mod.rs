@@ -21,6 +21,8 @@ use crate::{Starter, resources};
 
 /// Longest time between two counts of a quota.
 const RESYNC: Duration = Duration::from_secs(300);
+/// The same while a limited resource is not served. Its objects are refused until the count that follows its definition.
+const RESYNC_UNKNOWN: Duration = Duration::from_secs(30);
 /// Pause after the deletion of an object, so that one count serves many deletions.
 const SETTLE: Duration = Duration::from_millis(100);
 const WORKERS: usize = 5;
@@ -67,7 +69,9 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>) -> UsageListen
     pods.on_change(move |change| {
         let (Some(old), Some(new)) = (change.old, change.new) else { return };
         let changed = old.metadata.generation != new.metadata.generation;
-        if changed || (new.terminal() && !old.terminal()) {
+        // The usage of a resized pod falls only when its status reports the new amounts.
+        let may_be_resized = new.metadata.generation > 1 && !new.metadata.deleting();
+        if changed || may_be_resized || (new.terminal() && !old.terminal()) {
             ended.reduced("", "pods", &new.metadata.namespace);
         }
     });
@@ -84,7 +88,7 @@ impl Reconcile for Quotas {
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let Some(mut quota) = self.read(key).await? else { return Ok(Next::Change) };
-        let found = self.count_all(key, &quota).await?;
+        let found = self.count_all(key, &quota).await;
         let status = quota::recount(&quota, &found, runtime::clock::now());
         if status != quota["status"] {
             quota["status"] = status;
@@ -95,7 +99,8 @@ impl Reconcile for Quotas {
                 answer => answer.map(drop)?,
             }
         }
-        Ok(Next::After(RESYNC))
+        let is_complete = found.counts.iter().all(|(_, count)| count.is_some());
+        found.error.map_or(Ok(Next::After(if is_complete { RESYNC } else { RESYNC_UNKNOWN })), Err)
     }
 }
 
@@ -108,23 +113,44 @@ impl Quotas {
         Ok(list.items.into_iter().next())
     }
 
-    /// Lists everything that the quota limits. The quota must have been read before.
-    async fn count_all(&self, key: &Key, quota: &Value) -> Result<NamespaceObjects, kube::Error> {
+    /// Lists everything that the quota limits. The quota must have been read before. A resource that cannot be listed does
+    /// not stop the count of the others.
+    async fn count_all(&self, key: &Key, quota: &Value) -> NamespaceObjects {
         let mut found = NamespaceObjects::default();
         let names: Vec<&String> =
             quota["spec"]["hard"].as_object().into_iter().flatten().map(|(name, _)| name).collect();
         for (group, plural) in quota::measured() {
             if names.iter().any(|name| quota::tracks(group, plural, name)) {
                 let resource = Resource::namespaced(group, "v1", plural, "");
-                let list: List<Value> = self.client.list(&resource, &key.namespace, &[]).await?;
-                found.objects.push(((group.to_owned(), plural.to_owned()), list.items));
+                if let Err(error) = self.list(&resource, key, &mut found).await {
+                    found.fail((group.to_owned(), plural.to_owned()), error);
+                }
             }
         }
         for (group, plural) in names.iter().filter_map(|name| quota::is_counted_alone(name)) {
-            let count = self.count(key, &group, &plural).await?;
-            found.counts.push(((group, plural), count));
+            match self.count(key, &group, &plural).await {
+                Ok(count) => found.counts.push(((group, plural), count)),
+                Err(error) => found.fail((group, plural), error),
+            }
         }
-        Ok(found)
+        found
+    }
+
+    /// Adds the objects of a resource, and for ResourceClaims the classes that name their extended resources.
+    async fn list(
+        &self,
+        resource: &Resource,
+        key: &Key,
+        found: &mut NamespaceObjects,
+    ) -> Result<(), kube::Error> {
+        let name = |resource: &Resource| (resource.group.to_string(), resource.plural.to_string());
+        let list: List<Value> = self.client.list(resource, &key.namespace, &[]).await?;
+        if !list.items.is_empty() && name(resource) == name(&resources::RESOURCE_CLAIMS) {
+            let classes: List<Value> = self.client.list(&resources::DEVICE_CLASSES, "", &[]).await?;
+            found.objects.push((name(&resources::DEVICE_CLASSES), classes.items));
+        }
+        found.objects.push((name(resource), list.items));
+        Ok(())
     }
 
     /// The number of objects. A list with one object contains the number of the remaining ones.
@@ -143,6 +169,11 @@ impl Quotas {
             match list {
                 Err(error) if failure::is_not_found(&error) || failure::is_method_not_allowed(&error) => {}
                 Err(error) => return Err(error),
+                // An aggregated server need not say how many objects remain.
+                Ok(list) if list.items.len() == 1 && list.metadata.remaining_item_count == 0 => {
+                    let all = self.client.list_metadata(&resource, &key.namespace).await?;
+                    return Ok(Some(all.items.len() as u64));
+                }
                 Ok(list) => {
                     let shown = list.items.len() as u64;
                     return Ok(Some(shown + list.metadata.remaining_item_count));
@@ -184,6 +215,16 @@ struct NamespaceObjects {
     objects: Vec<((String, String), Vec<Value>)>,
     /// Numbers of objects by group and plural name.
     counts: Vec<((String, String), Option<u64>)>,
+    /// The resources that could not be listed, and the error of the last one.
+    failed: Vec<(String, String)>,
+    error: Option<kube::Error>,
+}
+
+impl NamespaceObjects {
+    fn fail(&mut self, resource: (String, String), error: kube::Error) {
+        self.failed.push(resource);
+        self.error = Some(error);
+    }
 }
 
 impl CountedObjects for NamespaceObjects {
@@ -193,6 +234,10 @@ impl CountedObjects for NamespaceObjects {
 
     fn count(&self, group: &str, plural: &str) -> Option<u64> {
         find(&self.counts, group, plural).copied().flatten()
+    }
+
+    fn failed(&self) -> &[(String, String)] {
+        &self.failed
     }
 }
 

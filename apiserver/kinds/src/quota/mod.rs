@@ -5,6 +5,7 @@
 //!
 //! Upstream: `pkg/quota/v1/evaluator/core`, `k8s.io/apiserver/pkg/admission/plugin/resourcequota`.
 
+mod devices;
 mod pod;
 mod scope;
 mod usage;
@@ -17,7 +18,7 @@ use serde_json::{Map, Value, json};
 
 use crate::Subresource;
 use crate::quantity::{self, Quantity};
-use crate::tree::{at, map_at, set, str_at};
+use crate::tree::{at, by_text, map_at, set, str_at};
 
 pub use usage::{is_counted_alone, measured, tracks, usage};
 
@@ -28,10 +29,28 @@ pub type Amount = Quantity;
 pub type Amounts = BTreeMap<String, Amount>;
 
 /// Resources that quotas do not count, because they are not stored or are events.
-const IGNORED: [&str; 3] = ["bindings", "componentstatuses", "events"];
+const IGNORED: [(&str, &str); 5] = [
+    ("", "bindings"),
+    ("", "componentstatuses"),
+    ("", "events"),
+    ("authorization.k8s.io", "localsubjectaccessreviews"),
+    ("events.k8s.io", "events"),
+];
+
+/// The other objects on which the usage of a ResourceClaim depends.
+pub trait Related {
+    /// The `extendedResourceName` of a DeviceClass.
+    fn extended_resource(&self, class: &str) -> Option<String>;
+
+    /// A pod in the namespace of the claim.
+    fn pod(&self, name: &str) -> Option<Value>;
+
+    /// The ResourceClaims in that namespace that have an owner with this uid.
+    fn claims_of(&self, uid: &str) -> Vec<Value>;
+}
 
 /// The parts of a write that quotas depend on.
-#[derive(Debug, Clone, Copy)]
+#[derive(Clone, Copy)]
 #[allow(missing_docs, reason = "the other fields are explained by their names and types")]
 pub struct Write<'a> {
     pub group: &'a str,
@@ -42,6 +61,7 @@ pub struct Write<'a> {
     pub object: &'a Value,
     /// The object before the write; absent on create.
     pub old: Option<&'a Value>,
+    pub related: &'a dyn Related,
     /// The time of the write. Pods whose grace period has ended by then have no usage.
     pub now: Timestamp,
 }
@@ -52,7 +72,7 @@ pub type Change = (usize, Value);
 impl Write<'_> {
     /// Whether this kind of write can change the usage.
     pub fn counts(&self) -> bool {
-        if IGNORED.contains(&self.plural) {
+        if IGNORED.contains(&(self.group, self.plural)) {
             return false;
         }
         match (self.group, self.plural, self.sub, self.old) {
@@ -61,14 +81,15 @@ impl Write<'_> {
                 pod::is_terminating(old) != pod::is_terminating(self.object)
             }
             ("", "persistentvolumeclaims", Subresource::Status, Some(_))
-            | ("", "services" | "persistentvolumeclaims", Subresource::None, Some(_)) => true,
+            | ("", "services" | "persistentvolumeclaims", Subresource::None, Some(_))
+            | ("resource.k8s.io", "resourceclaims", Subresource::None, Some(_)) => true,
             (_, _, Subresource::None, None) => true,
             _ => false,
         }
     }
 
     fn usage(&self, object: &Value) -> Amounts {
-        usage(self.group, self.plural, object, self.now)
+        usage(self.group, self.plural, object, self.related, self.now)
     }
 
     fn falls_under(&self, quota: &Value, object: &Value) -> bool {
@@ -186,24 +207,67 @@ fn printed(amounts: &Amounts) -> Map<String, Value> {
 
 /// The objects that [`recount`] counts.
 pub trait CountedObjects {
-    /// The objects of a resource in the quota's namespace.
+    /// The objects of a resource in the quota's namespace, or all DeviceClasses.
     fn objects(&self, group: &str, plural: &str) -> Vec<&Value>;
 
     /// The number of objects of a resource in the namespace, or `None` when the resource does not exist.
     fn count(&self, group: &str, plural: &str) -> Option<u64>;
+
+    /// The group and plural of the resources that could not be read.
+    fn failed(&self) -> &[(String, String)];
 }
 
-/// Returns the status of a quota, with all usage counted again. Unknown resources are left out.
+/// The [`Related`] objects of a recount.
+struct RelatedIndex<'a> {
+    classes: BTreeMap<&'a str, &'a Value>,
+    pods: BTreeMap<&'a str, &'a Value>,
+    claims: BTreeMap<&'a str, Vec<&'a Value>>,
+}
+
+impl<'a> RelatedIndex<'a> {
+    fn new(counted: &'a dyn CountedObjects) -> Self {
+        let mut claims: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
+        for claim in counted.objects("resource.k8s.io", "resourceclaims") {
+            if let Some(owner) = devices::extended_owner(claim) {
+                claims.entry(str_at(owner, "uid")).or_default().push(claim);
+            }
+        }
+        let by_name = |group, plural| by_text(counted.objects(group, plural), "metadata.name");
+        Self { classes: by_name("resource.k8s.io", "deviceclasses"), pods: by_name("", "pods"), claims }
+    }
+}
+
+impl Related for RelatedIndex<'_> {
+    fn extended_resource(&self, class: &str) -> Option<String> {
+        at(self.classes.get(class)?, "spec.extendedResourceName")?.as_str().map(str::to_owned)
+    }
+
+    fn pod(&self, name: &str) -> Option<Value> {
+        self.pods.get(name).copied().cloned()
+    }
+
+    fn claims_of(&self, uid: &str) -> Vec<Value> {
+        self.claims.get(uid).into_iter().flatten().copied().cloned().collect()
+    }
+}
+
+/// Returns the status of a quota, with all usage counted again. Unknown resources are left out, and those that
+/// could not be read keep their usage.
 pub fn recount(quota: &Value, counted: &dyn CountedObjects, now: Timestamp) -> Value {
     let hard = resources_at(quota, "spec.hard");
-    let mut used: Amounts = hard.keys().map(|name| (name.clone(), Quantity::ZERO)).collect();
+    let is_known = |name: &&String| {
+        is_counted_alone(name).is_some()
+            || measured().iter().any(|(group, plural)| tracks(group, plural, name))
+    };
+    let mut used: Amounts = hard.keys().filter(is_known).map(|name| (name.clone(), Quantity::ZERO)).collect();
+    let related = RelatedIndex::new(counted);
     for (group, plural) in usage::measured() {
         if !hard.keys().any(|name| tracks(group, plural, name)) {
             continue;
         }
         for object in counted.objects(group, plural) {
             if scope::covers(quota, group, plural, object) {
-                add_tracked(&mut used, &usage(group, plural, object, now));
+                add_tracked(&mut used, &usage(group, plural, object, &related, now));
             }
         }
     }
@@ -219,6 +283,15 @@ pub fn recount(quota: &Value, counted: &dyn CountedObjects, now: Timestamp) -> V
                 used.insert(name.clone(), Quantity::new(count, quantity::DECIMAL));
             }
         }
+    }
+    let before = resources_at(quota, "status.used");
+    for name in
+        hard.keys().filter(|name| counted.failed().iter().any(|(group, plural)| tracks(group, plural, name)))
+    {
+        match before.get(name) {
+            Some(amount) => used.insert(name.clone(), amount.clone()),
+            None => used.remove(name),
+        };
     }
     let hard = map_at(quota, "spec.hard").cloned().unwrap_or_default();
     json!({"hard": hard, "used": printed(&used)})

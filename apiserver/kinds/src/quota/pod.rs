@@ -35,10 +35,16 @@ const NAMES: [&str; 11] = [
 
 /// Whether the resource with this name is one that pods use.
 pub(super) fn tracks(name: &str) -> bool {
-    let extended = name
-        .strip_prefix("requests.")
-        .is_some_and(|of| !is_native(name) || of.starts_with("deviceclass.resource.kubernetes.io/"));
-    NAMES.contains(&name) || is_huge_page(name) || name.starts_with("requests.hugepages-") || extended
+    NAMES.contains(&name)
+        || is_huge_page(name)
+        || name.starts_with("requests.hugepages-")
+        || is_extended_request(name)
+}
+
+/// Whether the name limits the requests of an extended resource.
+pub(super) fn is_extended_request(name: &str) -> bool {
+    name.strip_prefix("requests.")
+        .is_some_and(|of| !is_native(name) || of.starts_with("deviceclass.resource.kubernetes.io/"))
 }
 
 /// The usage of a pod. A pod that has terminated, or whose grace period has ended, only counts as an object.

@@ -9,7 +9,23 @@ fn now() -> Timestamp {
 }
 
 fn create<'a>(group: &'a str, plural: &'a str, object: &'a Value) -> Write<'a> {
-    Write { group, plural, sub: Subresource::None, object, old: None, now: now() }
+    Write { group, plural, sub: Subresource::None, object, old: None, related: &Unrelated, now: now() }
+}
+
+struct Unrelated;
+
+impl Related for Unrelated {
+    fn extended_resource(&self, _: &str) -> Option<String> {
+        None
+    }
+
+    fn pod(&self, _: &str) -> Option<Value> {
+        None
+    }
+
+    fn claims_of(&self, _: &str) -> Vec<Value> {
+        Vec::new()
+    }
 }
 
 fn quota(hard: Value, used: Value) -> Value {
@@ -90,6 +106,10 @@ fn objects_are_counted_by_resource_and_group() {
     check("apps", "deployments", "count/deployments.apps", true);
     check("apps", "deployments", "count/deployments", false);
     check("", "events", "count/events", false);
+    check("events.k8s.io", "events", "count/events.events.k8s.io", false);
+    check("example.com", "events", "count/events.example.com", true);
+    check("example.com", "bindings", "count/bindings.example.com", true);
+    check("resource.k8s.io", "resourceclaims", "count/resourceclaims.resource.k8s.io", true);
     check("", "services", "count/services", true);
     check("", "pods", "count/pods", true);
 }
@@ -139,6 +159,10 @@ impl CountedObjects for Namespace {
     fn count(&self, _group: &str, _plural: &str) -> Option<u64> {
         self.1
     }
+
+    fn failed(&self) -> &[(String, String)] {
+        &[]
+    }
 }
 
 #[test]
@@ -164,7 +188,7 @@ fn recounting_returns_the_actual_usage() {
 fn a_claim_also_counts_for_its_storage_class() {
     let claim =
         json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1500m"}}}});
-    let used = usage("", "persistentvolumeclaims", &claim, now());
+    let used = usage("", "persistentvolumeclaims", &claim, &Unrelated, now());
     let printed: Vec<String> = used.iter().map(|(name, amount)| format!("{name}={amount}")).collect();
     assert_eq!(
         printed,
@@ -176,4 +200,134 @@ fn a_claim_also_counts_for_its_storage_class() {
             "requests.storage=2",
         ]
     );
+}
+
+/// Objects by their plural name, and the resources that could not be listed.
+struct Listed(Value, Vec<(String, String)>);
+
+impl CountedObjects for Listed {
+    fn objects(&self, _group: &str, plural: &str) -> Vec<&Value> {
+        self.0[plural].as_array().into_iter().flatten().collect()
+    }
+
+    fn count(&self, _group: &str, plural: &str) -> Option<u64> {
+        self.0[plural].as_array().map(|items| items.len() as u64)
+    }
+
+    fn failed(&self) -> &[(String, String)] {
+        &self.1
+    }
+}
+
+fn recounted(hard: Value, objects: Value) -> Value {
+    recount(&quota(hard, json!({})), &Listed(objects, Vec::new()), now())["used"].take()
+}
+
+#[test]
+fn what_is_unknown_or_unreadable_does_not_count_as_zero() {
+    assert_eq!(recounted(json!({"example.com/odd": "1", "pods": "1"}), json!({})), json!({"pods": "0"}));
+    let hard =
+        json!({"pods": "5", "services": "5", "count/pots.example.com": "5", "count/pans.example.com": "5"});
+    let quota = quota(hard, json!({"pods": "3", "services": "3", "count/pots.example.com": "3"}));
+    let failed = [("", "services"), ("example.com", "pots"), ("example.com", "pans")];
+    let listed =
+        Listed(json!({}), failed.map(|(group, plural)| (group.to_owned(), plural.to_owned())).to_vec());
+    assert_eq!(
+        recount(&quota, &listed, now())["used"],
+        json!({"pods": "0", "services": "3", "count/pots.example.com": "3"})
+    );
+}
+
+const GPUS: &str = "gpu.deviceclass.resource.k8s.io/devices";
+
+fn gpus(count: i64) -> Value {
+    json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": count})
+}
+
+#[test]
+fn a_resource_claim_counts_the_most_devices_that_it_can_get() {
+    let check = |requests: Value, expected: &str| {
+        let claim = json!({"spec": {"devices": {"requests": requests}}});
+        assert_eq!(recounted(json!({GPUS: "2"}), json!({"resourceclaims": [claim]}))[GPUS], expected);
+    };
+    check(json!([{"exactly": gpus(2)}, {"exactly": gpus(3)}]), "5");
+    check(json!([{"exactly": {"deviceClassName": "gpu", "allocationMode": "All"}}]), "32");
+    check(json!([{"firstAvailable": [gpus(1), gpus(4), {"deviceClassName": "nic", "count": 9}]}]), "4");
+    check(json!([{"exactly": {"deviceClassName": "nic", "count": 9}}]), "0");
+}
+
+#[test]
+fn devices_count_once_as_extended_resources() {
+    let (named, implicit) = ("requests.example.com/gpu", "requests.deviceclass.resource.kubernetes.io/gpu");
+    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true});
+    let claim = |name: &str, count: i64, is_extended: bool| {
+        let annotations = json!({"resource.kubernetes.io/extended-resource-claim": is_extended.to_string()});
+        json!({"metadata": {"name": name, "annotations": annotations, "ownerReferences": [owner]},
+            "spec": {"devices": {"requests": [{"exactly": gpus(count)}]}}})
+    };
+    let check = |claims: Value, (uid, in_status): (&str, &str), expected: [&str; 2]| {
+        let mut pod = pod(json!({"example.com/gpu": "2"}));
+        pod["metadata"] = json!({"name": "p", "uid": uid});
+        pod["status"] = json!({"extendedResourceClaimStatus": {"resourceClaimName": in_status}});
+        let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "example.com/gpu"}});
+        let objects = json!({"pods": [pod], "deviceclasses": [class], "resourceclaims": claims});
+        let used = recounted(json!({named: "9", implicit: "9"}), objects);
+        assert_eq!(used, json!({named: expected[0], implicit: expected[1]}), "{claims} {uid} {in_status}");
+    };
+    check(json!([claim("a", 2, true)]), ("u", ""), ["2", "2"]);
+    check(json!([claim("a", 2, true)]), ("u", "deleted"), ["2", "2"]);
+    check(json!([claim("a", 2, false)]), ("u", ""), ["4", "2"]);
+    check(json!([claim("a", 2, true)]), ("other", ""), ["4", "2"]);
+    check(json!([claim("a", 2, true), claim("b", 1, true)]), ("u", ""), ["3", "3"]);
+    check(json!([claim("a", 2, true), claim("b", 1, true)]), ("u", "b"), ["4", "3"]);
+}
+
+#[test]
+fn pods_use_what_their_containers_have_or_what_they_request_as_a_whole() {
+    let check = |pod: Value, name: &str, expected: &str| {
+        assert_eq!(recounted(json!({name: "9"}), json!({"pods": [pod]}))[name], expected, "{pod}");
+    };
+    let cpu = |amount: &str| json!({"requests": {"cpu": amount}});
+    let mut shrinking = pod(json!({"cpu": "1"}));
+    shrinking["status"] = json!({"containerStatuses": [{"name": "c", "resources": cpu("2")}]});
+    check(shrinking, "requests.cpu", "2");
+    // As in upstream, the pod-level amounts in the status do not count.
+    let whole =
+        json!({"spec": {"resources": cpu("3"), "overhead": {"cpu": "1"}}, "status": {"resources": cpu("8")}});
+    check(whole, "cpu", "4");
+    check(pod(json!({"hugepages-2Mi": "4Mi"})), "requests.hugepages-2Mi", "4Mi");
+    check(pod(json!({"ephemeral-storage": "1Ki"})), "ephemeral-storage", "1Ki");
+}
+
+#[test]
+fn a_growing_claim_is_charged_and_its_status_is_never_refused() {
+    let claim = |size: &str, allocated: &str| json!({"spec": {"resources": {"requests": {"storage": size}}}, "status": {"allocatedResources": {"storage": allocated}}});
+    let quota = quota(json!({"requests.storage": "3"}), json!({"requests.storage": "2"}));
+    let old = claim("2", "2");
+    let check = |sub, new: Value| {
+        outcome(&quota, &Write { sub, old: Some(&old), ..create("", "persistentvolumeclaims", &new) })
+    };
+    assert_eq!(check(Subresource::None, claim("3", "2")), r#"{"requests.storage":"3"}"#);
+    assert_eq!(check(Subresource::None, claim("1", "2")), "");
+    assert!(check(Subresource::None, claim("4", "2")).starts_with("exceeded quota"));
+    assert_eq!(check(Subresource::Status, claim("2", "5")), r#"{"requests.storage":"5"}"#);
+}
+
+#[test]
+fn claims_are_in_the_scope_of_every_attributes_class_that_they_name() {
+    let mut quota = quota(json!({"persistentvolumeclaims": "9"}), json!({"persistentvolumeclaims": "0"}));
+    let scope = json!({"scopeName": "VolumeAttributesClass", "operator": "In", "values": ["gold"]});
+    quota["spec"]["scopeSelector"] = json!({"matchExpressions": [scope]});
+    for (claim, is_covered) in [
+        (json!({"spec": {"volumeAttributesClassName": "gold"}}), true),
+        (json!({"status": {"currentVolumeAttributesClassName": "gold"}}), true),
+        (json!({"status": {"modifyVolumeStatus": {"targetVolumeAttributesClassName": "gold"}}}), true),
+        (json!({"spec": {"volumeAttributesClassName": "tin"}}), false),
+    ] {
+        assert_eq!(
+            !outcome(&quota, &create("", "persistentvolumeclaims", &claim)).is_empty(),
+            is_covered,
+            "{claim}"
+        );
+    }
 }

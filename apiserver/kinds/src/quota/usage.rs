@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::{Amounts, pod};
+use super::{Amounts, Related, devices, pod};
 use crate::core::claims;
 use crate::quantity::{self, Quantity};
 use crate::tree::{bool_at, int_at, list_at, map_at, str_at};
@@ -20,16 +20,17 @@ const OF_SERVICES: [&str; 4] = ["count/services", "services", "services.loadbala
 const ALIASED: [&str; 4] = ["configmaps", "replicationcontrollers", "resourcequotas", "secrets"];
 
 /// The group and plural of the kinds whose objects have individual amounts.
-pub fn measured() -> [(&'static str, &'static str); 3] {
-    [("", "pods"), ("", "services"), ("", "persistentvolumeclaims")]
+pub fn measured() -> [(&'static str, &'static str); 4] {
+    [("", "pods"), ("", "services"), ("", "persistentvolumeclaims"), ("resource.k8s.io", "resourceclaims")]
 }
 
 /// Returns the usage of an object.
-pub fn usage(group: &str, plural: &str, object: &Value, now: Timestamp) -> Amounts {
+pub fn usage(group: &str, plural: &str, object: &Value, related: &dyn Related, now: Timestamp) -> Amounts {
     match (group, plural) {
         ("", "pods") => pod::usage(object, now),
         ("", "services") => service(object),
         ("", "persistentvolumeclaims") => claim(object),
+        ("resource.k8s.io", "resourceclaims") => devices::usage(object, related, now),
         _ => names(group, plural).map(|name| (name, one())).collect(),
     }
 }
@@ -38,6 +39,7 @@ pub fn usage(group: &str, plural: &str, object: &Value, now: Timestamp) -> Amoun
 pub fn tracks(group: &str, plural: &str, resource: &str) -> bool {
     match (group, plural) {
         ("", "pods") => pod::tracks(resource),
+        ("resource.k8s.io", "resourceclaims") => devices::tracks(resource),
         ("", "services") => OF_SERVICES.contains(&resource),
         ("", "persistentvolumeclaims") => {
             let own = resource.split_once(OF_CLASS).map_or(resource, |(_, own)| own);

@@ -15,12 +15,16 @@ use super::{Operation, Review};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::codec::Codec;
 use crate::resources::storage::managed::record_status;
-use kinds::quota::{self, Write};
+use crate::resources::storage::objects::Objects;
+use kinds::quota::{self, Related, Write};
 use kinds::tree;
 use mvcc::{Key, Precondition, Revision};
 use schema::Tree;
 
 const QUOTAS: &str = "resourcequotas";
+
+/// The API group of ResourceClaims and DeviceClasses.
+const DEVICES: &str = "resource.k8s.io";
 
 /// Manager recorded in the managedFields of a charged quota.
 const MANAGER: &str = "kube-apiserver";
@@ -36,12 +40,14 @@ pub(super) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
         return Ok(());
     }
     let resource = &review.kind.resource;
+    let related = StoredObjects { objects: review.objects(), namespace: &namespace };
     let write = Write {
         group: &resource.group,
         plural: &resource.plural,
         sub: review.sub,
         object,
         old: old.filter(|_| review.operation == Operation::Update),
+        related: &related,
         now: review.context.now,
     };
     if !write.counts() {
@@ -56,6 +62,32 @@ pub(super) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
         charge(review, &quotas[index], charged)?;
     }
     Ok(())
+}
+
+/// The objects of the view that a write is decided on.
+struct StoredObjects<'a> {
+    objects: Objects<'a>,
+    namespace: &'a str,
+}
+
+impl Related for StoredObjects<'_> {
+    fn extended_resource(&self, class: &str) -> Option<String> {
+        let class = self.objects.get(DEVICES, "deviceclasses", "", class)?;
+        tree::at(&class, "spec.extendedResourceName")?.as_str().map(str::to_owned)
+    }
+
+    fn pod(&self, name: &str) -> Option<Tree> {
+        self.objects.core("pods", self.namespace, name)
+    }
+
+    fn claims_of(&self, uid: &str) -> Vec<Tree> {
+        let keys = self.objects.view.by_owner(uid).map(|entry| &entry.object.key);
+        keys.filter(|key| {
+            &*key.resource == "resourceclaims.resource.k8s.io" && &*key.namespace == self.namespace
+        })
+        .filter_map(|key| self.objects.get(DEVICES, "resourceclaims", self.namespace, &key.name))
+        .collect()
+    }
 }
 
 /// The part of a quota that says which resources it limits.
