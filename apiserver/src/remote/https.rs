@@ -3,12 +3,13 @@
 
 use super::host_roots;
 use super::proxy::{self, Stream};
+use super::url;
 use access::pki::{connect_error, trusting};
 use access::text_file;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, LOCATION};
 use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -29,6 +30,8 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Number of connections without a request that a client keeps. More requests at the same time open more connections, which
 /// are closed afterwards.
 const IDLE_MAX: usize = 16;
+/// Number of requests for one call that is redirected, as in Go.
+const REQUESTS_MAX: usize = 10;
 
 /// Why a request got no answer.
 #[derive(Debug, thiserror::Error)]
@@ -110,6 +113,19 @@ impl Credential {
 pub(crate) struct HttpsResponse {
     pub(crate) status: StatusCode,
     pub(crate) body: Bytes,
+    /// The target of a redirect that repeats the request.
+    location: Option<String>,
+}
+
+/// The redirects that a request follows. They are only those with the codes 307 and 308: the others turn a POST into a GET
+/// without a body, whose answer says nothing about what was posted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Redirects {
+    None,
+    /// Those to the same server. Upstream's client would present its credentials to any other one.
+    SameOrigin,
+    /// Those to any server with a trusted certificate.
+    Any,
 }
 
 impl Https {
@@ -172,7 +188,8 @@ impl Https {
 
     /// Sends a GET request.
     pub(crate) async fn get(&self, url: &str) -> Result<HttpsResponse, HttpsError> {
-        self.ask(None, url, Method::GET, Bytes::new(), Duration::from_secs(ANSWER_SECONDS_MAX)).await
+        let asked = self.ask(None, url, Method::GET, Bytes::new(), Redirects::None);
+        within(Duration::from_secs(ANSWER_SECONDS_MAX), asked).await
     }
 
     /// Posts a JSON document.
@@ -182,10 +199,11 @@ impl Https {
         body: Bytes,
         timeout: Duration,
     ) -> Result<HttpsResponse, HttpsError> {
-        self.ask(None, url, Method::POST, body, timeout).await
+        within(timeout, self.ask(None, url, Method::POST, body, Redirects::SameOrigin)).await
     }
 
-    /// Posts a JSON document to the server at an address; without one, to the host of the URL.
+    /// Posts a JSON document to the server at an address; without one, to the host of the URL. It follows redirects to
+    /// other servers, so it is for clients without credentials.
     pub(crate) async fn post_to(
         &self,
         address: Option<(String, u16)>,
@@ -193,22 +211,31 @@ impl Https {
         body: Bytes,
         timeout: Duration,
     ) -> Result<HttpsResponse, HttpsError> {
-        self.ask(address, url, Method::POST, body, timeout).await
+        within(timeout, self.ask(address, url, Method::POST, body, Redirects::Any)).await
     }
 
     async fn ask(
         &self,
         address: Option<(String, u16)>,
-        url: &str,
+        first: &str,
         method: Method,
         body: Bytes,
-        timeout: Duration,
+        redirects: Redirects,
     ) -> Result<HttpsResponse, HttpsError> {
-        let uri: Uri = url.parse().map_err(|_| HttpsError::Url(url.to_owned()))?;
-        match tokio::time::timeout(timeout, self.exchange(address, uri, method, body)).await {
-            Ok(answer) => answer,
-            Err(_) => Err(HttpsError::TimedOut(timeout)),
+        let mut url = first.to_owned();
+        for _ in 0..REQUESTS_MAX {
+            let uri: Uri = url.parse().map_err(|_| HttpsError::Url(url.clone()))?;
+            let address = address.clone().filter(|_| url::is_same_origin(first, &url));
+            let answer = self.exchange(address, uri, method.clone(), body.clone()).await?;
+            let Some(location) = &answer.location else { return Ok(answer) };
+            url = url::redirected(&url, location);
+            match redirects {
+                Redirects::Any => {}
+                Redirects::SameOrigin if url::is_same_origin(first, &url) => {}
+                Redirects::SameOrigin | Redirects::None => return Ok(answer),
+            }
         }
+        Err(HttpsError::Transport(format!("stopped after {REQUESTS_MAX} redirects")))
     }
 
     async fn exchange(
@@ -238,7 +265,9 @@ impl Https {
         let body = Limited::new(body, self.answer_max).collect().await;
         let body = body.map_err(|error| failed(&error))?.to_bytes();
         self.keep(address, sender);
-        Ok(HttpsResponse { status: head.status, body })
+        let repeats = matches!(head.status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
+        let location = head.headers.get(LOCATION).filter(|_| repeats).and_then(|value| value.to_str().ok());
+        Ok(HttpsResponse { status: head.status, body, location: location.map(str::to_owned) })
     }
 
     /// Sends a request to the server of its URL, and returns as soon as the answer begins. The body may last for ever.
@@ -323,6 +352,13 @@ impl Https {
         }
         idle.push((address, sender));
     }
+}
+
+async fn within<T>(
+    timeout: Duration,
+    call: impl Future<Output = Result<T, HttpsError>>,
+) -> Result<T, HttpsError> {
+    tokio::time::timeout(timeout, call).await.unwrap_or(Err(HttpsError::TimedOut(timeout)))
 }
 
 fn host_of(uri: &Uri) -> Result<&str, HttpsError> {

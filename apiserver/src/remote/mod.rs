@@ -12,8 +12,9 @@ mod https;
 mod kubeconfig;
 pub(crate) mod proxy;
 mod registered;
-mod services;
+pub(crate) mod services;
 pub mod tunnel;
+mod url;
 mod webhook;
 
 pub(crate) use agents::Agents;

@@ -6,9 +6,16 @@ use crate::resources::catalog::Catalog;
 use crate::resources::storage::codec::Codec;
 use crate::resources::storage::objects::Objects;
 use kinds::tree;
+use mvcc::{Entry, View};
 use raft_store::{Seams, Store};
 use schema::Tree;
 use schema::go::quote;
+use std::sync::Arc;
+
+/// Name of EndpointSlices in the store.
+const SLICES: &str = "endpointslices.discovery.k8s.io";
+/// The label with which a slice names its Service.
+const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// The Services of the cluster.
 #[derive(Clone, Copy)]
@@ -26,36 +33,110 @@ impl Services<'_> {
         let objects = Objects { codec: self.codec, catalog: self.catalog, view: &view };
         let service = objects.core("services", namespace, name);
         let service = service.ok_or_else(|| format!("service {} not found", quote(name)))?;
-        let endpoints = objects.core("endpoints", namespace, name).unwrap_or_default();
-        resolve(&service, &endpoints, port, self.seams.random.next())
+        let no_port = || format!("no service port {port} found for service {}", quote(name));
+        if tree::str_at(&service, "spec.type") == "ExternalName" {
+            let number = u16::try_from(port).map_err(|_| no_port())?;
+            return Ok((tree::str_at(&service, "spec.externalName").to_owned(), number));
+        }
+        let mut ports = tree::list_at(&service, "spec.ports").iter();
+        let found = ports.find(|own| tree::int_at(own, "port") == Some(port)).ok_or_else(no_port)?;
+        let mut ready = ready_endpoints(&objects, &service, tree::str_at(found, "name")).unwrap_or_default();
+        if ready.is_empty() {
+            return Err(format!("no endpoints available for service {}", quote(name)));
+        }
+        let at = usize::try_from(self.seams.random.next() % ready.len() as u64).unwrap_or(0);
+        let Endpoint { host, port, .. } = ready.swap_remove(at);
+        Ok((host, port))
     }
 }
 
-/// The address for a port of a Service: its external name, or one of its endpoints by the random number.
-fn resolve(service: &Tree, endpoints: &Tree, port: i64, random: u64) -> Result<(String, u16), String> {
-    let name = quote(tree::str_at(service, "metadata.name"));
-    let no_port = || format!("no service port {port} found for service {name}");
-    if tree::str_at(service, "spec.type") == "ExternalName" {
-        let number = u16::try_from(port).map_err(|_| no_port())?;
-        return Ok((tree::str_at(service, "spec.externalName").to_owned(), number));
+/// A ready endpoint with one of its ports.
+pub(crate) struct Endpoint {
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    /// Its `targetRef`.
+    pub(crate) target: Tree,
+}
+
+/// The ready endpoints of a Service that have the named port; those of its first IP family if there are any. `None` if the
+/// Service has neither slices nor Endpoints.
+pub(crate) fn ready_endpoints(
+    objects: &Objects<'_>,
+    service: &Tree,
+    port_name: &str,
+) -> Option<Vec<Endpoint>> {
+    let [namespace, name, uid] =
+        ["metadata.namespace", "metadata.name", "metadata.uid"].map(|path| tree::str_at(service, path));
+    let kind = objects.catalog.find("discovery.k8s.io", "v1", "endpointslices")?;
+    let family = tree::strings_at(service, "spec.ipFamilies").first().copied().unwrap_or_default();
+    let read = |entries: &[&Arc<Entry>]| {
+        let slices = entries.iter().filter_map(|entry| objects.codec.tree(kind, entry, entry.revision).ok());
+        let (first, others): (Vec<Tree>, Vec<Tree>) =
+            slices.partition(|slice| slice["addressType"] == family);
+        let ready = of_slices(&first, port_name);
+        if ready.is_empty() { of_slices(&others, port_name) } else { ready }
+    };
+    // The store has an index of owners but none of labels, so the slices of the controller are tried first.
+    let owned: Vec<_> =
+        objects.view.by_owner(uid).filter(|entry| is_slice_of(entry, namespace, name)).collect();
+    let ready = read(&owned);
+    if !ready.is_empty() {
+        return Some(ready);
     }
-    let found =
-        tree::list_at(service, "spec.ports").iter().find(|own| tree::int_at(own, "port") == Some(port));
-    let port_name = tree::str_at(found.ok_or_else(no_port)?, "name");
-    let mut addresses = Vec::new();
+    let all = slices_of(objects.view, namespace, name);
+    if all.is_empty() {
+        // No controller has mirrored them yet, or they ask not to be mirrored.
+        return objects.core("endpoints", namespace, name).map(|endpoints| of_subsets(&endpoints, port_name));
+    }
+    Some(read(&all))
+}
+
+/// The EndpointSlices of a Service. It compares one label of each slice in the namespace.
+pub(crate) fn slices_of<'a>(view: &'a View, namespace: &str, name: &str) -> Vec<&'a Arc<Entry>> {
+    view.list(SLICES, Some(namespace), None).filter(|entry| is_slice_of(entry, namespace, name)).collect()
+}
+
+fn is_slice_of(entry: &Entry, namespace: &str, name: &str) -> bool {
+    let key = &entry.object.key;
+    &*key.resource == SLICES
+        && &*key.namespace == namespace
+        && entry.object.label(SERVICE_NAME).is_some_and(|value| &**value == name)
+}
+
+/// An endpoint without the condition counts as ready.
+fn of_slices(slices: &[Tree], port_name: &str) -> Vec<Endpoint> {
+    let mut ready = Vec::new();
+    for slice in slices {
+        let Some(port) = number_of(slice, port_name) else { continue };
+        for endpoint in tree::list_at(slice, "endpoints") {
+            if let Some(host) = endpoint["addresses"][0].as_str()
+                && tree::bool_at(endpoint, "conditions.ready") != Some(false)
+            {
+                ready.push(Endpoint { host: host.to_owned(), port, target: endpoint["targetRef"].clone() });
+            }
+        }
+    }
+    ready
+}
+
+/// The ready addresses of an Endpoints object that have the named port.
+pub(crate) fn of_subsets(endpoints: &Tree, port_name: &str) -> Vec<Endpoint> {
+    let mut ready = Vec::new();
     for subset in tree::list_at(endpoints, "subsets") {
-        let port = tree::list_at(subset, "ports").iter().find(|own| tree::str_at(own, "name") == port_name);
-        let number =
-            port.and_then(|port| tree::int_at(port, "port")).and_then(|port| u16::try_from(port).ok());
-        let Some(number) = number else { continue };
-        let ips = tree::list_at(subset, "addresses").iter().map(|address| tree::str_at(address, "ip"));
-        addresses.extend(ips.map(|ip| (ip.to_owned(), number)));
+        let Some(port) = number_of(subset, port_name) else { continue };
+        ready.extend(tree::list_at(subset, "addresses").iter().map(|address| Endpoint {
+            host: tree::str_at(address, "ip").to_owned(),
+            port,
+            target: address["targetRef"].clone(),
+        }));
     }
-    if addresses.is_empty() {
-        return Err(format!("no endpoints available for service {name}"));
-    }
-    let at = usize::try_from(random % addresses.len() as u64).unwrap_or(0);
-    Ok(addresses.swap_remove(at))
+    ready
+}
+
+/// The number of a port of a slice or a subset.
+fn number_of(owner: &Tree, port_name: &str) -> Option<u16> {
+    let port = tree::list_at(owner, "ports").iter().find(|port| tree::str_at(port, "name") == port_name)?;
+    u16::try_from(tree::int_at(port, "port")?).ok()
 }
 
 #[cfg(test)]
@@ -63,22 +144,27 @@ mod tests {
     use super::*;
     use serde_json::json;
 
+    fn shown(ready: Vec<Endpoint>) -> Vec<String> {
+        ready.into_iter().map(|endpoint| format!("{}:{}", endpoint.host, endpoint.port)).collect()
+    }
+
     #[test]
-    fn services_are_resolved_to_endpoints_of_the_named_port() {
-        let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"name": "web", "port": 443}]}});
+    fn only_ready_endpoints_with_the_named_port_are_used() {
+        let web = json!([{"name": "web", "port": 8443}]);
         let endpoints = json!({"subsets": [
             {"addresses": [{"ip": "10.0.0.1"}], "ports": [{"name": "other", "port": 1}]},
-            {"addresses": [{"ip": "10.0.0.2"}, {"ip": "10.0.0.3"}], "ports": [{"name": "web", "port": 8443}]},
+            {"addresses": [{"ip": "10.0.0.2"}], "notReadyAddresses": [{"ip": "10.0.0.3"}], "ports": web},
         ]});
-        let check = |endpoints: &Tree, port, random, expect: Result<(&str, u16), &str>| {
-            let expect = expect.map(|(ip, port)| (ip.to_owned(), port)).map_err(str::to_owned);
-            assert_eq!(resolve(&service, endpoints, port, random), expect);
-        };
-        check(&endpoints, 443, 0, Ok(("10.0.0.2", 8443)));
-        check(&endpoints, 443, 1, Ok(("10.0.0.3", 8443)));
-        check(&endpoints, 80, 0, Err("no service port 80 found for service \"s\""));
-        check(&Tree::Null, 443, 0, Err("no endpoints available for service \"s\""));
-        let external = json!({"spec": {"type": "ExternalName", "externalName": "localhost"}});
-        assert_eq!(resolve(&external, &Tree::Null, 9443, 0), Ok(("localhost".to_owned(), 9443)));
+        assert_eq!(shown(of_subsets(&endpoints, "web")), ["10.0.0.2:8443"]);
+        let slices = [
+            json!({"ports": [{"name": "web"}], "endpoints": [{"addresses": ["10.0.0.1"]}]}),
+            json!({"ports": web, "endpoints": [
+                {"addresses": ["10.0.0.2", "10.0.0.9"]},
+                {"addresses": ["10.0.0.3"], "conditions": {"ready": false}},
+                {"addresses": ["10.0.0.4"], "conditions": {"ready": true}},
+            ]}),
+        ];
+        assert_eq!(shown(of_slices(&slices, "web")), ["10.0.0.2:8443", "10.0.0.4:8443"]);
+        assert!(of_slices(&slices, "other").is_empty());
     }
 }

@@ -5,6 +5,7 @@
 
 use super::https::{Https, HttpsError};
 use super::services::Services;
+use super::url;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -84,9 +85,11 @@ impl Webhook {
         let https = self.https.get_or_init(|| self.connector()).as_ref().map_err(Clone::clone)?;
         let seconds = timeout.as_secs();
         let url = match &self.place {
-            Destination::Url(url) => format!("{url}?timeout={seconds}s"),
+            Destination::Url(url) => {
+                format!("{}{}?timeout={seconds}s", url::split(url).0, url::clean(url::path(url)))
+            }
             Destination::Service { namespace, name, port, path } => {
-                let path = if path.starts_with('/') { path.clone() } else { format!("/{path}") };
+                let path = url::clean(path);
                 format!("https://{name}.{namespace}.svc:{port}{path}?timeout={seconds}s")
             }
         };

@@ -5,6 +5,7 @@
 
 use super::location::{Location, Security, agent, pod};
 use crate::handlers::registry::propose::linearizable;
+use crate::remote::services::{Endpoint, of_subsets, ready_endpoints};
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
 use crate::resources::storage::objects::Objects;
 use crate::state::context::Context;
@@ -152,52 +153,44 @@ pub(super) async fn service(context: &Context) -> ApiResult<Location> {
         };
         tree::str_at(port.ok_or_else(absent)?, "name").clone_into(&mut port_name);
     }
-    let endpoints = read("endpoints")?;
-    let is_pod = |address: &Tree| is_address_of_pod(&objects, namespace, address);
-    let candidates = addresses(&endpoints, &port_name, is_pod);
+    let endpoints = read("endpoints");
+    let mut candidates =
+        endpoints.as_ref().map(|endpoints| of_subsets(endpoints, &port_name)).unwrap_or_default();
     if candidates.is_empty() {
-        let name = if tree::list_at(&endpoints, "subsets").is_empty() {
-            target.name
-        } else {
-            context.info.path_name.as_str()
-        };
+        // Upstream's proxy reads only the Endpoints, which a Service with slices of its own does not have.
+        let sliced =
+            read("services").ok().and_then(|service| ready_endpoints(&objects, &service, &port_name));
+        if sliced.is_none() && endpoints.is_err() {
+            return Err(ApiError::not_found(&resource, target.name));
+        }
+        candidates = sliced.unwrap_or_default();
+    }
+    candidates.retain(|endpoint| is_pod(&objects, namespace, endpoint));
+    if candidates.is_empty() {
+        let has_subsets = endpoints.is_ok_and(|endpoints| !tree::list_at(&endpoints, "subsets").is_empty());
+        let name = if has_subsets { context.info.path_name.as_str() } else { target.name };
         return Err(ApiError::Unavailable(format!("no endpoints available for service {}", quote(name))));
     }
     let at = usize::try_from(context.server.seams.random.next() % candidates.len() as u64).unwrap_or(0);
-    let (host, port) = candidates[at].clone();
+    let Endpoint { host, port, .. } = candidates.swap_remove(at);
     Ok(application(allowed(context, &host).await?.to_string(), port, target.security()))
 }
 
-/// The ready addresses with a port of this name.
-fn addresses(endpoints: &Tree, port_name: &str, is_pod: impl Fn(&Tree) -> bool) -> Vec<(String, u16)> {
-    let mut found = Vec::new();
-    for subset in tree::list_at(endpoints, "subsets") {
-        let port = tree::list_at(subset, "ports").iter().find(|port| tree::str_at(port, "name") == port_name);
-        let port = port.and_then(|port| tree::int_at(port, "port")).and_then(|port| u16::try_from(port).ok());
-        let Some(port) = port else { continue };
-        let pods = tree::list_at(subset, "addresses").iter().filter(|address| is_pod(address));
-        found.extend(pods.map(|address| (tree::str_at(address, "ip").to_owned(), port)));
-    }
-    found
-}
-
-/// Whether an address belongs to a pod of the namespace. Endpoints can be written by hand, and the proxy must not reach other
+/// Whether an endpoint is a pod of the namespace. Endpoints can be written by hand, and the proxy must not reach other
 /// addresses.
-fn is_address_of_pod(objects: &Objects<'_>, namespace: &str, address: &Tree) -> bool {
-    if tree::str_at(address, "targetRef.namespace") != namespace {
+fn is_pod(objects: &Objects<'_>, namespace: &str, endpoint: &Endpoint) -> bool {
+    if tree::str_at(&endpoint.target, "namespace") != namespace {
         return false;
     }
-    let pod = objects.core("pods", namespace, tree::str_at(address, "targetRef.name"));
-    let ip = tree::str_at(address, "ip");
+    let pod = objects.core("pods", namespace, tree::str_at(&endpoint.target, "name"));
     pod.is_some_and(|pod| {
-        tree::list_at(&pod, "status.podIPs").iter().any(|own| tree::str_at(own, "ip") == ip)
+        tree::list_at(&pod, "status.podIPs").iter().any(|own| tree::str_at(own, "ip") == endpoint.host)
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     fn check(text: &str, expect: Option<(&str, &str, &str)>) {
         assert_eq!(
@@ -216,18 +209,6 @@ mod tests {
         check("ftp:a:web", None);
         check(":80", None);
         check("a:b:c:d", None);
-    }
-
-    #[test]
-    fn only_ready_pods_with_the_named_port_are_used() {
-        let endpoints = json!({"subsets": [
-            {"addresses": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.9"}], "ports": [{"name": "web", "port": 8080}]},
-            {"notReadyAddresses": [{"ip": "10.0.0.2"}], "ports": [{"name": "web", "port": 8080}]},
-            {"addresses": [{"ip": "10.0.0.3"}], "ports": [{"name": "other", "port": 1}]},
-        ]});
-        let is_pod = |address: &Tree| tree::str_at(address, "ip") != "10.0.0.9";
-        assert_eq!(addresses(&endpoints, "web", is_pod), [("10.0.0.1".to_owned(), 8080)]);
-        assert!(addresses(&endpoints, "nope", is_pod).is_empty());
     }
 
     #[test]

@@ -5,6 +5,7 @@
 use super::{RESOURCE, describe};
 use crate::handlers::connect::aggregated;
 use crate::handlers::custom::write_status;
+use crate::remote::services::{ready_endpoints, slices_of};
 use crate::remote::{AggregatedServer, ApiService, Services};
 use crate::resources::clock;
 use crate::resources::storage::objects::Objects;
@@ -37,6 +38,7 @@ struct CheckInputs {
     spec: Tree,
     service: Option<Revision>,
     endpoints: Option<Revision>,
+    slices: Vec<Revision>,
 }
 
 impl LastCheck {
@@ -51,6 +53,10 @@ impl LastCheck {
             spec: remote.spec.clone(),
             service: revision("services"),
             endpoints: revision("endpoints"),
+            slices: slices_of(&view, &remote.namespace, &remote.service)
+                .iter()
+                .map(|slice| slice.revision)
+                .collect(),
         };
         drop(view);
         if let Some((last, at, passed)) = &self.last
@@ -129,15 +135,10 @@ fn unreachable(server: &State, remote: &AggregatedServer) -> Option<Condition> {
         return Some(Condition::new("False", "ServicePortError", text));
     };
     let port_name = tree::str_at(found, "name");
-    let Some(endpoints) = objects.core("endpoints", namespace, name) else {
+    let Some(ready) = ready_endpoints(&objects, &service, port_name) else {
         let text = format!("cannot find endpointslices for {place}");
         return Some(Condition::new("False", "EndpointsNotFound", text));
     };
-    let has_address = tree::list_at(&endpoints, "subsets").iter().any(|subset| {
-        let mut ports = tree::list_at(subset, "ports").iter();
-        ports.any(|port| tree::str_at(port, "name") == port_name)
-            && !tree::list_at(subset, "addresses").is_empty()
-    });
     let text = format!("endpointslices for {place} have no addresses with port name {}", quote(port_name));
-    (!has_address).then(|| Condition::new("False", "MissingEndpoints", text))
+    ready.is_empty().then(|| Condition::new("False", "MissingEndpoints", text))
 }
