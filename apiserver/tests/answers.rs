@@ -178,6 +178,10 @@ fn proxies_only_connect_to_pods() {
         GET /api/v1/namespaces/default/services/none/proxy/ | 404 /details/kind="services"
         POST /api/v1/namespaces/default/endpoints {"metadata":{"name":"e"}} | 201
         GET /api/v1/namespaces/default/services/e/proxy/ | 503
+        POST /api/v1/namespaces/default/services {"metadata":{"name":"s"},"spec":{"ports":[{"port":80}]}} | 201
+        GET /api/v1/namespaces/default/services/s/proxy/ | 404
+        POST /apis/discovery.k8s.io/v1/namespaces/default/endpointslices {"metadata":{"name":"s","labels":{"kubernetes.io/service-name":"s"}},"addressType":"IPv4","endpoints":[]} | 201
+        GET /api/v1/namespaces/default/services/s/proxy/ | 503
         GET /api/v1/namespaces/default/services/ftp:e:80/proxy/ | 400
         "#,
     ));
@@ -276,4 +280,32 @@ fn client_managed_fields_keep_the_known_parts() {
         PATCH /api/v1/namespaces/default/configmaps/a {"metadata":{"managedFields":[{"manager":"m","operation":"Update","apiVersion":"v1","fieldsType":"FieldsV1","fieldsV1":{"f:data":{"f:x":{},"q:oops":{}}}}]}} | 200 /metadata/managedFields/0/manager="m" /metadata/managedFields/0/fieldsV1={"f:data":{"f:x":{}}}
         "#,
     );
+}
+
+#[test]
+fn the_revision_of_a_new_object_is_checked_last_and_not_in_dry_runs() {
+    check(
+        r#"
+        POST /api/v1/namespaces/default/configmaps {"metadata":{"name":"A_","resourceVersion":"5"}} | 422
+        POST /api/v1/namespaces/none/configmaps {"metadata":{"name":"a","resourceVersion":"5"}} | 404
+        POST /api/v1/namespaces/default/configmaps?dryRun=All {"metadata":{"name":"a","resourceVersion":"5"}} | 201
+        POST /api/v1/namespaces/default/configmaps {"metadata":{"name":"a","resourceVersion":"5"}} | 500
+        POST /api/v1/namespaces/default/configmaps {"metadata":{"name":"a","resourceVersion":"x"}} | 201
+        POST /api/v1/namespaces/default/configmaps {"metadata":{"name":"a","resourceVersion":"5"}} | 500
+        POST /api/v1/namespaces/default/configmaps?dryRun=All {"metadata":{"name":"a","resourceVersion":"5"}} | 409
+        "#,
+    );
+}
+
+#[test]
+fn pods_get_the_zone_of_their_node() {
+    check(&with_pods(
+        r#"
+        POST /api/v1/nodes {"metadata":{"name":"n","labels":{"topology.kubernetes.io/zone":"z","other":"x"}}} | 201
+        POST /api/v1/namespaces/default/pods {"metadata":{"name":"a"},POD,"nodeName":"n"}} | 201 /metadata/labels={"topology.kubernetes.io/zone":"z"}
+        POST /api/v1/namespaces/default/pods {"metadata":{"name":"b","labels":{"topology.kubernetes.io/zone":"own"}},POD}} | 201
+        POST /api/v1/namespaces/default/pods/b/binding {"metadata":{"name":"b"},"target":{"name":"n"}} | 201
+        GET /api/v1/namespaces/default/pods/b | 200 /metadata/labels={"topology.kubernetes.io/zone":"z"}
+        "#,
+    ));
 }

@@ -3,7 +3,9 @@
 
 mod loopback;
 
-use apiserver::Local;
+use access::tokens::Signer;
+use access::{UserInfo, groups, users};
+use apiserver::{ApiServer, Config, Local};
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,6 +13,7 @@ use http::request::Parts;
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt as _;
 use loopback::{Loopback, client, must};
+use raft_store::{Options, Seams, Store};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 use tower::ServiceExt as _;
@@ -57,8 +60,11 @@ impl Hooks {
 fn answer(parts: &Parts, review: &Value) -> (u16, Value) {
     let asked = &review["request"];
     let mut response = json!({"uid": asked["uid"], "allowed": true});
-    match parts.uri.path().trim_start_matches('/').split('/').collect::<Vec<_>>().as_slice() {
-        ["deny"] => {
+    match parts.uri.path()[1..].split('/').collect::<Vec<_>>().as_slice() {
+        ["moved"] => return (307, json!("/deny")),
+        ["circle"] => return (307, json!("circle")),
+        ["found"] => return (302, Value::Null),
+        ["deny" | ""] => {
             response["allowed"] = json!(false);
             response["status"] = json!({"code": 409, "message": "full"});
             response["warnings"] = json!(["careful"]);
@@ -222,4 +228,102 @@ async fn a_broken_webhook_cannot_stop_the_cluster_from_healing() {
     let configuration = format!("{CONFIGURATIONS}/validatingwebhookconfigurations/all");
     must(&client, 200, "DELETE", &configuration, &Value::Null).await;
     must(&client, 201, "POST", MAPS, &map("a", &json!({}))).await;
+}
+
+#[tokio::test]
+async fn paths_are_cleaned_and_redirects_that_keep_the_review_are_followed() {
+    let (client, hooks) = (client().await, Hooks::start().await);
+    let cases = [
+        ("", 409, "full"),
+        ("//x/../deny/", 409, "full"),
+        ("/moved", 409, "full"),
+        ("/circle", 500, "stopped after 10 redirects"),
+        ("/found", 500, "status code 302 but did not return more information"),
+    ];
+    let all = cases.iter().enumerate().map(|(index, (path, ..))| {
+        let url = format!("https://127.0.0.1:{}{path}", hooks.0.port);
+        let more = json!({"clientConfig": {"url": url, "caBundle": hooks.0.bundle},
+            "objectSelector": {"matchLabels": {"do": index.to_string()}}});
+        hooks.hook(&format!("h{index}"), "", &more)
+    });
+    configure(&client, "validating", "v", all.collect()).await;
+    for (index, (path, code, text)) in cases.into_iter().enumerate() {
+        let answer = must(&client, code, "POST", MAPS, &map("a", &json!({"do": index.to_string()}))).await;
+        assert!(answer["message"].as_str().expect("text").ends_with(text), "{path}: {answer}");
+    }
+}
+
+#[tokio::test]
+async fn a_mutating_webhook_can_refuse_a_deletion() {
+    let (client, hooks) = (client().await, Hooks::start().await);
+    must(&client, 201, "POST", MAPS, &map("a", &json!({}))).await;
+    configure(&client, "mutating", "m", vec![hooks.hook("deny", "deny", &Value::Null)]).await;
+    must(&client, 409, "DELETE", &format!("{MAPS}/a"), &Value::Null).await;
+    let request = hooks.last();
+    assert_eq!((&request["operation"], &request["object"]), (&json!("DELETE"), &Value::Null));
+    must(&client, 200, "GET", &format!("{MAPS}/a"), &Value::Null).await;
+}
+
+#[tokio::test]
+async fn a_webhook_refuses_before_a_taken_name_and_before_a_quota() {
+    let (client, hooks) = (client().await, Hooks::start().await);
+    must(&client, 201, "POST", MAPS, &map("a", &json!({}))).await;
+    configure(&client, "validating", "v", vec![hooks.hook("deny", "deny", &Value::Null)]).await;
+    let is_refused_by_webhook = async |name: &str| {
+        let answer = must(&client, 409, "POST", MAPS, &map(name, &json!({}))).await;
+        answer["message"].as_str().expect("text").starts_with("admission webhook")
+    };
+    assert!(is_refused_by_webhook("a").await);
+    let (quotas, hard) = ("/api/v1/namespaces/default/resourcequotas", json!({"configmaps": "1"}));
+    must(&client, 201, "POST", quotas, &json!({"metadata": {"name": "q"}, "spec": {"hard": hard}})).await;
+    must(
+        &client,
+        200,
+        "PATCH",
+        &format!("{quotas}/q/status"),
+        &json!({"status": {"hard": hard, "used": hard}}),
+    )
+    .await;
+    assert!(is_refused_by_webhook("b").await);
+}
+
+#[tokio::test]
+async fn the_pod_of_a_broken_webhook_gets_what_it_needs_and_no_other_does() {
+    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
+    let api = ApiServer::new(Config::new(Signer::generate()), store);
+    api.bootstrap().await;
+    let user = |name: &str| UserInfo::authenticated(name, &[groups::MASTERS]);
+    let [admin, controller] = ["admin", users::CONTROLLER_MANAGER].map(|name| api.local(user(name), "test"));
+    let path = |plural: &str| format!("/api/v1/namespaces/default/{plural}");
+    let service =
+        json!({"metadata": {"name": "hook"}, "spec": {"selector": {"app": "own"}, "ports": [{"port": 443}]}});
+    must(&admin, 201, "POST", &path("services"), &service).await;
+    must(&admin, 201, "POST", &path("serviceaccounts"), &json!({"metadata": {"name": "default"}})).await;
+    let mut uids = Vec::new();
+    for name in ["own", "other"] {
+        let pod = json!({"metadata": {"name": name, "labels": {"app": name}}, "spec": {
+            "containers": [{"name": "c", "image": "i"}], "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": name}}]}});
+        let pod = must(&admin, 201, "POST", &path("pods"), &pod).await;
+        uids.push(pod["metadata"]["uid"].as_str().expect("a uid").to_owned());
+    }
+    let hook = json!({"name": "all.hooks.example.net", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "clientConfig": {"service": {"name": "hook", "namespace": "default"}},
+        "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*/*"]}]});
+    configure(&admin, "validating", "all", vec![hook]).await;
+
+    for ((name, code), uid) in [("own", 201), ("other", 500)].into_iter().zip(uids) {
+        let token = json!({"spec": {"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": name, "uid": uid}}});
+        must(&admin, code, "POST", &path("serviceaccounts/default/token?dryRun=All"), &token).await;
+        let claim = json!({"metadata": {"name": name},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}}});
+        must(&admin, 500, "POST", &path("persistentvolumeclaims"), &claim).await;
+        must(&controller, code, "POST", &path("persistentvolumeclaims"), &claim).await;
+        let volume = json!({"metadata": {"name": name}, "spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1"},
+            "csi": {"driver": "d.example.com", "volumeHandle": "h"}, "claimRef": {"namespace": "default", "name": name}}});
+        must(&controller, code, "POST", "/api/v1/persistentvolumes", &volume).await;
+        let mut pod = user("pod");
+        pod.extra.insert("authentication.kubernetes.io/pod-uid".to_owned(), vec![uid]);
+        must(&api.local(pod, "test"), code, "POST", &path("secrets"), &json!({"metadata": {"name": name}}))
+            .await;
+    }
 }

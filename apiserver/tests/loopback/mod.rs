@@ -97,9 +97,12 @@ async fn respond(
     let (code, reply) = answer(&parts, &body);
     seen.lock().expect("no panic").push(body);
     let head = Response::builder().status(code).header("content-type", "application/json");
-    let reply =
-        if code == 302 { head.header("location", "/elsewhere") } else { head }.body(reply.to_string());
-    Ok(reply.expect("a status code"))
+    let head = match code {
+        302 => head.header("location", "/elsewhere"),
+        307 => head.header("location", reply.as_str().unwrap_or_default()),
+        _ => head,
+    };
+    Ok(head.body(reply.to_string()).expect("a status code"))
 }
 
 /// A client with every permission of a new API server.

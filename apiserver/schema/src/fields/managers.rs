@@ -238,7 +238,7 @@ fn take_from_all(records: &mut Vec<Record>, comparison: &Comparison, write: &Wri
                     versions.push((other.api_version, Cow::Owned(comparison)));
                     versions.len() - 1
                 }
-                // A manager for a version that is no longer served loses its fields.
+                // A manager for a version that no longer exists loses its fields.
                 None => return false,
             },
         };

@@ -133,7 +133,7 @@ fn histogram(name: &str, labels: &str, times: &DurationHistogram, bounds: &[u64]
 fn store(store: &Store, catalog: &Catalog, out: &mut Text) {
     let view = store.view();
     out.family("apiserver_storage_objects", "gauge", "Number of stored objects.");
-    for kind in catalog.kinds().iter().filter(|kind| kind.is_stored() && kind.is_storage_version()) {
+    for kind in catalog.kinds().iter().filter(|kind| kind.is_stored() && kind.represents_storage()) {
         let labels = format!("resource=\"{}\"", kind.stored_as);
         out.sample("apiserver_storage_objects", &labels, view.count(&kind.stored_as, None));
     }

@@ -9,7 +9,7 @@
 //!
 //! 1. [`ask_to_mutate`] (asynchronous): reviewers change the object. They see
 //!    it as the plugins of the next phase would leave it.
-//! 2. [`mutate`], [`allocate`], [`validate`] (pinned, on a view that is newer
+//! 2. [`mutate`], [`allocate`], [`validate`], [`charge`] (pinned, on a view that is newer
 //!    than the answers): plugins change, complete and check the object. The
 //!    kind's strategy prepares and validates it in between.
 //! 3. [`ask_to_validate`] (asynchronous): reviewers accept or refuse the object
@@ -54,6 +54,7 @@ mod settings;
 mod storage_class;
 mod storage_protection;
 mod taint_nodes;
+pub(crate) mod topology_labels;
 mod variables;
 mod watched;
 mod webhook;
@@ -70,6 +71,7 @@ use kinds::Subresource;
 use mvcc::{Precondition, View};
 pub(crate) use policy::{Policies, follow_types};
 use schema::Tree;
+pub(crate) use service_account::await_default_account;
 use std::sync::Arc;
 pub(crate) use webhook::Webhooks;
 
@@ -216,6 +218,26 @@ pub(crate) async fn ask_to_validate(
     outcome
 }
 
+/// Asks the reviewers whether an object may be deleted. Mutating webhooks are called too: they can refuse the deletion.
+pub(crate) async fn ask_to_delete(
+    subject: WriteAttributes<'_>,
+    old: &Tree,
+    tries: &mut Attempts,
+) -> ApiResult<()> {
+    let reviewers = subject.mutating();
+    if !reviewers.is_empty() {
+        let notes = Notes::default();
+        let _span = subject.context.span("mutating admission");
+        let asked = Box::pin(async {
+            tries.mutate(&reviewers, &subject.write(&notes, &|_| Ok(())), Tree::Null, Some(old)).await
+        });
+        let outcome = asked.await;
+        subject.report(notes);
+        outcome?;
+    }
+    ask_to_validate(subject, &Tree::Null, Some(old), tries).await
+}
+
 /// Asks the reviewers about an object that is not stored itself, such as a binding, a review or the options of a
 /// connection. Returns it with their changes.
 pub(crate) async fn ask_about(subject: WriteAttributes<'_>, object: Tree) -> ApiResult<Tree> {
@@ -300,6 +322,7 @@ pub(crate) fn mutate(review: &mut Review<'_>, object: &mut Tree, old: Option<&Tr
     storage_protection::mutate(review, object);
     runtime_class::mutate(review, object)?;
     storage_class::mutate(review, object);
+    topology_labels::mutate(review, object);
     Ok(())
 }
 
@@ -334,7 +357,12 @@ pub(crate) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
     node_claims::validate(review, object, old)?;
     role_escalation::validate(review, object, old)?;
     policy::validate_params(review, object, old)?;
-    settings::validate(review, object)?;
+    settings::validate(review, object)
+}
+
+/// Adds the usage of a create or an update to the quotas. The caller reports a refusal after [`ask_to_validate`], because
+/// quotas are the last of upstream's plugins.
+pub(crate) fn charge(review: &mut Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     resource_quota::validate(review, object, old)
 }
 

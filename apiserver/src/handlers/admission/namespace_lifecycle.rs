@@ -56,6 +56,10 @@ fn active(namespace: &Object) -> (Arc<str>, Arc<str>) {
     own.cloned().unwrap_or_else(|| (PHASE.into(), ACTIVE.into()))
 }
 
+pub(super) fn is_active(namespace: &Object) -> bool {
+    is_in_phase(namespace, ACTIVE)
+}
+
 /// Whether a stored namespace has a phase. Called for every create, so the object is not decoded.
 fn is_in_phase(namespace: &Object, phase: &str) -> bool {
     namespace.attributes.iter().any(|(name, value)| &**name == PHASE && &**value == phase)

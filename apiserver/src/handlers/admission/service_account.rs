@@ -3,12 +3,41 @@
 //!
 //! Upstream: `plugin/pkg/admission/serviceaccount`.
 
+use super::namespace_lifecycle::is_active;
 use super::{Operation, Review};
+use crate::resources::catalog::Kind;
 use crate::resources::clock;
 use crate::resources::status::{ApiError, ApiResult};
+use crate::state::context::Context;
 use kinds::core::pod::admission;
 use kinds::{Subresource, tree};
 use schema::Tree;
+use std::time::Duration;
+
+/// Pause between two looks for the default account.
+const LOOK: Duration = Duration::from_millis(25);
+/// Number of looks. Together they last as long as upstream's attempts.
+const LOOKS_MAX: usize = 50;
+
+/// Lets a pod in a new namespace wait until the controller has created the default account.
+pub(crate) async fn await_default_account(context: &Context, kind: &Kind, pod: &Tree) {
+    let needs_it = &*kind.stored_as == "pods"
+        && context.server.config.pods_need_accounts
+        && context.staging.is_none()
+        && matches!(tree::str_at(pod, "spec.serviceAccountName"), "" | "default")
+        && !admission::is_mirror(pod);
+    let is_missing = || {
+        let (view, namespace) = (context.server.store.view(), context.namespace());
+        view.find("serviceaccounts", namespace, "default").is_none()
+            && view.find("namespaces", "", namespace).is_some_and(|entry| is_active(&entry.object))
+    };
+    for _ in 0..LOOKS_MAX {
+        if !needs_it || !is_missing() {
+            return;
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
 
 pub(super) fn mutate(review: &Review<'_>, object: &mut Tree) -> ApiResult<()> {
     let ephemeral = review.sub == Subresource::EphemeralContainers && review.operation == Operation::Update;

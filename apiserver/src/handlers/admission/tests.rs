@@ -1,6 +1,7 @@
 //! Tests of the asynchronous phases under conflicts: a reviewer is asked again only about an object that has changed.
 
 use super::Operation;
+use crate::remote::Services;
 use crate::resources::status::ApiResult;
 use crate::server::chain;
 use crate::state::State;
@@ -21,12 +22,13 @@ use tower::ServiceExt as _;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
+const DEFINITION: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/pots.example.com";
 
 /// The user whose writes are reviewed.
 const WRITER: &str = "writer";
 
 /// Counts how often it is expected about the writer's objects. The first time it is expected to accept one, it patches the object at
-/// `disturbs` before it answers, as another client might.
+/// `disturbs` before it answers, as another client might. It deletes a definition instead.
 struct CountingReviewer {
     disturbs: &'static str,
     server: OnceLock<ApiServer>,
@@ -53,7 +55,9 @@ impl Reviewer for CountingReviewer {
         Box::pin(async move {
             if write.user.name == WRITER {
                 self.mutated.fetch_add(1, Ordering::Relaxed);
-                object["metadata"]["labels"]["reviewed"] = json!("yes");
+                if !object.is_null() {
+                    object["metadata"]["labels"]["reviewed"] = json!("yes");
+                }
             }
             Ok(object)
         })
@@ -74,8 +78,11 @@ impl Reviewer for CountingReviewer {
             }
             if self.validated.fetch_add(1, Ordering::Relaxed) == 0 {
                 let server = self.server.get().expect("set before the first write");
-                let patch = json!({"metadata": {"annotations": {"disturbed": "yes"}}});
-                assert_eq!(ask(server, "other", "PATCH", self.disturbs, patch).await.0, 200);
+                let (method, body) = match self.disturbs {
+                    DEFINITION => ("DELETE", Tree::Null),
+                    _ => ("PATCH", json!({"metadata": {"annotations": {"disturbed": "yes"}}})),
+                };
+                assert_eq!(ask(server, "other", method, self.disturbs, body).await.0, 200);
             }
             Ok(())
         })
@@ -142,5 +149,66 @@ async fn a_conflict_elsewhere_does_not_ask_again() {
 async fn a_changed_object_is_reviewed_again() {
     let patch = json!({"data": {"k": "v"}});
     check(OLD, ("PATCH", OLD, patch), 200, (2, 2)).await;
-    check(OLD, ("DELETE", OLD, Tree::Null), 200, (0, 2)).await;
+    check(OLD, ("DELETE", OLD, Tree::Null), 200, (2, 2)).await;
+}
+
+#[tokio::test]
+async fn no_object_is_created_after_its_definition_was_deleted_during_admission() {
+    let (server, _) = start(DEFINITION).await;
+    let definition = json!({"metadata": {"name": "pots.example.com"}, "spec": {
+        "group": "example.com", "scope": "Cluster", "names": {"plural": "pots", "kind": "Pot"},
+        "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}]}});
+    let (definitions, _) = DEFINITION.rsplit_once('/').expect("a path");
+    assert_eq!(ask(&server, "other", "POST", definitions, definition).await.0, 201);
+    let pots = "/apis/example.com/v1/pots";
+    while ask(&server, "other", "GET", pots, Tree::Null).await.0 != 200 {
+        tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+    }
+    let pot = json!({"apiVersion": "example.com/v1", "kind": "Pot", "metadata": {"name": "p"}});
+    let (code, answer) = ask(&server, WRITER, "POST", pots, pot).await;
+    // The definition is being deleted, or is gone already.
+    assert!(matches!(code, 403 | 404), "{answer}");
+    assert_eq!(server.inner.store.view().count("pots.example.com", None), 0);
+}
+
+/// Only resolves the address: nothing connects to it.
+#[tokio::test]
+async fn a_service_is_resolved_through_its_slices_or_else_its_endpoints() {
+    let (server, _) = start(OLD).await;
+    let create = async |path: &str, body: Tree| {
+        let (code, answer) = ask(&server, "other", "POST", path, body).await;
+        assert_eq!(code, 201, "{answer}");
+    };
+    let (state, catalog) = (&server.inner, server.inner.catalog());
+    let services =
+        Services { store: &state.store, codec: &state.codec, catalog: &catalog, seams: &state.seams };
+    let host = || {
+        services
+            .address("default", "s", 443)
+            .map(|(host, port)| format!("{host} {port}"))
+            .unwrap_or_else(|why| why)
+    };
+    create(
+        "/api/v1/namespaces/default/services",
+        json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 443}]}}),
+    )
+    .await;
+    assert_eq!(host(), "no endpoints available for service \"s\"");
+    assert_eq!(
+        services.address("default", "s", 80),
+        Err("no service port 80 found for service \"s\"".to_owned())
+    );
+    let subsets = json!([{"addresses": [{"ip": "192.0.2.1"}], "ports": [{"port": 1}]}]);
+    create("/api/v1/namespaces/default/endpoints", json!({"metadata": {"name": "s"}, "subsets": subsets}))
+        .await;
+    for (service, family, address, expected) in [
+        ("other", "IPv4", "192.0.2.2", "192.0.2.1 1"),
+        ("s", "IPv6", "2001:db8::1", "2001:db8::1 2"),
+        ("s", "IPv4", "192.0.2.3", "192.0.2.3 2"),
+    ] {
+        let slice = json!({"metadata": {"generateName": "s-", "labels": {"kubernetes.io/service-name": service}},
+            "addressType": family, "ports": [{"port": 2}], "endpoints": [{"addresses": [address]}]});
+        create("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", slice).await;
+        assert_eq!(host(), expected);
+    }
 }

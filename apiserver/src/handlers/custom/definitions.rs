@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kinds::apiextensions::{CLEANUP, CustomStrategy, Definition, DefinitionLoader};
 use kinds::tree;
-use mvcc::{Change, ChangeKind, Entry};
+use mvcc::{Change, ChangeKind, Entry, Revision};
 use schema::Tree;
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -83,7 +83,7 @@ impl Definitions {
         let source = source(&server.codec, kind, entry);
         let translator = self.translator(server, &name, &definition);
         let read = Definition::read(&definition, &source);
-        let kinds = read.map_or_else(Vec::new, |definition| kinds(definition, translator));
+        let kinds = read.map_or_else(Vec::new, |definition| kinds(definition, entry.revision, translator));
         self.changed.insert(name.clone(), kinds);
         tree::remove(&mut definition, "spec.versions");
         tree::remove(&mut definition, "metadata.managedFields");
@@ -187,23 +187,34 @@ fn source(codec: &Codec, kind: &Arc<Kind>, entry: &Arc<Entry>) -> DefinitionLoad
 }
 
 /// The kinds of all served versions.
-fn kinds(definition: Definition, translator: Option<Arc<dyn Translator>>) -> Vec<Arc<Kind>> {
+fn kinds(
+    definition: Definition,
+    defined_at: Revision,
+    translator: Option<Arc<dyn Translator>>,
+) -> Vec<Arc<Kind>> {
     let storage = &definition.versions[definition.storage].name;
     let digest = Sha256::digest(format!("{}/{storage}/{}", definition.group, definition.kind));
     let hash = STANDARD.encode(&digest[..8]);
     let definition = Arc::new(definition);
-    let kind =
+    let plain =
         |place: usize| Kind::custom(Arc::new(CustomStrategy::new(definition.clone(), place, hash.clone())));
-    let served = (0..definition.versions.len()).filter(|place| definition.versions[*place].served);
-    let Some(translator) = translator else { return served.map(|place| Arc::new(kind(place))).collect() };
-    let storage = Arc::new(kind(definition.storage).translated(translator.clone(), None));
-    let translated = |place: usize| {
-        if place == definition.storage {
-            return storage.clone();
+    let translation = translator.map(|translator| {
+        (Arc::new(plain(definition.storage).translated(translator.clone(), None)), translator)
+    });
+    let kind = |place: usize| match &translation {
+        None => plain(place),
+        Some((storage, translator)) => {
+            let storage = (place != definition.storage).then(|| storage.clone());
+            plain(place).translated(translator.clone(), storage)
         }
-        Arc::new(kind(place).translated(translator.clone(), Some(storage.clone())))
     };
-    served.map(translated).collect()
+    let (served, unserved): (Vec<usize>, Vec<usize>) =
+        (0..definition.versions.len()).partition(|place| definition.versions[*place].served);
+    let unserved: Vec<Arc<Kind>> = unserved.into_iter().map(|place| Arc::new(kind(place))).collect();
+    served
+        .into_iter()
+        .map(|place| Arc::new(Kind { unserved: unserved.clone(), defined_at, ..kind(place) }))
+        .collect()
 }
 
 /// The definition with this name as it is stored now.

@@ -10,7 +10,7 @@ pub(crate) mod conversion;
 mod definitions;
 mod settle;
 
-use crate::resources::catalog::{Catalog, DEFINITIONS};
+use crate::resources::catalog::{Catalog, DEFINITIONS, Kind};
 use crate::resources::request::info::RequestInfo;
 use crate::state::State;
 use definitions::Definitions;
@@ -40,8 +40,46 @@ pub(crate) async fn current(server: &State, info: &RequestInfo) -> Arc<Catalog> 
         // The client may have seen the definition on a server that is ahead of this one.
         let _ = tokio::time::timeout(WAIT_MAX, Box::pin(server.store.linearizable())).await;
     }
-    let name = format!("{}.{}", info.resource, info.group);
-    let newest = server.store.view().find(DEFINITIONS, "", &name).map(|entry| entry.revision);
+    catalog_with(server, &format!("{}.{}", info.resource, info.group)).await
+}
+
+/// What has become of the definition with which a long request began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DefinitionState {
+    /// The request may continue. Built-in kinds are always in this state.
+    Same,
+    /// The specification or the names have changed, or the definition was replaced.
+    Changed,
+    /// The version is no longer served.
+    Unserved,
+}
+
+/// Compares a kind with its definition as it is stored now.
+pub(crate) async fn state_of(server: &State, kind: &Kind) -> DefinitionState {
+    let Some(custom) = &kind.custom else { return DefinitionState::Same };
+    let stored = server.store.view().find(DEFINITIONS, "", &kind.stored_as).map(|entry| entry.revision);
+    let Some(stored) = stored else { return DefinitionState::Unserved };
+    if stored == kind.defined_at {
+        return DefinitionState::Same;
+    }
+    let (catalog, resource) = (catalog_with(server, &kind.stored_as).await, &kind.resource);
+    if *server.defined.borrow() < stored {
+        // The catalog is late, so the change is not known.
+        return DefinitionState::Changed;
+    }
+    let now = catalog.find(&resource.group, &resource.version, &resource.plural);
+    match now.and_then(|now| now.custom.as_ref()).map(|now| &now.definition) {
+        None => DefinitionState::Unserved,
+        Some(now) if now.identity == custom.definition.identity && now.kind == custom.definition.kind => {
+            DefinitionState::Same
+        }
+        Some(_) => DefinitionState::Changed,
+    }
+}
+
+/// Waits until the catalog contains the stored definition with this name.
+async fn catalog_with(server: &State, name: &str) -> Arc<Catalog> {
+    let newest = server.store.view().find(DEFINITIONS, "", name).map(|entry| entry.revision);
     if let Some(newest) = newest.filter(|newest| *newest > *server.defined.borrow()) {
         let mut defined = server.defined.subscribe();
         let _ = tokio::time::timeout(WAIT_MAX, defined.wait_for(|seen| *seen >= newest)).await;

@@ -308,3 +308,66 @@ async fn an_update_without_a_change_stores_an_object_in_a_new_storage_version() 
     assert_eq!(migrated["generation"], 1);
     assert_eq!(touch().await, migrated);
 }
+
+/// The types of the events of a watch that has to end by itself.
+async fn event_types(watch: Body) -> Vec<Tree> {
+    let bytes = watch.collect().await.expect("a whole body").to_bytes();
+    let events = serde_json::Deserializer::from_slice(&bytes).into_iter::<Tree>();
+    events.map(|event| event.expect("JSON")["type"].take()).collect()
+}
+
+#[tokio::test]
+async fn a_watch_ends_when_its_definition_changes_or_is_deleted() {
+    let server = Server::start().await;
+    server.define(widgets()).await;
+    let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {"size": 3}});
+    assert_eq!(server.ask("POST", WIDGETS, widget).await.0, 201);
+    let watch = async || {
+        let revision = server.ask("GET", WIDGETS, Tree::Null).await.1["metadata"]["resourceVersion"].take();
+        let path = format!("{WIDGETS}?watch=1&resourceVersion={}", revision.as_str().expect("a revision"));
+        let client = server.0.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+        let request = Request::get(path).body(Body::empty()).expect("a request");
+        client.oneshot(request).await.expect("never fails").into_body()
+    };
+    let (definition, object) = (format!("{DEFINITIONS}/widgets.example.com"), format!("{WIDGETS}/a"));
+
+    let first = watch().await;
+    let mut versions = widgets()["spec"]["versions"].take();
+    versions[0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["lid"] =
+        json!({"type": "string"});
+    assert_eq!(server.patch(&definition, json!({"spec": {"versions": versions}})).await.0, 200);
+    assert_eq!(server.patch(&object, json!({"spec": {"lid": "glass"}})).await.0, 200);
+    assert!(event_types(first).await.is_empty(), "nothing is shown with the old schema");
+
+    let second = watch().await;
+    assert_eq!(server.patch(&definition, json!({"metadata": {"labels": {"a": "b"}}})).await.0, 200);
+    assert_eq!(server.patch(&object, json!({"spec": {"size": 4}})).await.0, 200);
+    assert_eq!(server.ask("DELETE", &definition, Tree::Null).await.0, 200);
+    assert_eq!(event_types(second).await, ["MODIFIED", "DELETED"]);
+}
+
+#[tokio::test]
+async fn managers_of_a_version_that_is_no_longer_served_keep_their_fields() {
+    let server = Server::start().await;
+    let mut definition = widgets();
+    let version = definition["spec"]["versions"][0].take();
+    let mut versions = json!([version, version]);
+    (versions[1]["storage"], versions[1]["name"]) = (json!(false), json!("v1beta1"));
+    definition["spec"]["versions"] = versions.clone();
+    server.define(definition).await;
+    let apply = async |manager: &str, version: &str, spec: Tree| {
+        let path = format!("/apis/example.com/{version}/namespaces/default/widgets/a?fieldManager={manager}");
+        let body = json!({"apiVersion": format!("example.com/{version}"), "kind": "Widget", "metadata": {"name": "a"}, "spec": spec});
+        server.send("PATCH", &path, &[("content-type", "application/apply-patch+yaml")], body).await
+    };
+    assert_eq!(apply("git", "v1beta1", json!({"size": 1, "colour": "blue"})).await.0, 201);
+    versions[1]["served"] = json!(false);
+    let retired = json!({"spec": {"versions": versions}});
+    assert_eq!(server.patch(&format!("{DEFINITIONS}/widgets.example.com"), retired).await.0, 200);
+    assert_eq!(
+        server.patch(&format!("{WIDGETS}/a"), json!({"metadata": {"labels": {"a": "b"}}})).await.0,
+        200
+    );
+    assert_eq!(apply("team", "v1", json!({"size": 2})).await.0, 409);
+    assert_eq!(apply("git", "v1", json!({"size": 1})).await.1["spec"], json!({"colour": "red", "size": 1}));
+}

@@ -5,10 +5,11 @@ use super::propose::{ProposalOutcome, RETRIES_MAX, linearizable, propose};
 use super::{WriteOutcome, body, managed, owners};
 use crate::handlers::admission::{self, Effects, Operation, Review, WriteAttributes};
 use crate::handlers::custom::conversion;
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::{DEFINITIONS, Kind};
 use crate::resources::clock;
 use crate::resources::encoding::reply::Reply;
 use crate::resources::request::options::{WriteOptions, WriteVerb};
+use crate::resources::request::query::parse_uint;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::empties;
 use crate::state::context::Context;
@@ -88,10 +89,10 @@ pub(super) async fn create_with_managers(
     let mut identity = Identity::new(context);
     loop {
         let tree = make()?;
-        check_definition_is_active(kind, &tree)?;
-        if !matches!(tree::str_at(&tree, "metadata.resourceVersion"), "" | "0") {
-            return Err(ApiError::Plain("resourceVersion should not be set on objects to be created".into()));
+        if kind.custom.as_ref().is_some_and(|custom| custom.definition.terminating) {
+            return Err(definition_is_terminating(kind, &tree));
         }
+        admission::await_default_account(context, kind, &tree).await;
         let generates = tree::str_at(&tree, "metadata.name").is_empty()
             && !tree::str_at(&tree, "metadata.generateName").is_empty();
         let outcome = attempt(context, kind, tree, options, &mut identity, &mut tries).await?;
@@ -144,6 +145,7 @@ async fn attempt(
     let view = linearizable(context).await?;
     let mut effects = Effects::requiring(Precondition::Absent(placeholder(kind)));
     let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+    require_definition(&mut review, &tree)?;
     admission::mutate(&mut review, &mut tree, None)?;
     identity.give(context, &mut tree);
     write::prepare_create(&*kind.strategy, context.catalog.gates, &mut tree);
@@ -162,15 +164,32 @@ async fn attempt(
     }
     kind.strategy.warnings(&tree, None).into_iter().for_each(|text| context.warnings.add(text));
     admission::validate(&mut review, &tree, None)?;
+    let charged = admission::charge(&mut review, &tree, None);
     kind.strategy.settle(&mut tree);
     let name = tree::str_at(&tree, "metadata.name");
     let key = Key::new(kind.stored_as.clone(), tree::str_at(&tree, "metadata.namespace"), name);
-    if let Some(entry) = view.entry(&key) {
-        return existing(context, kind, entry);
-    }
+    let taken = view.entry(&key).map(|entry| existing(context, kind, entry));
     drop(view);
+    // Upstream's order: webhooks and policies, quotas, and then the checks of the storage.
     admission::ask_to_validate(subject, &tree, None, tries).await?;
+    charged?;
+    if !dry_run {
+        check_has_no_revision(&mut tree)?;
+    }
+    if let Some(taken) = taken {
+        return taken;
+    }
     store(context, kind, key, tree, effects, options).await
+}
+
+/// As in upstream, a resourceVersion that is zero or not a number is dropped.
+fn check_has_no_revision(tree: &mut Tree) -> ApiResult<()> {
+    let revision = tree::str_at(tree, "metadata.resourceVersion");
+    if !revision.is_empty() && parse_uint(revision).is_ok_and(|revision| revision != 0) {
+        return Err(ApiError::Plain("resourceVersion should not be set on objects to be created".into()));
+    }
+    tree::remove(tree, "metadata.resourceVersion");
+    Ok(())
 }
 
 /// A precondition with this key is replaced once the name of the object is known.
@@ -239,11 +258,22 @@ impl Identity {
     }
 }
 
-/// Refuses new objects while the definition of their resource is being deleted.
-fn check_definition_is_active(kind: &Kind, tree: &Tree) -> ApiResult<()> {
-    if !kind.custom.as_ref().is_some_and(|custom| custom.definition.terminating) {
+/// Makes the write depend on the definition of a custom resource. A request can wait for a webhook while the definition is
+/// deleted. Its object would then stay in the store, and appear again with the next definition of this name.
+fn require_definition(review: &mut Review<'_>, tree: &Tree) -> ApiResult<()> {
+    let (kind, view) = (review.kind, review.view);
+    if kind.custom.is_none() {
         return Ok(());
     }
+    let entry = view.find(DEFINITIONS, "", &kind.stored_as).ok_or(ApiError::NoSuchResource)?;
+    if entry.revision != kind.defined_at && review.context.server.codec.deleted(&entry.object)?.is_some() {
+        return Err(definition_is_terminating(kind, tree));
+    }
+    review.require(Precondition::AtRevision(entry.object.key.clone(), entry.revision));
+    Ok(())
+}
+
+fn definition_is_terminating(kind: &Kind, tree: &Tree) -> ApiError {
     let text = "create not allowed while custom resource definition is terminating";
-    Err(ApiError::forbidden(&kind.group_resource, tree::str_at(tree, "metadata.name"), text))
+    ApiError::forbidden(&kind.group_resource, tree::str_at(tree, "metadata.name"), text)
 }

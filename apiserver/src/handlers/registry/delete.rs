@@ -139,7 +139,7 @@ impl Attempt<'_> {
         if admission == Admission::Needed {
             let sub = sub.as_str();
             let subject = WriteAttributes { context, kind, sub, operation, dry_run, delete: Some(options) };
-            admission::ask_to_validate(subject, &Tree::Null, Some(&old), tries).await?;
+            admission::ask_to_delete(subject, &old, tries).await?;
         }
         let (tree, gone) = match planned {
             Deletion::Pending if dry_run => return Ok(Some(DeleteOutcome::Dry(old, false))),

@@ -149,10 +149,10 @@ fn stored_field(kind: &Kind, field: &str) -> ApiResult<String> {
     }
     // Two kinds have different error messages in upstream.
     Err(ApiError::BadRequest(match kind.resource.kind.as_str() {
-        word @ "ResourceSlice" => {
+        word @ "ResourceSlice" if kind.custom.is_none() => {
             format!("field label not supported for {}, Kind={word}: {field}", kind.api_version)
         }
-        "Job" => format!("field label {} not supported for Job", quote(field)),
+        "Job" if kind.custom.is_none() => format!("field label {} not supported for Job", quote(field)),
         _ => format!("field label not supported: {field}"),
     }))
 }

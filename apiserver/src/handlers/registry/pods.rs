@@ -5,7 +5,7 @@
 use super::body::{self, ExpectedKind};
 use super::delete::{Admission, DeleteOutcome, delete_key};
 use super::propose::{ATTEMPTS_MAX, ProposalOutcome, linearizable, propose};
-use crate::handlers::admission::{Effects, Operation, Review, WriteAttributes, ask_about};
+use crate::handlers::admission::{Effects, Operation, Review, WriteAttributes, ask_about, topology_labels};
 use crate::resources::catalog::Kind;
 use crate::resources::encoding::negotiate;
 use crate::resources::encoding::reply::{self, Reply};
@@ -14,8 +14,8 @@ use crate::resources::status::{ApiError, ApiResult, Cause, GroupResource};
 use crate::state::context::Context;
 use bytes::Bytes;
 use kinds::core::binding as rules;
+use kinds::core::pod::binding;
 use kinds::core::pod::eviction::{self, Verdict};
-use kinds::core::pod::{admission, binding};
 use kinds::{Subresource, field, policy, tree};
 use mvcc::{Entry, Key, Precondition, Revision, View};
 use schema::Tree;
@@ -72,7 +72,7 @@ async fn bind_once(context: &Context, key: &Key, wanted: &Tree, options: &WriteO
     let mut pod = context.server.codec.tree(kind, &entry, entry.revision)?;
     binding::bind(&mut pod, wanted, context.now)
         .map_err(|text| ApiError::conflict(&GroupResource::new("", "pods/binding"), &key.name, text))?;
-    copy_topology(context, &view, &mut pod);
+    topology_labels::copy(&view, &mut pod);
     if options.dry_run {
         return Ok(true);
     }
@@ -82,17 +82,6 @@ async fn bind_once(context: &Context, key: &Key, wanted: &Tree, options: &WriteO
         propose(context, preconditions, vec![mvcc::Operation::Put(object)]).await?,
         ProposalOutcome::Applied(..)
     ))
-}
-
-/// Copies the zone and region labels of the node to the bound pod.
-fn copy_topology(context: &Context, view: &View, pod: &mut Tree) {
-    let objects = context.objects(view);
-    let Some(node) = objects.core("nodes", "", tree::str_at(pod, "spec.nodeName")) else { return };
-    for (name, value) in admission::topology_labels(&node) {
-        if pod["metadata"]["labels"].get(name).is_none() {
-            pod["metadata"]["labels"][name] = json!(value);
-        }
-    }
 }
 
 /// Evicts a pod if its disruption budget permits it.

@@ -231,9 +231,10 @@ impl Update<'_> {
             linearizable(context).await?
         };
         let mut effects = Effects::requiring(Precondition::AtRevision(key.clone(), self.entry.revision));
-        let wanted = self.admitted(wanted, &view, &mut effects)?;
+        let (wanted, charged) = self.admitted(wanted, &view, &mut effects)?;
         drop(view);
         admission::ask_to_validate(subject, &wanted, Some(&self.old), tries).await?;
+        charged?;
         self.store(key, wanted, effects).await
     }
 
@@ -251,11 +252,21 @@ impl Update<'_> {
             record(&mut wanted);
             Ok(wanted)
         };
-        self.context.translated.complete(self.kind, recorded).await
+        let recorded = self.context.translated.complete(self.kind, recorded).await;
+        // As in upstream, a webhook that no longer converts to the version of an old manager does not stop updates.
+        Ok(recorded.unwrap_or_else(|_| {
+            tree::carry_over(&mut wanted, &self.old, "metadata.managedFields");
+            wanted
+        }))
     }
 
-    /// The object as it will be stored, after the pinned phase of admission.
-    fn admitted(&self, mut wanted: Tree, view: &View, effects: &mut Effects) -> ApiResult<Tree> {
+    /// The object as it will be stored, after the pinned phase of admission, and the decision of the quotas.
+    fn admitted(
+        &self,
+        mut wanted: Tree,
+        view: &View,
+        effects: &mut Effects,
+    ) -> ApiResult<(Tree, ApiResult<()>)> {
         let (context, kind) = (self.context, self.kind);
         let (operation, dry_run) = (Operation::Update, self.options.dry_run);
         let mut review = Review::new(context, kind, self.sub, operation, view, dry_run, effects);
@@ -278,15 +289,22 @@ impl Update<'_> {
             warnings.for_each(|text| context.warnings.add(text));
         }
         admission::validate(&mut review, &wanted, Some(&self.old))?;
+        let charged = admission::charge(&mut review, &wanted, Some(&self.old));
         wanted = empties::settled(&kind.schema, Cow::Owned(wanted)).into_owned();
         managed::keep_times(&mut wanted, &self.old);
         if self.finishes(&wanted) {
             admission::release(&mut review, &self.old);
         }
-        Ok(wanted)
+        Ok((wanted, charged))
     }
 
     fn check_preconditions(&self, wanted: &mut Tree, patched: bool) -> ApiResult<()> {
+        let uid = tree::str_at(wanted, "metadata.uid");
+        // A patch changes the stored object, so it can also contain another UID, which validation then
+        // refuses.
+        if !patched && !uid.is_empty() && uid != &*self.entry.object.uid {
+            return Err(other_uid(self.context, self.kind, uid, &self.entry.object.uid));
+        }
         let revision = tree::str_at(wanted, "metadata.resourceVersion").to_owned();
         let (resource, name) = (&self.kind.group_resource, &self.context.info.path_name);
         if !revision.is_empty() {
@@ -305,12 +323,6 @@ impl Update<'_> {
                 ));
             }
             crate::resources::storage::codec::set_revision(wanted, self.entry.revision);
-        }
-        let uid = tree::str_at(wanted, "metadata.uid");
-        // A patch changes the stored object, so it can also contain another UID, which validation then
-        // refuses.
-        if !patched && !uid.is_empty() && uid != &*self.entry.object.uid {
-            return Err(other_uid(self.context, self.kind, uid, &self.entry.object.uid));
         }
         Ok(())
     }

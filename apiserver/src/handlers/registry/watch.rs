@@ -9,7 +9,7 @@ use super::pod_facts;
 use super::propose::{linearizable, view_at_least};
 use super::socket;
 use crate::filters::metrics::activity::{CutReason, Watch};
-use crate::handlers::custom::conversion;
+use crate::handlers::custom::{self, DefinitionState, conversion};
 use crate::handlers::history::Horizon;
 use crate::resources::catalog::Kind;
 use crate::resources::clock;
@@ -184,6 +184,7 @@ impl Stream {
         let after = match start {
             Start::Error(error) => return self.fail(&error).await,
             Start::After(revision) => revision,
+            Start::State(_) if self.definition().await != DefinitionState::Same => return Err(WatchEnded),
             Start::State(view) => {
                 self.send_state(&view).await?;
                 view.revision()
@@ -298,16 +299,15 @@ impl Stream {
         // A last bookmark shortly before the end lets the client resume close to it.
         let last_bookmark = self.deadline.checked_sub(Duration::from_secs(2)).unwrap_or(self.deadline);
         let mut sent_last = !self.selection.options.bookmarks || last_bookmark < Instant::now();
+        let mut defined = self.context.server.defined.subscribe();
+        defined.mark_changed();
         loop {
             tokio::select! {
                 changes = watcher.next() => match changes {
-                    Ok(changes) => {
-                        for change in &changes {
-                            self.send_change(change).await?;
-                        }
-                    }
+                    Ok(changes) => self.send_batch(changes, &mut watcher).await?,
                     Err(end) => return self.end(end).await,
                 },
+                Ok(()) = defined.changed(), if self.kind.custom.is_some() => self.send_batch(Vec::new(), &mut watcher).await?,
                 _ = bookmark.tick(), if self.selection.options.bookmarks => self.send_bookmark(watcher.progress(), false).await?,
                 () = tokio::time::sleep_until(last_bookmark), if !sent_last => {
                     sent_last = true;
@@ -318,6 +318,38 @@ impl Stream {
                 () = stopping.cancelled() => return Err(WatchEnded),
             }
         }
+    }
+
+    async fn definition(&self) -> DefinitionState {
+        custom::state_of(&self.context.server, &self.kind).await
+    }
+
+    /// Sends changes, and ends the watch if its definition has changed or is gone.
+    async fn send_batch(
+        &mut self,
+        mut changes: Vec<Arc<Change>>,
+        watcher: &mut Watcher,
+    ) -> Result<(), WatchEnded> {
+        let state = self.definition().await;
+        match state {
+            DefinitionState::Same => {}
+            // The old schema could drop fields. The client resumes and gets these changes with the new one.
+            DefinitionState::Changed => return Err(WatchEnded),
+            // The client cannot resume, so it gets the last deletions now.
+            DefinitionState::Unserved => {
+                let last = self.context.server.store.view().revision();
+                while watcher.progress() < last {
+                    match watcher.try_next() {
+                        Ok(more) if !more.is_empty() => changes.extend(more),
+                        _ => break,
+                    }
+                }
+            }
+        }
+        for change in &changes {
+            self.send_change(change).await?;
+        }
+        if state == DefinitionState::Same { Ok(()) } else { Err(WatchEnded) }
     }
 
     async fn end(&mut self, end: WatchEnd) -> Result<(), WatchEnded> {

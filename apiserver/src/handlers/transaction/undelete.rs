@@ -152,7 +152,9 @@ fn contents(context: &Context) -> Vec<&Kind> {
     let is_wanted = |kind: &&Kind| {
         kind.resource.namespaced
             && kind.is_stored()
-            && kind.is_storage_version()
+            && kind.represents_storage()
+            // No conversion webhook is asked about deleted objects.
+            && (kind.is_storage_version() || kind.translation.is_none())
             && !FLEETING.contains(&&*kind.stored_as)
     };
     let mut kinds: Vec<&Kind> =

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use kinds::apiextensions::{CustomStrategy, Scale};
 use kinds::resource::version_rank;
 use kinds::{Gates, Resource, Strategy};
+use mvcc::Revision;
 use schema::{Schema, Tree};
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -82,6 +83,11 @@ pub struct Kind {
     pub custom: Option<Arc<CustomStrategy>>,
     /// The webhook that converts its objects, if it has one.
     pub translation: Option<Translation>,
+    /// The versions of a custom resource that its definition has, but does not serve. Field managers and the rules of
+    /// webhooks and policies can still name them.
+    pub unserved: Vec<Arc<Kind>>,
+    /// The revision of the definition that a custom resource was read from.
+    pub defined_at: Revision,
 }
 
 /// The schema of a version of a custom resource.
@@ -171,6 +177,8 @@ impl Kind {
             schema: MaybeStatic::Deferred(Arc::new(CustomSchema(objects.clone()))),
             custom: Some(objects),
             translation: None,
+            unserved: Vec::new(),
+            defined_at: Revision::ZERO,
         }
     }
 
@@ -200,6 +208,8 @@ impl Kind {
             schema,
             custom: None,
             translation: None,
+            unserved: Vec::new(),
+            defined_at: Revision::ZERO,
         }
     }
 
@@ -219,6 +229,15 @@ impl Kind {
     /// Whether this is the version in which objects are stored.
     pub fn is_storage_version(&self) -> bool {
         *self.stored.api_version == *self.api_version
+    }
+
+    /// Whether this version stands for the stored objects in a walk over all served kinds: the storage version, or the
+    /// first served one if the storage version is not served.
+    pub fn represents_storage(&self) -> bool {
+        let Some(custom) = &self.custom else { return self.is_storage_version() };
+        let versions = &custom.definition.versions;
+        let mut preferred = std::iter::once(&versions[custom.definition.storage]).chain(versions);
+        preferred.find(|version| version.served).is_some_and(|version| version.name == self.resource.version)
     }
 
     /// Converts an object to another version of the same stored kind.
@@ -389,7 +408,7 @@ impl Catalog {
         &self.kinds
     }
 
-    /// The same objects as other groups and versions serve them.
+    /// The same objects in other groups and versions, including the versions of a definition that are not served.
     pub fn other_versions<'a>(&'a self, kind: &'a Kind) -> impl Iterator<Item = &'a Kind> {
         let kinds: Vec<&Kind> = match &kind.custom {
             Some(custom) => {
@@ -397,6 +416,7 @@ impl Catalog {
                 let (group, plural) = (&kind.resource.group, &kind.resource.plural);
                 versions
                     .filter_map(|version| self.find(group, &version.name, plural))
+                    .chain(&kind.unserved)
                     .map(|kind| &**kind)
                     .collect()
             }

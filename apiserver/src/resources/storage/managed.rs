@@ -26,7 +26,8 @@ pub(crate) fn reset_fields(kind: &Kind, sub: Subresource) -> Set {
     if kind.custom.is_some() && sub == Subresource::Status {
         return Set::of_fields(&[&["metadata"], &["spec"]]);
     }
-    let plural = kind.resource.plural.as_str();
+    // A custom resource can have the name of a built-in one.
+    let plural = if kind.custom.is_some() { "" } else { kind.resource.plural.as_str() };
     let reset: &[&[&str]] = match (sub, plural) {
         (Subresource::EphemeralContainers | Subresource::Resize, _) => &[],
         (Subresource::Status, "pods") => {

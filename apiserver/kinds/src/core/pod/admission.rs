@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use api_objects::pod_resources::quantities::resources_at;
 use serde_json::{Value, json};
 
 use super::containers::each;
@@ -280,14 +281,16 @@ pub fn keep_priority(new: &mut Value, old: &Value) {
 /// Adds the overhead and the scheduling constraints of `class`, the RuntimeClass that the pod names, if any.
 pub fn apply_runtime_class(pod: &mut Value, class: Option<&Value>) -> Result<(), String> {
     let overhead = class.and_then(|class| at(class, "overhead.podFixed")).cloned();
-    match (at(pod, "spec.overhead"), &overhead) {
-        (Some(given), Some(own)) if given != own => {
+    let given = resources_at(pod, "spec.overhead");
+    let differs = class.is_some_and(|class| resources_at(class, "overhead.podFixed") != given);
+    match &overhead {
+        Some(_) if !given.is_empty() && differs => {
             return Err(
                 "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".to_owned()
             );
         }
-        (None, Some(own)) => set(pod, "spec.overhead", own.clone()),
-        _ => {}
+        Some(own) => set(pod, "spec.overhead", own.clone()),
+        None => {}
     }
     let Some(scheduling) = class.and_then(|class| at(class, "scheduling")) else { return Ok(()) };
     let selector = at(scheduling, "nodeSelector").and_then(Value::as_object).cloned().unwrap_or_default();
@@ -306,12 +309,44 @@ pub fn apply_runtime_class(pod: &mut Value, class: Option<&Value>) -> Result<(),
         }
         set(pod, "spec.nodeSelector", merged);
     }
-    for toleration in list_at(scheduling, "tolerations") {
-        if !list_at(pod, "spec.tolerations").contains(toleration) {
-            push(pod, "spec.tolerations", toleration.clone());
-        }
+    let all = [list_at(pod, "spec.tolerations"), list_at(scheduling, "tolerations")].concat();
+    if !all.is_empty() {
+        set(pod, "spec.tolerations", without_redundant(&all));
     }
     Ok(())
+}
+
+/// Leaves out the tolerations that another one includes. Of equal ones, the first stays.
+fn without_redundant(all: &[Value]) -> Vec<Value> {
+    // Every pair is compared, so a list of unusual length stays as it is, without repetitions.
+    const COMPARED_MAX: usize = 256;
+    if all.len() > COMPARED_MAX {
+        let mut seen = BTreeSet::new();
+        return all.iter().filter(|toleration| seen.insert(toleration.to_string())).cloned().collect();
+    }
+    let mut kept: Vec<Value> = Vec::new();
+    for (index, toleration) in all.iter().enumerate() {
+        let later = all[index + 1..].iter().filter(|other| *other != toleration);
+        if !kept.iter().chain(later).any(|other| includes(other, toleration)) {
+            kept.push(toleration.clone());
+        }
+    }
+    kept
+}
+
+/// Whether `wide` tolerates all that `narrow` does, and for at least as long.
+fn includes(wide: &Value, narrow: &Value) -> bool {
+    let same = |field: &str| str_at(wide, field) == str_at(narrow, field);
+    let is_any_value = str_at(wide, "operator") == "Exists";
+    let is_same_value = matches!(str_at(wide, "operator"), "" | "Equal")
+        && str_at(narrow, "operator") == "Equal"
+        && same("value");
+    let limit = int_at(wide, "tolerationSeconds").filter(|_| str_at(wide, "effect") == "NoExecute");
+    wide == narrow
+        || ((same("key") || (str_at(wide, "key").is_empty() && is_any_value))
+            && (same("effect") || str_at(wide, "effect").is_empty())
+            && limit.is_none_or(|limit| int_at(narrow, "tolerationSeconds").is_some_and(|own| own <= limit))
+            && (is_any_value || is_same_value))
 }
 
 /// Rejects a valid pod with an overhead whose RuntimeClass defines none.
@@ -322,13 +357,6 @@ pub fn check_overhead(pod: &Value, class: Option<&Value>) -> Result<(), String> 
         return Err(text.to_owned());
     }
     Ok(())
-}
-
-/// The labels of a node that are copied to a pod when it is bound to the node.
-pub fn topology_labels(node: &Value) -> Vec<(&str, &str)> {
-    const COPIED: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
-    let labels = at(node, "metadata.labels");
-    COPIED.iter().filter_map(|name| Some((*name, labels?.get(name)?.as_str()?))).collect()
 }
 
 /// The container for a request for logs or exec. An `Err` is the text of a 400 response.
@@ -365,4 +393,19 @@ fn push(owner: &mut Value, list: &str, item: Value) {
     let mut items = list_at(owner, list).to_vec();
     items.push(item);
     set(owner, list, items);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_runtime_class_merges_tolerations_and_compares_the_overhead_by_amount() {
+        let limited = |seconds: i64| json!({"key": "a", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
+        let other = json!({"key": "b", "operator": "Equal", "value": "x"});
+        let class = json!({"overhead": {"podFixed": {"memory": "1Ki"}}, "scheduling": {"tolerations": [limited(60), other]}});
+        let mut pod = json!({"spec": {"overhead": {"memory": "1024"}, "tolerations": [other, limited(5)]}});
+        assert_eq!(apply_runtime_class(&mut pod, Some(&class)), Ok(()));
+        assert_eq!(pod["spec"], json!({"overhead": {"memory": "1Ki"}, "tolerations": [other, limited(60)]}));
+    }
 }

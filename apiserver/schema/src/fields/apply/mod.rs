@@ -214,7 +214,7 @@ impl Attempt<'_, '_> {
             let at = match comparisons.iter().position(|(version, _)| *version == manager.api_version) {
                 Some(at) => at,
                 None => {
-                    // A manager for a version that is no longer served loses its fields.
+                    // A manager for a version that no longer exists loses its fields.
                     let Some((schema, live)) = self.in_version(self.live, &manager.api_version) else {
                         continue;
                     };
@@ -244,8 +244,8 @@ impl Attempt<'_, '_> {
         Ok(())
     }
 
-    /// Replaces paths inside of values that the current schema treats as atomic. Leaves out managers whose version is not
-    /// served.
+    /// Replaces paths inside of values that the current schema treats as atomic. Leaves out managers whose version no
+    /// longer exists.
     fn reconciled(&self, managers: &[Manager]) -> Vec<Manager> {
         let own = self.api_version();
         let mut schemas = BTreeMap::from([(own.as_str(), Some(self.schema))]);
