@@ -16,6 +16,8 @@ mod field_paths;
 mod imports;
 #[path = "tidy/language.rs"]
 mod language;
+#[path = "tidy/ledger.rs"]
+mod ledger;
 #[path = "tidy/manifests.rs"]
 mod manifests;
 #[path = "tidy/pod_fields.rs"]

@@ -37,7 +37,7 @@ fn check(row: &[&str]) -> Result<(), String> {
 }
 
 /// A test is a file and a name: that of a test function in Rust, and otherwise a text in the file.
-fn exists(test: &str) -> Result<(), String> {
+pub(super) fn exists(test: &str) -> Result<(), String> {
     let (file, name) = test.split_once(' ').ok_or_else(|| format!("names no test in {test}"))?;
     let text = std::fs::read_to_string(root().join(file)).unwrap_or_default();
     let is_test =
