@@ -12,12 +12,8 @@ static PACKED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptions.ts
 /// All objects have these two fields. Lists take their descriptions from this definition.
 const EVERY_OBJECT: (&[&str], &str) =
     (&["apiVersion", "kind"], "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions");
-/// The descriptions of all lists, for which k8s-openapi has none.
-const EVERY_LIST: [(&str, &str); 3] = [
-    ("-", "A list of objects of one kind."),
-    ("items", "List of objects."),
-    ("metadata", "Metadata of the list."),
-];
+/// k8s-openapi has no schema for lists. This definition has the same metadata.
+const LIST_METADATA: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
 
 /// The unpacked descriptions.
 pub struct Descriptions {
@@ -37,10 +33,12 @@ impl Descriptions {
     pub fn of(&self, definition: &str, field: &str) -> Option<String> {
         let (common, owner) = EVERY_OBJECT;
         let of_object = || self.row(common.contains(&field).then_some(owner)?, field);
-        let of_list = || {
-            let (_, text) =
-                EVERY_LIST.iter().find(|(name, _)| *name == field && definition.ends_with("List"))?;
-            Some((*text).to_owned())
+        let of_list = || match field {
+            _ if !definition.ends_with("List") => None,
+            "-" => Some("A list of objects of one kind.".to_owned()),
+            "items" => Some("List of objects.".to_owned()),
+            "metadata" => self.row(LIST_METADATA, field),
+            _ => None,
         };
         self.row(definition, field).or_else(of_object).or_else(of_list)
     }
