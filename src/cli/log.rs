@@ -11,10 +11,11 @@ use crate::failure::{Code, Failure};
 use crate::terminal;
 
 /// The crates of this project, as targets of log messages.
-const OWN: [&str; 19] = [
+const OWN: [&str; 20] = [
     "kontiki",
     "access",
     "allocator",
+    "api_objects",
     "apiserver",
     "cel_k8s",
     "controllers",
