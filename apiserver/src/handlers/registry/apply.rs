@@ -216,6 +216,13 @@ fn in_version<'a>(
         }
     };
     let (from, to) = (find(from)?, find(to)?);
+    if to.custom.is_some() && to.translation.is_none() {
+        // Without defaults: a default would bring back a field that the manager has dropped, with its old value.
+        let mut object = object.clone();
+        to.fit(&mut object);
+        object["apiVersion"] = Tree::String(to.api_version.clone());
+        return Some((&to.schema, object));
+    }
     Some((&to.schema, context.translated.in_version(from, to, object)?))
 }
 
