@@ -171,6 +171,8 @@ async fn work(shared: &Arc<Shared>, pods: &Pods, server: Option<server::Server>,
             )),
             retrying("node-status", || node::sync::run(Arc::clone(shared), node.clone(), port, stop.clone())),
             retrying("volume-reclaim", || volumes::reclaim::run(Arc::clone(shared), stop.clone())),
+            retrying("volume-unstage", || Box::pin(volumes::unstage_left(shared))),
+            retrying("volume-limits", || Box::pin(plugins::csi_node::follow_limits(shared))),
             Box::pin(plugins::discovery::run(shared)),
         );
     };

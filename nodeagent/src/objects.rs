@@ -267,3 +267,69 @@ fn optional<K>(result: Result<K, kube::Error>) -> Result<Option<K>, kube::Error>
         other => other.map(Some),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+
+    use kube::client::Body;
+
+    use super::*;
+
+    /// The tokens of the server are numbered from 0.
+    fn objects(is_down: &Arc<AtomicBool>) -> Objects {
+        let (is_down, count) = (Arc::clone(is_down), Arc::new(AtomicU32::new(0)));
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let (code, tree) = if request.uri().path().ends_with("/token") && !is_down.load(Relaxed) {
+                (
+                    201,
+                    json!({ "metadata": {}, "status": { "token": count.fetch_add(1, Relaxed).to_string() } }),
+                )
+            } else {
+                (500, json!({ "kind": "Status", "status": "Failure", "code": 500 }))
+            };
+            let response =
+                http::Response::builder().status(code).body(Body::from(tree.to_string().into_bytes()));
+            std::future::ready(Ok::<_, Infallible>(response.expect("a response")))
+        });
+        Objects::new(Client::new(kube::Client::new(service, "a")), CancellationToken::new())
+    }
+
+    /// The token of a pod at a time. Its lifetime and the time are in hours.
+    async fn token(objects: &Objects, pod: &str, lifetime: i64, hour: i64) -> Option<String> {
+        let key = TokenKey {
+            namespace: "a".into(),
+            service_account: "default".into(),
+            pod_name: pod.into(),
+            pod_uid: pod.into(),
+            audience: String::new(),
+            expiration_seconds: lifetime * 3600,
+        };
+        objects.token(key, Timestamp::UNIX_EPOCH + SignedDuration::from_hours(hour)).await.ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_token_is_renewed_after_four_fifths_of_its_lifetime_or_a_day() {
+        for (lifetime, renewal) in [(10, 8), (1000, 24)] {
+            let objects = objects(&Arc::default());
+            for (hour, expected) in [(0, "0"), (renewal - 1, "0"), (renewal, "1")] {
+                assert_eq!(token(&objects, "p", lifetime, hour).await.as_deref(), Some(expected), "{hour}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_token_outlasts_the_server_until_it_expires_or_its_pod_ends() {
+        let is_down = Arc::<AtomicBool>::default();
+        let objects = objects(&is_down);
+        for pod in ["kept", "ended"] {
+            token(&objects, pod, 10, 0).await.expect("a token");
+        }
+        is_down.store(true, Relaxed);
+        objects.forget("ended");
+        assert_eq!(token(&objects, "ended", 10, 1).await, None);
+        assert_eq!(token(&objects, "kept", 10, 9).await.as_deref(), Some("0"));
+        assert_eq!(token(&objects, "kept", 10, 10).await, None);
+    }
+}

@@ -76,6 +76,32 @@ user fibre agent-0 'fc: {targetWWNs: [500A0982991B8DC5], lun: 1, readOnly: true}
 shows 'kept' kubectl exec fibre -- cat /data/file
 remove pod fibre
 
+# A local device is formatted only without a signature. Its file system is shared by a writer and a reader, and grows.
+apply v1 PersistentVolume device "spec: {capacity: {storage: 16Mi}, accessModes: [ReadWriteOnce], local: {path: $loop},
+  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/os, operator: Exists}]}]}}}"
+apply v1 PersistentVolumeClaim device "spec: {volumeName: device, storageClassName: '', accessModes: [ReadWriteOnce],
+  resources: {requests: {storage: 1Mi}}}"
+dd if=/dev/zero of="$loop" bs=1M count=16 conv=fsync status=none
+printf '\0\0\2\0\203\0\0\0\0\10\0\0\0\10\0\0' | dd of="$loop" bs=1 seek=446 status=none
+printf '\125\252' | dd of="$loop" bs=1 seek=510 conv=fsync status=none
+before=$(cksum <"$loop")
+shows '16Mi' field pvc/device .status.capacity.storage
+user partitioned server-0 'persistentVolumeClaim: {claimName: device}'
+shows '*mount failed*' kubectl events --for pod/partitioned
+remove pod partitioned
+test "$(cksum <"$loop")" = "$before"
+dd if=/dev/zero of="$loop" bs=512 count=1 conv=fsync status=none
+printf '#!/bin/sh\necho "$1" >%s/resized\n' "$FOLDER" >resize2fs
+on server-0 install "$FOLDER/resize2fs" /usr/sbin/resize2fs
+change pv/device '{capacity: {storage: 32Mi}}'
+user formatter server-0 'persistentVolumeClaim: {claimName: device}'
+shows '' kubectl exec formatter -- sh -c 'echo local >/data/file'
+user visitor server-0 'persistentVolumeClaim: {claimName: device, readOnly: true}'
+shows $'local\n*Read-only file system*' kubectl exec visitor -- sh -c 'cat /data/file; touch /data/file 2>&1'
+shows '32Mi' field pvc/device .status.capacity.storage
+test "$(cat resized)" = "$loop"
+remove pod formatter visitor
+
 mkdir flex
 cat >driver <<END
 #!/bin/sh

@@ -101,6 +101,26 @@ shows 'files.example:/home -o ro' kubectl exec remote -- cat /data/words
 remove pod remote
 test -e export/words
 
+# A local directory has its mount options and its group, Secrets are in memory, and a mount in a pod's directory is spared.
+mkdir directory foreign && touch foreign/file
+kubectl apply -f - >/dev/null <<END
+{apiVersion: v1, kind: PersistentVolume, metadata: {name: directory, annotations: {pv.beta.kubernetes.io/gid: '77'}},
+ spec: {capacity: {storage: 1Ki}, accessModes: [ReadWriteOnce], mountOptions: [noexec, nodiratime], local: {path: $FOLDER/directory},
+  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/os, operator: Exists}]}]}}}}
+END
+claim directory
+pod options 'volumeMounts: [{name: a, mountPath: /a}, {name: b, mountPath: /b}, {name: c, mountPath: /c}]' \
+    'nodeName: server-0, volumes: [{name: a, persistentVolumeClaim: {claimName: directory}}, {name: b, secret: {secretName: disk}},
+    {name: c, projected: {sources: [{secret: {name: disk}}]}}]'
+shows '*noexec*nodiratime*' on server-0 grep 'local-volume/a ' /proc/mounts
+shows '2' kubectl exec options -- grep -c ' /[bc] tmpfs ' /proc/mounts
+shows '* 77*' kubectl exec options -- id -G
+own=/var/lib/kubelet/pods/$(field pod/options .metadata.uid)
+on server-0 sh -c "mkdir $own/foreign && mount --bind $FOLDER/foreign $own/foreign"
+remove pod options
+shows 'gone' on server-0 sh -c "test -e $own || echo gone"
+test -e foreign/file
+
 # The node has registered again with its range, its driver and its volume, and the pod has not noticed anything.
 shows "$range agent-0 *^one *^one" field node/agent-0 \
     '.spec.podCIDR} {.metadata.labels.test\.io/rack} {.status.volumesInUse[*]} {.status.volumesAttached[*].name'

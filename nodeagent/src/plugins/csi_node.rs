@@ -2,18 +2,84 @@
 //!
 //! Upstream: `pkg/volume/csi/nodeinfomanager`.
 
-use ::runtime::{OwnerReference, PatchKind, Resource};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ::runtime::{Cache, Key, OwnerReference, PatchKind, Resource, Source, Typed};
 use api_objects::tree::list_at;
 use k8s_openapi::api::core::v1::Node;
-use k8s_openapi::api::storage::v1::CSINode;
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode};
 use proto::plugins::StorageNode;
 use serde_json::{Value, json};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
-use super::registry::STORAGE;
+use super::registry::{Plugin, STORAGE};
+use crate::request::{LONG, within};
 use crate::shared::Shared;
 
 /// The names that the drivers have for the node, as a JSON object.
 const IDS: &str = "csi.volume.kubernetes.io/nodeid";
+
+/// Time between two looks at the periods of the drivers. The shortest period that the API accepts is 10 seconds.
+const LIMITS_EVERY: Duration = Duration::from_secs(2);
+
+/// Asks each driver for its volume limit as often as its CSIDriver says. Runs until it is dropped.
+pub async fn follow_limits(shared: &Shared) {
+    // A node without drivers needs no watch. The sender lives as long as `shared`.
+    let has_driver = |all: &Vec<Plugin>| all.iter().any(|plugin| plugin.identity.kind == STORAGE);
+    shared.plugins.0.subscribe().wait_for(has_driver).await.map(drop).ok();
+    let (drivers, source) = (Cache::<Typed<CSIDriver>>::new(), Source::all(&Resource::of::<CSIDriver>()));
+    let watch = drivers.follow(shared.objects.client().clone(), source, CancellationToken::new());
+    let updates = async {
+        let mut asked = BTreeMap::<String, Instant>::new();
+        loop {
+            let mut plugins = shared.plugins.0.borrow().clone();
+            plugins.retain(|plugin| plugin.identity.kind == STORAGE);
+            asked.retain(|name, _| plugins.iter().any(|plugin| plugin.identity.name == *name));
+            for name in plugins.into_iter().map(|plugin| plugin.identity.name) {
+                let driver = drivers.get(&Key::new("", name.as_str()));
+                let period = driver.and_then(|driver| driver.spec.node_allocatable_update_period_seconds);
+                let since = asked.entry(name.clone()).or_insert_with(Instant::now).elapsed();
+                if period.is_some_and(|seconds| seconds > 0 && since.as_secs() >= seconds.unsigned_abs()) {
+                    update_limit(shared, &name).await;
+                    asked.insert(name, Instant::now());
+                }
+            }
+            tokio::time::sleep(LIMITS_EVERY).await;
+        }
+    };
+    tokio::join!(watch, updates);
+}
+
+/// Asks a driver for its volume limit, and writes it into the CSINode if it has changed.
+pub async fn update_limit(shared: &Shared, driver: &str) {
+    let Some(plugin) = shared.plugins.find(STORAGE, driver).await else { return };
+    let written = async {
+        let facts = plugin.socket.call("/csi.v1.Node/NodeGetInfo", &()).await?;
+        write_limit(shared, driver, &facts).await.map_err(|error| error.to_string())
+    };
+    if let Err(error) = written.await {
+        tracing::warn!(driver, error, "failed to update the volume limit of a storage driver");
+    }
+}
+
+async fn write_limit(shared: &Shared, driver: &str, facts: &StorageNode) -> Result<(), kube::Error> {
+    let _guard = shared.locks.lock(IDS).await;
+    let (resource, name) = (Resource::of::<CSINode>(), shared.options.node_name.as_str());
+    let Some(stored) = shared.objects.tree(&resource, "", name).await? else { return Ok(()) };
+    let (mut drivers, limit) =
+        (list_at(&stored, "spec.drivers").to_vec(), entry(driver, facts)["allocatable"].take());
+    match drivers.iter_mut().find(|entry| entry["name"] == driver && entry["allocatable"] != limit) {
+        Some(outdated) => outdated["allocatable"] = limit,
+        None => return Ok(()),
+    }
+    let version = &stored["metadata"]["resourceVersion"];
+    let patch = json!({ "metadata": { "resourceVersion": version }, "spec": { "drivers": drivers } });
+    within(LONG, shared.objects.client().patch(&resource, ("", name, ""), PatchKind::Merge, &patch))
+        .await
+        .map(drop)
+}
 
 /// Adds all registered drivers again. The CSINode is deleted with the Node object.
 pub async fn restore(shared: &Shared) -> Result<(), String> {

@@ -64,6 +64,11 @@ pub fn overdue(pod: &Pod, status: &PodStatus, now: Timestamp) -> Option<PodFailu
     })
 }
 
+/// The reason of a pod whose volume the node cannot attach.
+pub fn attach_limit(why: &str) -> PodFailure {
+    PodFailure { reason: Reason::VolumeAttachmentLimitExceeded, message: format!("Pod was rejected: {why}") }
+}
+
 /// The reason of a pod that the topology policy rejects.
 pub fn misplaced() -> PodFailure {
     let message = "Pod was rejected: Resources cannot be allocated with Topology locality".into();

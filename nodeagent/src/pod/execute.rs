@@ -123,6 +123,9 @@ impl Round {
             }
             Some(Err(failure)) => {
                 self.shared.recorder.pod(pod, Severity::Warning, "FailedMount", failure.to_string());
+                if failure.is_attach_limit() && self.observed.running().next().is_none() {
+                    self.send(Update::AttachLimit(failure.to_string()));
+                }
                 self.send(Update::Volumes(self.memory.volumes.after_failure(self.now())));
             }
             None => {}

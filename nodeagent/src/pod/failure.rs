@@ -30,6 +30,7 @@ pub enum Reason {
     Terminated,
     TopologyAffinityError,
     UnexpectedAdmissionError,
+    VolumeAttachmentLimitExceeded,
 }
 
 impl fmt::Display for Reason {
@@ -51,6 +52,7 @@ impl fmt::Display for Reason {
             Reason::Terminated => "Terminated",
             Reason::TopologyAffinityError => "TopologyAffinityError",
             Reason::UnexpectedAdmissionError => "UnexpectedAdmissionError",
+            Reason::VolumeAttachmentLimitExceeded => "VolumeAttachmentLimitExceeded",
         })
     }
 }

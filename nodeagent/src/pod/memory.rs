@@ -86,6 +86,8 @@ pub struct Memory {
     pub sandbox_retry_at: Option<Timestamp>,
     /// The topology policy of the node rejects the pod.
     pub is_misplaced: bool,
+    /// The error of a volume for which the node has no room. It rejects the pod.
+    pub attach_limit: Option<String>,
     /// Volumes are unmounted and cgroups removed.
     pub torn_down: bool,
 }

@@ -46,6 +46,8 @@ pub enum Update {
     Replaced(String),
     /// The topology policy of the node rejects the pod.
     Misplaced,
+    /// A storage driver cannot attach another volume to the node. The text is its error.
+    AttachLimit(String),
     /// All volumes are unmounted.
     TornDown,
 }
@@ -79,6 +81,7 @@ impl Update {
                 memory.replaced.insert(id);
             }
             Update::Misplaced => memory.is_misplaced = true,
+            Update::AttachLimit(why) => memory.attach_limit = Some(why),
             Update::TornDown => memory.torn_down = true,
         }
     }

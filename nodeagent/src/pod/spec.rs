@@ -218,16 +218,17 @@ pub fn is_finished(pod: &Pod) -> bool {
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// Returns the volumes to set up: those that a container mounts, and all claims, because the volume of a claim counts as
-/// used when its pod has run. Their number grows only with ephemeral containers.
+/// Returns the volumes to set up: those that a container mounts or has as a device.
+/// Their number grows only with ephemeral containers.
 pub fn needed_volumes(pod: &Pod) -> impl Iterator<Item = &k8s_openapi::api::core::v1::Volume> {
     let added = ephemeral(pod).iter().map(|container| &container.volume_mounts);
     let mounts = containers(pod).map(|(_, container)| &container.volume_mounts).chain(added);
-    let names: std::collections::BTreeSet<&String> =
+    let devices = containers(pod).map(|(_, container)| &container.volume_devices);
+    let devices = devices.chain(ephemeral(pod).iter().map(|container| &container.volume_devices));
+    let mut names: std::collections::BTreeSet<&String> =
         mounts.flatten().flatten().map(|mount| &mount.name).collect();
-    spec(pod).volumes.iter().flatten().filter(move |volume| {
-        names.contains(&volume.name) || volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some()
-    })
+    names.extend(devices.flatten().flatten().map(|device| &device.name));
+    spec(pod).volumes.iter().flatten().filter(move |volume| names.contains(&volume.name))
 }
 
 #[cfg(test)]

@@ -253,6 +253,7 @@ impl Worker {
         status::adopt_final_phase(&mut self.status, &desired.pod);
         let forced = desired.refused.clone().or_else(|| Some(desired.ending.as_ref()?.why.clone()));
         let forced = forced.or_else(|| self.memory.is_misplaced.then(ending::misplaced));
+        let forced = forced.or_else(|| self.memory.attach_limit.as_deref().map(ending::attach_limit));
         let forced = forced.or_else(|| overdue(&desired.pod, &self.status, now));
         let deleting = desired.removed || spec::is_deleting(&desired.pod);
         let ended = |status: &PodStatus| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));

@@ -10,6 +10,8 @@ use crate::tree::{self, Visitor, WalkEntry};
 
 /// How long the size of a directory is reused; upstream's period.
 const KEPT: Duration = Duration::from_secs(60);
+/// How long the figures of a storage driver are shown. The agent asks for them once a minute.
+const REPORT_KEPT: Duration = Duration::from_mins(3);
 /// Most files that are counted for one directory. Larger directories have no size.
 const FILES_MAX: u64 = 200_000;
 
@@ -50,20 +52,37 @@ pub fn file_system(path: &Path) -> Option<FileSystem> {
 
 /// The sizes of directories that were counted recently.
 #[derive(Debug, Default)]
-pub struct Sizes(Mutex<BTreeMap<PathBuf, (Instant, Option<Size>)>>);
+pub struct Sizes {
+    counted: Mutex<BTreeMap<PathBuf, (Instant, Option<Size>)>>,
+    /// What storage drivers have said about their volumes.
+    reported: Mutex<BTreeMap<PathBuf, (Instant, FileSystem)>>,
+}
 
 impl Sizes {
+    /// Stores the figures that a storage driver has given for the volume at `path`.
+    pub fn report(&self, path: &Path, figures: FileSystem, now: Instant) {
+        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        reported.retain(|_, (at, _)| now.duration_since(*at) < REPORT_KEPT);
+        reported.insert(path.to_owned(), (now, figures));
+    }
+
+    /// The recent figures of a storage driver for the volume at `path`.
+    pub fn reported(&self, path: &Path, now: Instant) -> Option<FileSystem> {
+        let (at, figures) = *self.reported.lock().unwrap_or_else(PoisonError::into_inner).get(path)?;
+        (now.duration_since(at) < REPORT_KEPT).then_some(figures)
+    }
+
     /// The size of a directory without other file systems that are mounted below it; `None` if it does not exist or has too
     /// many files.
     pub fn of(&self, directory: &Path, now: Instant) -> Option<Size> {
         let is_recent = |at: Instant| now.duration_since(at) < KEPT;
-        if let Some((at, size)) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(directory)
+        if let Some((at, size)) = self.counted.lock().unwrap_or_else(PoisonError::into_inner).get(directory)
             && is_recent(*at)
         {
             return *size;
         }
         let size = count(directory, FILES_MAX).ok();
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|_, (at, _)| is_recent(*at));
         known.insert(directory.to_owned(), (now, size));
         size

@@ -226,8 +226,14 @@ impl<'a> Disks<'a> {
         let is_own = |volume: &&Volume| volume.host_path.is_none() && volume.image.is_none();
         for volume in spec::spec(usage.pod).volumes.iter().flatten().filter(is_own) {
             let Some(path) = volumes::path(&pod_dir, volume) else { continue };
-            let size = self.details.sizes.of(&path, Instant::now());
-            let mut stats = self.part(file_system(&path), size);
+            let reported = self.details.sizes.reported(&path, Instant::now());
+            let size = reported.is_none().then(|| self.details.sizes.of(&path, Instant::now())).flatten();
+            let mut stats =
+                if reported.is_some() { self.whole(reported) } else { self.part(file_system(&path), size) };
+            if volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some() {
+                let name = volumes::claim_name(usage.pod, volume);
+                stats["pvcRef"] = json!({ "name": name, "namespace": spec::namespace(usage.pod) });
+            }
             stats["name"] = json!(volume.name);
             volumes.push(stats);
             let in_memory =
@@ -323,6 +329,7 @@ mod tests {
         let mut pod = pod.as_ref().clone();
         let volumes = json!([
             {"name": "own", "emptyDir": {}},
+            {"name": "disk", "persistentVolumeClaim": {"claimName": "data"}},
             {"name": "image", "image": {"reference": "box:1"}},
             {"name": "host", "hostPath": {"path": folder.path()}},
         ]);
@@ -333,13 +340,17 @@ mod tests {
             let path = volumes::path(&options.pod_dir("u"), volume).expect("a path");
             std::fs::create_dir_all(path).expect("created");
         }
+        let disk = volumes::path(&options.pod_dir("u"), &volumes[1]).expect("a path");
         pod.spec.as_mut().expect("a specification").volumes = Some(volumes);
         let (pods, rates, sizes) = ([(pod.into(), observed)], Rates::default(), Sizes::default());
+        sizes.report(&disk, FileSystem { capacity: 9, used: 4, ..FileSystem::default() }, Instant::now());
         let source = Source { cgroups: &fixture.cgroups, pods: &pods, rates: &rates };
         let images = Images { directory: String::new(), size: Size::default(), written: BTreeMap::new() };
         let whole = summary(&source, &options, 1, Some(&Details { images, sizes: &sizes }));
         let volumes = whole["pods"][0]["volume"].as_array().expect("a list");
         let names: Vec<_> = volumes.iter().map(|volume| &volume["name"]).collect();
-        assert_eq!(names, ["own"]);
+        assert_eq!(names, ["own", "disk"]);
+        assert_eq!([&volumes[1]["capacityBytes"], &volumes[1]["usedBytes"]], [9, 4]);
+        assert_eq!(volumes[1]["pvcRef"], json!({"name": "data", "namespace": "shop"}));
     }
 }

@@ -22,16 +22,19 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{
-    Request, Volume, VolumeError, csi, disk, empty_dir, flex, holders, host_path, labels, mounts, nfs,
-    ownership, reclaim, volumes_dir,
+    Request, Volume, VolumeError, csi, disk, empty_dir, expansion, flex, holders, host_path, labels, mounts,
+    nfs, ownership, reclaim, volumes_dir,
 };
 use crate::pod::spec;
+use crate::volumes::expansion::{ExpansionError, FailureKind};
 
 /// The objects in the specification of a persistent volume that are not its source.
 const NOT_SOURCES: [&str; 3] = ["nodeAffinity", "claimRef", "capacity"];
 
 /// The directory of a pod with the links to the hostPaths of its claims.
 const HOST_PATHS: &str = "host-paths";
+/// The directory of a pod with the links to the local devices that it has mounted.
+const DEVICES: &str = "local-devices";
 /// Annotation of a persistent volume: a group that the containers of its pods become members of.
 const GROUP: &str = "pv.beta.kubernetes.io/gid";
 /// The directory of a pod that has an empty directory named after each such group.
@@ -95,10 +98,19 @@ async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
     let (pod, pod_dir) = (request.pod, request.context.pod_dir);
     let (path, host_link) = (&own_path(pod_dir, request.volume), host_path_link(pod_dir, request.volume));
     if host_link.exists() || mounts::is_mounted(path).map_err(VolumeError::io("read the mounts of", path))? {
-        return holders::adopt(&request, &claim_name(pod, request.volume)).await;
+        holders::adopt(&request, &claim_name(pod, request.volume)).await?;
+        if request.is_update && device_link(&request).is_symlink() {
+            let (claim, volume) = bound_volume(&request).await?;
+            expand_local(request, &claim, &volume).await?;
+        }
+        return Ok(());
     }
     let (claim, volume) = bound_volume(&request).await?;
-    let spec = &volume["spec"];
+    let (spec, is_own) = (&volume["spec"], directories::directory(&volume).is_some());
+    // A volume of the default class counts as used, and must have its directory, when a pod that names it has run.
+    if !is_own && !spec::needed_volumes(pod).any(|needed| needed.name == request.volume.name) {
+        return Ok(());
+    }
     if !path.is_symlink() {
         check_kept(&claim)?;
         check_mode(&request, spec).and(check_node(&request, spec).await)?;
@@ -107,12 +119,11 @@ async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
     if let Some(group) = directories::annotation(&volume, GROUP).and_then(|group| group.parse::<u32>().ok()) {
         empty_dir::directory(&pod_dir.join(GROUPS).join(group.to_string()))?;
     }
-    let is_own = directories::directory(&volume).is_some();
     if is_own || spec["local"].is_object() || spec["csi"].is_object() || disk::source(spec).is_some() {
         labels::permit(&request)?;
     }
     if spec["csi"].is_object() {
-        return link(&csi::persistent(request, &claim, &volume).await?, path);
+        return link(&csi::persistent(Request { path, ..request }, &claim, &volume).await?, path);
     }
     if spec["nfs"].is_object() {
         return nfs::mount(&spec["nfs"], strings_at(spec, "mountOptions"), path).await;
@@ -130,9 +141,28 @@ async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
     }
     if let Some(name) = directories::directory(&volume) {
         let writer = Some(pod).filter(|_| !Claim.is_read_only(request.volume));
-        return mount(&reclaim::open(name, &volume, writer).await?, path);
+        return mount(&reclaim::open(request.context.shared, name, &volume, writer).await?, path);
     }
-    of_node(own, spec).await
+    of_node(own, spec).await?;
+    expand_local(own, &claim, &volume).await
+}
+
+/// Enlarges the file system of a local device when its volume has grown. For a directory, only the claim changes.
+async fn expand_local(request: Request<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
+    let source = &volume["spec"]["local"];
+    if !source.is_object() || Claim.is_read_only(request.volume) {
+        return Ok(());
+    }
+    let grow = |_| async move {
+        let Ok(device) = device_link(&request).read_link() else { return Ok(()) };
+        let grown = disk::grow(&device, source, request.path).await;
+        grown.map_err(|error| ExpansionError::Failed { kind: FailureKind::Final, message: error.to_string() })
+    };
+    expansion::if_due(request, (claim, volume), grow).await
+}
+
+fn device_link(request: &Request<'_>) -> PathBuf {
+    request.context.pod_dir.join(DEVICES).join(&request.volume.name)
 }
 
 /// Removes the links to the hostPaths of a pod, so that it no longer counts as their user.
@@ -160,10 +190,11 @@ async fn of_node(request: Request<'_>, spec: &Value) -> Result<(), VolumeError> 
         return link(&from, request.path);
     }
     if has_file_system {
+        link(&from, &device_link(&request))?;
         return disk::mount_device(request, &from, (spec, &spec["local"]), is_read_only).await;
     }
     if !is_read_only {
-        ownership::give_to_pod(&from, request.pod)
+        ownership::give_to_pod(&request.context.shared.recorder, &from, request.pod)
             .await
             .map_err(VolumeError::io("change the group of", &from))?;
     }
@@ -217,7 +248,7 @@ async fn bound_volume(request: &Request<'_>) -> Result<(Value, Value), VolumeErr
 }
 
 /// The claim of an ephemeral volume has a derived name.
-fn claim_name(pod: &Pod, volume: &Spec) -> String {
+pub fn claim_name(pod: &Pod, volume: &Spec) -> String {
     match &volume.persistent_volume_claim {
         Some(source) => source.claim_name.clone(),
         None => format!("{}-{}", pod.metadata.name.as_deref().unwrap_or_default(), volume.name),
@@ -310,6 +341,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::volumes::testing::{Bench, objects};
 
     /// A term with only `matchFields` selected every node.
     #[test]
@@ -349,5 +381,71 @@ mod tests {
         let deleted = Some("2026-01-01T00:00:00Z");
         assert!(is_kept(None, "other") && is_kept(deleted, "kubernetes.io/pvc-protection"));
         assert!(!is_kept(deleted, "other"));
+    }
+
+    #[tokio::test]
+    async fn a_claim_is_refused_unless_it_is_bound_and_fits_the_pod() {
+        let bench = Bench::new().await;
+        let (absent, file) = (bench.folder.path().join("absent"), bench.folder.path().join("file"));
+        std::fs::write(&file, "").expect("a file");
+        let ephemeral = json!({ "name": "v", "ephemeral": {} });
+        let device = json!([{ "name": "a", "volumeDevices": [{ "name": "v", "devicePath": "/v" }] }]);
+        let owners = |uid: &str| json!([{ "uid": uid }]);
+        let cases = [
+            (vec![], ""),
+            (vec![("claim.spec.volumeName", json!(""))], "is not bound"),
+            (vec![("claim.status.phase", json!("Lost"))], "is not bound"),
+            (vec![("volume.spec.claimRef.uid", json!("other"))], "is not bound"),
+            (
+                vec![("pod.spec.containers", device)],
+                "has volumeMode Filesystem, but is specified in volumeDevices",
+            ),
+            (
+                vec![
+                    ("pod.spec.volumes", json!([ephemeral])),
+                    ("claim.metadata.ownerReferences", owners("x")),
+                ],
+                "was not created for this pod",
+            ),
+            (
+                vec![
+                    ("pod.spec.volumes", json!([ephemeral])),
+                    ("claim.metadata.ownerReferences", owners("u")),
+                ],
+                "",
+            ),
+            (
+                vec![("volume.spec.hostPath", Value::Null), ("volume.spec.local.path", json!(absent))],
+                "is not a directory",
+            ),
+            (
+                vec![("volume.spec.hostPath", Value::Null), ("volume.spec.local.path", json!(file))],
+                "is not a directory",
+            ),
+        ];
+        for (changes, expected) in cases {
+            let mut objects = objects(json!({ "hostPath": { "path": bench.folder.path() } }));
+            changes
+                .iter()
+                .for_each(|(path, value)| api_objects::tree::set(&mut objects, path, value.clone()));
+            let refusal = bench.set_up(&objects).await.err().unwrap_or_default();
+            assert!(
+                refusal.ends_with(expected) && refusal.is_empty() == expected.is_empty(),
+                "{changes:?}: {refusal}"
+            );
+            release(&bench.shared.options.pod_dir("u")).expect("released");
+        }
+        assert!(!absent.exists());
+    }
+
+    #[tokio::test]
+    async fn a_claim_that_no_container_mounts_is_set_up_when_one_does() {
+        let bench = Bench::new().await;
+        let mut objects = objects(json!({ "hostPath": { "path": bench.folder.path() } }));
+        let mounts = objects["pod"]["spec"]["containers"][0]["volumeMounts"].take();
+        let link = bench.shared.options.pod_dir("u").join("host-paths/v");
+        assert_eq!((bench.set_up(&objects).await, link.exists()), (Ok(()), false));
+        objects["pod"]["spec"]["ephemeralContainers"] = json!([{ "name": "b", "volumeMounts": mounts }]);
+        assert_eq!((bench.set_up(&objects).await, link.exists()), (Ok(()), true));
     }
 }

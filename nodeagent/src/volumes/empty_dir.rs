@@ -42,12 +42,8 @@ impl Volume for EmptyDir {
 /// Creates the directory, on disk or in memory.
 fn create(request: Request<'_>, source: &EmptyDirVolumeSource) -> Result<(), VolumeError> {
     let Request { path, pod, .. } = request;
-    let mut is_new = !path.exists();
+    let is_new = is_new(path, source)?;
     directory(path)?;
-    // The directory of a volume in memory outlasts a restart of the host, and its content does not.
-    if source.medium.as_deref().is_some_and(|medium| !medium.is_empty()) {
-        is_new = !mounts::is_mount_point(path).map_err(VolumeError::io("read the metadata of", path))?;
-    }
     match source.medium.as_deref() {
         None | Some("") => {}
         // A new tmpfs is open to all users, with the sticky bit.
@@ -69,6 +65,14 @@ fn create(request: Request<'_>, source: &EmptyDirVolumeSource) -> Result<(), Vol
             .map_err(VolumeError::io("change the group of", path)),
         None => Ok(()),
     }
+}
+
+/// The directory of a volume in memory outlasts a restart of the host, and its content does not.
+fn is_new(path: &Path, source: &EmptyDirVolumeSource) -> Result<bool, VolumeError> {
+    if !path.exists() || source.medium.as_deref().is_none_or(str::is_empty) {
+        return Ok(!path.exists());
+    }
+    Ok(!mounts::is_mount_point(path).map_err(VolumeError::io("read the metadata of", path))?)
 }
 
 /// The least of the volume's limit, the pod's memory limit and the node's allocatable memory, in bytes.
@@ -124,5 +128,31 @@ mod tests {
         assert_eq!(size(Some("0"), json!({"memory": "4Ki"})), Some(4096));
         assert_eq!(size(Some("2Ki"), json!({"memory": "4Ki"})), Some(2048));
         assert_eq!(size(Some("1Gi"), json!({"memory": "1Mi"})), Some(8192));
+    }
+
+    #[test]
+    fn a_directory_is_open_to_all_and_new_once_unless_its_memory_is_gone() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let path = folder.path().join("a/b");
+        let are_new = || {
+            ["", "Memory"].map(|medium| {
+                let source = EmptyDirVolumeSource { medium: Some(medium.into()), size_limit: None };
+                is_new(&path, &source).expect("readable")
+            })
+        };
+        assert_eq!(are_new(), [true, true]);
+        directory(&path).expect("created");
+        assert_eq!(path.metadata().expect("it exists").permissions().mode() & 0o777, 0o777);
+        assert_eq!(are_new(), [false, true]);
+    }
+
+    #[test]
+    fn huge_pages_need_exactly_one_matching_size() {
+        let one = pod(json!({"requests": {"hugepages-2Mi": "4Mi"}}));
+        let two = pod(json!({"requests": {"hugepages-2Mi": "4Mi", "hugepages-1Gi": "1Gi"}}));
+        let sizes = |pod: &Pod| ["HugePages", "HugePages-1Gi"].map(|medium| page_size(medium, pod).ok());
+        assert_eq!(sizes(&one), [Some(2 << 20), None]);
+        assert_eq!(sizes(&two), [None, Some(1 << 30)]);
+        assert_eq!(sizes(&pod(json!({}))), [None, None]);
     }
 }

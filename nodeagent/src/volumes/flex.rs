@@ -86,7 +86,7 @@ pub(super) async fn mount(request: Request<'_>, source: &Value, name: &str) -> R
     shared.state.put(&format!("{}/{}", spec::uid(request.pod), request.volume.name), Some(&mounted)).await?;
     call(&mounted.driver, &["mount", &mounted.path, &options]).await?;
     if source["readOnly"] != true && capabilities["fsGroup"] != false {
-        ownership::give_to_pod(path, request.pod)
+        ownership::give_to_pod(&request.context.shared.recorder, path, request.pod)
             .await
             .map_err(VolumeError::io("change the group of", path))?;
     }

@@ -14,6 +14,7 @@ mod csi;
 mod disk;
 mod downward_api;
 mod empty_dir;
+mod expansion;
 mod flex;
 mod holders;
 mod host_path;
@@ -27,6 +28,8 @@ mod projected;
 pub mod reclaim;
 mod secret;
 pub mod subpath;
+#[cfg(test)]
+mod testing;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicUsize;
@@ -37,9 +40,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Secret, Volume as Spec};
 use tokio_util::sync::CancellationToken;
 
-pub use self::claim::groups;
+pub use self::claim::{claim_name, groups};
 use self::content::Budget;
-pub use self::csi::{in_use, report as report_in_use};
+pub use self::csi::{in_use, report as report_in_use, unstage_left};
 use crate::container::downward::DownwardValues;
 use crate::locks::KeyedGuard;
 use crate::objects::ReadError;
@@ -123,6 +126,8 @@ struct Request<'a> {
     volume: &'a Spec,
     path: &'a Path,
     budget: &'a Budget<'a>,
+    /// Whether the pod has its volumes already, so that no container waits for this request.
+    is_update: bool,
 }
 
 /// The reason why a volume could not be set up or released.
@@ -160,6 +165,8 @@ pub enum VolumeError {
     #[error(transparent)]
     Disk(#[from] disk::DiskError),
     #[error(transparent)]
+    Expansion(#[from] expansion::ExpansionError),
+    #[error(transparent)]
     Flex(#[from] flex::FlexError),
     #[error(transparent)]
     Nfs(#[from] nfs::NfsError),
@@ -190,6 +197,13 @@ pub struct MountFailure {
     error: VolumeError,
 }
 
+impl MountFailure {
+    /// Whether the pod has to fail, because the node cannot attach another volume of the driver.
+    pub fn is_attach_limit(&self) -> bool {
+        matches!(self.error, VolumeError::Csi(csi::CsiError::AttachLimit { .. }))
+    }
+}
+
 /// Path on the node of a volume; `None` if its type is not supported.
 pub fn path(pod_dir: &Path, volume: &Spec) -> Option<PathBuf> {
     Some(type_of(volume)?.path(pod_dir, volume))
@@ -203,7 +217,11 @@ pub fn is_read_only(volume: &Spec) -> bool {
 /// Sets up the volumes that the pod needs. Returns the first failure.
 pub async fn set_up(context: Context<'_>, pod: &Pod) -> Result<(), MountFailure> {
     let _guard = lock(context.shared, spec::uid(pod)).await;
-    set_up_each(context, pod, spec::needed_volumes(pod).collect()).await
+    let mut volumes: Vec<&Spec> = spec::needed_volumes(pod).collect();
+    volumes.retain(|volume| !claim::Claim.matches(volume));
+    // The source of a claim decides whether it is set up although no container mounts it.
+    volumes.extend(spec::spec(pod).volumes.iter().flatten().filter(|volume| claim::Claim.matches(volume)));
+    set_up_each(context, pod, volumes, false).await
 }
 
 /// Updates the volumes whose content changes, unless `stop` is cancelled. Returns the first failure.
@@ -221,7 +239,7 @@ pub async fn update(
     let is_due = |volume: &&Spec| {
         type_of(volume).is_some_and(Volume::changes) && (scope == Scope::All || is_generated(volume))
     };
-    set_up_each(context, pod, spec::needed_volumes(pod).filter(is_due).collect()).await
+    set_up_each(context, pod, spec::needed_volumes(pod).filter(is_due).collect(), true).await
 }
 
 /// Releases every volume that has a directory, whether or not the pod's object still names it.
@@ -298,11 +316,19 @@ async fn lock<'a>(shared: &'a Shared, pod_uid: &str) -> KeyedGuard<'a> {
 }
 
 /// A volume that fails or waits must not keep a token from being renewed.
-async fn set_up_each(context: Context<'_>, pod: &Pod, mut volumes: Vec<&Spec>) -> Result<(), MountFailure> {
+async fn set_up_each(
+    context: Context<'_>,
+    pod: &Pod,
+    mut volumes: Vec<&Spec>,
+    is_update: bool,
+) -> Result<(), MountFailure> {
     volumes.sort_by_key(|volume| !is_generated(volume));
     let (mut result, used) = (Ok(()), AtomicUsize::new(0));
     for volume in volumes {
-        result = result.and(set_up_one(context, pod, volume, &Budget::new(&used)).await);
+        match set_up_one(context, pod, volume, &Budget::new(&used), is_update).await {
+            Err(failure) if failure.is_attach_limit() && !is_update => return Err(failure),
+            other => result = result.and(other),
+        }
     }
     result
 }
@@ -312,11 +338,12 @@ async fn set_up_one(
     pod: &Pod,
     volume: &Spec,
     budget: &Budget<'_>,
+    is_update: bool,
 ) -> Result<(), MountFailure> {
     let result = match type_of(volume) {
         Some(kind) => {
             let path = kind.path(context.pod_dir, volume);
-            kind.set_up(Request { context, pod, volume, path: &path, budget }).await
+            kind.set_up(Request { context, pod, volume, path: &path, budget, is_update }).await
         }
         None => Err(unsupported(volume)),
     };

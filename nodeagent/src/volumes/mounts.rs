@@ -21,12 +21,25 @@ const RESTRICTIONS: [(&str, MountFlags, StatVfsMountFlags); 4] = [
     ("noexec", MountFlags::NOEXEC, StatVfsMountFlags::NOEXEC),
 ];
 
+/// The other options that belong to a mount and not to its file system. The kernel ignores all others for a bind mount.
+const PREFERENCES: [(&str, MountFlags); 5] = [
+    ("noatime", MountFlags::NOATIME),
+    ("nodiratime", MountFlags::NODIRATIME),
+    ("relatime", MountFlags::RELATIME),
+    ("strictatime", MountFlags::STRICTATIME),
+    ("nosymfollow", MountFlags::NOSYMFOLLOW),
+];
+
 /// Mounts a tmpfs on a directory unless something is mounted there. `size` is in bytes.
 pub fn tmpfs(path: &Path, size: Option<u64>) -> Result<(), VolumeError> {
+    without_swap(size, |options| in_memory("tmpfs", path, options))
+}
+
+fn without_swap<E>(size: Option<u64>, mut mount: impl FnMut(String) -> Result<(), E>) -> Result<(), E> {
     let size = size.map(|size| format!("size={size}"));
-    let without_swap = Vec::from_iter(size.as_deref().into_iter().chain(["noswap"])).join(",");
+    let options = Vec::from_iter(size.as_deref().into_iter().chain(["noswap"])).join(",");
     // Kernels before 6.4 and user namespaces refuse the option.
-    in_memory("tmpfs", path, without_swap).or_else(|_| in_memory("tmpfs", path, size.unwrap_or_default()))
+    mount(options).or_else(|_| mount(size.unwrap_or_default()))
 }
 
 /// Like [`tmpfs`], with huge pages of this size in bytes.
@@ -49,16 +62,18 @@ pub fn bind_fd(source: &std::os::fd::OwnedFd, target: &Path) -> Result<(), Volum
     mount_bind(&*source, target).map_err(VolumeError::io("bind mount on", target))
 }
 
-/// Adds the restrictions among `options` to a bind mount, and keeps those that it has. A failure removes the mount.
+/// Applies `options` to a bind mount, and keeps the restrictions that it has. A failure removes the mount.
 pub fn restrict(path: &Path, options: &[&str]) -> Result<(), VolumeError> {
-    let wanted = restrictions(options);
-    if wanted.is_empty() {
+    let (wanted, preferred) = (restrictions(options), named(options, PREFERENCES));
+    if (wanted | preferred).is_empty() {
         return Ok(());
     }
     let restricted = rustix::fs::statvfs(path).and_then(|system| {
         let present = RESTRICTIONS.iter().filter(|(_, _, shown)| system.f_flag.contains(*shown));
         let flags = present.fold(MountFlags::BIND | wanted, |all, (_, flag, _)| all | *flag);
-        mount_remount(path, flags, "")
+        // A user namespace cannot change how the times of access are kept.
+        let permitted = flags | (preferred & MountFlags::NOSYMFOLLOW);
+        mount_remount(path, flags | preferred, "").or_else(|_| mount_remount(path, permitted, ""))
     });
     restricted
         .inspect_err(|_| drop(detach(path)))
@@ -66,9 +81,13 @@ pub fn restrict(path: &Path, options: &[&str]) -> Result<(), VolumeError> {
 }
 
 fn restrictions(options: &[&str]) -> MountFlags {
+    named(options, RESTRICTIONS.map(|(name, flag, _)| (name, flag)))
+}
+
+fn named<const N: usize>(options: &[&str], table: [(&str, MountFlags); N]) -> MountFlags {
     let words = || options.iter().flat_map(|option| option.split(','));
-    let named = RESTRICTIONS.iter().filter(|(name, ..)| words().any(|word| word == *name));
-    named.fold(MountFlags::empty(), |all, (_, flag, _)| all | *flag)
+    let found = table.into_iter().filter(|(name, _)| words().any(|word| word == *name));
+    found.map(|(_, flag)| flag).collect()
 }
 
 /// Whether another file system is mounted on the directory.
@@ -174,5 +193,21 @@ mod tests {
     fn options_that_forbid_something_become_flags() {
         assert_eq!(restrictions(&["noatime", "rw"]), MountFlags::empty());
         assert_eq!(restrictions(&["ro", "noatime,noexec"]), MountFlags::RDONLY | MountFlags::NOEXEC);
+    }
+
+    #[test]
+    fn memory_is_mounted_without_swap_unless_the_kernel_refuses_that() {
+        let attempts = |size, has_option: bool| {
+            let mut all = Vec::new();
+            let mounted = without_swap(size, |options| {
+                let is_accepted = has_option || !options.contains("noswap");
+                all.push(options);
+                is_accepted.then_some(()).ok_or(())
+            });
+            assert_eq!(mounted, Ok(()));
+            all
+        };
+        assert_eq!(attempts(None, true), ["noswap"]);
+        assert_eq!(attempts(Some(9), false), ["size=9,noswap", "size=9"]);
     }
 }

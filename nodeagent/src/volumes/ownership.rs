@@ -7,13 +7,21 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, chownat, fstat, openat};
 use rustix::io::Errno;
 
+use crate::events::{Recorder, Severity};
 use crate::pod::spec;
 use crate::tree::{self, Visitor, WalkEntry};
+
+/// Time after which a change that has not ended is reported, and the time between further reports, as upstream.
+const FIRST_REPORT: Duration = Duration::from_secs(30);
+const REPORT_EVERY: Duration = Duration::from_secs(60);
 
 /// Permissions that the group gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +32,30 @@ pub enum Access {
 
 /// Gives a persistent volume to the pod's group, if it has one. With the policy `OnRootMismatch`, a correct top directory
 /// stands for all files.
-pub async fn give_to_pod(path: &Path, pod: &Pod) -> io::Result<()> {
+pub async fn give_to_pod(recorder: &Recorder, path: &Path, pod: &Pod) -> io::Result<()> {
+    let files = Arc::<AtomicU64>::default();
+    let report = |text| recorder.pod(pod, Severity::Warning, "VolumePermissionChangeInProgress", text);
+    tokio::select! {
+        result = apply_policy(path, pod, Arc::clone(&files)) => result,
+        never = report_progress(path, &files, report) => match never {},
+    }
+}
+
+async fn report_progress(
+    path: &Path,
+    files: &AtomicU64,
+    report: impl Fn(String),
+) -> std::convert::Infallible {
+    let subject = format!("Setting volume ownership for {}", path.display());
+    tokio::time::sleep(FIRST_REPORT).await;
+    report(format!("{subject} is taking longer than expected, consider using OnRootMismatch"));
+    loop {
+        tokio::time::sleep(REPORT_EVERY).await;
+        report(format!("{subject}, processed {} files.", files.load(Relaxed)));
+    }
+}
+
+async fn apply_policy(path: &Path, pod: &Pod, files: Arc<AtomicU64>) -> io::Result<()> {
     let Some(group) = spec::fs_group(pod) else { return Ok(()) };
     let policy = spec::spec(pod)
         .security_context
@@ -34,7 +65,7 @@ pub async fn give_to_pod(path: &Path, pod: &Pod) -> io::Result<()> {
     let change = move || {
         let top = std::fs::metadata(&path)?;
         let is_done = trusts_top && i64::from(top.gid()) == group && top.mode() & 0o2770 == 0o2770;
-        if is_done { Ok(()) } else { change_group(&path, group, Access::ReadWrite) }
+        if is_done { Ok(()) } else { walk(&path, group, Access::ReadWrite, files) }
     };
     tokio::task::spawn_blocking(change).await?
 }
@@ -52,19 +83,26 @@ pub fn names_user(pod: &Pod) -> bool {
 
 /// Changes the group of a directory and of everything in it. New files inherit the group.
 pub fn change_group(path: &Path, group: i64, access: Access) -> io::Result<()> {
+    walk(path, group, access, Arc::default())
+}
+
+fn walk(path: &Path, group: i64, access: Access, files: Arc<AtomicU64>) -> io::Result<()> {
     let group = i32::try_from(group).and_then(u32::try_from).map_err(io::Error::other)?;
-    tree::walk(path, &mut GroupChange { group: Gid::from_raw(group), access })
+    tree::walk(path, &mut GroupChange { group: Gid::from_raw(group), access, files })
 }
 
 struct GroupChange {
     group: Gid,
     access: Access,
+    /// The number of files so far.
+    files: Arc<AtomicU64>,
 }
 
 impl Visitor for GroupChange {
     /// A directory is changed last, so that an interrupted change does not look complete. The file is opened first, because
     /// another pod with the same volume may replace it with a link to a file of the node.
     fn leave(&mut self, found: &WalkEntry<'_>) -> io::Result<()> {
+        self.files.fetch_add(1, Relaxed);
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = match openat(found.parent, found.name, flags, Mode::empty()) {
             Err(Errno::NOENT) => return Ok(()),
@@ -122,7 +160,11 @@ mod tests {
             std::fs::write(path, "").expect("written");
             std::fs::set_permissions(path, Permissions::from_mode(0o600)).expect("changed");
         }
-        let change = GroupChange { group: rustix::process::getegid(), access: Access::ReadWrite };
+        let change = GroupChange {
+            group: rustix::process::getegid(),
+            access: Access::ReadWrite,
+            files: Arc::default(),
+        };
         tree::walk(&volume, &mut Swap(change, &outside)).expect("changed");
         let mode = |path: &Path| std::fs::metadata(path).expect("exists").mode() & 0o7777;
         assert_eq!(
@@ -149,7 +191,9 @@ mod tests {
             std::fs::set_permissions(&file, Permissions::from_mode(0o600)).expect("changed");
             let context = serde_json::json!({"fsGroup": rustix::process::getegid().as_raw(), "fsGroupChangePolicy": policy});
             let pod = serde_json::json!({"spec": {"containers": [], "securityContext": context}});
-            give_to_pod(folder.path(), &serde_json::from_value(pod).expect("a pod")).await.expect("changed");
+            apply_policy(folder.path(), &serde_json::from_value(pod).expect("a pod"), Arc::default())
+                .await
+                .expect("changed");
             assert_eq!(file.metadata().expect("exists").mode() & 0o7777, expected, "{policy}");
         }
     }
@@ -166,5 +210,17 @@ mod tests {
             let pod = format!(r#"{{"spec": {{"securityContext": {shared}, "containers": [{container}]}}}}"#);
             assert_eq!(names_user(&serde_json::from_str(&pod).expect("a pod")), expected, "{pod}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_change_is_reported_after_half_a_minute_and_then_every_minute() {
+        let (files, texts) = (AtomicU64::new(7), std::cell::RefCell::new(Vec::new()));
+        for (seconds, count) in [(29, 0), (31, 1), (151, 3)] {
+            texts.take();
+            let reports = report_progress(Path::new("/v"), &files, |text| texts.borrow_mut().push(text));
+            assert!(tokio::time::timeout(Duration::from_secs(seconds), reports).await.is_err());
+            assert_eq!(texts.borrow().len(), count);
+        }
+        assert_eq!(texts.borrow()[2], "Setting volume ownership for /v, processed 7 files.");
     }
 }

@@ -77,10 +77,14 @@ async fn token(
     };
     let token = request.context.shared.objects.token(key, request.context.now).await;
     let token = token.map_err(|error| ContentError::Token(Box::new(error)))?;
+    Ok([(source.path.clone(), token_file(pod, token, mode))].into())
+}
+
+fn token_file(pod: &Pod, token: String, mode: i32) -> File {
     let owner = common_user(pod);
     // The containers read the file as its owner or through fsGroup, so that other users need no permission.
     let mode = if owner.is_some() || spec::fs_group(pod).is_some() { 0o600 } else { mode };
-    Ok([(source.path.clone(), File { owner, ..content::file(token.into_bytes(), mode) })].into())
+    File { owner, ..content::file(token.into_bytes(), mode) }
 }
 
 /// The user that all containers run as, if they share one.
@@ -90,4 +94,27 @@ fn common_user(pod: &Pod) -> Option<u32> {
         .map(|(_, container)| container.security_context.as_ref().and_then(|own| own.run_as_user).or(shared));
     let first = users.next()??;
     users.all(|user| user == Some(first)).then(|| u32::try_from(first).ok()).flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_token_is_private_if_the_pod_has_a_group_or_one_user() {
+        for (shared, own, expected) in [
+            (json!({}), json!({}), (0o644, None)),
+            (json!({}), json!({"runAsUser": 5}), (0o644, None)),
+            (json!({"fsGroup": 7}), json!({}), (0o600, None)),
+            (json!({"runAsUser": 5}), json!({}), (0o600, Some(5))),
+            (json!({"runAsUser": 5}), json!({"runAsUser": 6}), (0o644, None)),
+        ] {
+            let containers = json!([{"name": "a"}, {"name": "b", "securityContext": own}]);
+            let pod = json!({"spec": {"securityContext": shared, "containers": containers}});
+            let file = token_file(&serde_json::from_value(pod).expect("a pod"), String::new(), 0o644);
+            assert_eq!((file.mode, file.owner), expected, "{shared} {own}");
+        }
+    }
 }

@@ -55,7 +55,12 @@ struct Reclaimer<'a> {
 }
 
 /// Returns the directory of a volume, ready for a pod. `writer` is the pod, unless it only reads.
-pub(super) async fn open(name: &str, volume: &Value, writer: Option<&Pod>) -> Result<PathBuf, VolumeError> {
+pub(super) async fn open(
+    shared: &Shared,
+    name: &str,
+    volume: &Value,
+    writer: Option<&Pod>,
+) -> Result<PathBuf, VolumeError> {
     let (path, name, volume) = (Path::new(ROOT).join(name), name.to_owned(), volume.clone());
     let is_for_user = writer.is_some_and(ownership::names_user);
     let opened = on_disk(move |root| {
@@ -69,7 +74,9 @@ pub(super) async fn open(name: &str, volume: &Value, writer: Option<&Pod>) -> Re
     // An application that has restricted its directory may depend on the permissions in it.
     let is_open_to_all = opened.map_err(VolumeError::io("open", &path))?.mode() & 0o002 != 0;
     if let Some(pod) = writer.filter(|_| is_open_to_all) {
-        ownership::give_to_pod(&path, pod).await.map_err(VolumeError::io("change the group of", &path))?;
+        ownership::give_to_pod(&shared.recorder, &path, pod)
+            .await
+            .map_err(VolumeError::io("change the group of", &path))?;
     }
     Ok(path)
 }

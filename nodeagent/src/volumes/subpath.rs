@@ -70,12 +70,14 @@ pub fn bind(volume: &Path, sub_path: &str, target: &Path) -> Result<(), VolumeEr
 fn open(volume: &Path, relative: &Path) -> Result<OwnedFd, VolumeError> {
     let root = rustix::fs::open(volume, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
         .map_err(VolumeError::io("open", volume))?;
-    let found = match open_beneath(&root, relative, OFlags::PATH) {
-        Err(Errno::NOENT) => {
-            make_beneath(&root, relative).and_then(|()| open_beneath(&root, relative, OFlags::PATH))
+    let open_or_make = |path: &Path| match open_beneath(&root, path, OFlags::PATH) {
+        Err(Errno::NOENT) => make_beneath(&root, path).and_then(|()| open_beneath(&root, path, OFlags::PATH)),
+        other => other,
+    };
+    let found = match open_or_make(relative) {
+        Err(Errno::XDEV) => {
+            without_links(volume, relative).map_or(Err(Errno::XDEV), |path| open_or_make(&path))
         }
-        Err(Errno::XDEV) => without_links(volume, relative)
-            .map_or(Err(Errno::XDEV), |resolved| open_beneath(&root, &resolved, OFlags::PATH)),
         other => other,
     };
     found.map_err(|error| match error {
@@ -86,11 +88,13 @@ fn open(volume: &Path, relative: &Path) -> Result<OwnedFd, VolumeError> {
     })
 }
 
-/// Resolves an existing path that ends inside the volume, because the kernel refuses every absolute link. The result is
-/// checked like any other path when it is opened.
+/// Resolves the existing part of a path if it ends inside the volume, because the kernel refuses every absolute link. The
+/// result is checked like any other path when it is opened.
 fn without_links(volume: &Path, relative: &Path) -> Option<PathBuf> {
-    let (top, path) = (volume.canonicalize().ok()?, volume.join(relative).canonicalize().ok()?);
-    Some(Path::new(".").join(path.strip_prefix(top).ok()?))
+    let resolve = |part| Some((volume.join(part).canonicalize().ok()?, relative.strip_prefix(part).ok()?));
+    let (existing, missing) = relative.ancestors().find_map(resolve)?;
+    let inside = existing.strip_prefix(volume.canonicalize().ok()?).ok()?;
+    Some(Path::new(".").iter().chain(inside).chain(missing).collect())
 }
 
 fn open_beneath(root: &OwnedFd, relative: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
@@ -131,6 +135,8 @@ fn prepare_target(found: &OwnedFd, target: &Path) -> Result<(), VolumeError> {
     if let Some(parent) = target.parent() {
         std::fs::create_dir_all(parent).map_err(VolumeError::io("create", parent))?;
     }
+    // The container may have replaced a file with a directory, or the reverse, before it restarted.
+    let _ = if is_directory { std::fs::remove_file(target) } else { std::fs::remove_dir(target) };
     let result =
         if is_directory { std::fs::create_dir_all(target) } else { std::fs::File::create(target).map(drop) };
     result.map_err(VolumeError::io("create", target))
@@ -198,10 +204,23 @@ mod tests {
         assert!(volume.join("inside/new").is_dir());
         symlink(volume.join("inside"), volume.join("full")).expect("a link");
         open(&volume, Path::new("full/new")).expect("an absolute link that stays inside");
+        open(&volume, Path::new("full/a/b")).expect("a new path behind such a link");
+        assert!(volume.join("inside/a/b").is_dir());
         for path in ["relative", "relative/new", "dangling", "dangling/new", "absolute", "absolute/new"] {
             let error = open(&volume, Path::new(path)).expect_err(path).to_string();
             assert!(error.ends_with("leads out of the volume"), "{error}");
         }
         assert!(!dir.path().join("secret/new").exists());
+    }
+
+    #[test]
+    fn a_mount_point_follows_the_type_of_its_path() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let target = folder.path().join("mounts/0");
+        std::fs::write(folder.path().join("file"), "").expect("a file");
+        for name in ["file", "directory", "file"] {
+            prepare_target(&open(folder.path(), Path::new(name)).expect("opened"), &target).expect(name);
+            assert_eq!(target.is_dir(), name == "directory");
+        }
     }
 }

@@ -22,6 +22,7 @@ fn add_claim(bench: &Bench, name: &str, (kind, source): (&str, Value)) {
 fn add_user(bench: &Bench, name: &str, claim: &str) {
     let mut user = pod(name, "Always", &[name]);
     user["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
+    user["spec"]["containers"][0]["volumeDevices"] = json!([{"name": "v", "devicePath": "/v"}]);
     bench.api.put(PODS, user);
 }
 

@@ -1,9 +1,13 @@
 //! Volumes and variables that come from ConfigMaps, the pod itself and claims.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use base64::Engine as _;
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
 
 use super::{Bench, PODS, is_ready, pod, single_threaded};
 
@@ -125,5 +129,91 @@ fn the_host_path_of_a_claim_goes_to_the_runtime_as_it_is() {
         until("the pod's directory is removed", || !directory(&bench, &web).exists()).await;
         assert!(std::fs::exists(format!("{path}/file")).expect("readable"));
         agent.stop().await;
+    });
+}
+
+fn has_failed_mount(bench: &Bench) -> bool {
+    bench.api.all("/api/v1/namespaces/default/events").iter().any(|event| event["reason"] == "FailedMount")
+}
+
+#[test]
+fn a_failed_update_keeps_the_files_and_a_pull_needs_no_server() {
+    single_threaded().block_on(async {
+        let bench = Bench::new();
+        set(&bench, "files", "old");
+        bench.runtime.publish("r.example/own:1", "good");
+        let config = json!({"auths": {"r.example": {"username": "u", "password": "good"}}});
+        let data = json!({".dockerconfigjson": base64::engine::general_purpose::STANDARD.encode(config.to_string())});
+        let secret = json!({"metadata": {"name": "login"}, "type": "kubernetes.io/dockerconfigjson", "data": data});
+        bench.api.put("/api/v1/namespaces/default/secrets", secret);
+        let mut web = pod("web", "Always", &["a"]);
+        web["spec"]["containers"][0]["image"] = "r.example/own:1".into();
+        web["spec"]["containers"][0]["imagePullPolicy"] = "Always".into();
+        web["spec"]["imagePullSecrets"] = json!([{"name": "login"}]);
+        let source = json!({"name": "files", "items": [{"key": "v", "path": "v"}]});
+        web["spec"]["volumes"] = json!([{"name": "c", "configMap": source}]);
+        mount(&mut web["spec"]["containers"][0], &["c"]);
+        bench.api.put(PODS, web);
+        let agent = bench.start();
+        let web = bench.until("web", "it runs", is_ready).await;
+        bench.api.put(CONFIG_MAPS, json!({"metadata": {"name": "files"}, "data": {"other": "new"}}));
+        until("the update fails", || has_failed_mount(&bench)).await;
+        until_file(&bench, &web, "configmap/c/v", "old").await;
+        bench.runtime.take_calls();
+        bench.api.refuse(true);
+        bench.runtime.exit("a", 1);
+        until("it pulls again", || bench.runtime.take_calls().iter().any(|call| call.starts_with("pull"))).await;
+        agent.stop().await;
+    });
+}
+
+#[test]
+fn an_update_that_waits_for_the_server_delays_no_container() {
+    single_threaded().block_on(async {
+        let bench = Bench::new();
+        let claim =
+            json!({"metadata": {"name": "raw"}, "spec": {"volumeName": "raw"}, "status": {"phase": "Bound"}});
+        bench.api.put("/api/v1/namespaces/default/persistentvolumeclaims", claim);
+        let spec = json!({"hostPath": {"path": "/dev/null"}, "volumeMode": "Block"});
+        bench.api.put("/api/v1/persistentvolumes", json!({"metadata": {"name": "raw"}, "spec": spec}));
+        // The update reads the claim for each volume, so that it takes several time limits to fail.
+        let (mut web, names) = (pod("web", "Always", &["a"]), ["b", "c", "d", "e"]);
+        web["spec"]["volumes"] =
+            json!(names.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": "raw"}})));
+        web["spec"]["containers"][0]["volumeDevices"] =
+            json!(names.map(|name| json!({"name": name, "devicePath": format!("/{name}")})));
+        bench.api.put(PODS, web);
+        let (hangs, waiting) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
+        let (client, switch, count) = (bench.api.client(), Arc::clone(&hangs), Arc::clone(&waiting));
+        let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+            let is_held = switch.load(Relaxed) && request.uri().path().contains("persistentvolumeclaims");
+            count.fetch_add(is_held.into(), Relaxed);
+            let client = client.clone();
+            async move { if is_held { std::future::pending().await } else { client.send(request).await } }
+        });
+        let (client, stop) = (kube::Client::new(service, "default"), CancellationToken::new());
+        let rules = super::rules::POD_RULES;
+        let agent = tokio::spawn(nodeagent::run_with(
+            client,
+            bench.runtime.clone(),
+            bench.options(),
+            rules,
+            stop.clone(),
+        ));
+        bench.until("web", "it runs", is_ready).await;
+        hangs.store(true, Relaxed);
+        for _ in (0..1000).take_while(|_| waiting.load(Relaxed) == 0) {
+            tokio::time::pause();
+            tokio::time::advance(Duration::from_secs(4)).await;
+            tokio::time::resume();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        assert!(waiting.load(Relaxed) > 0);
+        bench.runtime.take_calls();
+        bench.runtime.exit("a", 1);
+        until("it starts again", || bench.runtime.take_calls().iter().any(|call| call == "start a")).await;
+        assert!(!has_failed_mount(&bench));
+        stop.cancel();
+        agent.await.expect("no panic").expect("the agent runs");
     });
 }

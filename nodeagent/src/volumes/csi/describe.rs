@@ -19,6 +19,7 @@ pub(super) const DIRECTORY: &str = "kubernetes.io~csi";
 #[derive(Clone, Copy)]
 pub(super) enum NodeCapability {
     Stage = 1,
+    Stats = 2,
     Expand = 3,
     CountWriters = 5,
     SetGroup = 6,

@@ -20,14 +20,14 @@ pub enum CsiError {
     Token(Box<kube::Error>),
     #[error("the volume is not attached to the node yet; see the VolumeAttachment {attachment}")]
     NotAttached { attachment: String },
+    #[error("Node has reached its volume attachment limit; see the VolumeAttachment {attachment}")]
+    AttachLimit { attachment: String },
     #[error(transparent)]
     Call(CallError),
     #[error("cannot change the group of the volume: {0}")]
     ChangeGroup(std::io::Error),
-    #[error("cannot expand the volume: {0}")]
+    #[error(transparent)]
     Expand(CallError),
-    #[error("cannot report the new size: {}", failure::message(.0))]
-    ReportSize(Box<kube::Error>),
     #[error("cannot report the volumes in use: {}", failure::message(.0))]
     ReportInUse(Box<kube::Error>),
 }

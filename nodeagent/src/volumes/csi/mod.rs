@@ -11,6 +11,9 @@ mod error;
 mod expand;
 mod mount;
 mod record;
+mod stats;
+#[cfg(test)]
+mod tests;
 
 use std::path::{Path, PathBuf};
 
@@ -21,8 +24,8 @@ use serde_json::Value;
 use self::describe::Source;
 pub use self::error::CsiError;
 pub(super) use self::mount::acquire;
-pub use self::record::{in_use, release, report};
-use super::{Request, Volume, VolumeError};
+pub use self::record::{in_use, release, report, unstage_left};
+use super::{Request, Volume, VolumeError, expansion};
 
 pub struct Inline;
 
@@ -42,7 +45,11 @@ impl Volume for Inline {
     fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         Box::pin(async move {
             let source = Source::inline(request.pod, request.volume, request.context.pod_dir);
-            mount::ensure(request.context.shared, request.pod, &source).await
+            mount::ensure(request.context.shared, request.pod, &source).await?;
+            if request.is_update {
+                stats::collect(request.context.shared, &source).await;
+            }
+            Ok(())
         })
     }
 
@@ -75,6 +82,12 @@ pub(super) async fn persistent(
         }
     }
     mount::ensure(shared, pod, &source).await?;
-    expand::if_due(shared, pod, &source, claim).await?;
+    if !source.read_only {
+        expansion::if_due(request, (claim, volume), |bytes| expand::grow(shared, pod, &source, bytes))
+            .await?;
+    }
+    if request.is_update {
+        stats::collect(shared, &source).await;
+    }
     Ok(source.target)
 }

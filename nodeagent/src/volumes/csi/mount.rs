@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ::runtime::Resource;
 use api_objects::tree::{list_at, str_at};
@@ -11,11 +11,15 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use proto::plugins::{Abilities, Publish, Stage};
 use serde_json::{Value, json};
+use tokio::time::Instant;
+use tonic::Code;
 
 use super::describe::{Source, texts};
 use super::error::CsiError;
 use super::record::{MountRecord, Step, driver, report};
 use crate::objects::TokenKey;
+use crate::plugins::csi_node;
+use crate::plugins::registry::CallError;
 use crate::pod::spec;
 use crate::shared::Shared;
 use crate::volumes::{VolumeError, ownership};
@@ -51,7 +55,7 @@ pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Resul
     };
     if mounted.is_attached {
         begin(shared, &key, &mut mounted, Step::Attaching).await?;
-        request.attachment = attachment(shared, &mounted).await?;
+        request.attachment = attachment(shared, &mounted, &settings).await?;
     }
     let _guard = shared.locks.lock(&mounted.unique_name()).await;
     if !is_ready && !mounted.staging.is_empty() && !mounted.others(shared)?.iter().any(MountRecord::is_ready)
@@ -61,18 +65,40 @@ pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Resul
             secrets(shared, pod, source, "nodeStageSecretRef").await?,
             texts(&source.spec, "csi.volumeAttributes"),
         );
+        let before = mounted.clone();
         begin(shared, &key, &mut mounted, Step::Staging).await?;
         directory(Path::new(&staging))?;
         let request = Stage { handle, attachment, staging, usage, secrets, attributes };
-        socket.call::<()>("/csi.v1.Node/NodeStageVolume", &request).await.map_err(CsiError::Call)?;
+        if let Err(error) = socket.call::<()>("/csi.v1.Node/NodeStageVolume", &request).await {
+            if is_refusal(&error) {
+                shared.state.put(&key, Some(&before)).await?;
+            }
+            return Err(CsiError::Call(error).into());
+        }
     }
     begin(shared, &key, &mut mounted, Step::Publishing).await?;
+    // From here on, the record of this pod stands for the staged volume.
+    shared.state.put::<MountRecord>(&mounted.left_key(), None).await?;
     source.target.parent().map_or(Ok(()), directory)?;
     socket.call::<()>("/csi.v1.Node/NodePublishVolume", &request).await.map_err(CsiError::Call)?;
     if !is_ready && source.changes_group(&settings, &abilities) {
-        ownership::give_to_pod(&source.target, pod).await.map_err(CsiError::ChangeGroup)?;
+        ownership::give_to_pod(&shared.recorder, &source.target, pod).await.map_err(CsiError::ChangeGroup)?;
     }
     begin(shared, &key, &mut mounted, Step::Ready).await
+}
+
+/// Whether the driver has certainly not executed a call. A connection that breaks shows as Unknown or Internal.
+fn is_refusal(error: &CallError) -> bool {
+    const REFUSALS: [Code; 7] = [
+        Code::InvalidArgument,
+        Code::NotFound,
+        Code::PermissionDenied,
+        Code::FailedPrecondition,
+        Code::OutOfRange,
+        Code::Unimplemented,
+        Code::Unauthenticated,
+    ];
+    matches!(error, CallError::Rpc(error) if REFUSALS.contains(&error.code))
 }
 
 async fn begin(shared: &Shared, key: &str, mounted: &mut MountRecord, step: Step) -> Result<(), VolumeError> {
@@ -163,12 +189,16 @@ pub(in crate::volumes) async fn acquire(shared: &Shared, pod: &Pod, volume: &str
         step: Step::Attaching,
     };
     shared.state.put(&format!("{}/{}", spec::uid(pod), mounted.unique_name()), Some(&mounted)).await?;
-    attachment(shared, &mounted).await.map(drop)
+    attachment(shared, &mounted, &Value::Null).await.map(drop)
 }
 
 /// Waits until the volume is attached, and returns what the driver has noted about that. The volume is reported as in use
 /// first, so that the controller does not detach it after the check.
-async fn attachment(shared: &Shared, mounted: &MountRecord) -> Result<HashMap<String, String>, VolumeError> {
+pub(super) async fn attachment(
+    shared: &Shared,
+    mounted: &MountRecord,
+    settings: &Value,
+) -> Result<HashMap<String, String>, VolumeError> {
     report(shared).await?;
     let (began, node, id) = (Instant::now(), &shared.options.node_name, mounted.unique_name());
     let name = values::csi::attachment_name(&mounted.driver, &mounted.handle, node);
@@ -179,6 +209,15 @@ async fn attachment(shared: &Shared, mounted: &MountRecord) -> Result<HashMap<St
             return Ok(texts(&attachment, "status.attachmentMetadata"));
         }
         tokio::time::sleep(Duration::from_millis(100) + began.elapsed() / 20).await;
+    }
+    // The limit of such a driver changes, so the scheduler may have chosen a node that has no room.
+    if settings["nodeAllocatableUpdatePeriodSeconds"].as_i64() > Some(0)
+        && let Ok(Some(attachment)) =
+            shared.objects.tree(&Resource::of::<VolumeAttachment>(), "", &name).await
+        && attachment["status"]["attachError"]["errorCode"] == Code::ResourceExhausted as i32
+    {
+        csi_node::update_limit(shared, &mounted.driver).await;
+        return Err(CsiError::AttachLimit { attachment: name }.into());
     }
     Err(CsiError::NotAttached { attachment: name }.into())
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use ::runtime::{PatchKind, Resource};
 use k8s_openapi::api::core::v1::Node;
@@ -16,6 +17,12 @@ use crate::request::{LONG, within};
 use crate::shared::Shared;
 use crate::state::{Record, StateError};
 use crate::volumes::VolumeError;
+
+/// Takes the place of a pod's uid in the key of a volume that its driver has failed to unstage.
+const LEFT: &str = "unstage";
+/// The shortest and the longest pause between two attempts to unstage such a volume.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_mins(2);
 
 /// The last step that has begun.
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
@@ -49,6 +56,10 @@ impl Record for MountRecord {
 impl MountRecord {
     pub(super) fn unique_name(&self) -> String {
         values::csi::unique_name(&self.driver, &self.handle)
+    }
+
+    pub(super) fn left_key(&self) -> String {
+        format!("{LEFT}/{}", self.unique_name())
     }
 
     /// A restart of the machine ends all mounts.
@@ -96,19 +107,47 @@ pub async fn report(shared: &Shared) -> Result<(), VolumeError> {
 pub async fn release(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError> {
     let mut result = Ok(());
     for (key, mounted) in shared.state.all::<MountRecord>(&format!("{pod_uid}/"))? {
-        result = result.and(release_one(shared, &key, mounted).await);
+        result = result.and(release_one(shared, &key, &mounted.unique_name()).await);
     }
     result
 }
 
-async fn release_one(shared: &Shared, key: &str, mut mounted: MountRecord) -> Result<(), VolumeError> {
-    let _guard = shared.locks.lock(&mounted.unique_name()).await;
+/// Unstages the volumes that have outlived their pods. Runs until it is dropped.
+pub async fn unstage_left(shared: &Shared) {
+    let mut pause = PAUSE_MIN;
+    loop {
+        tokio::time::sleep(pause).await;
+        pause = match release(shared, LEFT).await {
+            Ok(()) => PAUSE_MIN,
+            Err(error) => {
+                tracing::warn!(%error, "failed to unstage a volume, retrying");
+                PAUSE_MAX.min(pause * 2)
+            }
+        };
+    }
+}
+
+async fn release_one(shared: &Shared, key: &str, unique_name: &str) -> Result<(), VolumeError> {
+    let _guard = shared.locks.lock(unique_name).await;
+    // A new pod may have taken over a volume that was left.
+    let Some(mut mounted) = shared.state.get::<MountRecord>(key)? else { return Ok(()) };
     if mounted.step >= Step::Publishing {
         unmount(shared, &mounted, "/csi.v1.Node/NodeUnpublishVolume", &mounted.target).await?;
     }
     let is_last = mounted.others(shared)?.iter().all(|other| other.step < Step::Staging);
-    if mounted.step >= Step::Staging && is_last && !mounted.staging.is_empty() {
-        unmount(shared, &mounted, "/csi.v1.Node/NodeUnstageVolume", &mounted.staging).await?;
+    if mounted.step >= Step::Staging
+        && is_last
+        && !mounted.staging.is_empty()
+        && let Err(error) =
+            unmount(shared, &mounted, "/csi.v1.Node/NodeUnstageVolume", &mounted.staging).await
+    {
+        if key == mounted.left_key() {
+            return Err(error.into());
+        }
+        // The pod no longer has the volume, and may end. The node still reports the volume as in use.
+        let left = MountRecord { step: Step::Staging, target: String::new(), ..mounted };
+        shared.state.put(&left.left_key(), Some(&left)).await?;
+        return Ok(shared.state.put::<MountRecord>(key, None).await?);
     }
     if mounted.is_attached {
         mounted.step = Step::Released;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
-use tokio::io::AsyncReadExt as _;
 
+use super::blank::{self, Content};
 use super::error::DiskError;
 use crate::volumes::program;
 
@@ -63,6 +63,21 @@ pub(super) async fn wait(links: &[String], scans: bool) -> Result<PathBuf, DiskE
     Err(DiskError::NotFound { links: links.to_vec() })
 }
 
+/// What happens to a device before it is mounted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Preparation {
+    Format,
+    Check,
+    Nothing,
+}
+
+/// The state of a device and of the mount that is asked for.
+#[derive(Clone, Copy)]
+struct Use {
+    is_read_only: bool,
+    is_busy: bool,
+}
+
 /// Mounts a device. A writable one is formatted first if it has no signature of any kind, and checked otherwise.
 pub(super) async fn mount(
     device: &Path,
@@ -73,25 +88,55 @@ pub(super) async fn mount(
     if !system.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         return Err(DiskError::InvalidFileSystem { name: system.to_owned() });
     }
-    // blkid answers the same for an empty device and for one that it cannot read.
-    let read = async { tokio::fs::File::open(device).await?.read_exact(&mut [0; 4096]).await };
-    read.await.map_err(|error| DiskError::Read { device: device.to_owned(), error })?;
-    let (is_mounted, device) = (is_busy(device), &*device.to_string_lossy());
-    let signatures = program::run("blkid", &["-p", "-o", "export", device], &[2]).await?;
-    if signatures.trim().is_empty() {
-        if options.contains(&"ro") {
-            return Err(DiskError::Unformatted { device: device.to_owned() });
+    let options: Vec<&str> = options.iter().flat_map(|option| option.split(',')).collect();
+    let content = blank::probe(&blank::BLKID, device).await?;
+    let state = Use { is_read_only: options.contains(&"ro"), is_busy: is_busy(device) };
+    let (preparation, device) = (preparation(device, content, state)?, &*device.to_string_lossy());
+    match preparation {
+        Preparation::Format => {
+            let flags: &[&str] = if system.starts_with("ext") { &["-F", "-m0"] } else { &[] };
+            program::run(&format!("mkfs.{system}"), &[flags, &[device]].concat(), &[]).await?;
         }
-        let flags: &[&str] = if system.starts_with("ext") { &["-F", "-m0"] } else { &[] };
-        program::run(&format!("mkfs.{system}"), &[flags, &[device]].concat(), &[]).await?;
-    } else if !is_mounted
-        && !options.contains(&"ro")
-        && signatures.lines().any(|line| line == "USAGE=filesystem")
-    {
-        check(device).await?;
+        Preparation::Check => check(device).await?,
+        Preparation::Nothing => {}
     }
-    let options = [&["defaults"], options].concat().join(",");
-    program::run("mount", &["-t", system, "-o", &options, device, &path.to_string_lossy()], &[]).await?;
+    let (all, target) = ([&["defaults"], &options[..]].concat().join(","), &*path.to_string_lossy());
+    let mut arguments = vec!["-t", system, "-o", &all, device, target];
+    // Without this flag, mount falls back to a read-only mount if another pod has one.
+    arguments.extend((state.is_busy && !state.is_read_only).then_some("-w"));
+    let mounted = program::run("mount", &arguments, &[]).await;
+    if mounted.is_err() && state.is_busy && state.is_read_only {
+        // The mounts of a device share one file system, which is writable for another pod. The caller restricts this mount.
+        let shared: Vec<&str> = all.split(',').filter(|option| *option != "ro").collect();
+        program::run("mount", &["-t", system, "-o", &shared.join(","), device, target], &[]).await?;
+        return Ok(());
+    }
+    Ok(mounted.map(drop)?)
+}
+
+fn preparation(device: &Path, content: Content, state: Use) -> Result<Preparation, DiskError> {
+    match content {
+        Content::Blank if state.is_read_only => {
+            Err(DiskError::Unformatted { device: device.display().to_string() })
+        }
+        // Encryption without a header has no signature, for example.
+        Content::Blank if state.is_busy => Err(DiskError::Busy { device: device.to_owned() }),
+        Content::Blank => Ok(Preparation::Format),
+        Content::FileSystem if !state.is_read_only && !state.is_busy => Ok(Preparation::Check),
+        Content::FileSystem | Content::Other => Ok(Preparation::Nothing),
+    }
+}
+
+/// Enlarges the file system that is mounted on `path` to the size of its device.
+pub(super) async fn grow(device: &Path, system: &str, path: &Path) -> Result<(), DiskError> {
+    let (device, path) = (&*device.to_string_lossy(), &*path.to_string_lossy());
+    let command: &[&str] = match system {
+        "ext3" | "ext4" => &["resize2fs", device],
+        "xfs" => &["xfs_growfs", "-d", path],
+        "btrfs" => &["btrfs", "filesystem", "resize", "max", path],
+        _ => return Err(DiskError::FixedSize { name: system.to_owned() }),
+    };
+    program::run(command[0], &command[1..], &[]).await?;
     Ok(())
 }
 
@@ -154,4 +199,23 @@ pub(super) async fn remove(links: &[String]) -> Result<(), DiskError> {
             .map_err(|error| DiskError::Remove { path: switch.clone(), error })?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_blank_writable_device_that_is_not_in_use_is_formatted() {
+        let states = [(false, false), (true, false), (false, true), (true, true)];
+        let plan = |content| {
+            states.map(|(is_read_only, is_busy)| {
+                preparation(Path::new("d"), content, Use { is_read_only, is_busy }).ok()
+            })
+        };
+        let nothing = Some(Preparation::Nothing);
+        assert_eq!(plan(Content::Blank), [Some(Preparation::Format), None, None, None]);
+        assert_eq!(plan(Content::FileSystem), [Some(Preparation::Check), nothing, nothing, nothing]);
+        assert_eq!(plan(Content::Other), [nothing; 4]);
+    }
 }

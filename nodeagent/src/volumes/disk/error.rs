@@ -19,6 +19,10 @@ pub enum DiskError {
     InvalidFileSystem { name: String },
     #[error("cannot read {device}: {error}")]
     Read { device: PathBuf, error: io::Error },
+    #[error("cannot tell whether {device} is empty: blkid gave no clear answer ({status}): {stderr}")]
+    Unknown { device: PathBuf, status: ExitStatus, stderr: String },
+    #[error("a file system of the type {name} cannot be enlarged")]
+    FixedSize { name: String },
     #[error("{device} has no file system, and a read-only volume is not formatted")]
     Unformatted { device: String },
     #[error("cannot run fsck: {0}")]

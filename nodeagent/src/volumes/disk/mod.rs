@@ -2,6 +2,7 @@
 //!
 //! Upstream: `pkg/volume/iscsi`, `pkg/volume/fc`.
 
+mod blank;
 mod device;
 mod error;
 mod iscsi;
@@ -124,17 +125,25 @@ pub(super) async fn mount_device(
     let (path, is_read_only) = (request.path, is_read_only || source["readOnly"] == true);
     let mut options = strings_at(volume, "mountOptions");
     options.extend(is_read_only.then_some("ro"));
-    let system = Some(str_at(source, "fsType")).filter(|name| !name.is_empty()).unwrap_or("ext4");
     empty_dir::directory(path)?;
     // Two pods must not both find the disk empty.
     let _guard = request.context.shared.locks.lock(&device.to_string_lossy()).await;
-    device::mount(device, system, &options, path).await?;
-    if !is_read_only {
-        ownership::give_to_pod(path, request.pod)
-            .await
-            .map_err(VolumeError::io("change the group of", path))?;
+    device::mount(device, file_system(source), &options, path).await?;
+    if is_read_only || options.iter().flat_map(|option| option.split(',')).any(|option| option == "ro") {
+        return mounts::restrict(path, &["ro"]);
     }
-    Ok(())
+    // A volume that stays mounted counts as set up.
+    let changed = ownership::give_to_pod(&request.context.shared.recorder, path, request.pod).await;
+    changed.inspect_err(|_| drop(mounts::detach(path))).map_err(VolumeError::io("change the group of", path))
+}
+
+/// Enlarges the mounted file system of a device.
+pub(super) async fn grow(device: &Path, source: &Value, path: &Path) -> Result<(), DiskError> {
+    device::grow(device, file_system(source), path).await
+}
+
+fn file_system(source: &Value) -> &str {
+    Some(str_at(source, "fsType")).filter(|name| !name.is_empty()).unwrap_or("ext4")
 }
 
 /// Removes the disks and ends the sessions that only this pod has used. Its volumes must be unmounted.

@@ -1,0 +1,88 @@
+//! The shared state of an agent with the runtime and the API in memory, for the tests of volumes. Nothing is mounted.
+
+#[allow(dead_code, reason = "the tests of the whole agent use the rest")]
+#[path = "../../tests/rig/api.rs"]
+mod api;
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use super::{Context, Scope};
+use crate::runtime::fake::Fake;
+use crate::shared::Shared;
+use crate::{Options, PodRules};
+
+pub(super) const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
+
+pub(super) struct Bench {
+    pub(super) api: api::Api,
+    pub(super) shared: Arc<Shared>,
+    pub(super) folder: tempfile::TempDir,
+}
+
+/// A `pod` with the uid `u`, the `claim` that it mounts as `v`, and the `volume` of the claim with this source.
+pub(super) fn objects(mut source: Value) -> Value {
+    source["claimRef"] = json!({ "name": "web-v", "uid": "c" });
+    source["volumeMode"] = "Filesystem".into();
+    source["capacity"] = json!({ "storage": "1" });
+    json!({
+        "pod": { "metadata": { "name": "web", "namespace": "default", "uid": "u" }, "spec": {
+            "serviceAccountName": "default",
+            "containers": [{ "name": "a", "volumeMounts": [{ "name": "v", "mountPath": "/v" }] }],
+            "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "web-v" } }],
+        } },
+        "claim": {
+            "metadata": { "name": "web-v", "uid": "c" },
+            "spec": { "volumeName": "disk" },
+            "status": { "phase": "Bound", "capacity": { "storage": "1" } },
+        },
+        "volume": { "metadata": { "name": "disk" }, "spec": source },
+    })
+}
+
+impl Bench {
+    pub(super) async fn new() -> Bench {
+        let (api, folder) = (api::Api::new(), tempfile::tempdir().expect("a directory"));
+        api.put("/api/v1/nodes", json!({ "metadata": { "name": "node-a" } }));
+        let mut options = Options::new("node-a", [192, 0, 2, 1].into());
+        options.pods_dir = folder.path().join("kubelet");
+        options.logs_dir = folder.path().join("pods");
+        options.cgroup_root = String::new();
+        std::fs::create_dir_all(options.pods_dir.join("plugins_registry")).expect("a directory");
+        let (client, rules) =
+            (::runtime::Client::new(api.client()), PodRules { default: |_| (), validate: |_| Ok(()) });
+        let shared =
+            crate::shared(client, Arc::new(Fake::default()), options, rules, &CancellationToken::new()).await;
+        Bench { api, shared: Arc::new(shared), folder }
+    }
+
+    /// Stores the claim and the volume of [`objects`], and sets up the volumes of the pod.
+    pub(super) async fn set_up(&self, objects: &Value) -> Result<(), String> {
+        self.run(objects, None).await
+    }
+
+    /// The same with the periodic update of the volumes.
+    pub(super) async fn update(&self, objects: &Value) -> Result<(), String> {
+        self.run(objects, Some(Scope::All)).await
+    }
+
+    async fn run(&self, objects: &Value, scope: Option<Scope>) -> Result<(), String> {
+        self.api.put(CLAIMS, objects["claim"].clone());
+        self.api.put("/api/v1/persistentvolumes", objects["volume"].clone());
+        let pod: Pod = serde_json::from_value(objects["pod"].clone()).expect("a pod");
+        let context = Context {
+            shared: &self.shared,
+            pod_dir: &self.shared.options.pod_dir(crate::pod::spec::uid(&pod)),
+            downward_values: &self.shared.downward_values(&pod, &[]),
+            now: jiff::Timestamp::now(),
+        };
+        let result = match scope {
+            Some(scope) => super::update(context, &pod, scope, &CancellationToken::new()).await,
+            None => super::set_up(context, &pod).await,
+        };
+        result.map_err(|failure| failure.to_string())
+    }
+}
