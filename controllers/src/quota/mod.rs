@@ -55,14 +55,23 @@ struct Quotas {
     client: Client,
 }
 
+/// Counts the quotas that refuse writes until they are counted. They have their own workers, so that they do not wait behind
+/// the others, for example after a change of the leader.
+struct UncountedQuotas {
+    quotas: Arc<Quotas>,
+    /// The queue for all later counts.
+    later: Queue,
+}
+
 pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>) -> UsageListener {
-    let freed = UsageListener::default();
-    let changed = freed.queue.clone();
+    let (freed, urgent) = (UsageListener::default(), Queue::new());
+    let (counted, uncounted) = (freed.queue.clone(), urgent.clone());
     freed.quotas.on_change(move |change| {
         let Some(quota) = change.new else { return };
         // Other changes come from admission or from this controller.
         if change.old.is_none() || quota.tree["spec"]["hard"] != quota.tree["status"]["hard"] {
-            changed.add(quota.metadata().key());
+            let queue = if is_counted(&quota.tree) { &counted } else { &uncounted };
+            queue.add(quota.metadata().key());
         }
     });
     let ended = freed.clone();
@@ -77,8 +86,33 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>) -> UsageListen
     });
     starter.follow(&freed.quotas, Source::all(&resources::RESOURCE_QUOTAS));
     let controller = Arc::new(Quotas { client: starter.client("resourcequota-controller") });
+    let first = Arc::new(UncountedQuotas { quotas: controller.clone(), later: freed.queue.clone() });
+    starter.work(first, urgent, WORKERS, vec![freed.quotas.synced()]);
     starter.work(controller, freed.queue.clone(), WORKERS, vec![freed.quotas.synced()]);
     freed
+}
+
+/// Whether the status of a quota has its limits, and a usage for each.
+fn is_counted(quota: &Value) -> bool {
+    let (hard, status) = (&quota["spec"]["hard"], &quota["status"]);
+    *hard == status["hard"]
+        && hard.as_object().into_iter().flatten().all(|(name, _)| !status["used"][name].is_null())
+}
+
+impl Reconcile for UncountedQuotas {
+    fn name(&self) -> &'static str {
+        "resourcequota_priority"
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        match self.quotas.reconcile(key).await? {
+            Next::After(pause) => {
+                self.later.add_after(key.clone(), pause);
+                Ok(Next::Change)
+            }
+            next => Ok(next),
+        }
+    }
 }
 
 impl Reconcile for Quotas {

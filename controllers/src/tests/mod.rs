@@ -5,6 +5,7 @@ mod attachments;
 mod binding;
 mod garbage;
 mod nodes;
+mod quota;
 mod volumes;
 mod workloads;
 
