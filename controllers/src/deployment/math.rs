@@ -24,6 +24,8 @@ pub(super) fn bounds(spec: &DeploymentSpec) -> Bounds {
     if max_surge == 0 && max_unavailable == 0 {
         max_unavailable = 1;
     }
+    // Any number is a valid surge, and callers add the replicas to it.
+    let max_surge = max_surge.min(i32::MAX.saturating_sub(spec.replicas));
     Bounds { max_surge, max_unavailable: max_unavailable.min(spec.replicas) }
 }
 
@@ -124,6 +126,7 @@ mod tests {
         assert_eq!(new_set_replicas(&spec, 13, 5), 5);
         assert_eq!(new_set_replicas(&spec, 4, 0), 9);
         assert_eq!(new_set_replicas(&spec, 0, 0), 10);
+        assert_eq!(new_set_replicas(&self::spec(10, i32::MAX.into(), 0.into()), 10, 0), 10);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 mod math;
 mod plan;
 mod revision;
+mod rollback;
 
 #[cfg(test)]
 mod tests;
@@ -142,6 +143,15 @@ impl Reconcile for Deployments {
             return self.selects_everything(key, &deployment).await;
         };
         let Some(sets) = self.claim(&deployment, selector).await? else { return Ok(Next::Change) };
+        if let Some(rollback::Rollback { tree, event: (severity, reason, text) }) =
+            rollback::plan(&deployment, &sets)
+        {
+            let path = (key.namespace.as_str(), key.name.as_str(), "");
+            let written = self.client.update(&resources::DEPLOYMENTS, path, &tree).await?;
+            self.deployment_written.wrote(key, written.metadata.position(), runtime::clock::now());
+            self.event(&deployment, severity, reason, text);
+            return Ok(Next::Change);
+        }
         let pods = self.running_pods(&sets);
         let view = View { deployment: &deployment, sets: &sets, pods: &pods, now };
         let plan = plan::plan(&view);

@@ -15,7 +15,10 @@ use runtime::OwnerReference;
 use serde_json::{Value, json};
 
 use super::math::{Share, bounds, new_set_replicas, proportional};
-use super::revision::{DESIRED, HASH_LABEL, MAX, REVISION, inherit, revision, same_template, set_size, size};
+use super::revision::{
+    DESIRED, HASH_LABEL, MAX, REVISION, equivalent_template, inherit, revision, same_template, set_size, size,
+};
+use super::rollback;
 use crate::hash::template_hash;
 use crate::views::workload::{DeploymentSpec, DeploymentStatus, ReplicaSetStatus};
 use crate::views::{Deployment, ReplicaSet, WithText};
@@ -162,7 +165,10 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
     draft.sync_new_set();
     if deployment.spec.paused {
         draft.scale();
-        draft.clean_up();
+        // The rollback needs its set when the deployment is resumed.
+        if rollback::requested(deployment).is_none() {
+            draft.clean_up();
+        }
         return draft.finish_counting();
     }
     if draft.was_scaled() {
@@ -184,9 +190,10 @@ impl<'a> Draft<'a> {
         // The text of the deployment is parsed only if there are sets to compare with.
         let template = if sets.is_empty() { Value::Null } else { template_of(view.deployment) };
         // If two sets have the template, the older one is the new set.
-        let at = sets
-            .iter()
-            .position(|set| set.from.is_some_and(|from| same_template(&template_of(from), &template)));
+        let find = |fits: fn(&Value, &Value) -> bool| {
+            sets.iter().position(|set| set.from.is_some_and(|from| fits(&template_of(from), &template)))
+        };
+        let at = find(same_template).or_else(|| find(equivalent_template));
         let new = at.map(|at| sets.remove(at));
         Draft {
             view,
@@ -203,7 +210,7 @@ impl<'a> Draft<'a> {
     }
 
     fn next_revision(&self) -> i64 {
-        self.old.iter().map(|set| revision(&set.annotations)).max().unwrap_or(0) + 1
+        self.old.iter().map(|set| revision(&set.annotations)).max().unwrap_or(0).saturating_add(1)
     }
 
     /// Updates the annotations of the new set, if it exists.
@@ -255,6 +262,11 @@ impl<'a> Draft<'a> {
     fn was_scaled(&self) -> bool {
         let desired = self.spec().replicas;
         let mut active = self.all().filter(|set| set.replicas > 0);
+        // Recreate cannot share a change between sets, so that it would never get past this step.
+        if self.spec().strategy.r#type == "Recreate" && self.all().filter(|set| set.replicas > 0).count() > 1
+        {
+            return false;
+        }
         active.any(|set| size(&set.annotations, DESIRED).is_some_and(|size| size != desired))
     }
 

@@ -5,38 +5,63 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use values::quantity;
 
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 pub(super) const HISTORY: &str = "deployment.kubernetes.io/revision-history";
 pub(super) const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 pub(super) const MAX: &str = "deployment.kubernetes.io/max-replicas";
+/// The deprecated request to restore the template of a revision.
+pub(super) const ROLLBACK: &str = "deprecated.deployment.rollback.to";
 /// Label that distinguishes the sets of a deployment.
 pub(super) const HASH_LABEL: &str = "pod-template-hash";
 
 /// Annotations of a deployment that are not copied to its sets.
-const OWN: [&str; 6] = [
-    "kubectl.kubernetes.io/last-applied-configuration",
-    REVISION,
-    HISTORY,
-    DESIRED,
-    MAX,
-    "deprecated.deployment.rollback.to",
-];
+pub(super) const OWN: [&str; 6] =
+    ["kubectl.kubernetes.io/last-applied-configuration", REVISION, HISTORY, DESIRED, MAX, ROLLBACK];
 /// Length limit of the history in characters.
 const HISTORY_MAX: usize = 2000;
+
 /// Whether two templates are equal apart from their hash labels.
 pub(super) fn same_template(left: &Value, right: &Value) -> bool {
     without_hash(left) == without_hash(right)
 }
 
-fn without_hash(template: &Value) -> Value {
+/// Like [`same_template`], but resources are compared by their amounts, so that `1Ki` equals `1024`.
+pub(super) fn equivalent_template(left: &Value, right: &Value) -> bool {
+    by_amount(without_hash(left)) == by_amount(without_hash(right))
+}
+
+/// The template of a set as its deployment has it. The hash may be its only label.
+pub(super) fn without_hash(template: &Value) -> Value {
     let mut template = template.clone();
-    if let Some(metadata) = template["metadata"].as_object_mut() {
-        metadata.retain(|_, value| !value.is_null());
-        if let Some(labels) = metadata.get_mut("labels").and_then(Value::as_object_mut) {
-            labels.remove(HASH_LABEL);
+    let is_set = |value: &Value| !value.is_null() && value.as_object().is_none_or(|map| !map.is_empty());
+    if let Some(labels) = template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
+        labels.remove(HASH_LABEL);
+    }
+    for pointer in ["/metadata", ""] {
+        if let Some(fields) = template.pointer_mut(pointer).and_then(Value::as_object_mut) {
+            fields.retain(|_, value| is_set(value));
         }
     }
+    template
+}
+
+fn by_amount(mut template: Value) -> Value {
+    let convert = |owner: &mut Value| {
+        for pointer in ["/resources/requests", "/resources/limits"] {
+            let amounts = owner.pointer_mut(pointer).and_then(Value::as_object_mut);
+            for (_, amount) in amounts.into_iter().flatten() {
+                if let Some(millis) = amount.as_str().and_then(quantity::millis) {
+                    *amount = format!("{millis}m").into();
+                }
+            }
+        }
+    };
+    for pointer in ["/spec/containers", "/spec/initContainers"] {
+        template.pointer_mut(pointer).and_then(Value::as_array_mut).into_iter().flatten().for_each(convert);
+    }
+    template.get_mut("spec").into_iter().for_each(convert);
     template
 }
 

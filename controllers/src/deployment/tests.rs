@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::plan::{Action, View, plan};
+use super::plan::{Action, NameTaken, Plan, View, name_taken, plan};
 use super::revision::{DESIRED, MAX, REVISION};
 use crate::views::{Deployment, ReplicaSet, WithText};
 
@@ -130,6 +130,7 @@ fn a_rollout_scales_up_the_new_set_and_then_scales_down_the_old_ones() {
 #[test]
 fn recreate_waits_for_the_old_pods() {
     check("3 +0 -0 recreate | a 3/3", "a:3>0 ; -");
+    check("3 +0 -0 recreate | a 2/2@2, z 1/0@2", "a:2>0 ; FoundNewReplicaSet");
     check("3 +0 -0 recreate | a 0/0", "new=3 ; NewReplicaSetCreated");
 }
 
@@ -197,6 +198,91 @@ fn lack_of_progress_is_a_failure_after_the_deadline() {
         (condition.status.as_str(), condition.reason.as_str(), condition.message.as_str()),
         ("False", "ProgressDeadlineExceeded", "ReplicaSet \"z\" has timed out progressing.")
     );
+}
+
+fn planned(deployment: &Value, sets: &[Value], second: i64) -> Plan {
+    let deployment: WithText<Deployment> = serde_json::from_value(deployment.clone()).unwrap();
+    let sets: Vec<_> =
+        sets.iter().map(|set| Arc::new(serde_json::from_value(set.clone()).unwrap())).collect();
+    let now = Timestamp::from_second(second).unwrap();
+    plan(&View { deployment: &deployment, sets: &sets, pods: &BTreeMap::new(), now })
+}
+
+/// The set that the first action writes.
+fn written(plan: &Plan) -> Value {
+    match &plan.actions[0] {
+        Action::Create { tree, .. } | Action::Update { tree, .. } => tree.clone(),
+        Action::Delete { name, .. } => panic!("{name} is deleted"),
+    }
+}
+
+#[test]
+fn a_pause_does_not_count_towards_the_deadline() {
+    let (mut tree, sets) = (deployment(3, 1, 0, "z"), [set_of("z 3/0", 0, 3, 1)]);
+    for (second, is_paused, reason) in [
+        (0, false, "ReplicaSetUpdated"),
+        (10, true, "DeploymentPaused"),
+        (5000, true, "DeploymentPaused"),
+        (6000, false, "DeploymentResumed"),
+        (6601, false, "ProgressDeadlineExceeded"),
+    ] {
+        tree["spec"]["paused"] = is_paused.into();
+        let status = planned(&tree, &sets, second).status;
+        assert!(status.conditions.iter().any(|condition| condition.reason == reason), "{second}: {status:?}");
+        tree["status"] = json!(status);
+    }
+}
+
+#[test]
+fn the_new_set_has_a_valid_free_name_and_follows_min_ready_seconds() {
+    let mut tree = deployment(3, 1, 0, "z");
+    tree["metadata"]["name"] = "w".repeat(253).into();
+    tree["spec"]["minReadySeconds"] = 7.into();
+    let created = written(&planned(&tree, &[], 0));
+    assert_eq!(created["metadata"]["name"].as_str().unwrap().len(), 253);
+    let updated = written(&planned(&tree, &[set_of("z 3/3", 0, 3, 1)], 0));
+    assert_eq!([&created["spec"]["minReadySeconds"], &updated["spec"]["minReadySeconds"]], [7, 7]);
+
+    let deployment: WithText<Deployment> = serde_json::from_value(tree.clone()).unwrap();
+    let taken = |set: Value| name_taken(&deployment, &serde_json::from_value(set).unwrap());
+    assert_eq!(taken(created.clone()), NameTaken::NewSet);
+    let NameTaken::Collision(status) = taken(set_of("a 0/0", 0, 3, 1)) else { panic!("no collision") };
+    assert_eq!(status.collision_count, Some(1));
+    tree["status"] = json!(status);
+    assert_ne!(written(&planned(&tree, &[], 0))["metadata"]["name"], created["metadata"]["name"]);
+}
+
+#[test]
+fn a_set_is_recognized_without_labels_and_by_the_amounts_of_its_resources() {
+    let mut tree = deployment(3, 1, 0, "z");
+    let container = |memory: &str| json!({ "spec": { "containers": [{ "resources": { "limits": { "memory": memory } } }] } });
+    tree["spec"]["template"] = container("1Ki");
+    let sets = [written(&planned(&tree, &[], 0))];
+    for (memory, is_new) in [("1Ki", false), ("1024", false), ("1k", true)] {
+        tree["spec"]["template"] = container(memory);
+        let creates = |action: &Action| matches!(action, Action::Create { .. });
+        assert_eq!(planned(&tree, &sets, 0).actions.iter().any(creates), is_new, "{memory}");
+    }
+}
+
+#[test]
+fn the_status_has_the_failures_and_terminating_pods_of_the_sets() {
+    let mut tree = deployment(3, 1, 0, "z");
+    let mut sets = [set_of("a 0/0", 0, 3, 1), set_of("z 3/3", 1, 3, 1)];
+    sets[0]["status"]["terminatingReplicas"] = 2.into();
+    sets[1]["status"]["conditions"] =
+        json!([{ "type": "ReplicaFailure", "status": "True", "reason": "FailedCreate" }]);
+    let mut summary = |sets: &[Value]| {
+        let status = planned(&tree, sets, 0).status;
+        tree["status"] = json!(status);
+        (
+            status.conditions.iter().any(|condition| condition.reason == "FailedCreate"),
+            status.terminating_replicas,
+        )
+    };
+    assert_eq!(summary(&sets), (true, None));
+    sets[1]["status"] = json!({ "observedGeneration": 1, "terminatingReplicas": 1 });
+    assert_eq!(summary(&sets), (false, Some(3)));
 }
 
 /// A simulated cluster with sets, whose pods are ready or not. The set controller and the update of its
