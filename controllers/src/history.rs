@@ -20,6 +20,8 @@ use crate::views::pod::{controlled_by, orphans_of};
 
 /// Number of other names that are tried if the name of a new revision is taken.
 const COLLISIONS_MAX: i32 = 16;
+/// Characters of a workload's name that the name of a revision contains, as upstream. The hash needs the rest.
+const PREFIX_MAX: usize = 223;
 
 /// A ControllerRevision.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -73,12 +75,29 @@ enum Step {
 
 /// `revisions` are in order, the newest last.
 fn step(revisions: &[Arc<Revision>], data: &Value) -> Step {
-    let next = revisions.last().map_or(1, |newest| newest.revision + 1);
+    let next = revisions.last().map_or(1, |newest| newest.revision.saturating_add(1));
     match revisions.iter().rposition(|revision| revision.data == *data) {
         Some(at) if at + 1 == revisions.len() => Step::Nothing,
         Some(at) => Step::Renumber(at, next),
+        None if revisions.last().is_some_and(|newest| defaulted(&newest.data) == defaulted(data)) => {
+            Step::Nothing
+        }
         None => Step::Create(next),
     }
+}
+
+/// The template of a revision with the defaults of this release. The server adds them to a workload when it reads it, but
+/// not to its revisions, and a new default must not replace every pod.
+fn defaulted(data: &Value) -> Value {
+    let mut set = json!({ "spec": { "template": data["spec"]["template"] } });
+    if let Some(strategy) = kinds::strategy("apps", "v1", "statefulsets") {
+        strategy.default(&mut set);
+    }
+    let mut template = set["spec"]["template"].take();
+    if let Some(metadata) = template.get_mut("metadata").and_then(Value::as_object_mut) {
+        metadata.retain(|_, value| !value.is_null());
+    }
+    template
 }
 
 /// The oldest revisions that exceed `limit`. Those in use do not count.
@@ -246,7 +265,8 @@ impl History {
         loop {
             let template = &workload["spec"]["template"];
             let hash = template_hash(template, (*collisions > 0).then_some(*collisions));
-            let name = format!("{}-{hash}", owner.name);
+            let prefix: String = owner.name.chars().take(PREFIX_MAX).collect();
+            let name = format!("{prefix}-{hash}");
             let mut labels = template["metadata"]["labels"].clone();
             labels[self.hash_label] = hash.into();
             let reference = OwnerReference::controlled_by(&self.owner.api_version(), &self.owner.kind, owner);
@@ -273,8 +293,16 @@ impl History {
             let taken: Revision = self.client.get(kind, &owner.namespace, &name).await?;
             match taken.metadata.controller() {
                 Some(other) if other.uid == owner.uid && taken.data == data => return Ok(taken),
+                // The cache does not show this orphan yet. A revision with another name would replace its pods.
+                None if taken.data == data => return Ok(taken),
                 // The garbage collector is about to delete the revisions of an earlier object with this name.
-                Some(other) if other.uid != owner.uid && other.name == owner.name => return Err(error),
+                Some(other)
+                    if other.uid != owner.uid
+                        && other.name == owner.name
+                        && other.kind == self.owner.kind =>
+                {
+                    return Err(error);
+                }
                 _ if *collisions >= COLLISIONS_MAX => return Err(error),
                 _ => *collisions += 1,
             }
@@ -337,5 +365,14 @@ mod tests {
         check(1, &[2, 3]);
         check(3, &[]);
         check(10, &[]);
+    }
+
+    #[test]
+    fn a_new_default_is_no_new_revision() {
+        let mut template = image_template("a:1");
+        template["spec"]["dnsPolicy"] = "ClusterFirst".into();
+        assert_eq!(step(&revisions("b a:1"), &data_of(&template)), Step::Nothing);
+        template["spec"]["dnsPolicy"] = "Default".into();
+        assert_eq!(step(&revisions("b a:1"), &data_of(&template)), Step::Create(3));
     }
 }

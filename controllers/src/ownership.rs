@@ -64,7 +64,7 @@ pub(crate) async fn claim_pods(
     claim_members(client, owner, controller, selector, pods, |_| true).await
 }
 
-/// Like [`claim_pods`], but adopts only pods for which `is_member` holds.
+/// Like [`claim_pods`], but owns only pods for which `is_member` holds.
 pub(crate) async fn claim_members(
     client: &Client,
     owner: &'static Resource,
@@ -76,17 +76,18 @@ pub(crate) async fn claim_members(
     let claimer = Claimer { client, owner, controller, owned: &resources::PODS };
     let mut candidates = pods.group(&controlled_by(&controller.uid));
     candidates.extend(pods.group(&orphans_of(&controller.namespace)));
-    // An ended pod matters only where it occupies a name or a node, and to a Job whose finalizer it may have.
-    let adopts_ended = ["StatefulSet", "DaemonSet"].contains(&&*owner.kind);
-    let is_job = owner.kind == "Job";
-    let finalizer = is_job.then_some(JOB_TRACKING);
+    // An ended pod matters only where it occupies a name or a node, and to a Job, which counts it.
+    let adopts_ended = ["StatefulSet", "DaemonSet", "Job"].contains(&&*owner.kind);
+    let finalizer = (owner.kind == "Job").then_some(JOB_TRACKING);
     let (mut owned, mut may_adopt, mut unadopted, mut unreleased) = (Vec::new(), false, None, None);
     for pod in candidates {
         match claim(controller, selector, &pod.metadata) {
             Claim::Foreign => {}
-            Claim::Owned => owned.push(pod),
-            Claim::Release if pod.terminal() && !adopts_ended && !is_job => {}
-            Claim::Release => unreleased = claimer.release(&pod.metadata).await.err().or(unreleased),
+            Claim::Owned if is_member(&pod.metadata) => owned.push(pod),
+            Claim::Release if pod.terminal() && !adopts_ended => {}
+            Claim::Owned | Claim::Release => {
+                unreleased = claimer.release(&pod.metadata).await.err().or(unreleased)
+            }
             Claim::Adopt if (pod.terminal() && !adopts_ended) || !is_member(&pod.metadata) => {}
             Claim::Adopt => {
                 may_adopt = may_adopt || claimer.may_adopt().await?;
@@ -126,7 +127,7 @@ pub(crate) fn owners_of<T: View>(
             }
         }
     }
-    let orphan = change.new.filter(|pod| pod.metadata.controller().is_none() && pod.active());
+    let orphan = change.new.filter(|pod| pod.metadata.controller().is_none() && !pod.metadata.deleting());
     if let Some(orphan) = orphan {
         let near = owners.in_namespace(&orphan.metadata.namespace);
         let selecting = near

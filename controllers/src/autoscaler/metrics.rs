@@ -158,7 +158,9 @@ impl MetricQuery<'_> {
             whole: format!("failed to get object metric value: {more}{why}"),
             why,
         };
-        let (field, (replicas, value), metric) = if let Some(wanted) = &target.value {
+        let is_average = target.r#type == "AverageValue" && target.average_value.is_some();
+        let total = target.value.as_ref().filter(|_| !is_average);
+        let (field, (replicas, value), metric) = if let Some(wanted) = total {
             let value = self.object_value(source).await.map_err(|why| failed(why, ""))?;
             let replicas = propose_total(value, thousandths(wanted), self.wanted, self.pods, self.tolerance);
             let replicas = replicas.map_err(|why| failed(why, ""))?;

@@ -90,8 +90,12 @@ impl Reconcile for Autoscalers {
             match self.client.update(&resources::AUTOSCALERS, place, &object).await {
                 Err(error) if failure::is_not_found(&error) => return Ok(Next::Change),
                 Err(error) if failure::is_conflict(&error) => return Ok(Next::Retry),
-                written => written?,
-            };
+                Err(error) => {
+                    self.event(&scaler, Severity::Warning, "FailedUpdateStatus", failure::message(&error));
+                    return Err(error);
+                }
+                Ok(_) => {}
+            }
         }
         if let Some((reason, message)) = failed {
             self.event(&scaler, Severity::Warning, reason, message);

@@ -308,6 +308,8 @@ fn requests<'a>(pods: &'a [Pod], metric: &ResourceMetric) -> Result<Requests<'a>
             let parts = containers.filter_map(|one| one.resources.requests.get(&metric.name));
             let parts = parts.map(|request| thousandths(request)).reduce(i64::saturating_add);
             let request = whole.get(&metric.name).map(|request| thousandths(request)).or(parts);
+            let overhead = pod.spec.overhead.get(&metric.name).map(|overhead| thousandths(overhead));
+            let request = request.into_iter().chain(overhead).reduce(i64::saturating_add);
             let missing = || format!("missing pod-level request for {} in Pod {name}", metric.name);
             all.insert(name, request.ok_or_else(missing)?);
             continue;

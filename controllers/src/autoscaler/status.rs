@@ -43,6 +43,10 @@ impl Status {
     pub(super) fn counts(&mut self, current: i32, desired: i32) {
         self.0["currentReplicas"] = json!(current);
         self.0["desiredReplicas"] = json!(desired);
+        // The server omits a zero here, so that the status would differ in each period.
+        if let Some(fields) = self.0.as_object_mut().filter(|_| current == 0) {
+            fields.remove("currentReplicas");
+        }
     }
 
     pub(super) fn desired(&self) -> i32 {

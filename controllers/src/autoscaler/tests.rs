@@ -86,6 +86,56 @@ fn the_request_of_a_pod_counts_before_those_of_its_containers() {
     assert_eq!(utilization(json!({}), json!({})), None);
 }
 
+/// The proposal for a pod of which the container `app` uses all of its request, and `side` none, next to a copy with
+/// other fields whose `app` uses three times as much.
+fn beside(other: Value, container: &str) -> Option<i64> {
+    let containers =
+        ["app", "side"].map(|name| json!({ "name": name, "resources": { "requests": { "cpu": "1" } } }));
+    let ready = json!({ "type": "Ready", "status": "True", "lastTransitionTime": at(10).to_string() });
+    let status = json!({ "phase": "Running", "startTime": at(0).to_string(), "conditions": [ready] });
+    let pod = |name: &str| json!({ "metadata": { "name": name }, "spec": { "containers": containers }, "status": status });
+    let mut second = pod("b");
+    for (part, fields) in other.as_object().unwrap() {
+        second[part].as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    }
+    let usage = |name: &str, cpu: &str| -> PodMetrics {
+        let containers =
+            json!([{ "name": "app", "usage": { "cpu": cpu } }, { "name": "side", "usage": { "cpu": "0" } }]);
+        from(
+            json!({ "metadata": { "name": name }, "timestamp": at(3600).to_string(), "window": "30s", "containers": containers }),
+        )
+    };
+    let (pods, usage): ([Pod; 2], _) = ([from(pod("a")), from(second)], [usage("a", "1"), usage("b", "3")]);
+    let metric =
+        from(json!({ "name": "cpu", "container": container, "target": { "averageUtilization": 50 } }));
+    propose(&metric, 2, (&pods, &usage), TOLERANCE, at(3600)).ok()?.utilization
+}
+
+#[test]
+fn failed_terminating_and_starting_pods_do_not_count() {
+    assert_eq!(beside(json!({}), ""), Some(100));
+    let ready = json!({ "type": "Ready", "status": "True", "lastTransitionTime": at(3590).to_string() });
+    for other in [
+        json!({ "status": { "phase": "Failed" } }),
+        json!({ "metadata": { "deletionTimestamp": at(0).to_string() } }),
+        json!({ "status": { "startTime": at(3500).to_string(), "conditions": [ready] } }),
+    ] {
+        assert_eq!(beside(other.clone(), ""), Some(50), "{other}");
+    }
+}
+
+#[test]
+fn a_metric_can_be_that_of_one_container() {
+    assert_eq!(["app", "side", "gone"].map(|name| beside(json!({}), name)), [Some(200), Some(0), None]);
+}
+
+#[test]
+fn the_overhead_is_added_only_to_the_request_of_a_pod() {
+    let whole = json!({ "resources": { "requests": { "cpu": "2" } }, "overhead": { "cpu": "4" } });
+    assert_eq!(beside(json!({ "spec": whole }), ""), Some(50));
+    assert_eq!(beside(json!({ "spec": { "overhead": { "cpu": "4" } } }), ""), Some(100));
+}
+
 /// Proposals at given seconds, each with the number of replicas that results. The number of replicas follows.
 fn limits(spec: Value, mut current: i32, steps: &[(i64, i32, i32, &str)]) {
     let spec: Spec = from(spec);
@@ -133,6 +183,31 @@ fn policies_limit_the_speed() {
         (261, 4, 4, "DesiredWithinRange"),
     ];
     limits(spec, 2, &steps);
+}
+
+#[test]
+fn a_new_history_waits_before_it_scales_down() {
+    limits(
+        json!({ "maxReplicas": 10 }),
+        8,
+        &[(299, 2, 8, "DesiredWithinRange"), (301, 2, 2, "DesiredWithinRange")],
+    );
+}
+
+#[test]
+fn percentages_the_choice_of_a_policy_and_the_window_for_scaling_up_apply() {
+    let spec = |select: &str, window: i64| {
+        let policies = [("Pods", 1), ("Percent", 50)]
+            .map(|(ty, value)| json!({ "type": ty, "value": value, "periodSeconds": 60 }));
+        let rules =
+            json!({ "stabilizationWindowSeconds": window, "selectPolicy": select, "policies": policies });
+        json!({ "maxReplicas": 50, "behavior": { "scaleUp": rules, "scaleDown": rules } })
+    };
+    for (select, up, down) in [("Max", 14, 4), ("Min", 10, 8), ("Disabled", 9, 9)] {
+        limits(spec(select, 0), 9, &[(1, 40, up, "ScaleUpLimit")]);
+        limits(spec(select, 0), 9, &[(1, 1, down, "ScaleDownLimit")]);
+    }
+    limits(spec("Max", 60), 9, &[(30, 12, 9, "DesiredWithinRange"), (61, 13, 12, "DesiredWithinRange")]);
 }
 
 #[test]
@@ -231,6 +306,11 @@ async fn metrics_of_pods_and_objects_come_from_the_custom_metrics_api() {
     assert_eq!(answer, r#"6 by Ingress metric hits: {"value":"1500m"}"#);
     let retired = json!({ "apiVersion": "networking.k8s.io/v1beta1", "kind": "Ingress", "name": "main" });
     assert_eq!(object(&retired, get.clone(), json!({ "value": "500m" })).await, answer);
+    let both = |ty: &str| {
+        object(&ingress, get.clone(), json!({ "type": ty, "value": "500m", "averageValue": "500m" }))
+    };
+    assert_eq!(both("Value").await, answer);
+    assert!(both("AverageValue").await.starts_with("3 by "));
     let answer = object(&ingress, get, json!({ "averageValue": "500m" })).await;
     let name = "external metric hits(&LabelSelector{MatchLabels:map[string]string{verb: GET,},MatchExpressions:[]LabelSelectorRequirement{},})";
     assert_eq!(answer, format!(r#"3 by {name}: {{"averageValue":"750m"}}"#));

@@ -81,6 +81,7 @@ pub(crate) struct ResourceMetric {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct MetricTarget {
+    pub(crate) r#type: String,
     pub(crate) value: Option<String>,
     pub(crate) average_value: Option<String>,
     pub(crate) average_utilization: Option<i64>,
@@ -124,6 +125,7 @@ pub(crate) struct Pod {
 pub(crate) struct PodSpec {
     pub(crate) containers: Vec<Container>,
     pub(crate) init_containers: Vec<Container>,
+    pub(crate) overhead: BTreeMap<String, String>,
     pub(crate) resources: Resources,
 }
 

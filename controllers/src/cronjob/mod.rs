@@ -84,7 +84,13 @@ impl Reconcile for CronJobs {
             return Ok(Next::After(LAG_PAUSE));
         }
         let jobs = self.jobs.group(&controlled_by(&cronjob.metadata().uid));
-        let view = View { cronjob: &cronjob, jobs: jobs.iter().map(|job| &***job).collect(), now };
+        let released = self.released(&cronjob, &jobs);
+        let view = View {
+            cronjob: &cronjob,
+            jobs: jobs.iter().map(|job| &***job).collect(),
+            released: released.iter().map(|job| &***job).collect(),
+            now,
+        };
         let step = plan::plan(&view);
         // The next scheduled time does not wait for the pause after a failed step.
         if let Some(at) = step.wake_at.and_then(|at| at.checked_add(MARGIN).ok()) {
@@ -95,6 +101,16 @@ impl Reconcile for CronJobs {
 }
 
 impl CronJobs {
+    /// The active jobs that have lost their owner. They still run, so the concurrency policy applies to them.
+    fn released(&self, cronjob: &CronJob, owned: &[Arc<WithText<Job>>]) -> Vec<Arc<WithText<Job>>> {
+        let find = |active: &JobReference| {
+            let job = self.jobs.get(&Key::new(cronjob.metadata.namespace.clone(), active.name.clone()))?;
+            let is_owned = owned.iter().any(|owned| owned.metadata.uid == active.uid);
+            (job.metadata.uid == active.uid && !is_owned).then_some(job)
+        };
+        cronjob.status.active.iter().filter_map(find).collect()
+    }
+
     /// The history, the new job and the status do not depend on each other's success.
     async fn execute(&self, cronjob: &WithText<CronJob>, step: plan::Step) -> Result<(), kube::Error> {
         let key = cronjob.metadata().key();
@@ -196,7 +212,7 @@ fn job_of(cronjob: &WithText<CronJob>, at: Timestamp) -> Value {
     let template = &tree["spec"]["jobTemplate"];
     let zone = cron::zone(cronjob.spec.time_zone.as_deref().unwrap_or("UTC"));
     let scheduled = match zone {
-        Ok(zone) if cronjob.spec.time_zone.is_some() => {
+        Ok(zone) if zone.to_offset(at).seconds() != 0 => {
             at.to_zoned(zone).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string()
         }
         _ => values::time::format(at),

@@ -17,6 +17,8 @@ pub(super) struct View<'a> {
     pub(super) cronjob: &'a CronJob,
     /// The jobs that it owns.
     pub(super) jobs: Vec<&'a Job>,
+    /// The jobs of its active list that it no longer owns.
+    pub(super) released: Vec<&'a Job>,
     pub(super) now: Timestamp,
 }
 
@@ -45,6 +47,13 @@ pub(super) fn plan(view: &View<'_>) -> Step {
     if cronjob.metadata.deleting() || cronjob.spec.suspend {
         return step;
     }
+    if cronjob.spec.schedule.contains("TZ") {
+        let message = format!(
+            "CRON_TZ or TZ used in schedule {:?} is not officially supported, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details",
+            cronjob.spec.schedule
+        );
+        step.events.push(Event(Severity::Warning, "UnsupportedSchedule", message));
+    }
     match due(view) {
         Ok((schedule, zone)) => start(view, &schedule, &zone, &mut step),
         Err(events) => step.events.push(events),
@@ -55,7 +64,8 @@ pub(super) fn plan(view: &View<'_>) -> Step {
 /// Updates the status with the state of the existing jobs, and selects the finished ones to delete.
 fn review_jobs(view: &View<'_>, step: &mut Step) {
     let before = std::mem::take(&mut step.status.active);
-    for job in view.jobs.iter().filter(|job| job.finished().is_none()) {
+    let known = || view.jobs.iter().chain(&view.released);
+    for job in known().filter(|job| job.finished().is_none()) {
         // A job that a user has made from the template neither delays a scheduled one nor is replaced by it.
         if job.metadata.annotations.contains_key(SCHEDULED)
             || before.iter().any(|old| old.uid == job.metadata.uid)
@@ -69,7 +79,7 @@ fn review_jobs(view: &View<'_>, step: &mut Step) {
     }
     step.status.active.sort_by(|left, right| left.name.cmp(&right.name));
     for old in &before {
-        let job = view.jobs.iter().find(|job| job.metadata.uid == old.uid);
+        let job = known().find(|job| job.metadata.uid == old.uid);
         match job.and_then(|job| job.finished()) {
             Some(condition) => {
                 let message = format!("Saw completed job: {}, condition: {}", old.name, condition.r#type);
@@ -213,7 +223,12 @@ mod tests {
             "spec": whole, "status": {"lastScheduleTime": "2026-01-01T00:00:00Z"}}))
         .expect("a cron job");
         let jobs: Vec<Job> = serde_json::from_value(jobs).expect("jobs");
-        plan(&View { cronjob: &cronjob, jobs: jobs.iter().collect(), now: now.parse().expect("a time") })
+        plan(&View {
+            cronjob: &cronjob,
+            jobs: jobs.iter().collect(),
+            released: Vec::new(),
+            now: now.parse().expect("a time"),
+        })
     }
 
     fn time(text: &str) -> Option<Timestamp> {

@@ -13,7 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use runtime::{Cache, Change, Expectations, Key, Next, Queue, Reconcile, Severity, Source, View as _};
+use runtime::{
+    Cache, Change, Expectations, Key, Next, PatchKind, Queue, Reconcile, Severity, Source, View as _,
+};
 use serde_json::{Value, json};
 
 use self::backoff::FailureBackoff;
@@ -156,6 +158,9 @@ impl Reconcile for DaemonSets {
         let tree = set.tree();
         let collisions = set.status.collision_count.unwrap_or(0);
         let revisions = self.history.of(&tree, metadata, selector, collisions).await?;
+        if self.relabel(key, &owned, &revisions).await? {
+            return Ok(Next::After(LAG_PAUSE));
+        }
         let hash = hash_of(revisions.newest()).to_owned();
         let plan = self.plan(&set, &owned, (&hash, revisions.collisions), now);
         let failed = self.execute(&set, &tree, &hash, &plan).await.err();
@@ -176,11 +181,43 @@ impl Reconcile for DaemonSets {
     }
 }
 
+/// A revision without the label has its name as the hash, as upstream.
 fn hash_of(revision: &Revision) -> &str {
-    revision.metadata.labels.get(HASH).map_or("", String::as_str)
+    revision.metadata.labels.get(HASH).unwrap_or(&revision.metadata.name)
+}
+
+/// Whether a revision has the same template as the newest one.
+fn is_duplicate(revision: &Revision, revisions: &Revisions) -> bool {
+    let newest = revisions.newest();
+    revision.metadata.name != newest.metadata.name && revision.data == newest.data
 }
 
 impl DaemonSets {
+    /// Gives the pods of duplicate revisions the hash of the newest one, so that they are not replaced. Returns whether
+    /// there were any.
+    async fn relabel(
+        &self,
+        key: &Key,
+        owned: &[Arc<Pod>],
+        revisions: &Revisions,
+    ) -> Result<bool, kube::Error> {
+        let hash = hash_of(revisions.newest());
+        let duplicates = revisions.old().filter(|old| is_duplicate(old, revisions));
+        let others: Vec<&str> = duplicates.map(hash_of).filter(|other| *other != hash).collect();
+        let mut has_written = false;
+        for pod in owned {
+            if pod.labels().get(HASH).is_some_and(|own| others.contains(&own.as_str())) {
+                let patch = json!({ "metadata": { "uid": pod.metadata.uid, "labels": { HASH: hash } } });
+                let path = (key.namespace.as_str(), pod.metadata.name.as_str(), "");
+                let written =
+                    self.control.client.patch(&resources::PODS, path, PatchKind::Merge, &patch).await?;
+                self.control.wrote(key, &written.metadata);
+                has_written = true;
+            }
+        }
+        Ok(has_written)
+    }
+
     fn plan(&self, set: &Set, owned: &[Arc<Pod>], (hash, collisions): (&str, i32), now: Timestamp) -> Plan {
         let retry_at = |node: &str| self.pauses.end(set.metadata(), node);
         plan::plan(&View {
@@ -213,13 +250,17 @@ impl DaemonSets {
         self.control.delete_all(metadata, plan.delete.clone()).await.and(created)
     }
 
-    /// Deletes old revisions. As upstream, those that pods still have count towards the limit.
+    /// Deletes duplicates, and in the next step old revisions. As upstream, those that pods still have count towards the limit.
     async fn truncate_history(
         &self,
         set: &Set,
         owned: &[Arc<Pod>],
         revisions: &Revisions,
     ) -> Result<(), kube::Error> {
+        if revisions.old().any(|old| is_duplicate(old, revisions)) {
+            let is_distinct = |revision: &Revision| !is_duplicate(revision, revisions);
+            return self.history.truncate(set.metadata(), revisions, &is_distinct, 0).await;
+        }
         let limit = set.spec.revision_history_limit.unwrap_or(HISTORY_DEFAULT);
         let Ok(limit) = usize::try_from(limit) else { return Ok(()) };
         let has_pods = |revision: &Revision| {

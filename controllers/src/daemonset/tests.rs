@@ -204,3 +204,10 @@ fn a_pod_is_bound_to_its_node() {
     let view: Pod = serde_json::from_value(pod).expect("a pod");
     assert_eq!(view.spec.single_node.as_deref(), Some("a"));
 }
+
+#[test]
+fn with_a_surge_old_pods_leave_unsuitable_nodes_when_others_are_available() {
+    check("surge=1 | a:NoSchedule b | a! b'", "");
+    check("surge=1 | a:NoSchedule b | a! b'!", "-a");
+    check("surge=1 | a:NoSchedule b | a b'", "-a");
+}

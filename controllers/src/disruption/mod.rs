@@ -15,7 +15,7 @@ use runtime::{
 };
 use serde_json::json;
 
-use self::plan::{Budget, View};
+use self::plan::{Budget, BudgetStatus, View};
 use crate::views::{Pod, WithTree};
 use crate::{Starter, resources};
 
@@ -80,6 +80,7 @@ impl Reconcile for Disruption {
                 Err(error) if failure::is_conflict(&error) => return Ok(Next::Retry),
                 answer => answer.map(|_| ())?,
             }
+            self.warn_of_expired(&budget, &status, &pods);
         }
         if scale.is_err() {
             return Ok(Next::Retry);
@@ -91,6 +92,19 @@ impl Reconcile for Disruption {
 }
 
 impl Disruption {
+    /// Records an event on each pod that is still there although its allowed eviction has left the status.
+    fn warn_of_expired(&self, budget: &Budget, status: &BudgetStatus, pods: &[&Pod]) {
+        for pod in pods.iter().filter(|pod| !pod.metadata.deleting()) {
+            let name = &pod.metadata.name;
+            if budget.status.disrupted_pods.contains_key(name) && !status.disrupted_pods.contains_key(name) {
+                let Key { namespace, name } = budget.metadata.key();
+                let text = format!("Pod was expected by PDB {namespace}/{name} to be deleted but it wasn't");
+                let regarding = Regarding::new(&resources::PODS, &pod.metadata);
+                self.recorder.event(regarding, Severity::Warning, "NotDeleted", text);
+            }
+        }
+    }
+
     /// Records an event if the budget may not do what its author expects.
     fn warn(&self, budget: &Budget, pods: &[&Pod], failure: Option<&String>) {
         let regarding = Regarding::new(&resources::BUDGETS, budget.metadata());

@@ -10,7 +10,8 @@ mod policy;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
@@ -21,6 +22,7 @@ use runtime::{
 };
 use serde_json::{Value, json};
 
+use self::plan::backoff::Backoff;
 use self::plan::index_limits::{FAILURES, IGNORED};
 use self::plan::{FINALIZER, INDEX, NewPod, View};
 use crate::ownership::{claim_pods, owners_of, pod_of, write_status};
@@ -44,6 +46,8 @@ struct Jobs {
     jobs: Cache<JobWithText>,
     pods: Cache<Pod>,
     job_written: Expectations,
+    /// For each job that runs, its uid and its recent failures.
+    backoffs: Mutex<BTreeMap<Key, (String, Backoff)>>,
     queue: Queue,
 }
 
@@ -66,6 +70,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, jobs: &Cache<JobWithText>, pods: 
         jobs: jobs.clone(),
         pods: pods.clone(),
         job_written: Expectations::default(),
+        backoffs: Mutex::default(),
         queue: queue.clone(),
     });
     starter.work(controller, queue, WORKERS, vec![jobs.synced(), pods.synced()]);
@@ -81,9 +86,11 @@ impl Reconcile for Jobs {
         let Some(job) = self.jobs.get(key) else {
             self.control.forget(key);
             self.job_written.forget(key);
+            self.backoffs().remove(key);
             return Ok(Next::Change);
         };
         if let Some(condition) = job.finished() {
+            self.backoffs().remove(key);
             return self.clean_up(&job, condition.last_transition_time, now).await;
         }
         if plan::is_external(&job) {
@@ -99,8 +106,11 @@ impl Reconcile for Jobs {
         let client = &self.control.client;
         let claimed = claim_pods(client, &resources::JOBS, job.metadata(), selector, &self.pods).await?;
         let Some((owned, unclaimed)) = claimed else { return Ok(Next::Change) };
-        let view = View { job: &job, pods: owned.iter().map(Arc::as_ref).collect(), now };
+        let before = self.backoffs().remove(key).filter(|(uid, _)| *uid == job.metadata.uid);
+        let backoff = before.unwrap_or_default().1;
+        let view = View { job: &job, pods: owned.iter().map(Arc::as_ref).collect(), backoff, now };
         let step = plan::plan(&view);
+        self.backoffs().insert(key.clone(), (job.metadata.uid.clone(), step.backoff.clone()));
         // The deadline of the job does not wait for the pause after a failed step.
         if let Some(at) = step.wake_at {
             self.queue.add_after(key.clone(), Duration::try_from(at.duration_since(now)).unwrap_or_default());
@@ -111,6 +121,10 @@ impl Reconcile for Jobs {
 }
 
 impl Jobs {
+    fn backoffs(&self) -> MutexGuard<'_, BTreeMap<Key, (String, Backoff)>> {
+        self.backoffs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Executes a step. The status is written first, because it must contain the terminal pods before their
     /// finalizers are removed.
     async fn execute(&self, job: &JobWithText, step: plan::Step) -> Result<(), kube::Error> {

@@ -5,6 +5,7 @@
 //! controller is interrupted in between: the first adds its uid to the status, the second removes its
 //! finalizer, and the third replaces the uid by a higher number.
 
+pub(super) mod backoff;
 mod end;
 pub(super) mod index_limits;
 
@@ -14,6 +15,7 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 use runtime::Severity;
 
+use self::backoff::Backoff;
 use self::index_limits::IndexLimits;
 use super::indexes::Indexes;
 use super::policy::{self, Failure};
@@ -40,6 +42,8 @@ pub(super) struct View<'a> {
     pub(super) job: &'a Job,
     /// The pods that the job owns, including terminal ones.
     pub(super) pods: Vec<&'a Pod>,
+    /// That of the previous step.
+    pub(super) backoff: Backoff,
     pub(super) now: Timestamp,
 }
 
@@ -74,6 +78,7 @@ pub(super) struct Step {
     pub(super) events: Vec<Event>,
     /// The result of the job is known, so that the deletion of a pod cannot change it.
     pub(super) has_outcome: bool,
+    pub(super) backoff: Backoff,
     pub(super) wake_at: Option<Timestamp>,
 }
 
@@ -81,8 +86,12 @@ pub(super) struct Step {
 pub(super) fn plan(view: &View<'_>) -> Step {
     let tally = Tally::new(view);
     let outcome = end::outcome(view, &tally);
-    let mut step =
-        Step { status: view.job.status.clone(), has_outcome: outcome.is_some(), ..Step::default() };
+    let mut step = Step {
+        status: view.job.status.clone(),
+        has_outcome: outcome.is_some(),
+        backoff: Backoff::of(view),
+        ..Step::default()
+    };
     tally.count(view, outcome.as_ref(), &mut step);
     let deleting = view.job.metadata.deleting();
     match (&outcome, deleting) {
@@ -224,7 +233,7 @@ fn manage(view: &View<'_>, tally: &Tally<'_>, step: &mut Step) {
         return;
     }
     if tally.limits.is_none()
-        && let Some(at) = backoff_until(view)
+        && let Some(at) = step.backoff.until(view.now)
     {
         step.wake_at = Some(at);
         return;
@@ -314,35 +323,22 @@ fn progress(pod: &Pod) -> impl Ord + use<> {
     (state, Reverse((pod.ready_since(), pod.restarts(), pod.metadata.creation_timestamp)))
 }
 
-/// The time before which no pod is created because the last ones failed. Failures that a policy ignores count here too,
-/// because no limit ends them.
-fn backoff_until(view: &View<'_>) -> Option<Timestamp> {
-    let last_success =
-        view.pods.iter().filter(|pod| pod.status.phase == "Succeeded").filter_map(|pod| ended_at(pod)).max();
-    let failures: Vec<Timestamp> = view
-        .pods
-        .iter()
-        .filter(|pod| pod.status.phase == "Failed")
-        .filter_map(|pod| ended_at(pod))
-        .filter(|at| last_success.is_none_or(|success| *at > success))
-        .collect();
-    let last = *failures.iter().max()?;
-    last.checked_add(pause(failures.len())).ok().filter(|until| *until > view.now)
-}
-
 /// The pause after a number of failures, which is at least one.
 pub(super) fn pause(failures: usize) -> SignedDuration {
     let doublings = u32::try_from(failures.saturating_sub(1)).unwrap_or(u32::MAX).min(10);
     (BACKOFF * 2_i32.pow(doublings)).min(BACKOFF_MAX)
 }
 
+/// When the last container ended. A pod whose containers have not all run, for example after a failed init container,
+/// ended when it was last reported as not ready.
 pub(super) fn ended_at(pod: &Pod) -> Option<Timestamp> {
-    let ends = pod
-        .status
-        .container_statuses
-        .iter()
-        .filter_map(|status| status.state.terminated.as_ref()?.finished_at);
-    ends.max().or(pod.metadata.deletion_timestamp).or(pod.metadata.creation_timestamp)
+    let statuses = pod.status.container_statuses.iter();
+    let ends: Option<Vec<Timestamp>> =
+        statuses.map(|status| status.state.terminated.as_ref()?.finished_at).collect();
+    let unready = pod.condition("Ready").filter(|ready| ready.status == "False");
+    let unready = unready.and_then(|ready| ready.last_transition_time);
+    let ended = ends.into_iter().flatten().max().or(unready);
+    ended.or(pod.metadata.deletion_timestamp).or(pod.metadata.creation_timestamp)
 }
 
 fn write_numbers(view: &View<'_>, tally: &Tally<'_>, step: &mut Step) {

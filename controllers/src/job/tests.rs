@@ -5,6 +5,7 @@ use runtime::Cache;
 use serde_json::{Value, json};
 
 use super::abandoned::is_abandoned;
+use super::plan::backoff::Backoff;
 use super::plan::index_limits::FAILURES;
 use super::plan::{FINALIZER, INDEX, NewPod, Step, View, plan};
 use crate::views::Pod;
@@ -56,7 +57,12 @@ fn job(spec: Value, status: Value) -> Job {
 
 fn step(job: &Job, pods: &str) -> Step {
     let pods: Vec<Pod> = pods.split_whitespace().map(pod).collect();
-    plan(&View { job, pods: pods.iter().collect(), now: NOW.parse().expect("a time") })
+    plan(&View {
+        job,
+        pods: pods.iter().collect(),
+        backoff: Backoff::default(),
+        now: NOW.parse().expect("a time"),
+    })
 }
 
 /// A step as text: `+N` for created pods or `+#I` for an index, `-NAME` for a deletion, `!NAME` for a removed
@@ -132,7 +138,7 @@ fn failures_cause_pauses_and_finally_fail_the_job() {
     recent.status.container_statuses[0].state.terminated.as_mut().expect("ended").finished_at =
         Some("2026-01-01T00:59:55Z".parse().expect("a time"));
     let job = job(json!({}), json!({}));
-    let waiting = plan(&View { job: &job, pods: vec![&recent], now: now() });
+    let waiting = plan(&View { job: &job, pods: vec![&recent], backoff: Backoff::default(), now: now() });
     assert!(waiting.create.is_empty());
     assert_eq!(waiting.wake_at, Some("2026-01-01T01:00:05Z".parse().expect("a time")));
 }
@@ -175,7 +181,7 @@ fn the_last_failed_pod_of_an_index_stays_until_its_replacement_exists() {
     recent.status.container_statuses[0].state.terminated.as_mut().expect("ended").finished_at =
         Some("2026-01-01T00:59:55Z".parse().expect("a time"));
     let job = job(ignoring, json!({}));
-    let waiting = plan(&View { job: &job, pods: vec![&recent], now: now() });
+    let waiting = plan(&View { job: &job, pods: vec![&recent], backoff: Backoff::default(), now: now() });
     assert_eq!(print(&waiting), "+#1");
     assert_eq!(waiting.wake_at, Some("2026-01-01T01:00:15Z".parse().expect("a time")));
 }
@@ -234,7 +240,12 @@ fn the_pods_with_the_least_progress_are_deleted() {
         for (pod, second) in pods.iter_mut().zip([2, 1, 3]) {
             pod.metadata.creation_timestamp = Timestamp::from_second(second).ok();
         }
-        print(&plan(&View { job: &job(spec, json!({})), pods: pods.iter().collect(), now: now() }))
+        print(&plan(&View {
+            job: &job(spec, json!({})),
+            pods: pods.iter().collect(),
+            backoff: Backoff::default(),
+            now: now(),
+        }))
     };
     assert_eq!(deleted(json!({"parallelism": 2, "completions": 5})), "-c !c");
     assert_eq!(
@@ -247,8 +258,14 @@ fn the_pods_with_the_least_progress_are_deleted() {
 fn an_ignored_failure_causes_a_pause() {
     let rule = json!({"action": "Ignore", "onExitCodes": {"operator": "In", "values": [42]}});
     let (job, failed) = (job(json!({"podFailurePolicy": {"rules": [rule]}}), json!({})), pod("a-=42"));
-    let at =
-        |now: &str| print(&plan(&View { job: &job, pods: vec![&failed], now: now.parse().expect("a time") }));
+    let at = |now: &str| {
+        print(&plan(&View {
+            job: &job,
+            pods: vec![&failed],
+            backoff: Backoff::default(),
+            now: now.parse().expect("a time"),
+        }))
+    };
     assert_eq!([at("2026-01-01T00:30:09Z"), at("2026-01-01T00:30:10Z")], ["!a", "+1 !a"]);
 }
 
@@ -275,4 +292,49 @@ fn ranges_of_indexes_are_not_expanded() {
     check(spec.clone(), "", "+#0 +#1");
     let late = step(&job(spec, json!({"completedIndexes": "1-2147483645"})), "");
     assert_eq!((print(&late).as_str(), late.status.succeeded), ("+#0 +#2147483646", i32::MAX - 2));
+}
+
+#[test]
+fn indexes_beyond_the_completions_are_dropped() {
+    let spec = json!({"completionMode": "Indexed", "parallelism": 2, "completions": 2});
+    let step = step(&job(spec, json!({"completedIndexes": "0,3"})), "a#1 b#2 c#4-");
+    assert_eq!((print(&step).as_str(), step.status.completed_indexes.as_str()), ("-b !c !b", "0"));
+    assert!(step.status.uncounted_terminated_pods.expect("a list").failed.is_empty());
+}
+
+#[test]
+fn a_rule_fails_an_index_and_too_many_failed_indexes_fail_the_job() {
+    let rule = json!({"action": "FailIndex", "onExitCodes": {"operator": "NotIn", "values": [1]}});
+    let spec = json!({"completionMode": "Indexed", "parallelism": 3, "completions": 3, "backoffLimitPerIndex": 5,
+        "maxFailedIndexes": 1, "podFailurePolicy": {"rules": [rule]}});
+    check(spec.clone(), "a#0-=1 b#1 c#2", "+#0");
+    check(spec.clone(), "a#0-=2 b#1 c#2", "!a");
+    check(spec, "a#0-=2 b#1-=2 c#2", "-c !a !b !c FailureTarget:MaxFailedIndexesExceeded");
+}
+
+#[test]
+fn a_rule_matches_the_type_and_status_of_a_condition() {
+    let rule =
+        json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
+    let job = job(json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}}), json!({}));
+    for (status, expected) in [("True", "+1 !a"), ("False", "!a FailureTarget:BackoffLimitExceeded")] {
+        let mut pod = pod("a-");
+        pod.status.conditions =
+            serde_json::from_value(json!([{"type": "DisruptionTarget", "status": status}]))
+                .expect("conditions");
+        let view = View { job: &job, pods: vec![&pod], backoff: Backoff::default(), now: now() };
+        assert_eq!(print(&plan(&view)), expected);
+    }
+}
+
+#[test]
+fn a_pod_that_a_client_deletes_causes_a_pause_and_one_that_the_job_deletes_does_not() {
+    let job = job(json!({}), json!({}));
+    for (word, expected) in [("a~", "!a"), ("a~.", "+1")] {
+        let (pod, now) = (pod(word), "2026-01-01T00:58:30Z".parse().expect("a time"));
+        assert_eq!(
+            print(&plan(&View { job: &job, pods: vec![&pod], backoff: Backoff::default(), now })),
+            expected
+        );
+    }
 }

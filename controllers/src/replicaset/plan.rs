@@ -62,10 +62,10 @@ fn rank(view: &View<'_>, pod: &Pod) -> impl Ord + use<> {
     let cost: i32 =
         pod.metadata.annotations.get(DELETION_COST).and_then(|cost| cost.parse().ok()).unwrap_or(0);
     let related = view.related_on_node.get(&pod.spec.node_name).copied().unwrap_or(0);
-    let (restarts, init_restarts) = pod.restarts();
+    let (restarts, sidecar_restarts) = pod.restarts();
     (
         (!pod.spec.node_name.is_empty(), phase, pod.ready(), cost, Reverse(related)),
-        (age_class(view, pod.ready_since()), Reverse(restarts), Reverse(init_restarts)),
+        (age_class(view, pod.ready_since()), Reverse(restarts), Reverse(sidecar_restarts)),
         (age_class(view, pod.metadata.creation_timestamp), pod.metadata.uid.clone()),
     )
 }
@@ -240,5 +240,30 @@ mod tests {
             })
         );
         assert_eq!(wake_at(&view), Some(Timestamp::from_second(2100).unwrap()));
+    }
+
+    #[test]
+    fn a_successful_step_removes_the_failure() {
+        let failed =
+            json!({ "status": { "conditions": [{ "type": "ReplicaFailure" }, { "type": "Other" }] } });
+        let set: ReplicaSet = serde_json::from_value(failed).unwrap();
+        let view = View {
+            set: &set,
+            active: Vec::new(),
+            terminating: 0,
+            related_on_node: BTreeMap::new(),
+            now: Timestamp::UNIX_EPOCH,
+        };
+        assert_eq!(status(&view, None).conditions, set.status.conditions[1..]);
+    }
+
+    #[test]
+    fn of_init_containers_only_the_restarts_of_sidecars_count() {
+        let pod: Pod = serde_json::from_value(json!({
+            "spec": { "initContainers": [{}, { "restartPolicy": "Always" }] },
+            "status": { "initContainerStatuses": [{ "restartCount": 5 }, { "restartCount": 2 }] },
+        }))
+        .unwrap();
+        assert_eq!(pod.restarts(), (0, 2));
     }
 }

@@ -45,9 +45,7 @@ pub(super) fn labels(set: &str, ordinal: i64) -> Value {
 pub(super) fn pod(set: &StatefulSet, tree: &Value, revision: &str, ordinal: i64) -> Value {
     let name = pod_name(&set.metadata.name, ordinal);
     let mut pod = pod_of(tree, &resources::STATEFUL_SETS, &set.metadata);
-    if let Some(metadata) = pod["metadata"].as_object_mut() {
-        metadata.remove("generateName");
-    }
+    // `generateName` stays, as upstream: tools such as service meshes find the workload of a pod by it.
     pod["metadata"]["name"] = name.clone().into();
     for (label, value) in labels(&set.metadata.name, ordinal).as_object().into_iter().flatten() {
         pod["metadata"]["labels"][label] = value.clone();

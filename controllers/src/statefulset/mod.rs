@@ -129,6 +129,9 @@ impl Reconcile for StatefulSets {
         let collisions = set.status.collision_count.unwrap_or(0);
         let revisions = self.history.of(&tree, set.metadata(), selector, collisions).await?;
         let plan = self.plan(&set, &owned, &revisions, now);
+        for (reason, text) in &plan.warnings {
+            self.control.event(set.metadata(), Severity::Warning, reason, text.clone());
+        }
         let failed = self.execute(&set, &tree, &revisions, &plan).await.err();
         if set.status != plan.status {
             let written = write_status(client, kind, tree, json!(plan.status)).await?;

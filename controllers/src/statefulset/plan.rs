@@ -55,6 +55,8 @@ pub(super) struct Plan {
     pub(super) wake_at: Option<Timestamp>,
     /// A pod cannot be created before the claim of its predecessor is deleted.
     pub(super) waits_for_claim: bool,
+    /// Reasons and messages of events about the set.
+    pub(super) warnings: Vec<(&'static str, String)>,
 }
 
 pub(super) fn plan(view: &View<'_>) -> Plan {
@@ -69,6 +71,7 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
             status: status(view),
             wake_at: available_at.filter(|at| *at > view.now).min(),
             waits_for_claim: false,
+            warnings: Vec::new(),
         },
     };
     if !view.set.metadata.deleting() && planner.replicas().is_continue() {
@@ -197,17 +200,41 @@ impl<'a> Planner<'a> {
         let set = self.view.set;
         let mut missing = Vec::new();
         for (template, claim) in set.spec.volume_claim_templates.iter().enumerate() {
-            match (self.view.claim)(&claim_name(&claim.metadata.name, &set.metadata.name, ordinal)) {
+            let name = claim_name(&claim.metadata.name, &set.metadata.name, ordinal);
+            match (self.view.claim)(&name) {
                 None => missing.push(Action::CreateClaim { ordinal, template }),
                 Some(claim) if claim.deleting() || self.goes_with_predecessor(ordinal, &claim) => {
                     self.plan.waits_for_claim = true;
+                    let pod = identity::pod_name(&set.metadata.name, ordinal);
+                    if claim.deleting() && self.view.pods.iter().all(|other| other.metadata.name != pod) {
+                        let what = format!("Create Pod {pod} in StatefulSet {}", set.metadata.name);
+                        let text = format!("{what} failed error: pvc {name} is being deleted");
+                        self.plan.warnings.push(("FailedCreate", text));
+                    }
                     return false;
                 }
-                Some(_) => {}
+                Some(claim) => self.warn_of_controller(ordinal, &name, &claim),
             }
         }
         self.plan.actions.extend(missing);
         true
+    }
+
+    /// Reports a claim that the retention policy would delete if it did not have another controller.
+    fn warn_of_controller(&mut self, ordinal: i64, name: &str, claim: &Metadata) {
+        let set = self.view.set;
+        let pod = identity::pod_name(&set.metadata.name, ordinal);
+        let is_ours = |owner: &OwnerReference| {
+            owner.uid == set.metadata.uid || (owner.kind == "Pod" && owner.name == pod)
+        };
+        let deletes =
+            set.spec.retention.when_deleted == "Delete" || set.spec.retention.when_scaled == "Delete";
+        if deletes && claim.controller().is_some_and(|owner| !is_ours(owner)) {
+            let text = format!(
+                "PersistentVolumeClaim {name} has a conflicting OwnerReference that acts as a manging controller, the retention policy is ignored for this claim"
+            );
+            self.plan.warnings.push(("ConflictingController", text));
+        }
     }
 
     fn goes_with_predecessor(&self, ordinal: i64, claim: &Metadata) -> bool {
@@ -227,6 +254,7 @@ impl<'a> Planner<'a> {
             let name = claim_name(&template.metadata.name, &set.metadata.name, ordinal);
             let Some(claim) = (self.view.claim)(&name) else { continue };
             if let Some(owners) = claim_owners(set, &pod.metadata, is_condemned, &claim) {
+                self.warn_of_controller(ordinal, &name, &claim);
                 self.plan.actions.push(Action::Own { ordinal, claim: name, owners });
             }
         }

@@ -248,7 +248,7 @@ fn a_pod_has_a_stable_identity() {
     } } });
     let pod = identity::pod(&set, &tree, "web-abc", 3);
     assert_eq!(pod["metadata"]["name"], "web-3");
-    assert!(pod["metadata"].get("generateName").is_none());
+    assert_eq!(pod["metadata"]["generateName"], "web-");
     assert_eq!(
         pod["metadata"]["labels"],
         json!({ "app": "web", POD_NAME: "web-3", identity::POD_INDEX: "3", REVISION: "web-abc" })
@@ -275,4 +275,22 @@ fn the_name_of_a_claim_leads_to_its_set() {
     let sets = |claim| identity::sets_of_claim(claim).collect::<Vec<_>>();
     assert_eq!(sets("raw-data-web-12"), ["data-web", "web"]);
     assert!(sets("data-web").is_empty() && sets("data-web-x").is_empty() && sets("web-1").is_empty());
+}
+
+#[test]
+fn a_claim_that_is_being_deleted_or_has_another_controller_is_reported() {
+    let reasons = |words: &str, claim: Value| -> Vec<&str> {
+        planned(words, "", &json!({ "data-web-0": claim }))
+            .warnings
+            .iter()
+            .map(|(reason, _)| *reason)
+            .collect()
+    };
+    assert_eq!(reasons("1 claims", json!({ "deletionTimestamp": time(NOW) })), ["FailedCreate"]);
+    let owned = |uid: &str| json!({ "ownerReferences": [{ "apiVersion": "v1", "kind": "K", "name": "k", "uid": uid, "controller": true }] });
+    assert_eq!(reasons("1 claims deleted", owned("other")), ["ConflictingController"]);
+    assert!(
+        reasons("1 claims", owned("other")).is_empty()
+            && reasons("1 claims deleted", owned("set")).is_empty()
+    );
 }

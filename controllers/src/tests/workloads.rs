@@ -1,5 +1,10 @@
 //! The controllers of workloads when the server refuses some requests, or changes reach them by other kinds.
 
+mod batch;
+mod deployments;
+mod scaling;
+mod sets;
+
 use std::sync::{Arc, Mutex};
 
 use http::{Request, Response};
@@ -15,26 +20,63 @@ use crate::{Controller, Options};
 const CLAIMS: &str = "persistentvolumeclaims";
 const BUDGETS: &str = "poddisruptionbudgets";
 
+/// Resources of which an update removes the fields that it lacks. The API in memory only merges.
+const REPLACED: [&str; 4] = ["deployments", "jobs", "cronjobs", BUDGETS];
+
 /// One controller on an API that also has two custom kinds, of which `Herd` has a scale.
 struct Cluster {
     api: Api,
-    /// The method and the name of each request that the server refuses.
+    /// The method and the name or resource of each request that the server refuses. `WATCH RESOURCE` delays its changes,
+    /// `CONFLICT NAME` fails one update, and `TERMINATING` lets the namespace be deleted.
     refused: Arc<Mutex<Vec<&'static str>>>,
+    /// The method and the name of each request, and `EVENT` and the reason of each new event.
+    requests: Arc<Mutex<Vec<String>>>,
     _running: DropGuard,
+}
+
+/// The part of a [`Cluster`] that answers requests.
+#[derive(Clone)]
+struct Server {
+    api: Api,
+    inner: kube::Client,
+    refused: Arc<Mutex<Vec<&'static str>>>,
+    requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl Cluster {
     fn start(controller: Controller, refused: &[&'static str]) -> Cluster {
         let (api, refused) = (Api::new(), Arc::new(Mutex::new(refused.to_vec())));
-        let (inner, rules) = (api.client(), Arc::clone(&refused));
-        let service = tower::service_fn(move |request: Request<Body>| {
-            answer(inner.clone(), rules.lock().unwrap().clone(), request)
-        });
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let server = Server {
+            api: api.clone(),
+            inner: api.client(),
+            refused: Arc::clone(&refused),
+            requests: Arc::clone(&requests),
+        };
+        let service = tower::service_fn(move |request: Request<Body>| server.clone().answer(request));
         let client = kube::Client::new(service, "a");
         let options = Options { controllers: vec![controller], ..Options::new(String::new()) };
         let cancel = CancellationToken::new();
         tokio::spawn(crate::run(|_| client.clone(), options, cancel.clone()));
-        Cluster { api, refused, _running: cancel.drop_guard() }
+        Cluster { api, refused, requests, _running: cancel.drop_guard() }
+    }
+
+    /// Replaces the refused requests.
+    fn refuse(&self, rules: &[&'static str]) {
+        *self.refused.lock().unwrap() = rules.to_vec();
+    }
+
+    fn count(&self, request: &str) -> usize {
+        self.requests.lock().unwrap().iter().filter(|sent| *sent == request).count()
+    }
+
+    fn has_event(&self, reason: &str) -> bool {
+        self.count(&format!("EVENT {reason}")) > 0
+    }
+
+    /// The uid of an object's owner, or null.
+    fn owner_of(&self, resource: &str, name: &str) -> Value {
+        self.api.get(resource, name)["metadata"]["ownerReferences"][0]["uid"].clone()
     }
 
     /// Creates or changes an object whose uid is its name.
@@ -57,26 +99,88 @@ impl Cluster {
     }
 }
 
-async fn answer(
-    inner: kube::Client,
-    refused: Vec<&'static str>,
-    request: Request<Body>,
-) -> Result<Response<Body>, kube::Error> {
-    let (parts, body) = request.into_parts();
-    let mut object: Value = serde_json::from_slice(&body.collect_bytes().await?).unwrap_or_default();
-    if parts.method == http::Method::POST {
-        object["metadata"]["namespace"] = "a".into();
+impl Server {
+    async fn answer(self, request: Request<Body>) -> Result<Response<Body>, kube::Error> {
+        let (mut parts, body) = request.into_parts();
+        let mut object: Value = serde_json::from_slice(&body.collect_bytes().await?).unwrap_or_default();
+        let (method, path) = (parts.method.to_string(), parts.uri.path().to_owned());
+        self.translate(&method, &path, &mut object);
+        let last = path.rsplit('/').next().unwrap();
+        let name = object["metadata"]["name"].as_str().unwrap_or(last);
+        let logged = match object["reason"].as_str() {
+            Some(reason) if last == "events" => format!("EVENT {reason}"),
+            _ => format!("{method} {name}"),
+        };
+        self.requests.lock().unwrap().push(logged);
+        let failure = |code: u16, reason: &str, cause: &str| {
+            let details = json!({ "causes": [{ "reason": cause }] });
+            (
+                code,
+                json!({ "kind": "Status", "status": "Failure", "code": code, "reason": reason, "details": details }),
+            )
+        };
+        let (code, document) = if path == "/apis/example.com/v1" {
+            let served = [("herds", "Herd"), ("herds/scale", "Scale"), ("flocks", "Flock")];
+            (200, json!({ "resources": served.map(|(name, kind)| json!({ "name": name, "kind": kind })) }))
+        } else if self.has(&format!("{method} {name}")) || self.has(&format!("{method} {last}")) {
+            failure(403, "Forbidden", "Test")
+        } else if method == "POST" && last == "pods" && self.has("TERMINATING") {
+            failure(403, "Forbidden", "NamespaceTerminating")
+        } else if method == "PUT" && self.has(&format!("CONFLICT {name}")) {
+            self.refused.lock().unwrap().retain(|rule| !rule.starts_with("CONFLICT"));
+            failure(409, "Conflict", "Test")
+        } else {
+            parts.uri = parts.uri.to_string().replace("/v2/", "/v1/").parse().unwrap();
+            let body = Body::from(object.to_string().into_bytes());
+            let response = self.inner.send(Request::from_parts(parts, body)).await;
+            while method == "GET" && self.has(&format!("WATCH {last}")) {
+                pass(1).await;
+            }
+            return response;
+        };
+        Ok(Response::builder().status(code).body(Body::from(document.to_string().into_bytes())).unwrap())
     }
-    let name = object["metadata"]["name"].as_str().or(parts.uri.path().rsplit('/').next()).unwrap();
-    let (code, document) = if parts.uri.path() == "/apis/example.com/v1" {
-        let served = [("herds", "Herd"), ("herds/scale", "Scale"), ("flocks", "Flock")];
-        (200, json!({ "resources": served.map(|(name, kind)| json!({ "name": name, "kind": kind })) }))
-    } else if refused.contains(&format!("{} {name}", parts.method).as_str()) {
-        (403, json!({ "kind": "Status", "status": "Failure", "code": 403, "reason": "Forbidden" }))
-    } else {
-        return inner.send(Request::from_parts(parts, Body::from(object.to_string().into_bytes()))).await;
-    };
-    Ok(Response::builder().status(code).body(Body::from(document.to_string().into_bytes())).unwrap())
+
+    fn has(&self, rule: &str) -> bool {
+        self.refused.lock().unwrap().contains(&rule)
+    }
+
+    /// Expresses generated names, preconditions, updates and strategic patches as merge patches.
+    fn translate(&self, method: &str, path: &str, object: &mut Value) {
+        let metadata = object["metadata"].clone();
+        if method == "POST" {
+            object["metadata"]["namespace"] = "a".into();
+        }
+        if let Some(prefix) = metadata["generateName"].as_str().filter(|_| metadata["name"].is_null()) {
+            object["metadata"]["name"] = format!("{prefix}{}", self.requests.lock().unwrap().len()).into();
+        }
+        if let Some(version) = object.pointer("/preconditions/resourceVersion").cloned() {
+            object["metadata"]["resourceVersion"] = version;
+        }
+        if metadata["ownerReferences"][0]["$patch"] == "delete" {
+            object["metadata"]["ownerReferences"] = Value::Null;
+        }
+        if metadata["$deleteFromPrimitiveList/finalizers"].is_array() {
+            *object = json!({ "metadata": { "finalizers": null } });
+        }
+        if let Some(resource) = path.split('/').find(|word| method == "PUT" && REPLACED.contains(word)) {
+            remove_others(object, &self.api.get(resource, metadata["name"].as_str().unwrap()));
+        }
+    }
+}
+
+/// Adds a null to `new` for each field that only `old` has.
+fn remove_others(new: &mut Value, old: &Value) {
+    if let (Value::Object(new), Value::Object(old)) = (new, old) {
+        for (name, old) in old {
+            remove_others(new.entry(name).or_insert(Value::Null), old);
+        }
+    }
+}
+
+/// The change with which the deletion of an object begins.
+fn deletion() -> Value {
+    json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } })
 }
 
 fn owner(version: &str, kind: &str, name: &str) -> Value {

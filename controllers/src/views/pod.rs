@@ -271,11 +271,13 @@ impl Pod {
         self.ready_since()?.checked_add(SignedDuration::from_secs(min_ready_seconds)).ok()
     }
 
-    /// The highest number of restarts among the containers, and among the init containers.
+    /// The highest number of restarts among the containers, and among the sidecars. Nodes report init containers in the
+    /// order of the specification.
     pub(crate) fn restarts(&self) -> (i32, i32) {
-        let most =
-            |list: &[ContainerStatus]| list.iter().map(|status| status.restart_count).max().unwrap_or(0);
-        (most(&self.status.container_statuses), most(&self.status.init_container_statuses))
+        let containers = self.status.container_statuses.iter().map(|status| status.restart_count);
+        let init = self.spec.init_containers.iter().zip(&self.status.init_container_statuses);
+        let sidecars = init.filter(|(container, _)| container.restart_policy == "Always");
+        (containers.max().unwrap_or(0), sidecars.map(|(_, status)| status.restart_count).max().unwrap_or(0))
     }
 
     /// The pod's addresses, the primary one first.

@@ -138,6 +138,10 @@ fn end(view: &View<'_>, tally: &Tally<'_>, outcome: &Outcome, step: &mut Step) {
     step.status.start_time.get_or_insert(view.now);
     if outcome.succeeds {
         step.status.completion_time = Some(view.now);
+        if view.job.spec.completions.is_some_and(|completions| tally.succeeded > completions) {
+            let message = "Too many succeeded pods running after completion count reached";
+            add_event(step, Severity::Warning, "TooManySucceededPods", message);
+        }
         add_event(step, Severity::Normal, "Completed", "Job completed");
     } else {
         add_event(step, Severity::Warning, &outcome.reason, &outcome.message);
