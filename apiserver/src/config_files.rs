@@ -3,13 +3,14 @@
 //!
 //! Upstream: `pkg/kubeapiserver/options`, `k8s.io/apiserver/pkg/apis/apiserver/load`.
 
-use crate::resources::settings::PodSecurity;
+use crate::resources::settings::{PodSecurity, read_required_quotas};
 use access::Authorizers;
 use access::authn::TokenFile;
 use access::authn::configuration::{AuthenticationConfiguration, ConfigurationError};
 use access::text_file::{self, TextFileError};
 use access::tokens::DEFAULT_ISSUER;
 use schema::Tree;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Why a configuration file cannot be used.
@@ -55,41 +56,74 @@ pub fn read_authorizers(path: &Path) -> Result<Authorizers, FileError> {
         .map_err(|source| FileError::Refused { path: path.to_owned(), source })
 }
 
-/// Reads an `AdmissionConfiguration`, or a `PodSecurityConfiguration` alone. Returns the value of the setting `pod-security`.
-pub fn read_admission(path: &Path) -> Result<String, FileError> {
+/// What an `AdmissionConfiguration` says.
+#[derive(Debug, Default)]
+pub struct AdmissionFile {
+    /// Settings of the cluster by name: `pod-security` and `required-quotas`.
+    pub settings: BTreeMap<String, String>,
+    /// The kubeconfig with the credentials for mutating webhooks.
+    pub(crate) mutating: Option<PathBuf>,
+    /// The same for validating webhooks.
+    pub(crate) validating: Option<PathBuf>,
+}
+
+/// Reads an `AdmissionConfiguration`, or a `PodSecurityConfiguration` alone.
+pub fn read_admission(path: &Path) -> Result<AdmissionFile, FileError> {
     let content = |why: String| FileError::Content { path: path.to_owned(), why };
-    let mut tree = read_yaml(path)?;
-    if tree["kind"] != "PodSecurityConfiguration" {
-        if tree["kind"] != "AdmissionConfiguration" || tree["apiVersion"] != "apiserver.config.k8s.io/v1" {
-            return Err(content(
-                "apiVersion and kind must be apiserver.config.k8s.io/v1 and AdmissionConfiguration".into(),
-            ));
+    let (tree, mut file) = (read_yaml(path)?, AdmissionFile::default());
+    if tree["kind"] == "PodSecurityConfiguration" {
+        file.add("PodSecurity", tree, path).map_err(content)?;
+        return Ok(file);
+    }
+    if tree["kind"] != "AdmissionConfiguration" || tree["apiVersion"] != "apiserver.config.k8s.io/v1" {
+        return Err(content(
+            "apiVersion and kind must be apiserver.config.k8s.io/v1 and AdmissionConfiguration".into(),
+        ));
+    }
+    let mut errors = values::keys::unknown(&tree, "apiVersion kind plugins{name path configuration}", "");
+    let (plugins, mut seen) = (kinds::tree::list_at(&tree, "plugins"), BTreeSet::new());
+    for plugin in plugins {
+        let name = kinds::tree::str_at(plugin, "name");
+        if !seen.insert(name) {
+            errors.push(format!("the plugin {name:?} is listed twice"));
         }
-        let mut unknown =
-            values::keys::unknown(&tree, "apiVersion kind plugins{name path configuration}", "");
-        let plugins = tree["plugins"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let others = plugins.iter().filter(|plugin| plugin["name"] != "PodSecurity");
-        unknown.extend(others.map(|plugin| format!("the plugin {} cannot be configured", plugin["name"])));
-        if !unknown.is_empty() {
-            let inner = plugins
-                .iter()
-                .find(|plugin| plugin["name"] == "PodSecurity" && plugin["configuration"].is_object());
-            unknown.extend(inner.and_then(|plugin| PodSecurity::read(&plugin["configuration"]).err()));
-            return Err(content(unknown.join("; ")));
-        }
-        let [plugin] = plugins else {
-            return Err(content("plugins must have one entry, PodSecurity".into()));
-        };
-        tree = match plugin["path"].as_str().filter(|_| plugin["configuration"].is_null()) {
+        let configuration = match plugin["path"].as_str().filter(|_| plugin["configuration"].is_null()) {
             Some(other) => read_yaml(&path.with_file_name("").join(other))?,
             None => plugin["configuration"].clone(),
         };
+        errors.extend(file.add(name, configuration, path).err());
     }
-    PodSecurity::read(&tree).map_err(content)?;
-    tree.as_object_mut()
-        .into_iter()
-        .for_each(|keys| keys.retain(|key, _| key != "apiVersion" && key != "kind"));
-    Ok(tree.to_string())
+    if errors.is_empty() && plugins.is_empty() {
+        errors.push("plugins must not be empty".into());
+    }
+    if errors.is_empty() { Ok(file) } else { Err(content(errors.join("; "))) }
+}
+
+impl AdmissionFile {
+    /// Adds the configuration of a plugin. Its paths are relative to the file at `path`.
+    fn add(&mut self, plugin: &str, mut tree: Tree, path: &Path) -> Result<(), String> {
+        let kubeconfig = || -> Result<Option<PathBuf>, String> {
+            values::keys::check(&tree, "apiVersion kind kubeConfigFile")?;
+            let name =
+                tree["kubeConfigFile"].as_str().filter(|_| tree["kind"] == "WebhookAdmissionConfiguration");
+            let name = name.ok_or_else(|| {
+                format!("{plugin} needs a WebhookAdmissionConfiguration with kubeConfigFile")
+            })?;
+            Ok((!name.is_empty()).then(|| path.with_file_name("").join(name)))
+        };
+        let setting = match plugin {
+            "PodSecurity" => PodSecurity::read(&tree).map(|_| "pod-security")?,
+            "ResourceQuota" => read_required_quotas(&tree).map(|_| "required-quotas")?,
+            "MutatingAdmissionWebhook" => return kubeconfig().map(|found| self.mutating = found),
+            "ValidatingAdmissionWebhook" => return kubeconfig().map(|found| self.validating = found),
+            _ => return Err(format!("the plugin {plugin:?} cannot be configured")),
+        };
+        if let Some(keys) = tree.as_object_mut() {
+            keys.retain(|key, _| key != "apiVersion" && key != "kind");
+        }
+        self.settings.insert(setting.to_owned(), tree.to_string());
+        Ok(())
+    }
 }
 
 /// Reads one YAML or JSON document. Duplicate keys are an error.

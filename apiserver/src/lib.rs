@@ -28,14 +28,15 @@ mod state;
 pub mod untrusted;
 
 pub use config_files::{
-    FileError, read_admission, read_authentication, read_authorizers, read_token_file, read_yaml,
+    AdmissionFile, FileError, read_admission, read_authentication, read_authorizers, read_token_file,
+    read_yaml,
 };
 pub use filters::audit::{Audit, AuditError, AuditLimits, AuditWebhook, read_audit_policy};
 pub use filters::authentication::{Remotes, RemotesError, RequestHeader, TokenWebhook};
 pub use filters::authorization::AuthorizationWebhooks;
 pub use filters::traces::Collector;
 pub use kinds::coordination::until_renewal;
-pub use remote::{Client, Kubelet, tunnel};
+pub use remote::{Client, Kubelet, WebhookCredentials, tunnel};
 pub use resources::manifests::{Support, documents, support};
 pub use resources::settings::{DEFAULTS as SETTINGS, NAME as SETTINGS_NAME, check_setting};
 pub use schema::selectors::names as label_names;

@@ -204,3 +204,35 @@ async fn a_broken_webhook_blocks_neither_the_storage_version_nor_the_deletion_of
     must(&client, 200, "DELETE", DEFINITION, &Value::Null).await;
     until(&client, DEFINITION, 404).await;
 }
+
+#[tokio::test]
+async fn a_policy_gets_its_parameters_in_its_version_and_converts_each_once() {
+    let (client, hook) = (client().await, Loopback::start(convert).await);
+    define(&client, &hook).await;
+    must(&client, 201, "POST", V1, &letter("v1", "names", &json!({"text": "a b"}))).await;
+    let base = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolic";
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]});
+    let spec = json!({"paramKind": {"apiVersion": "example.com/v2", "kind": "Letter"}, "matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "object.metadata.name in params.spec.words"}]});
+    must(&client, 201, "POST", &format!("{base}ies"), &json!({"metadata": {"name": "p"}, "spec": spec}))
+        .await;
+    let spec = json!({"policyName": "p", "validationActions": ["Deny"], "paramRef": {"name": "names", "parameterNotFoundAction": "Deny"}});
+    must(
+        &client,
+        201,
+        "POST",
+        &format!("{base}ybindings"),
+        &json!({"metadata": {"name": "p"}, "spec": spec}),
+    )
+    .await;
+    let create = async |name: &str| {
+        send(&client, "POST", "/api/v1/namespaces/default/configmaps", &json!({"metadata": {"name": name}}))
+            .await
+            .0
+    };
+    assert_eq!(create("a").await, 201);
+    let calls = hook.count();
+    assert_eq!((create("c").await, hook.count()), (422, calls));
+    must(&client, 200, "PATCH", &format!("{V1}/names"), &json!({"spec": {"text": "c"}})).await;
+    assert_eq!((create("c").await, create("b").await), (201, 422));
+}

@@ -327,3 +327,35 @@ async fn a_watch_releases_its_seats_and_adds_to_the_cost_of_writes() {
     assert_eq!(count(&text, &all), count(&text, bucket) + 1, "one write had to notify twelve watches");
     drop(watches);
 }
+
+#[tokio::test]
+async fn health_checks_fail_until_their_parts_have_started_and_are_counted() {
+    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
+    let api = ApiServer::new(Config::new(Signer::generate()), store);
+    let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+    let get = async |path: &str| {
+        let reply = admin.clone().oneshot(Request::get(path).body(Body::empty()).unwrap()).await.unwrap();
+        let code = reply.status().as_u16();
+        (code, String::from_utf8(reply.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap())
+    };
+    let names = [
+        "poststarthook/crd-informer-synced",
+        "poststarthook/apiservice-registration-controller",
+        "autoregister-completion",
+    ];
+    for name in names {
+        assert_eq!(get(&format!("/livez/{name}")).await.0, 500, "{name}");
+    }
+    api.bootstrap().await;
+    let (_, all) = get("/livez?verbose").await;
+    let (_, page) = get("/metrics/slis").await;
+    for name in names {
+        assert!(all.contains(&format!("[+]{name} ok\n")), "{all}");
+        for line in [
+            format!("kubernetes_healthcheck{{name={name:?},type=\"livez\"}} 1\n"),
+            format!("kubernetes_healthchecks_total{{name={name:?},status=\"error\",type=\"livez\"}} 1\n"),
+        ] {
+            assert!(page.contains(&line), "{page}");
+        }
+    }
+}

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use apiserver::ApiServer;
+use apiserver::{AdmissionFile, ApiServer, FileError, WebhookCredentials};
 use raft_store::Store;
 use serde_json::{Value, json};
 
@@ -25,11 +25,25 @@ type Values = BTreeMap<String, String>;
 pub struct FlagSettings {
     /// By the names of the settings.
     pub values: Values,
-    /// The file with the setting `pod-security`.
+    /// The file with the configurations of admission plugins.
     pub admission: Option<PathBuf>,
 }
 
 impl FlagSettings {
+    /// Reads the configurations of admission plugins, and the credentials that they name.
+    ///
+    /// # Errors
+    /// A file cannot be read or is invalid.
+    pub(super) fn admission(&self) -> Result<(AdmissionFile, WebhookCredentials), Failure> {
+        let failed = |error: FileError| {
+            Failure::new(Code::Usage, "cannot use --admission-control-config-file").why(with_causes(&error))
+        };
+        let file = self.admission.as_deref().map(apiserver::read_admission).transpose().map_err(failed)?;
+        let file = file.unwrap_or_default();
+        let credentials = WebhookCredentials::read(&file).map_err(failed)?;
+        Ok((file, credentials))
+    }
+
     /// Waits for the objects of every cluster, and then applies the settings.
     ///
     /// # Errors
@@ -42,13 +56,7 @@ impl FlagSettings {
     ) -> Result<(), Failure> {
         let is_founded = store.revision().0 == 0 && store.term().is_some() && store.members().len() == 1;
         let mut given = self.values.clone();
-        if let Some(path) = &self.admission {
-            let read = apiserver::read_admission(path).map_err(|error| {
-                Failure::new(Code::Usage, "cannot use --admission-control-config-file")
-                    .why(with_causes(&error))
-            });
-            given.insert("pod-security".to_owned(), read?);
-        }
+        given.extend(self.admission()?.0.settings);
         // No server of an earlier version belongs to a new cluster, and none may join it and ignore the settings.
         if is_founded && !given.is_empty() {
             store.raise_feature_level().await.step("cannot raise the feature level of the new cluster")?;

@@ -305,10 +305,13 @@ fn api_config(
     api.remotes = allowed.remotes;
     api.authorizers = allowed.authorizers;
     api.authorization_webhooks = allowed.webhooks;
+    api.webhook_credentials = config.extras.given.admission()?.1;
     api.request_header = allowed.request_header.map(Arc::new);
+    let url = format!("https://{}", config.advertise);
     if config.administrator == Administrator::ByRole {
-        let url = format!("https://{}", config.advertise);
         api.bootstrap_objects = access::bootstrap::installed(&url, &api.authority_pem);
+    } else if config.node.is_some() {
+        api.bootstrap_objects = access::bootstrap::cluster_info(&url, &api.authority_pem);
     }
     // Without nodes, as in `kontiki dev`, nothing could provide a volume or a measurement.
     if config.node.is_some() || config.administrator == Administrator::ByRole {

@@ -111,7 +111,7 @@ fn run(
 
 fn admit(pod: &mut Value, old: Option<&Value>) -> Result<(), String> {
     if let Some(old) = old {
-        admission::default_tolerations(pod);
+        admission::default_tolerations(pod, admission::TolerationSeconds::default());
         admission::keep_priority(pod, old);
         return Ok(());
     }
@@ -120,7 +120,7 @@ fn admit(pod: &mut Value, old: Option<&Value>) -> Result<(), String> {
     let class = json!({"metadata": {"name": "system-node-critical"}, "value": 2_000_001_000, "preemptionPolicy": "PreemptLowerPriority"});
     let named = tree::str_at(pod, "spec.priorityClassName") == "system-node-critical";
     admission::set_priority(pod, named.then_some(&class))?;
-    admission::default_tolerations(pod);
+    admission::default_tolerations(pod, admission::TolerationSeconds::default());
     admission::apply_runtime_class(pod, None)
 }
 

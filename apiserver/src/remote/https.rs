@@ -9,7 +9,7 @@ use access::text_file;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, LOCATION};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, LOCATION, RETRY_AFTER};
 use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -55,6 +55,8 @@ pub(crate) enum HttpsError {
 pub(crate) struct Https {
     connector: TlsConnector,
     credential: Option<Credential>,
+    /// Whether it has a client certificate.
+    has_certificate: bool,
     /// The name that the server's certificate must have, if it is not the host of the URL.
     server_name: Option<ServerName<'static>>,
     /// Open connections by address, if they are kept.
@@ -115,6 +117,8 @@ pub(crate) struct HttpsResponse {
     pub(crate) body: Bytes,
     /// The target of a redirect that repeats the request.
     location: Option<String>,
+    /// The pause after which an overloaded or failing server wants the request again.
+    pub(super) retry_after: Option<Duration>,
 }
 
 /// The redirects that a request follows. They are only those with the codes 307 and 308: the others turn a POST into a GET
@@ -147,6 +151,7 @@ impl Https {
 
     pub(super) fn of(config: rustls::ClientConfig) -> Self {
         Self {
+            has_certificate: config.client_auth_cert_resolver.has_certs(),
             connector: TlsConnector::from(Arc::new(config)),
             credential: None,
             server_name: None,
@@ -202,8 +207,8 @@ impl Https {
         within(timeout, self.ask(None, url, Method::POST, body, Redirects::SameOrigin)).await
     }
 
-    /// Posts a JSON document to the server at an address; without one, to the host of the URL. It follows redirects to
-    /// other servers, so it is for clients without credentials.
+    /// Posts a JSON document to the server at an address; without one, to the host of the URL. A client without credentials
+    /// also follows redirects to other servers.
     pub(crate) async fn post_to(
         &self,
         address: Option<(String, u16)>,
@@ -211,7 +216,9 @@ impl Https {
         body: Bytes,
         timeout: Duration,
     ) -> Result<HttpsResponse, HttpsError> {
-        within(timeout, self.ask(address, url, Method::POST, body, Redirects::Any)).await
+        let is_anonymous = self.credential.is_none() && !self.has_certificate;
+        let redirects = if is_anonymous { Redirects::Any } else { Redirects::SameOrigin };
+        within(timeout, self.ask(address, url, Method::POST, body, redirects)).await
     }
 
     async fn ask(
@@ -267,7 +274,11 @@ impl Https {
         self.keep(address, sender);
         let repeats = matches!(head.status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
         let location = head.headers.get(LOCATION).filter(|_| repeats).and_then(|value| value.to_str().ok());
-        Ok(HttpsResponse { status: head.status, body, location: location.map(str::to_owned) })
+        let may_pass = head.status == StatusCode::TOO_MANY_REQUESTS || head.status.is_server_error();
+        let seconds =
+            head.headers.get(RETRY_AFTER).filter(|_| may_pass).and_then(|value| value.to_str().ok());
+        let retry_after = seconds.and_then(|seconds| seconds.parse().ok()).map(Duration::from_secs);
+        Ok(HttpsResponse { status: head.status, body, location: location.map(str::to_owned), retry_after })
     }
 
     /// Sends a request to the server of its URL, and returns as soon as the answer begins. The body may last for ever.

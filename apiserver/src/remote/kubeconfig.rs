@@ -1,15 +1,16 @@
 //! Reads the address and the credentials of a webhook from the current context of a
-//! kubeconfig. A field that has no effect here, but would change the connection, is
-//! refused.
+//! kubeconfig, and the credentials for admission webhooks from its users. A field that has no effect here, but would change
+//! the connection, is refused.
 //!
 //! Upstream: `k8s.io/apiserver/pkg/util/webhook`.
 
 use super::https::{Credential, Https, HttpsError};
-use crate::config_files::{FileError, read_yaml};
+use crate::config_files::{AdmissionFile, FileError, read_yaml};
 use access::text_file;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use schema::Tree;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// Fields of a cluster and of a user that are not supported.
@@ -38,24 +39,79 @@ pub(crate) fn read(path: &Path) -> Result<Remote, FileError> {
     cluster.refuse(&UNSUPPORTED_OF_CLUSTER)?;
     let url = cluster.url()?;
     let roots = cluster.material("certificate-authority")?;
-    let user = match text(context.tree, "user") {
-        "" => None,
-        name => Some(file.entry("users", name, "user")?),
+    let User { certificate, credential } = match text(context.tree, "user") {
+        "" => User::default(),
+        name => file.entry("users", name, "user")?.user()?,
     };
-    let (mut chain, mut key, mut credential) = (String::new(), String::new(), None);
-    if let Some(user) = &user {
-        user.refuse(&UNSUPPORTED_OF_USER)?;
-        (chain, key) = (user.material("client-certificate")?, user.material("client-key")?);
-        credential = user.credential()?;
-    }
-    if chain.is_empty() != key.is_empty() {
-        return Err(content("client-certificate and client-key must be set together".to_owned()));
-    }
     let wrong = |error: HttpsError| content(error.to_string());
-    let client = (!chain.is_empty()).then_some((chain.as_str(), key.as_str()));
+    let client = certificate.as_ref().map(|(chain, key)| (chain.as_str(), key.as_str()));
     let https = Https::new(&roots, client).map_err(wrong)?;
     let https = https.with_server_name(text(cluster.tree, "tls-server-name")).map_err(wrong)?;
     Ok(Remote { url, https: https.with_credential(credential) })
+}
+
+/// The credentials that a server presents to admission webhooks.
+#[derive(Default)]
+pub struct WebhookCredentials {
+    pub(crate) mutating: Users,
+    pub(crate) validating: Users,
+}
+
+impl WebhookCredentials {
+    /// Reads the kubeconfigs that an `AdmissionConfiguration` names.
+    ///
+    /// # Errors
+    /// One of them cannot be read or is invalid.
+    pub fn read(file: &AdmissionFile) -> Result<Self, FileError> {
+        let read = |path: Option<&Path>| path.map(Users::read).transpose().map(Option::unwrap_or_default);
+        Ok(Self { mutating: read(file.mutating.as_deref())?, validating: read(file.validating.as_deref())? })
+    }
+}
+
+/// The users of a kubeconfig. Their names say for which servers they are.
+#[derive(Clone, Default)]
+pub(crate) struct Users {
+    named: BTreeMap<String, User>,
+    /// The user of the current context.
+    current: String,
+}
+
+/// What a client presents.
+#[derive(Clone, Default)]
+pub(super) struct User {
+    /// PEM of the certificate and of its key.
+    pub(super) certificate: Option<(String, String)>,
+    pub(super) credential: Option<Credential>,
+}
+
+impl Users {
+    fn read(path: &Path) -> Result<Self, FileError> {
+        let tree = read_yaml(path)?;
+        let (file, mut users) = (File { path, tree: &tree }, Self::default());
+        for name in kinds::tree::list_at(&tree, "users").iter().map(|user| text(user, "name")) {
+            users.named.insert(name.to_owned(), file.entry("users", name, "user")?.user()?);
+        }
+        if let Ok(context) = file.entry("contexts", text(&tree, "current-context"), "context") {
+            text(context.tree, "user").clone_into(&mut users.current);
+        }
+        Ok(users)
+    }
+
+    /// The user for the server at `HOST:PORT`.
+    pub(super) fn of(&self, server: &str) -> Option<&User> {
+        self.name_for(server).and_then(|name| self.named.get(&name))
+    }
+
+    /// The most specific name that the file has. The port 443 may be left out, and `*` stands for the first labels.
+    fn name_for(&self, server: &str) -> Option<String> {
+        let patterns = |name: &str| -> Vec<String> {
+            let wider = name.match_indices('.').map(|(at, _)| format!("*{}", &name[at..]));
+            std::iter::once(name.to_owned()).chain(wider).collect()
+        };
+        let names = [server].into_iter().chain(server.strip_suffix(":443")).flat_map(patterns);
+        let last = ["*".to_owned(), self.current.clone()];
+        names.chain(last).find(|name| !name.is_empty() && self.named.contains_key(name))
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -104,6 +160,16 @@ impl Entry<'_> {
             Some(field) => Err(self.wrong(field, "is not supported")),
             None => Ok(()),
         }
+    }
+
+    fn user(&self) -> Result<User, FileError> {
+        self.refuse(&UNSUPPORTED_OF_USER)?;
+        let (chain, key) = (self.material("client-certificate")?, self.material("client-key")?);
+        let credential = self.credential()?;
+        if chain.is_empty() != key.is_empty() {
+            return Err(self.file.wrong("client-certificate and client-key must be set together".to_owned()));
+        }
+        Ok(User { certificate: (!chain.is_empty()).then_some((chain, key)), credential })
     }
 
     /// The address of the server. Credentials are sent there, so it has to use TLS.
@@ -180,6 +246,28 @@ mod tests {
         let got = read(&path).err().map(|error| error.to_string()).unwrap_or_default();
         let said = got.strip_prefix(&format!("invalid file {}: ", path.display())).unwrap_or(&got);
         assert_eq!(said, want);
+    }
+
+    #[test]
+    fn a_webhook_gets_the_user_with_the_most_specific_name() {
+        let names = ["a.b.svc:8443", "a.b.svc", "*.b.svc", "*.svc:443", "me"];
+        let named = names.into_iter().map(|name| (name.to_owned(), User::default())).collect();
+        let mut users = Users { named, current: String::new() };
+        for (server, expected) in [
+            ("a.b.svc:8443", Some("a.b.svc:8443")),
+            ("a.b.svc:443", Some("*.svc:443")),
+            ("a.b.svc:444", None),
+            ("a.b.svc.example:443", None),
+        ] {
+            assert_eq!(users.name_for(server).as_deref(), expected, "{server}");
+        }
+        users.named.remove("*.svc:443");
+        assert_eq!(users.name_for("a.b.svc:443").as_deref(), Some("a.b.svc"));
+        assert_eq!(users.name_for("c.b.svc:443").as_deref(), Some("*.b.svc"));
+        users.current = "me".to_owned();
+        assert_eq!(users.name_for("other:443").as_deref(), Some("me"));
+        users.named.insert("*".to_owned(), User::default());
+        assert_eq!(users.name_for("other:443").as_deref(), Some("*"));
     }
 
     #[test]

@@ -2,20 +2,16 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/util/proxy`.
 
+use super::slice_index::{SliceIndex, is_slice_of};
 use crate::resources::catalog::Catalog;
 use crate::resources::storage::codec::Codec;
 use crate::resources::storage::objects::Objects;
 use kinds::tree;
-use mvcc::{Entry, View};
+use mvcc::Entry;
 use raft_store::{Seams, Store};
 use schema::Tree;
 use schema::go::quote;
 use std::sync::Arc;
-
-/// Name of EndpointSlices in the store.
-const SLICES: &str = "endpointslices.discovery.k8s.io";
-/// The label with which a slice names its Service.
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// The Services of the cluster.
 #[derive(Clone, Copy)]
@@ -24,6 +20,7 @@ pub(crate) struct Services<'a> {
     pub(crate) codec: &'a Codec,
     pub(crate) catalog: &'a Catalog,
     pub(crate) seams: &'a Seams,
+    pub(crate) slices: &'a SliceIndex,
 }
 
 impl Services<'_> {
@@ -40,7 +37,8 @@ impl Services<'_> {
         }
         let mut ports = tree::list_at(&service, "spec.ports").iter();
         let found = ports.find(|own| tree::int_at(own, "port") == Some(port)).ok_or_else(no_port)?;
-        let mut ready = ready_endpoints(&objects, &service, tree::str_at(found, "name")).unwrap_or_default();
+        let mut ready =
+            ready_endpoints(&objects, self.slices, &service, tree::str_at(found, "name")).unwrap_or_default();
         if ready.is_empty() {
             return Err(format!("no endpoints available for service {}", quote(name)));
         }
@@ -62,6 +60,7 @@ pub(crate) struct Endpoint {
 /// Service has neither slices nor Endpoints.
 pub(crate) fn ready_endpoints(
     objects: &Objects<'_>,
+    slices: &SliceIndex,
     service: &Tree,
     port_name: &str,
 ) -> Option<Vec<Endpoint>> {
@@ -76,31 +75,19 @@ pub(crate) fn ready_endpoints(
         let ready = of_slices(&first, port_name);
         if ready.is_empty() { of_slices(&others, port_name) } else { ready }
     };
-    // The store has an index of owners but none of labels, so the slices of the controller are tried first.
+    // The slices of the controller are tried first, because the index of owners needs no lock.
     let owned: Vec<_> =
         objects.view.by_owner(uid).filter(|entry| is_slice_of(entry, namespace, name)).collect();
     let ready = read(&owned);
     if !ready.is_empty() {
         return Some(ready);
     }
-    let all = slices_of(objects.view, namespace, name);
+    let all = slices.of(objects.view, namespace, name);
     if all.is_empty() {
         // No controller has mirrored them yet, or they ask not to be mirrored.
         return objects.core("endpoints", namespace, name).map(|endpoints| of_subsets(&endpoints, port_name));
     }
     Some(read(&all))
-}
-
-/// The EndpointSlices of a Service. It compares one label of each slice in the namespace.
-pub(crate) fn slices_of<'a>(view: &'a View, namespace: &str, name: &str) -> Vec<&'a Arc<Entry>> {
-    view.list(SLICES, Some(namespace), None).filter(|entry| is_slice_of(entry, namespace, name)).collect()
-}
-
-fn is_slice_of(entry: &Entry, namespace: &str, name: &str) -> bool {
-    let key = &entry.object.key;
-    &*key.resource == SLICES
-        && &*key.namespace == namespace
-        && entry.object.label(SERVICE_NAME).is_some_and(|value| &**value == name)
 }
 
 /// An endpoint without the condition counts as ready.

@@ -4,6 +4,7 @@
 //! Upstream: `k8s.io/apiserver/pkg/util/webhook`.
 
 use super::https::{Https, HttpsError};
+use super::kubeconfig::{User, Users};
 use super::services::Services;
 use super::url;
 use base64::Engine as _;
@@ -16,6 +17,9 @@ use schema::go::quote;
 use schema::{Tree, decode};
 use std::sync::OnceLock;
 use std::time::Duration;
+
+/// Number of times that a request is repeated because its answer asks for it, as upstream.
+const RETRIES_MAX: usize = 10;
 
 /// Why a webhook gave no answer.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -37,6 +41,7 @@ pub(crate) struct Webhook {
     https: OnceLock<Result<Https, WebhookError>>,
     /// Size limit of its answers in bytes.
     answer_max: usize,
+    user: User,
 }
 
 enum Destination {
@@ -64,7 +69,20 @@ impl Webhook {
             place,
             https: OnceLock::new(),
             answer_max,
+            user: User::default(),
         }
+    }
+
+    /// Presents the credentials that a kubeconfig has for its server.
+    pub(crate) fn with_credentials(self, users: &Users) -> Self {
+        let server = match &self.place {
+            Destination::Service { namespace, name, port, .. } => format!("{name}.{namespace}.svc:{port}"),
+            Destination::Url(url) => {
+                let Ok(origin) = url::split(url).0.parse::<http::Uri>() else { return self };
+                format!("{}:{}", origin.host().unwrap_or_default(), origin.port_u16().unwrap_or(443))
+            }
+        };
+        Self { user: users.of(&server).cloned().unwrap_or_default(), ..self }
     }
 
     /// Namespace and name of the Service, if the webhook has one.
@@ -94,12 +112,24 @@ impl Webhook {
             }
         };
         let failed = |why: &dyn std::fmt::Display| WebhookError::Call(format!("Post {}: {why}", quote(&url)));
-        let address = self.address(services).map_err(|why| failed(&why))?;
-        let answer = match https.post_to(address, &url, review, timeout).await {
-            Ok(answer) => answer,
-            Err(HttpsError::TimedOut(_)) => return Err(failed(&"context deadline exceeded")),
-            Err(error) => return Err(failed(&error)),
+        let late = || failed(&"context deadline exceeded");
+        let attempts = async {
+            let mut retries = 0;
+            loop {
+                let address = self.address(services).map_err(|why| failed(&why))?;
+                let answer = match https.post_to(address, &url, review.clone(), timeout).await {
+                    Ok(answer) => answer,
+                    Err(HttpsError::TimedOut(_)) => return Err(late()),
+                    Err(error) => return Err(failed(&error)),
+                };
+                let Some(pause) = answer.retry_after.filter(|_| retries < RETRIES_MAX) else {
+                    return Ok(answer);
+                };
+                retries += 1;
+                tokio::time::sleep(pause).await;
+            }
         };
+        let answer = tokio::time::timeout(timeout, attempts).await.unwrap_or_else(|_| Err(late()))?;
         if !answer.status.is_success() {
             return Err(WebhookError::Call(refusal(answer.status, &answer.body)));
         }
@@ -108,7 +138,9 @@ impl Webhook {
 
     fn connector(&self) -> Result<Https, WebhookError> {
         let failed = |error: HttpsError| WebhookError::Configuration(error.to_string());
-        let https = Https::new(&self.authorities, None).map_err(failed)?;
+        let client = self.user.certificate.as_ref().map(|(chain, key)| (chain.as_str(), key.as_str()));
+        let https = Https::new(&self.authorities, client).map_err(failed)?;
+        let https = https.with_credential(self.user.credential.clone());
         let https = https.keeping_connections().with_answer_max(self.answer_max);
         match &self.place {
             Destination::Url(_) => Ok(https),

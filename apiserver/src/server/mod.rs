@@ -91,7 +91,7 @@ impl ApiServer {
     pub fn with_seams(config: Config, store: Store, seams: Seams) -> Self {
         let mut state = State::new(config, store, seams, chain::boxed);
         state.reviewers.push(Arc::new(Policies::default()));
-        state.reviewers.push(Arc::new(Webhooks::default()));
+        state.reviewers.push(Arc::new(Webhooks::new(&state.config.webhook_credentials)));
         Self { inner: Arc::new(state) }
     }
 

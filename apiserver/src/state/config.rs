@@ -3,7 +3,7 @@
 use crate::filters::audit::Audit;
 use crate::filters::authentication::{Remotes, RequestHeader};
 use crate::filters::authorization::AuthorizationWebhooks;
-use crate::remote::Kubelet;
+use crate::remote::{Kubelet, WebhookCredentials};
 use access::Tree;
 use access::authn::Anonymous;
 use access::pki::RenewableCertificate;
@@ -69,6 +69,8 @@ pub struct Config {
     pub authorizers: Vec<access::Mode>,
     /// The webhooks among the authorizers.
     pub authorization_webhooks: Arc<AuthorizationWebhooks>,
+    /// What the server presents to admission webhooks.
+    pub webhook_credentials: WebhookCredentials,
     /// Whether a pod is refused if its service account does not exist.
     pub pods_need_accounts: bool,
     /// Objects that are created at the first start besides those of every cluster.
@@ -148,6 +150,7 @@ impl Config {
             is_front_proxy: true,
             authorizers: access::Mode::DEFAULT.to_vec(),
             authorization_webhooks: Arc::default(),
+            webhook_credentials: WebhookCredentials::default(),
             pods_need_accounts: true,
             bootstrap_objects: Vec::new(),
             resource_metrics: false,

@@ -21,7 +21,7 @@ use crate::filters::bodies::Bodies;
 use crate::filters::flow_control::FlowControl;
 use crate::filters::metrics::Metrics;
 use crate::filters::sessions::Sessions;
-use crate::remote::{Agents, ApiServices, FrontProxy};
+use crate::remote::{Agents, ApiServices, FrontProxy, SliceIndex};
 use crate::resources::catalog::Catalog;
 use crate::resources::clock;
 use crate::resources::encoding::forms::{self, Forms};
@@ -93,6 +93,7 @@ pub(crate) struct State {
     pub(crate) permissions: Permissions,
     pub(crate) identities: Identities,
     pub(crate) agents: Agents,
+    pub(crate) slices: SliceIndex,
     /// The group versions that APIServices register.
     pub(crate) registered: ArcSwap<ApiServices>,
     /// Whether this server has registered the built-in group versions.
@@ -122,6 +123,8 @@ pub(crate) struct State {
     /// them.
     pub(crate) chain: RequestChain,
     bootstrapped: AtomicBool,
+    /// Whether the APIServices are read and all background tasks are started.
+    pub(crate) has_tasks: AtomicBool,
 }
 
 impl State {
@@ -149,6 +152,7 @@ impl State {
                 config.request_header.clone(),
             ),
             agents: Agents::new(config.kubelet.as_ref()),
+            slices: SliceIndex::new(store.clone()),
             registered: ArcSwap::from_pointee(ApiServices::default()),
             has_registered: AtomicBool::new(false),
             front_proxy: ArcSwapOption::empty(),
@@ -162,6 +166,7 @@ impl State {
             reviewers: Vec::new(),
             stopping: CancellationToken::new(),
             bootstrapped: AtomicBool::new(false),
+            has_tasks: AtomicBool::new(false),
             catalog: ArcSwap::from_pointee(catalog),
             changing_catalog: Mutex::default(),
             defined: watch::Sender::new(Revision::ZERO),

@@ -3,7 +3,7 @@
 
 use crate::filters::authorization::{Permissions, Snapshot};
 use crate::filters::metrics::admission::AdmissionMetrics;
-use crate::remote::Services;
+use crate::remote::{Services, SliceIndex};
 use crate::resources::catalog::{Catalog, Kind};
 use crate::resources::status::ApiResult;
 use crate::resources::storage::codec::Codec;
@@ -47,6 +47,7 @@ pub(crate) struct Cluster<'a> {
     pub(crate) codec: &'a Codec,
     pub(crate) catalog: &'a Catalog,
     pub(crate) seams: &'a Seams,
+    pub(crate) slices: &'a SliceIndex,
     pub(crate) permissions: &'a Permissions,
     pub(crate) metrics: &'a AdmissionMetrics,
 }
@@ -64,7 +65,13 @@ impl<'a> Cluster<'a> {
 
     /// The Services of the cluster.
     pub(crate) fn services(&self) -> Services<'a> {
-        Services { store: self.store, codec: self.codec, catalog: self.catalog, seams: self.seams }
+        Services {
+            store: self.store,
+            codec: self.codec,
+            catalog: self.catalog,
+            seams: self.seams,
+            slices: self.slices,
+        }
     }
 
     /// The objects of a view.

@@ -100,6 +100,7 @@ async fn respond(
     let head = match code {
         302 => head.header("location", "/elsewhere"),
         307 => head.header("location", reply.as_str().unwrap_or_default()),
+        429 => head.header("retry-after", "0"),
         _ => head,
     };
     Ok(head.body(reply.to_string()).expect("a status code"))

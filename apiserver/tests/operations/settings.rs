@@ -98,8 +98,12 @@ defaults: {enforce: baseline}\nexemptions: {namespaces: [exempt], usernames: [ro
     }
     let why = apiserver::read_admission(&folder.path().join("other.yaml")).unwrap_err().to_string();
     assert!(why.contains("the plugin \"EventRateLimit\" cannot be configured"), "{why}");
-    set(&api, "pod-security", &apiserver::read_admission(&folder.path().join("admission.yaml")).unwrap())
-        .await;
+    set(
+        &api,
+        "pod-security",
+        &apiserver::read_admission(&folder.path().join("admission.yaml")).unwrap().settings["pod-security"],
+    )
+    .await;
 
     let open = json!({"pod-security.kubernetes.io/enforce": "privileged"});
     for (name, labels) in [("plain", json!({})), ("exempt", json!({})), ("open", open)] {

@@ -82,7 +82,7 @@ pub fn installed(server: &str, authority_pem: &str) -> Vec<Tree> {
 
 /// Returns `kube-public/cluster-info`, which anonymous users may read. It contains the address of the cluster and its
 /// certificate authority. The bootstrap signer adds signatures made with the bootstrap tokens.
-fn cluster_info(server: &str, authority_pem: &str) -> Vec<Tree> {
+pub fn cluster_info(server: &str, authority_pem: &str) -> Vec<Tree> {
     const NAME: &str = "kontiki:bootstrap-signer-clusterinfo";
     let authority = base64::engine::general_purpose::STANDARD.encode(authority_pem);
     let kubeconfig = format!(

@@ -203,10 +203,14 @@ impl Objects for Fixture {
     }
 
     fn driver_audiences(&self, _: &Tree) -> Vec<String> {
-        Vec::new()
+        vec!["driver".to_owned()]
     }
 
-    fn authorize(&self, _: &UserInfo, _: &Attributes) -> Decision {
+    fn authorize(&self, _: &UserInfo, attributes: &Attributes) -> Decision {
+        let granted = Attributes::resource("request-serviceaccounts-token-audience", "", "granted");
+        if *attributes == granted.in_namespace("ns").named("second") {
+            return Decision::Allow(None);
+        }
         Decision::NoOpinion(String::new())
     }
 }
@@ -367,6 +371,9 @@ fn a_node_requests_tokens_only_for_its_pods() {
         "node requested token with a pod binding without a uid",
     );
     check(json!({"boundObjectRef": bound("own", "uid-own")}), "");
+    for audience in ["driver", "granted"] {
+        check(json!({"boundObjectRef": bound("own", "uid-own"), "audiences": [audience]}), "");
+    }
     check(
         json!({"boundObjectRef": bound("foreign", "uid-foreign")}),
         "node requested token bound to a pod scheduled on a different node",
@@ -375,4 +382,40 @@ fn a_node_requests_tokens_only_for_its_pods() {
         json!({"boundObjectRef": bound("own", "uid-own"), "audiences": ["vault"]}),
         r#"audience "vault" not found in pod spec volume, system:node:n1 is not authorized to request tokens for this audience"#,
     );
+}
+
+#[test]
+fn a_node_changes_only_the_fields_that_it_reports() {
+    let refusal = |operation, resource: &str, new: &Value, old: &Value| {
+        write(operation, resource, "n1", new.clone(), old.clone()).err().unwrap_or_default()
+    };
+    let (create, update, none) = (Operation::Create, Operation::Update, &Value::Null);
+    let sourced = &json!({"spec": {"configSource": {"configMap": {"name": "c"}}}});
+    assert!(refusal(create, "nodes", sourced, none).ends_with("with a non-nil configSource"));
+    assert!(refusal(update, "nodes", sourced, &json!({})).ends_with("to a new non-nil configSource"));
+    assert_eq!(refusal(update, "nodes", sourced, sourced), "");
+    let with = |field: &str| json!({"spec": {"nodeName": "n1"}, "status": {field: {"a": "b"}}});
+    let bare = &json!({"spec": {"nodeName": "n1"}});
+    for (resource, field, is_allowed) in [
+        ("pods/status", "conditions", true),
+        ("pods/status", "resourceClaimStatuses", false),
+        ("pods/status", "extendedResourceClaimStatus", false),
+        ("persistentvolumeclaims/status", "capacity", true),
+        ("persistentvolumeclaims/status", "conditions", true),
+        ("persistentvolumeclaims/status", "allocatedResources", true),
+        ("persistentvolumeclaims/status", "allocatedResourceStatuses", true),
+        ("persistentvolumeclaims/status", "phase", false),
+        ("persistentvolumeclaims", "capacity", false),
+    ] {
+        assert_eq!(
+            refusal(update, resource, &with(field), bare).is_empty(),
+            is_allowed,
+            "{resource} {field}"
+        );
+    }
+    for (node, is_allowed) in [(json!("n1"), true), (json!("n2"), false), (Value::Null, false)] {
+        let (slices, slice) = ("resourceslices.resource.k8s.io", &json!({"spec": {"nodeName": node}}));
+        assert_eq!(refusal(create, slices, slice, none).is_empty(), is_allowed, "{node}");
+        assert_eq!(refusal(Operation::Delete, slices, none, slice).is_empty(), is_allowed, "{node}");
+    }
 }

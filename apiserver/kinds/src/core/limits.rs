@@ -281,6 +281,39 @@ mod tests {
     }
 
     #[test]
+    fn init_containers_get_defaults_and_are_checked() {
+        let ranges = [range(json!([{"type": "Container", "default": {"cpu": "2"}, "max": {"cpu": "1"}}]))];
+        let mut pod = json!({"metadata": {}, "spec": {"initContainers": [{"name": "i"}]}});
+        default_pod(&mut pod, &ranges);
+        assert_eq!(
+            pod["metadata"]["annotations"][ANNOTATION],
+            "LimitRanger plugin set: cpu limit for init container i"
+        );
+        assert_eq!(
+            check_pod(&pod, &ranges).unwrap_err(),
+            "maximum cpu usage per Container is 1, but limit is 2"
+        );
+    }
+
+    #[test]
+    fn sidecars_add_to_the_amount_of_a_pod_and_its_own_amount_replaces_it() {
+        let ranges = [range(json!([{"type": "Pod", "max": {"cpu": "2"}}]))];
+        let cpu = |amount: &str| json!({"limits": {"cpu": amount}});
+        for (policy, own, exceeding) in [
+            (Value::Null, Value::Null, None),
+            (json!("Always"), Value::Null, Some(3)),
+            (json!("Always"), cpu("2"), None),
+            (Value::Null, cpu("4"), Some(4)),
+        ] {
+            let pod = json!({"spec": {"resources": own, "containers": [{"resources": cpu("2")}],
+                "initContainers": [{"restartPolicy": policy, "resources": cpu("1")}]}});
+            let expected =
+                exceeding.map(|limit| format!("maximum cpu usage per Pod is 2, but limit is {limit}"));
+            assert_eq!(check_pod(&pod, &ranges).err(), expected, "{pod}");
+        }
+    }
+
+    #[test]
     fn all_violations_of_the_first_violated_range_are_reported() {
         let first =
             range(json!([{"type": "Container", "max": {"cpu": "1"}}, {"type": "Pod", "max": {"cpu": "1"}}]));

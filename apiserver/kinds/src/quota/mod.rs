@@ -7,6 +7,7 @@
 
 mod devices;
 mod pod;
+mod required;
 mod scope;
 mod usage;
 
@@ -20,6 +21,7 @@ use crate::Subresource;
 use crate::quantity::{self, Quantity};
 use crate::tree::{at, by_text, map_at, set, str_at};
 
+pub use required::{Requirement, Uncovered, check_required};
 pub use usage::{is_counted_alone, measured, tracks, usage};
 
 /// An amount of a resource.

@@ -8,15 +8,24 @@ use crate::tree::{list_at, str_at, strings_at};
 /// Whether all scopes of the quota include the object. They can only include pods and claims. A quota without
 /// scopes applies to all objects.
 pub(super) fn covers(quota: &Value, group: &str, plural: &str, object: &Value) -> bool {
+    of(quota).all(|scope| includes(&scope, group, plural, object))
+}
+
+/// The scopes of a quota, as the expressions of a selector.
+pub(super) fn of(quota: &Value) -> impl Iterator<Item = Value> {
     let plain = strings_at(quota, "spec.scopes")
         .into_iter()
         .map(|scope| json!({"scopeName": scope, "operator": "Exists"}));
-    let selected = list_at(quota, "spec.scopeSelector.matchExpressions").iter().cloned();
-    plain.chain(selected).all(|requirement| match (group, plural) {
-        ("", "pods") => pod_is_in(&requirement, object),
-        ("", "persistentvolumeclaims") => claim_is_in(&requirement, object),
+    plain.chain(list_at(quota, "spec.scopeSelector.matchExpressions").iter().cloned())
+}
+
+/// Whether one expression of a selector includes the object.
+pub(super) fn includes(scope: &Value, group: &str, plural: &str, object: &Value) -> bool {
+    match (group, plural) {
+        ("", "pods") => pod_is_in(scope, object),
+        ("", "persistentvolumeclaims") => claim_is_in(scope, object),
         _ => false,
-    })
+    }
 }
 
 fn pod_is_in(requirement: &Value, pod: &Value) -> bool {

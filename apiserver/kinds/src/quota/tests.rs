@@ -331,3 +331,113 @@ fn claims_are_in_the_scope_of_every_attributes_class_that_they_name() {
         );
     }
 }
+
+#[test]
+fn only_what_a_write_uses_can_exceed_a_quota_and_never_by_a_negative_amount() {
+    let exceeded = quota(
+        json!({"pods": "9", "requests.example.com/gpu": "1"}),
+        json!({"pods": "0", "requests.example.com/gpu": "2"}),
+    );
+    let admitted = |requests: Value| outcome(&exceeded, &create("", "pods", &pod(requests)));
+    assert_eq!(admitted(json!({"example.com/gpu": "0"})), r#"{"pods":"1","requests.example.com/gpu":"2"}"#);
+    assert_eq!(
+        admitted(json!({"example.com/gpu": "-1"})),
+        "quota usage is negative for resource(s): requests.example.com/gpu"
+    );
+}
+
+#[test]
+fn a_resize_is_charged_and_pod_level_resources_need_none_of_containers() {
+    let quota = quota(json!({"cpu": "3"}), json!({"cpu": "1"}));
+    let (old, new) = (pod(json!({"cpu": "1"})), pod(json!({"cpu": "3"})));
+    let resize = Write { sub: Subresource::Resize, old: Some(&old), ..create("", "pods", &new) };
+    assert_eq!(outcome(&quota, &resize), r#"{"cpu":"3"}"#);
+    let mut whole = pod(json!({}));
+    whole["spec"]["resources"] = json!({"requests": {"cpu": "1"}});
+    assert_eq!(outcome(&quota, &create("", "pods", &whole)), r#"{"cpu":"2"}"#);
+}
+
+#[test]
+fn a_scope_selects_affinity_to_other_namespaces_and_no_other_kinds() {
+    let hard = json!({"pods": "9", "count/secrets": "0"});
+    let mut quota = quota(hard, json!({"pods": "0", "count/secrets": "0"}));
+    quota["spec"]["scopes"] = json!(["CrossNamespacePodAffinity"]);
+    let required = |term: Value| json!({"requiredDuringSchedulingIgnoredDuringExecution": [term]});
+    let preferred =
+        |term: Value| json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"podAffinityTerm": term}]});
+    for (affinity, is_covered) in [
+        (json!({"podAffinity": required(json!({"topologyKey": "a"}))}), false),
+        (json!({"podAffinity": required(json!({"namespaces": ["b"]}))}), true),
+        (json!({"podAntiAffinity": preferred(json!({"namespaceSelector": {}}))}), true),
+    ] {
+        let pod = json!({"spec": {"affinity": affinity}});
+        assert_eq!(!outcome(&quota, &create("", "pods", &pod)).is_empty(), is_covered, "{affinity}");
+    }
+    assert_eq!(outcome(&quota, &create("", "secrets", &json!({}))), "");
+    quota["spec"]["hard"] = json!({"count/secrets": "0"});
+    assert_eq!(recount(&quota, &Secrets, now())["used"], json!({"count/secrets": "0"}));
+}
+
+/// A namespace with three objects of each kind that is only counted.
+struct Secrets;
+
+impl CountedObjects for Secrets {
+    fn objects(&self, _group: &str, _plural: &str) -> Vec<&Value> {
+        Vec::new()
+    }
+
+    fn count(&self, _group: &str, _plural: &str) -> Option<u64> {
+        Some(3)
+    }
+
+    fn failed(&self) -> &[(String, String)] {
+        &[]
+    }
+}
+
+#[test]
+fn a_load_balancer_without_node_ports_counts_those_that_it_names() {
+    let quota = quota(json!({"services.nodeports": "9"}), json!({"services.nodeports": "0"}));
+    for (allocates, expected) in [(true, "2"), (false, "1")] {
+        let ports = json!([{"port": 1}, {"port": 2, "nodePort": 30_002}]);
+        let service = json!({"spec": {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": allocates, "ports": ports}});
+        assert_eq!(
+            outcome(&quota, &create("", "services", &service)),
+            json!({"services.nodeports": expected}).to_string()
+        );
+    }
+}
+
+#[test]
+fn a_required_resource_or_scope_needs_a_quota_that_covers_it() {
+    let class = |name: &str| json!({"scopeName": "PriorityClass", "operator": "In", "values": [name, "top"]});
+    let required = [Requirement {
+        group: String::new(),
+        plural: "pods".into(),
+        parts: vec!["cpu".into()],
+        scopes: vec![class("high")],
+    }];
+    let refusal =
+        |quotas: &[Value], write: &Write<'_>| match check_required(&required, write, || quotas.to_vec()) {
+            Ok(()) => String::new(),
+            Err(Uncovered::Resources(text) | Uncovered::Scopes(text)) => text,
+        };
+    let limiting = |hard: Value| quota(hard.clone(), hard);
+    let (with_cpu, without) = (pod(json!({"cpu": "1"})), pod(json!({"cpu": "0", "memory": "1"})));
+    let write = create("", "pods", &with_cpu);
+    assert_eq!(refusal(&[], &write), "insufficient quota to consume: cpu,requests.cpu");
+    assert_eq!(
+        refusal(&[limiting(json!({"cpu": "1"}))], &write),
+        "insufficient quota to consume: requests.cpu"
+    );
+    assert_eq!(refusal(&[limiting(json!({"cpu": "1", "requests.cpu": "1"}))], &write), "");
+    assert_eq!(refusal(&[], &Write { sub: Subresource::Resize, old: Some(&with_cpu), ..write }), "");
+    assert_eq!(refusal(&[], &create("", "pods", &without)), "");
+    let high = json!({"spec": {"priorityClassName": "high"}});
+    let lacking = "insufficient quota to match these scopes: [{PriorityClass In [high top]}]";
+    for (name, expected) in [("low", lacking), ("high", "")] {
+        let mut quota = limiting(json!({"pods": "1"}));
+        quota["spec"]["scopeSelector"] = json!({"matchExpressions": [class(name)]});
+        assert_eq!(refusal(&[quota], &create("", "pods", &high)), expected);
+    }
+}

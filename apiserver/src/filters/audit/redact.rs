@@ -3,6 +3,9 @@
 use schema::Tree;
 use std::borrow::Cow;
 
+/// Prefix of the annotations with the patches of webhooks. They are parts of objects, so the level Metadata leaves them out.
+pub(crate) const PATCH_PREFIX: &str = "patch.webhook.admission.k8s.io/";
+
 const REDACTED: &str = "REDACTED";
 /// The resources whose objects can contain a token of this cluster: TokenRequests are a subresource of ServiceAccounts.
 const RESOURCES: [&str; 3] = ["secrets", "serviceaccounts", "tokenreviews"];

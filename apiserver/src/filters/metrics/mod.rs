@@ -7,6 +7,7 @@ pub(crate) mod activity;
 pub(crate) mod admission;
 mod clients;
 mod flow;
+mod health;
 pub(crate) mod process;
 pub(crate) mod store;
 pub(crate) mod text;
@@ -204,6 +205,7 @@ pub(crate) struct Metrics {
     pub(crate) clients: Clients,
     pub(crate) admission: admission::AdmissionMetrics,
     pub(crate) activity: activity::Activity,
+    pub(crate) health: health::HealthMetrics,
 }
 
 impl Default for Metrics {
@@ -216,6 +218,7 @@ impl Default for Metrics {
             clients: Clients::default(),
             admission: admission::AdmissionMetrics::default(),
             activity: activity::Activity::default(),
+            health: health::HealthMetrics::default(),
         }
     }
 }

@@ -43,13 +43,16 @@ pub(super) fn validate(review: &mut Review<'_>, csr: &Tree, old: Option<&Tree>) 
             restrict_token(review, csr)
         }
         (Operation::Update, Subresource::Approval, Some(old)) => authorize(review, "approve", old),
-        (Operation::Update, Subresource::Status, Some(old)) => {
-            let changes = ["status.certificate", "status.conditions"];
-            let is_changed = changes.iter().any(|path| !tree::same_at(csr, old, path));
-            if is_changed { authorize(review, "sign", old) } else { Ok(()) }
+        (Operation::Update, Subresource::Status, Some(old)) if signs(csr, old) => {
+            authorize(review, "sign", old)
         }
         _ => Ok(()),
     }
+}
+
+/// Whether an update of the status is an answer of the signer.
+fn signs(csr: &Tree, old: &Tree) -> bool {
+    ["status.certificate", "status.conditions"].iter().any(|path| !tree::same_at(csr, old, path))
 }
 
 fn is_request(review: &Review<'_>) -> bool {
@@ -153,4 +156,23 @@ fn authorize(review: &Review<'_>, verb: &str, csr: &Tree) -> ApiResult<()> {
     }
     let text = format!("user not permitted to {verb} requests with signerName \"{signer}\"");
     Err(refuse(review, csr, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_certificate_or_a_condition_needs_the_permission_to_sign() {
+        let old = json!({"status": {"conditions": [{"type": "Approved"}]}});
+        for (path, value, expected) in [
+            ("metadata.labels", json!({"a": "b"}), false),
+            ("status.certificate", json!("eA=="), true),
+            ("status.conditions", json!([{"type": "Failed"}]), true),
+        ] {
+            let mut new = old.clone();
+            tree::set(&mut new, path, value);
+            assert_eq!(signs(&new, &old), expected, "{path}");
+        }
+    }
 }

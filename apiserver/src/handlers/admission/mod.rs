@@ -34,6 +34,7 @@ mod json_patch;
 mod limit_ranger;
 mod namespace_lifecycle;
 mod node_claims;
+mod node_features;
 mod node_restriction;
 mod options;
 mod pod_group;
@@ -54,7 +55,7 @@ mod settings;
 mod storage_class;
 mod storage_protection;
 mod taint_nodes;
-pub(crate) mod topology_labels;
+mod topology_labels;
 mod variables;
 mod watched;
 mod webhook;
@@ -123,6 +124,7 @@ impl<'a> WriteAttributes<'a> {
             codec: &server.codec,
             catalog: &context.catalog,
             seams: &server.seams,
+            slices: &server.slices,
             permissions: &server.permissions,
             metrics: &server.metrics.admission,
         };
@@ -257,6 +259,14 @@ pub(crate) async fn ask_about(subject: WriteAttributes<'_>, object: Tree) -> Api
     outcome
 }
 
+/// Runs the plugins for a Binding, before the reviewers see it.
+pub(crate) fn prepare_binding(context: &Context, kind: &Kind, binding: &mut Tree) -> ApiResult<()> {
+    let view = context.server.store.view();
+    namespace_lifecycle::admit_binding(&view, kind, context.namespace(), binding)?;
+    topology_labels::mutate_binding(&view, binding);
+    Ok(())
+}
+
 /// A write that admission plugins check.
 pub(crate) struct Review<'a> {
     pub(crate) context: &'a Context,
@@ -352,6 +362,7 @@ pub(crate) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
     claim_resize::validate(review, object, old)?;
     runtime_class::validate(review, object)?;
     pod_group::validate(review, object)?;
+    node_features::validate(review, object, old)?;
     pod_resize::validate(review, object, old)?;
     certificates::validate(review, object, old)?;
     node_claims::validate(review, object, old)?;

@@ -4,10 +4,11 @@
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/namespace/lifecycle`.
 
 use super::{Operation, Review};
+use crate::resources::catalog::Kind;
 use crate::resources::status::{ApiError, ApiResult, Cause, GroupResource};
 use crate::resources::storage::objects::Objects;
 use kinds::tree;
-use mvcc::{Object, Precondition};
+use mvcc::{Object, Precondition, View};
 use schema::Tree;
 use std::sync::Arc;
 
@@ -41,12 +42,23 @@ pub(super) fn admit(review: &mut Review<'_>, object: &Tree) -> ApiResult<()> {
     let stored =
         view.find("namespaces", "", &namespace).ok_or_else(|| ApiError::not_found(&resource, &namespace))?;
     if is_in_phase(&stored.object, "Terminating") || codec.deleted(&stored.object)?.is_some() {
-        return Err(terminating(review, object, &namespace));
+        return Err(terminating(review.kind, object, &namespace));
     }
     let key = stored.object.key.clone();
     let (name, value) = active(&stored.object);
     review.require(Precondition::Attribute { key, name, value });
     Ok(())
+}
+
+/// No pod starts in a namespace that is being deleted. The view may be outdated, so a missing namespace is left to the lookup of
+/// the pod.
+pub(super) fn admit_binding(view: &View, kind: &Kind, namespace: &str, binding: &Tree) -> ApiResult<()> {
+    match view.find("namespaces", "", namespace) {
+        Some(stored) if is_in_phase(&stored.object, "Terminating") => {
+            Err(terminating(kind, binding, namespace))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The attribute of an active namespace. Shared with the stored object where possible, so that the log keeps no copy for every
@@ -65,11 +77,11 @@ fn is_in_phase(namespace: &Object, phase: &str) -> bool {
     namespace.attributes.iter().any(|(name, value)| &**name == PHASE && &**value == phase)
 }
 
-fn terminating(review: &Review<'_>, object: &Tree, namespace: &str) -> ApiError {
+fn terminating(kind: &Kind, object: &Tree, namespace: &str) -> ApiError {
     let name = tree::str_at(object, "metadata.name");
     let message = format!("namespace {namespace} is being terminated");
     ApiError::Forbidden {
-        resource: review.kind.group_resource.clone(),
+        resource: kind.group_resource.clone(),
         name: name.to_owned(),
         text: format!("unable to create new content in namespace {namespace} because it is being terminated"),
         causes: vec![Cause {

@@ -10,7 +10,7 @@ use crate::resources::status::{ApiError, ApiResult};
 use kinds::pod_security::{
     self as standards, Level, Policy, Standard, Subject, details, reasons, violations,
 };
-use kinds::{Subresource, tree};
+use kinds::{Subresource, field, tree};
 use mvcc::Key;
 use schema::Tree;
 use schema::go::quote;
@@ -63,6 +63,9 @@ fn would_violate(standard: Standard, subject: &Subject<'_>) -> Option<String> {
 }
 
 fn audit(review: &Review<'_>, policy: &Policy, subject: &Subject<'_>) {
+    if !policy.errors.is_empty() {
+        annotate(review, "error", format!("Failed to parse policy: {}", field::summary(&policy.errors)));
+    }
     if let Some(text) = would_violate(policy.audit, subject) {
         annotate(review, "audit-violations", text);
     }
@@ -153,6 +156,11 @@ fn warnings_about_pods(review: &Review<'_>, namespace: &str, standard: Standard)
     pods.retain(|pod| {
         !settings.pod_security.exempt_runtime_classes.contains(tree::str_at(pod, "spec.runtimeClassName"))
     });
+    Ok(describe(&pods, namespace, standard))
+}
+
+/// The warnings about the first pods of a list that violate a standard.
+fn describe(pods: &[Tree], namespace: &str, standard: Standard) -> Vec<String> {
     let mut by_reason: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for pod in pods.iter().take(PODS_MAX) {
         let broken = violations(standard, &Subject::of(pod));
@@ -177,7 +185,7 @@ fn warnings_about_pods(review: &Review<'_>, namespace: &str, standard: Standard)
         by_reason.into_iter().map(|(reason, pods)| format!("{}: {reason}", some_of(&pods))).collect();
     named.sort();
     warnings.extend(named);
-    Ok(warnings)
+    warnings
 }
 
 /// The first pod by name, and the number of others.
@@ -193,10 +201,15 @@ fn some_of(pods: &[&str]) -> String {
 /// The pods of a namespace, starting with one pod of each controller.
 fn pods_of(review: &Review<'_>, namespace: &str) -> ApiResult<Vec<Tree>> {
     let Some(kind) = review.context.catalog.find("", "v1", "pods") else { return Ok(Vec::new()) };
+    let entries = review.view.list("pods", Some(namespace), None);
+    let pods = entries.map(|entry| review.context.server.codec.tree(kind, entry, entry.revision));
+    Ok(distinct_first(pods.collect::<ApiResult<_>>()?))
+}
+
+fn distinct_first(pods: Vec<Tree>) -> Vec<Tree> {
     let mut seen: HashSet<String> = HashSet::new();
     let (mut first, mut others) = (Vec::new(), Vec::new());
-    for entry in review.view.list("pods", Some(namespace), None) {
-        let pod = review.context.server.codec.tree(kind, entry, entry.revision)?;
+    for pod in pods {
         let owners = tree::list_at(&pod, "metadata.ownerReferences").iter();
         let controller = owners
             .filter(|owner| tree::bool_at(owner, "controller") == Some(true))
@@ -206,12 +219,29 @@ fn pods_of(review: &Review<'_>, namespace: &str) -> ApiResult<Vec<Tree>> {
         if is_new { first.push(pod) } else { others.push(pod) }
     }
     first.extend(others);
-    Ok(first)
+    first
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn of_too_many_pods_one_of_each_controller_is_checked_first() {
+        let pod = |name: &str, spec: Tree| json!({"metadata": {"name": name, "ownerReferences": [{"controller": true, "uid": &name[..1]}]}, "spec": spec});
+        let mut pods = vec![pod("a", json!({})); PODS_MAX];
+        pods.extend([pod("a-last", json!({"hostIPC": true})), pod("b", json!({"hostPID": true}))]);
+        let standard = Policy::of([("pod-security.kubernetes.io/enforce", "baseline")]).enforce;
+        assert_eq!(
+            describe(&distinct_first(pods), "n", standard),
+            [
+                "new PodSecurity enforce level only checked against the first 3000 of 3002 existing pods",
+                "existing pods in namespace \"n\" violate the new PodSecurity enforce level \"baseline:latest\"",
+                "b: host namespaces",
+            ]
+        );
+    }
 
     #[test]
     fn several_pods_are_summarized() {

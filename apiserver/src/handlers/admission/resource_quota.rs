@@ -16,7 +16,7 @@ use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::codec::Codec;
 use crate::resources::storage::managed::record_status;
 use crate::resources::storage::objects::Objects;
-use kinds::quota::{self, Related, Write};
+use kinds::quota::{self, Related, Uncovered, Write};
 use kinds::tree;
 use mvcc::{Key, Precondition, Revision};
 use schema::Tree;
@@ -31,11 +31,12 @@ const MANAGER: &str = "kube-apiserver";
 
 pub(super) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let namespace = review.context.info.namespace.clone();
+    let settings = review.context.server.settings.load();
     // Most namespaces have no quota, which costs one count.
     if review.operation == Operation::Delete
         || namespace.is_empty()
         || !review.kind.resource.namespaced
-        || review.view.count(QUOTAS, Some(&namespace)) == 0
+        || (settings.required_quotas.is_empty() && review.view.count(QUOTAS, Some(&namespace)) == 0)
     {
         return Ok(());
     }
@@ -56,6 +57,11 @@ pub(super) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
     let quotas =
         review.objects().core_where(QUOTAS, &namespace, |json| may_limit(json, write.group, write.plural));
     let name = tree::str_at(object, "metadata.name");
+    let all = || review.objects().in_namespace("", QUOTAS, &namespace);
+    quota::check_required(&settings.required_quotas, &write, all).map_err(|uncovered| match uncovered {
+        Uncovered::Resources(text) => ApiError::forbidden(&review.kind.group_resource, name, text),
+        Uncovered::Scopes(text) => ApiError::Plain(text),
+    })?;
     let changes = quota::check(&quotas, &write)
         .map_err(|text| ApiError::forbidden(&review.kind.group_resource, name, text))?;
     for (index, charged) in changes {

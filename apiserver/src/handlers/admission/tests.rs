@@ -1,5 +1,7 @@
 //! Tests of the asynchronous phases under conflicts: a reviewer is asked again only about an object that has changed.
 
+mod plugins;
+
 use super::Operation;
 use crate::remote::Services;
 use crate::resources::status::ApiResult;
@@ -180,8 +182,13 @@ async fn a_service_is_resolved_through_its_slices_or_else_its_endpoints() {
         assert_eq!(code, 201, "{answer}");
     };
     let (state, catalog) = (&server.inner, server.inner.catalog());
-    let services =
-        Services { store: &state.store, codec: &state.codec, catalog: &catalog, seams: &state.seams };
+    let services = Services {
+        store: &state.store,
+        codec: &state.codec,
+        catalog: &catalog,
+        seams: &state.seams,
+        slices: &state.slices,
+    };
     let host = || {
         services
             .address("default", "s", 443)
@@ -211,4 +218,14 @@ async fn a_service_is_resolved_through_its_slices_or_else_its_endpoints() {
         create("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", slice).await;
         assert_eq!(host(), expected);
     }
+    // The index follows a slice that moves to another Service, and deletions.
+    let (slices, view) = ("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", state.store.view());
+    let moved = format!("{slices}/{}", state.slices.of(&view, "default", "other")[0].object.key.name);
+    let counts = || ["s", "other"].map(|name| state.slices.of(&state.store.view(), "default", name).len());
+    assert_eq!(counts(), [2, 1]);
+    let label = json!({"metadata": {"labels": {"kubernetes.io/service-name": "s"}}});
+    assert_eq!(ask(&server, "other", "PATCH", &moved, label).await.0, 200);
+    assert_eq!(counts(), [3, 0]);
+    assert_eq!(ask(&server, "other", "DELETE", &moved, Tree::Null).await.0, 200);
+    assert_eq!(counts(), [2, 0]);
 }

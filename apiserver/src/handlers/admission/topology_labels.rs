@@ -11,16 +11,21 @@ const COPIED: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.i
 
 pub(super) fn mutate(review: &Review<'_>, pod: &mut Tree) {
     if review.is_core("pods") && review.operation == Operation::Create {
-        copy(review.view, pod);
+        copy(review.view, "spec.nodeName", pod);
     }
 }
 
-/// The labels of the node replace those that the pod has.
-pub(crate) fn copy(view: &View, pod: &mut Tree) {
-    let Some(node) = view.find("nodes", "", tree::str_at(pod, "spec.nodeName")) else { return };
+/// The pod gets the labels of its Binding.
+pub(super) fn mutate_binding(view: &View, binding: &mut Tree) {
+    copy(view, "target.name", binding);
+}
+
+/// The labels of the node that is named at `path` replace those that the object has.
+fn copy(view: &View, path: &str, object: &mut Tree) {
+    let Some(node) = view.find("nodes", "", tree::str_at(object, path)) else { return };
     for name in COPIED {
         if let Some(value) = node.object.label(name) {
-            pod["metadata"]["labels"][name] = Tree::from(&**value);
+            object["metadata"]["labels"][name] = Tree::from(&**value);
         }
     }
 }

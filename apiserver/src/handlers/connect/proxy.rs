@@ -158,8 +158,9 @@ pub(super) async fn service(context: &Context) -> ApiResult<Location> {
         endpoints.as_ref().map(|endpoints| of_subsets(endpoints, &port_name)).unwrap_or_default();
     if candidates.is_empty() {
         // Upstream's proxy reads only the Endpoints, which a Service with slices of its own does not have.
-        let sliced =
-            read("services").ok().and_then(|service| ready_endpoints(&objects, &service, &port_name));
+        let sliced = read("services")
+            .ok()
+            .and_then(|service| ready_endpoints(&objects, &context.server.slices, &service, &port_name));
         if sliced.is_none() && endpoints.is_err() {
             return Err(ApiError::not_found(&resource, target.name));
         }

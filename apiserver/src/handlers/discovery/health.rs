@@ -5,60 +5,88 @@
 
 use crate::resources::encoding::reply::{self, Reply};
 use crate::resources::status::{ApiError, ApiResult};
+use crate::state::State;
 use crate::state::context::Context;
 use std::fmt::Write as _;
+use std::sync::atomic::Ordering;
 
 /// A health check. `ready_only` checks are part of `/readyz` only.
 struct Check {
     name: &'static str,
     ready_only: bool,
+    /// Whether the part of this server works that does the job of upstream's component of this name.
+    holds: fn(&State) -> bool,
 }
 
-const fn check(name: &'static str) -> Check {
-    Check { name, ready_only: false }
+const fn check(name: &'static str, holds: fn(&State) -> bool) -> Check {
+    Check { name, ready_only: false, holds }
+}
+
+const fn readiness(name: &'static str, holds: fn(&State) -> bool) -> Check {
+    Check { name, ready_only: true, holds }
 }
 
 const CHECKS: &[Check] = &[
-    check("ping"),
-    check("log"),
-    check("etcd"),
-    Check { name: "etcd-readiness", ready_only: true },
-    Check { name: "informer-sync", ready_only: true },
-    check("poststarthook/start-apiserver-admission-initializer"),
-    check("poststarthook/priority-and-fairness-config-consumer"),
-    check("poststarthook/priority-and-fairness-filter"),
-    check("poststarthook/storage-object-count-tracker-hook"),
-    check("poststarthook/start-system-namespaces-controller"),
-    check("poststarthook/start-cluster-authentication-info-controller"),
-    check("poststarthook/start-kube-apiserver-identity-lease-controller"),
-    check("poststarthook/start-kube-apiserver-identity-lease-garbage-collector"),
-    check("poststarthook/bootstrap-controller"),
-    check("poststarthook/rbac/bootstrap-roles"),
-    check("poststarthook/scheduling/bootstrap-system-priority-classes"),
-    check("poststarthook/priority-and-fairness-config-producer"),
-    Check { name: "shutdown", ready_only: true },
+    check("ping", |_| true),
+    check("log", |_| true),
+    check("etcd", |server| server.store.term().is_some() || has_objects(server)),
+    readiness("etcd-readiness", State::in_contact),
+    readiness("informer-sync", has_definitions),
+    check("poststarthook/start-apiserver-admission-initializer", State::is_bootstrapped),
+    check("poststarthook/generic-apiserver-start-informers", has_tasks),
+    check("poststarthook/priority-and-fairness-config-consumer", |server| server.flow.is_synced()),
+    check("poststarthook/priority-and-fairness-filter", State::is_bootstrapped),
+    check("poststarthook/storage-object-count-tracker-hook", State::is_bootstrapped),
+    check("poststarthook/start-apiextensions-informers", has_definitions),
+    check("poststarthook/start-apiextensions-controllers", has_tasks),
+    check("poststarthook/crd-informer-synced", has_definitions),
+    check("poststarthook/start-system-namespaces-controller", State::is_bootstrapped),
+    check("poststarthook/start-cluster-authentication-info-controller", State::is_bootstrapped),
+    check("poststarthook/start-kube-apiserver-identity-lease-controller", has_tasks),
+    check("poststarthook/start-kube-apiserver-identity-lease-garbage-collector", has_tasks),
+    check("poststarthook/storage-readiness", has_objects),
+    check("poststarthook/start-service-ip-repair-controllers", has_tasks),
+    check("poststarthook/bootstrap-controller", State::is_bootstrapped),
+    check("poststarthook/rbac/bootstrap-roles", State::is_bootstrapped),
+    check("poststarthook/scheduling/bootstrap-system-priority-classes", State::is_bootstrapped),
+    check("poststarthook/priority-and-fairness-config-producer", State::is_bootstrapped),
+    check("poststarthook/start-kube-aggregator-informers", has_tasks),
+    check("poststarthook/apiservice-status-local-available-controller", has_tasks),
+    check("poststarthook/apiservice-status-remote-available-controller", has_tasks),
+    check("poststarthook/apiservice-registration-controller", has_tasks),
+    check("poststarthook/kube-apiserver-autoregistration", has_tasks),
+    // The groups of this server need no APIService to be served, so it is enough that the catalog has all of them.
+    check("autoregister-completion", has_definitions),
+    check("poststarthook/apiservice-openapi-controller", has_tasks),
+    readiness("shutdown", |server| !server.stopping.is_cancelled()),
 ];
 
 /// Fails while the disk is full. Part of `/readyz` only.
 const DISK: &str = "disk-space";
 
+fn has_objects(server: &State) -> bool {
+    server.store.view().revision().0 > 0
+}
+
+/// Whether the catalog contains the CustomResourceDefinitions that existed at the start.
+fn has_definitions(server: &State) -> bool {
+    server.defined.borrow().0 > 0
+}
+
+fn has_tasks(server: &State) -> bool {
+    server.has_tasks.load(Ordering::Acquire)
+}
+
 impl Check {
-    /// Whether the component that the check is named after works.
-    fn passes(&self, context: &Context) -> bool {
-        let server = &context.server;
-        match self.name {
-            "etcd" => server.store.term().is_some() || server.store.view().revision().0 > 0,
-            "etcd-readiness" => server.in_contact(),
-            "shutdown" => !server.stopping.is_cancelled(),
-            "poststarthook/priority-and-fairness-config-consumer" => server.flow.is_synced(),
-            // These hooks are complete once the objects that every cluster has are created.
-            name if name.starts_with("poststarthook/") => server.is_bootstrapped(),
-            _ => true,
-        }
+    /// Runs the check as a part of `/WORD`, and counts its result.
+    fn passes(&self, context: &Context, word: &str) -> bool {
+        let passes = (self.holds)(&context.server);
+        context.server.metrics.health.record(word, self.name, passes);
+        passes
     }
 }
 
-/// Responds to a health path; `None` for other paths.
+/// The first segments of the health paths.
 pub(super) const WORDS: [&str; 3] = ["healthz", "livez", "readyz"];
 
 /// Serves `/WORD` with all checks or `/WORD/CHECK` with one.
@@ -75,7 +103,7 @@ pub(super) fn serve(context: &Context, path: &str) -> ApiResult<Reply> {
     match check {
         None => Ok(all(context, word, &checks.collect::<Vec<_>>())),
         Some(name) => match checks.find(|check| check.name == name) {
-            Some(check) if check.passes(context) => Ok(reply::text(200, "ok")),
+            Some(check) if check.passes(context, word) => Ok(reply::text(200, "ok")),
             Some(check) => Ok(reply::text(
                 500,
                 format!("internal server error: {} failed: reason withheld\n", check.name),
@@ -93,7 +121,7 @@ fn all(context: &Context, word: &str, checks: &[&Check]) -> Reply {
         let name = check.name;
         let line = if excluded.contains(&name) {
             format!("[+]{name} excluded: ok")
-        } else if check.passes(context) {
+        } else if check.passes(context, word) {
             format!("[+]{name} ok")
         } else {
             failed = true;

@@ -36,3 +36,11 @@ pub(super) fn page(server: &State, component: &str) -> Option<String> {
     process::write(&server.config.version, &mut out);
     Some(out.into_string())
 }
+
+/// Returns the results of the health checks.
+pub(super) fn health_page(server: &State) -> String {
+    let mut out = Text::default();
+    server.metrics.health.write(&mut out);
+    process::write(&server.config.version, &mut out);
+    out.into_string()
+}

@@ -34,6 +34,9 @@ use tower::ServiceExt as _;
 pub(crate) use merge::{adapted, part};
 pub(crate) use openapi::built_in;
 
+/// The media type of pages of metrics.
+const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
+
 /// The result of a page's handler.
 type PageResult = Result<Reply, PageError>;
 
@@ -89,7 +92,7 @@ fn routes() -> Router {
         .route("/.well-known/openid-configuration", any(configuration))
         .route("/openid/v1/jwks", any(jwks))
         .route("/metrics", any(metrics))
-        .route("/metrics/slis", any(metrics))
+        .route("/metrics/slis", any(health_metrics))
         .route("/debug/api_priority_and_fairness/{page}", any(flow_dump));
     for word in health::WORDS {
         router = router
@@ -114,11 +117,13 @@ async fn metrics(Extension(context): Extension<Context>) -> Reply {
     // The page of the containers reads several files for each of them.
     let written = tokio::task::spawn_blocking(move || metrics::page(&server, &name));
     match written.await.unwrap_or_default() {
-        Some(text) => {
-            reply::bytes(200, "text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text)
-        }
+        Some(text) => reply::bytes(200, METRICS_TYPE, text),
         None => reply::text(404, format!("this server does not run the component {component:?}\n")),
     }
+}
+
+async fn health_metrics(Extension(context): Extension<Context>) -> Reply {
+    reply::bytes(200, METRICS_TYPE, metrics::health_page(&context.server))
 }
 
 async fn flow_dump(Extension(context): Extension<Context>, Path(page): Path<String>) -> PageResult {

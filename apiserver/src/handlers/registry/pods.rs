@@ -5,7 +5,7 @@
 use super::body::{self, ExpectedKind};
 use super::delete::{Admission, DeleteOutcome, delete_key};
 use super::propose::{ATTEMPTS_MAX, ProposalOutcome, linearizable, propose};
-use crate::handlers::admission::{Effects, Operation, Review, WriteAttributes, ask_about, topology_labels};
+use crate::handlers::admission::{Effects, Operation, Review, WriteAttributes, ask_about, prepare_binding};
 use crate::resources::catalog::Kind;
 use crate::resources::encoding::negotiate;
 use crate::resources::encoding::reply::{self, Reply};
@@ -43,6 +43,7 @@ pub(super) async fn bind(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> A
             name.to_owned()
         }
     };
+    prepare_binding(context, kind, &mut wanted)?;
     let errors = rules::validate(&wanted);
     if !errors.is_empty() {
         return Err(ApiError::Plain(field::summary(&errors)));
@@ -72,7 +73,6 @@ async fn bind_once(context: &Context, key: &Key, wanted: &Tree, options: &WriteO
     let mut pod = context.server.codec.tree(kind, &entry, entry.revision)?;
     binding::bind(&mut pod, wanted, context.now)
         .map_err(|text| ApiError::conflict(&GroupResource::new("", "pods/binding"), &key.name, text))?;
-    topology_labels::copy(&view, &mut pod);
     if options.dry_run {
         return Ok(true);
     }

@@ -1,9 +1,11 @@
 //! The settings of a cluster that can change while it runs. They are the data of one ConfigMap, which every server follows.
 
 mod pod_security;
+mod required_quotas;
 mod tokens;
 
 pub(crate) use pod_security::PodSecurity;
+pub(crate) use required_quotas::read as read_required_quotas;
 pub(crate) use tokens::Tokens;
 
 use std::collections::BTreeSet;
@@ -11,6 +13,8 @@ use std::time::Duration;
 
 use api_objects::directories;
 use jiff::{Span, SpanRelativeTo};
+use kinds::core::pod::admission::TolerationSeconds;
+use kinds::quota::Requirement;
 use mvcc::{Key, View};
 use raft_store::past::Retention;
 use schema::Tree;
@@ -19,7 +23,7 @@ use schema::Tree;
 pub const NAME: &str = "kontiki-settings";
 
 /// Each setting with its default.
-pub const DEFAULTS: [(&str, &str); 14] = [
+pub const DEFAULTS: [(&str, &str); 17] = [
     ("api-audiences", ""),
     ("bind-node-names", "false"),
     directories::SETTING,
@@ -31,9 +35,12 @@ pub const DEFAULTS: [(&str, &str); 14] = [
     ("ingress-shared-hosts", "warn"),
     ("memory-limit", "8Gi"),
     ("pod-security", ""),
+    ("required-quotas", ""),
     ("service-account-issuer", ""),
     ("service-account-jwks-uri", ""),
     ("service-node-port-range", "30000-32767"),
+    ("tolerate-not-ready", "300"),
+    ("tolerate-unreachable", "300"),
 ];
 
 /// The settings that need [`mvcc::Feature::AccessSettings`].
@@ -65,7 +72,10 @@ pub(crate) struct Settings {
     /// The first and the last port that Services get.
     pub(crate) node_ports: (u16, u16),
     pub(crate) pod_security: PodSecurity,
+    /// What may be used only in namespaces that have a quota for it.
+    pub(crate) required_quotas: Vec<Requirement>,
     pub(crate) tokens: Tokens,
+    pub(crate) tolerations: TolerationSeconds,
 }
 
 /// Checks the value of a setting.
@@ -99,7 +109,9 @@ impl Settings {
             memory_bytes_max: 0,
             node_ports: (0, 0),
             pod_security: PodSecurity::default(),
+            required_quotas: Vec::new(),
             tokens: Tokens::default(),
+            tolerations: TolerationSeconds::default(),
         };
         for (name, value) in DEFAULTS.into_iter().chain(kinds::tree::entries_at(&stored, "data")) {
             if let Err(reason) = settings.set(name, value) {
@@ -148,9 +160,12 @@ impl Settings {
                 self.memory_bytes_max = usize::try_from(bytes).unwrap_or(usize::MAX);
             }
             "pod-security" => self.pod_security = PodSecurity::parse(value)?,
+            "required-quotas" => self.required_quotas = required_quotas::parse(value)?,
             "service-account-issuer" => self.tokens.set_issuers(value)?,
             "service-account-jwks-uri" => self.tokens.set_jwks_uri(value)?,
             "service-node-port-range" => self.node_ports = port_range(value)?,
+            "tolerate-not-ready" => self.tolerations.not_ready = seconds(value)?,
+            "tolerate-unreachable" => self.tolerations.unreachable = seconds(value)?,
             _ => {
                 let names = DEFAULTS.map(|(name, _)| name);
                 let nearest = values::keys::nearest(name, names).unwrap_or_default();
@@ -162,6 +177,10 @@ impl Settings {
         }
         Ok(())
     }
+}
+
+fn seconds(value: &str) -> Result<i64, &'static str> {
+    value.parse().ok().filter(|seconds| *seconds >= 0).ok_or("must be a number of seconds such as 300")
 }
 
 fn port_range(value: &str) -> Result<(u16, u16), &'static str> {
@@ -232,6 +251,23 @@ mod tests {
             ("pod-security", "exemptions: {namespaces: [a, a]}", false),
             ("pod-security", "exemptions: {namespaces: [A]}", false),
             ("pod-security", "kind: Pod", false),
+            ("required-quotas", "limitedResources: [{resource: pods, matchContains: [cpu]}]", true),
+            ("required-quotas", "limitedResources: [{matchContains: [cpu]}]", false),
+            ("required-quotas", "limitedResources: [{resource: pods, matchContain: [cpu]}]", false),
+            (
+                "required-quotas",
+                "limitedResources: [{resource: pods, matchScopes: [{scopeName: Priority, operator: Exists}]}]",
+                false,
+            ),
+            (
+                "required-quotas",
+                "limitedResources: [{resource: pods, matchScopes: [{scopeName: PriorityClass, operator: in}]}]",
+                false,
+            ),
+            ("required-quotas", "pods", false),
+            ("tolerate-not-ready", "0", true),
+            ("tolerate-not-ready", "-1", false),
+            ("tolerate-unreachable", "5m", false),
         ] {
             assert_eq!(settings.set(name, value).is_ok(), is_valid, "{name}={value}");
         }

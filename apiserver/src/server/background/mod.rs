@@ -17,6 +17,7 @@ use crate::handlers::admission;
 use crate::handlers::custom;
 use crate::state::State;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Starts all tasks that run until the server stops. The bootstrap objects exist at this point.
 pub(crate) fn start(server: &Arc<State>) {
@@ -32,6 +33,7 @@ pub(crate) fn start(server: &Arc<State>) {
     spawn(server, "flow-objects", flow_objects::run);
     spawn(server, "address-repair", repair::run);
     spawn(server, "audit-webhook", send_audit);
+    server.has_tasks.store(true, Ordering::Release);
 }
 
 async fn send_audit(server: Arc<State>) {

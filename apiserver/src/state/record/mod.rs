@@ -204,8 +204,11 @@ impl Record {
     }
 
     /// Records the annotations that admission has added.
-    pub(crate) fn set_annotations(&mut self, annotations: Vec<(String, String)>) {
+    pub(crate) fn set_annotations(&mut self, mut annotations: Vec<(String, String)>) {
         if let Some(draft) = &mut self.draft {
+            if draft.decision.level < Level::Request {
+                annotations.retain(|(key, _)| !key.starts_with(redact::PATCH_PREFIX));
+            }
             draft.set_annotations(annotations);
         }
     }

@@ -26,8 +26,20 @@ pub(crate) const TOKEN_VOLUME_PREFIX: &str = "kube-api-access-";
 /// requested.
 const TOKEN_SECONDS: i64 = 3607;
 
-/// Number of seconds for which a pod stays on a node that is not ready or unreachable.
-const UNREADY_SECONDS: i64 = 300;
+/// The number of seconds for which a pod stays on a node, unless it has tolerations of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TolerationSeconds {
+    /// While the node reports that it is not ready.
+    pub not_ready: i64,
+    /// While the node does not report.
+    pub unreachable: i64,
+}
+
+impl Default for TolerationSeconds {
+    fn default() -> Self {
+        Self { not_ready: 300, unreachable: 300 }
+    }
+}
 
 /// Whether this is a mirror pod, which represents a static pod of a node. Admission does not change mirror
 /// pods.
@@ -222,20 +234,24 @@ fn check_container_secrets(
 
 /// Adds tolerations that keep the pod on its node for a limited time while the node is not ready or
 /// unreachable. Applies to creates and updates; existing tolerations are kept.
-pub fn default_tolerations(pod: &mut Value) {
-    for taint in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
+pub fn default_tolerations(pod: &mut Value, seconds: TolerationSeconds) {
+    for (taint, seconds) in [
+        ("node.kubernetes.io/not-ready", seconds.not_ready),
+        ("node.kubernetes.io/unreachable", seconds.unreachable),
+    ] {
         let tolerates = list_at(pod, "spec.tolerations").iter().any(|toleration| {
             matches!(str_at(toleration, "effect"), "" | "NoExecute")
                 && (str_at(toleration, "key").is_empty() || str_at(toleration, "key") == taint)
         });
         if !tolerates {
-            missing_toleration(pod, taint);
+            missing_toleration(pod, taint, seconds);
         }
     }
 }
 
-fn missing_toleration(pod: &mut Value, taint: &str) {
-    let toleration = json!({"key": taint, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": UNREADY_SECONDS});
+fn missing_toleration(pod: &mut Value, taint: &str, seconds: i64) {
+    let toleration =
+        json!({"key": taint, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
     push(pod, "spec.tolerations", toleration);
 }
 
@@ -398,6 +414,39 @@ fn push(owner: &mut Value, list: &str, item: Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_class_decides_about_preemption_and_an_update_keeps_what_it_omits() {
+        let class = json!({"metadata": {"name": "c"}, "value": 5, "preemptionPolicy": "Never"});
+        let mut pod = json!({"spec": {"preemptionPolicy": "PreemptLowerPriority"}});
+        let refusal = set_priority(&mut pod, Some(&class)).unwrap_err();
+        assert!(
+            refusal.starts_with("the string value of PreemptionPolicy (PreemptLowerPriority) must not"),
+            "{refusal}"
+        );
+        let (mut new, old) =
+            (json!({"spec": {}}), json!({"spec": {"priority": 5, "preemptionPolicy": "Never"}}));
+        keep_priority(&mut new, &old);
+        assert_eq!(new, old);
+    }
+
+    #[test]
+    fn a_mirror_pod_refers_to_no_secret_and_projects_no_token() {
+        let projected = |source: Value| json!({"volumes": [{"projected": {"sources": [source]}}]});
+        let secrets = Err("a mirror pod may not reference secrets");
+        for (spec, expected) in [
+            (json!({"volumes": [{"emptyDir": {}}]}), Ok(())),
+            (json!({"imagePullSecrets": [{"name": "s"}]}), secrets),
+            (json!({"initContainers": [{"envFrom": [{"secretRef": {"name": "s"}}]}]}), secrets),
+            (projected(json!({"secret": {"name": "s"}})), secrets),
+            (
+                projected(json!({"serviceAccountToken": {"path": "t"}})),
+                Err("a mirror pod may not use ServiceAccountToken volume projections"),
+            ),
+        ] {
+            assert_eq!(check_mirror(&json!({"spec": spec})), expected, "{spec}");
+        }
+    }
 
     #[test]
     fn a_runtime_class_merges_tolerations_and_compares_the_overhead_by_amount() {

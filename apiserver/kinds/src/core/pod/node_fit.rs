@@ -1,12 +1,12 @@
 //! Checks whether a resized pod fits on its node. The validation of the pod checks the resize itself.
 //!
-//! Upstream: `plugin/pkg/admission/podresize`.
+//! Upstream: `plugin/pkg/admission/podresize`, `k8s.io/component-helpers/nodedeclaredfeatures`.
 
-use api_objects::pod_resources::quantities::{Basis, Resources, requests};
+use api_objects::pod_resources::quantities::{Basis, Resources, requests, resources_at};
 use serde_json::Value;
 
 use crate::quantity::{self, Quantity};
-use crate::tree::{map_at, str_at};
+use crate::tree::{list_at, map_at, str_at, strings_at};
 
 /// The label with the node's operating system.
 const OS_LABEL: &str = "kubernetes.io/os";
@@ -42,6 +42,27 @@ pub fn check(pod: &Value, node: &Value) -> Result<(), FitError> {
     Err(FitError { text, reason: "NodeCapacity" })
 }
 
+/// The features that a resize needs and its node does not declare. A node that declares none has an agent from before the
+/// declarations, which accepts every resize.
+pub fn missing_features(pod: &Value, old: &Value, node: &Value) -> Vec<&'static str> {
+    let differs = |new: &Value, old: &Value| {
+        ["resources.limits", "resources.requests"]
+            .iter()
+            .any(|list| resources_at(new, list) != resources_at(old, list))
+    };
+    let mut init = list_at(pod, "spec.initContainers").iter().zip(list_at(old, "spec.initContainers"));
+    let needs = [
+        ("InPlacePodLevelResourcesVerticalScaling", differs(&pod["spec"], &old["spec"])),
+        (
+            "InPlacePodVerticalScalingInitContainers",
+            init.any(|(new, old)| old["restartPolicy"] != "Always" && differs(new, old)),
+        ),
+    ];
+    let declared = strings_at(node, "status.declaredFeatures");
+    let is_missing = |name: &&str| !declared.is_empty() && !declared.contains(name);
+    needs.into_iter().filter(|(_, is_needed)| *is_needed).map(|(name, _)| name).filter(is_missing).collect()
+}
+
 fn shortage(wanted: &Resources, node: &Value, name: &str, number: fn(&Quantity) -> i64) -> Option<String> {
     let wanted = wanted.get(name)?;
     let have = map_at(node, "status.allocatable")
@@ -62,6 +83,29 @@ mod tests {
         let got = check(&pod, &node)
             .map_or_else(|error| format!("{}: {}", error.reason, error.text), |()| "fits".to_owned());
         assert_eq!(got, expect, "{cpu} {memory} {os}");
+    }
+
+    #[test]
+    fn a_resize_needs_the_features_of_what_it_changes() {
+        let pod = |[whole, init, sidecar]: [&str; 3]| {
+            let cpu = |amount: &str| json!({"requests": {"cpu": amount}});
+            let init = [
+                json!({"resources": cpu(init)}),
+                json!({"restartPolicy": "Always", "resources": cpu(sidecar)}),
+            ];
+            json!({"spec": {"resources": cpu(whole), "initContainers": init}})
+        };
+        let (whole, init) =
+            ("InPlacePodLevelResourcesVerticalScaling", "InPlacePodVerticalScalingInitContainers");
+        for (amounts, declared, expected) in [
+            (["2", "2", "2"], vec!["Other"], vec![whole, init]),
+            (["2", "2", "2"], vec![whole], vec![init]),
+            (["1000m", "1", "2"], vec!["Other"], vec![]),
+            (["2", "2", "2"], vec![], vec![]),
+        ] {
+            let node = json!({"status": {"declaredFeatures": declared}});
+            assert_eq!(missing_features(&pod(amounts), &pod(["1"; 3]), &node), expected, "{amounts:?}");
+        }
     }
 
     #[test]

@@ -19,8 +19,9 @@ use crate::resources::catalog::TranslationCache;
 use crate::resources::status::ApiResult;
 use crate::state::reviewers::{Operation, Reviewer, Rounds, Write, WriteTarget};
 use futures::future::BoxFuture;
+use params::ConvertedParams;
 use schema::Tree;
-use source::PolicySource;
+use source::{BoundPolicy, PolicyIndex, PolicySource};
 
 pub(super) use access::validate as validate_params;
 pub(crate) use status::follow as follow_types;
@@ -74,6 +75,35 @@ fn concern(source: &PolicySource, target: &WriteTarget<'_>) -> bool {
     })
 }
 
+/// Asks conversion webhooks for the parameters of the bindings that match a write, because the evaluation cannot wait.
+async fn convert_params(
+    index: &PolicyIndex,
+    write: &Write<'_>,
+    object: &Tree,
+    old: Option<&Tree>,
+) -> ApiResult<ConvertedParams> {
+    let mut converted = ConvertedParams::new();
+    let candidates: Vec<&BoundPolicy> = index.candidates(&write.target).collect();
+    for BoundPolicy { policy, bindings } in candidates {
+        let Some(param_kind) = &policy.param_kind else { continue };
+        let Some(kind) = param_kind.find(write.target.cluster.catalog) else { continue };
+        if kind.translation.is_none() || policy.constraints.kind(write, object, old)?.is_none() {
+            continue;
+        }
+        for binding in bindings {
+            let Some(reference) = &binding.params else { continue };
+            if let Some(constraints) = &binding.constraints
+                && constraints.kind(write, object, old)?.is_none()
+            {
+                continue;
+            }
+            let params = param_kind.converted(kind, reference, &write.target).await;
+            converted.insert(binding.name.clone(), params);
+        }
+    }
+    Ok(converted)
+}
+
 impl Reviewer for Policies {
     fn mutates(&self, target: &WriteTarget<'_>) -> bool {
         target.operation != Operation::Delete && concern(&self.mutating, target)
@@ -97,7 +127,10 @@ impl Reviewer for Policies {
     ) -> BoxFuture<'a, ApiResult<Tree>> {
         Box::pin(async move {
             match self.mutating.current(&write.target.cluster) {
-                Some(index) => mutate::run(&index, write, object, old, rounds).await,
+                Some(index) => {
+                    let params = convert_params(&index, write, &object, old).await?;
+                    mutate::run(&index, write, object, old, &params, rounds).await
+                }
                 None => Ok(object),
             }
         })
@@ -117,7 +150,8 @@ impl Reviewer for Policies {
                 let convert = || validate::convert(&index, write, object, old, &translated);
                 translated.complete(write.target.kind, convert).await?;
             }
-            validate::run(&index, write, object, old, &translated)
+            let params = convert_params(&index, write, object, old).await?;
+            validate::run(&index, write, object, old, &params, &translated)
         })
     }
 }

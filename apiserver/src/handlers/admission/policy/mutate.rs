@@ -3,7 +3,7 @@
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/policy/mutating`,
 //! `k8s.io/apiserver/pkg/admission/plugin/policy/mutating/patch`.
 
-use super::params;
+use super::params::{self, ConvertedParams};
 use super::refusal;
 use super::source::{Binding, Mutation, Policy, PolicyIndex};
 use super::validate::{missing_kind, namespace};
@@ -52,11 +52,12 @@ pub(super) async fn run(
     write: &Write<'_>,
     mut object: Tree,
     old: Option<&Tree>,
+    converted: &ConvertedParams,
     rounds: &mut Rounds,
 ) -> ApiResult<Tree> {
     let mut failures = Failures::new();
     let translated = TranslationCache::default();
-    let invocations = find(index, write, &object, old, &translated, &mut failures)?;
+    let invocations = find(index, write, &object, old, converted, &translated, &mut failures)?;
     let uses_namespace = invocations.iter().any(|invocation| invocation.policy.uses_namespace);
     let namespace = if uses_namespace { namespace(write)? } else { Tree::Null };
     for invocation in &invocations {
@@ -118,6 +119,7 @@ fn find<'a>(
     write: &Write<'a>,
     object: &Tree,
     old: Option<&Tree>,
+    converted: &ConvertedParams,
     translated: &'a TranslationCache,
     failures: &mut Failures,
 ) -> ApiResult<Vec<Invocation<'a>>> {
@@ -144,7 +146,7 @@ fn find<'a>(
                 })
             });
             let params = found.transpose().and_then(|kind| {
-                params::collect(kind, binding.params.as_ref(), &write.target).map_err(|why| {
+                params::collect(kind, binding.params.as_ref(), converted.get(&binding.name), &write.target).map_err(|why| {
                     format!(
                         "policy '{}' with binding '{}' denied request: failed to configure binding: {why}",
                         policy.name, binding.name

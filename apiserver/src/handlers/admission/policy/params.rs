@@ -1,12 +1,28 @@
 //! The parameters of policies.
 
 use crate::resources::catalog::{Catalog, Kind};
+use crate::resources::status::ApiResult;
 use crate::state::reviewers::WriteTarget;
 use kinds::tree;
-use mvcc::Entry;
+use mvcc::{Entry, Key, Revision};
 use schema::Tree;
 use schema::selectors::labels::Selector;
-use std::sync::{Arc, OnceLock};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+/// Number of converted objects that a policy keeps. Policies have few parameters, or one for each namespace.
+const CONVERSIONS_MAX: usize = 1024;
+
+/// The parameters of bindings, by the name of the binding. The error is upstream's message.
+pub(super) type ConvertedParams = BTreeMap<Arc<str>, Result<Vec<Tree>, String>>;
+
+/// The answer of a conversion webhook about a stored object.
+struct Conversion {
+    stored: Arc<Entry>,
+    /// The revision of the definition.
+    defined_at: Revision,
+    converted: Arc<Entry>,
+}
 
 /// The kind of a policy's parameters.
 pub(super) struct ParamKind {
@@ -14,6 +30,7 @@ pub(super) struct ParamKind {
     pub(super) kind: String,
     /// The plural name, once it is known.
     plural: OnceLock<String>,
+    conversions: Mutex<BTreeMap<Key, Conversion>>,
 }
 
 impl ParamKind {
@@ -22,6 +39,7 @@ impl ParamKind {
             api_version: tree::str_at(kind, "apiVersion").to_owned(),
             kind: tree::str_at(kind, "kind").to_owned(),
             plural: OnceLock::new(),
+            conversions: Mutex::default(),
         }
     }
 
@@ -42,6 +60,56 @@ impl ParamKind {
             self.plural.get_or_init(|| found.resource.plural.clone());
             Some(found)
         })
+    }
+
+    /// The parameters of a binding in the version of `kind`, whose objects a webhook converts.
+    pub(super) async fn converted(
+        &self,
+        kind: &Kind,
+        reference: &ParamRef,
+        target: &WriteTarget<'_>,
+    ) -> Result<Vec<Tree>, String> {
+        let mut params = Vec::new();
+        for stored in reference.find(kind, target)? {
+            let entry = self.convert(kind, stored, target).await.map_err(|error| error.to_string())?;
+            params.push(decode(kind, &entry, target)?);
+        }
+        Ok(params)
+    }
+
+    async fn convert(
+        &self,
+        kind: &Kind,
+        stored: Arc<Entry>,
+        target: &WriteTarget<'_>,
+    ) -> ApiResult<Arc<Entry>> {
+        let (Some(translation), Some(custom), true) =
+            (&kind.translation, &kind.custom, kind.is_foreign(&stored.object))
+        else {
+            return Ok(stored);
+        };
+        let (key, defined_at, codec) = (stored.object.key.clone(), kind.defined_at, target.cluster.codec);
+        let is_current =
+            |known: &&Conversion| Arc::ptr_eq(&known.stored, &stored) && known.defined_at == defined_at;
+        let known = self.conversions().get(&key).filter(is_current).map(|known| known.converted.clone());
+        if let Some(converted) = known {
+            return Ok(converted);
+        }
+        let object = custom.revived(codec.stored_tree(&stored.object)?);
+        let answer = translation.translator.translate(vec![object], &kind.api_version).await?;
+        let mut object = answer.into_iter().next().expect("one answer for each object");
+        kind.fit(&mut object);
+        let converted = Arc::new(codec.converted(kind, &stored, &object));
+        let mut conversions = self.conversions();
+        if conversions.len() == CONVERSIONS_MAX {
+            conversions.pop_first();
+        }
+        conversions.insert(key, Conversion { stored, defined_at, converted: converted.clone() });
+        Ok(converted)
+    }
+
+    fn conversions(&self) -> MutexGuard<'_, BTreeMap<Key, Conversion>> {
+        self.conversions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -67,7 +135,7 @@ impl ParamRef {
     }
 
     /// Finds the parameters for a request. The error is upstream's message.
-    fn find(&self, kind: &Kind, target: &WriteTarget<'_>) -> Result<Vec<Tree>, String> {
+    fn find(&self, kind: &Kind, target: &WriteTarget<'_>) -> Result<Vec<Arc<Entry>>, String> {
         let namespace = match (kind.resource.namespaced, self.namespace.as_str(), target.namespace) {
             (false, "", _) => "",
             (false, ..) => {
@@ -95,22 +163,27 @@ impl ParamRef {
         if entries.is_empty() && self.are_required {
             return Err("no params found for policy binding with `Deny` parameterNotFoundAction".into());
         }
-        let read = |entry: &Arc<Entry>| {
-            let tree = target.cluster.codec.tree(kind, entry, entry.revision);
-            tree.map_err(|error| error.to_string())
-        };
-        entries.into_iter().map(read).collect()
+        Ok(entries.into_iter().cloned().collect())
     }
 }
 
-/// The parameters with which a policy runs for a binding: one run for each object, or one without parameters.
+fn decode(kind: &Kind, entry: &Arc<Entry>, target: &WriteTarget<'_>) -> Result<Tree, String> {
+    target.cluster.codec.tree(kind, entry, entry.revision).map_err(|error| error.to_string())
+}
+
+/// The parameters with which a policy runs for a binding: one run for each object, or one without parameters. `converted`
+/// has them if their kind has a conversion webhook.
 pub(super) fn collect(
     kind: Option<&Arc<Kind>>,
     reference: Option<&ParamRef>,
+    converted: Option<&Result<Vec<Tree>, String>>,
     target: &WriteTarget<'_>,
 ) -> Result<Vec<Option<Tree>>, String> {
-    match (kind, reference) {
-        (Some(kind), Some(reference)) => Ok(reference.find(kind, target)?.into_iter().map(Some).collect()),
-        _ => Ok(vec![None]),
+    let (Some(kind), Some(reference)) = (kind, reference) else { return Ok(vec![None]) };
+    match converted {
+        Some(converted) => Ok(converted.clone()?.into_iter().map(Some).collect()),
+        None => {
+            reference.find(kind, target)?.iter().map(|entry| decode(kind, entry, target).map(Some)).collect()
+        }
     }
 }

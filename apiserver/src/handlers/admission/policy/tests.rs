@@ -138,6 +138,7 @@ fn cluster<'a>(state: &'a State, catalog: &'a Catalog) -> Cluster<'a> {
         codec: &state.codec,
         catalog,
         seams: &state.seams,
+        slices: &state.slices,
         permissions: &state.permissions,
         metrics: &state.metrics.admission,
     }

@@ -3,7 +3,7 @@
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/policy/validating`.
 
 use super::decision::{Decisions, Verdict, decide};
-use super::params;
+use super::params::{self, ConvertedParams};
 use super::refusal;
 use super::source::{Binding, BoundPolicy, Policy, PolicyIndex};
 use crate::filters::metrics::admission::PolicyCheck;
@@ -28,9 +28,10 @@ pub(super) fn run(
     write: &Write<'_>,
     object: &Tree,
     old: Option<&Tree>,
+    params: &ConvertedParams,
     translated: &TranslationCache,
 ) -> ApiResult<()> {
-    let mut run = ValidationRun { write, object, old, translated, refusal: None, namespace: None };
+    let mut run = ValidationRun { write, object, old, params, translated, refusal: None, namespace: None };
     for bound in index.candidates(&write.target) {
         run.policy(bound)?;
     }
@@ -62,6 +63,7 @@ struct ValidationRun<'a> {
     write: &'a Write<'a>,
     object: &'a Tree,
     old: Option<&'a Tree>,
+    params: &'a ConvertedParams,
     translated: &'a TranslationCache,
     /// The first refusal, which is the response.
     refusal: Option<ApiError>,
@@ -92,7 +94,9 @@ impl ValidationRun<'_> {
                     }
                 },
             };
-            let params = match params::collect(param_kind, binding.params.as_ref(), &write.target) {
+            let converted = self.params.get(&binding.name);
+            let params = match params::collect(param_kind, binding.params.as_ref(), converted, &write.target)
+            {
                 Ok(params) => params,
                 Err(why) => {
                     self.misconfigured(policy, Some(binding), &why);

@@ -7,7 +7,7 @@ use crate::handlers::admission::expression::Conditions;
 use crate::handlers::admission::rule::{self, Rule};
 use crate::handlers::admission::selectors::Selectors;
 use crate::handlers::admission::watched::WatchedValue;
-use crate::remote::{ANSWER_BYTES_MAX, Webhook};
+use crate::remote::{ANSWER_BYTES_MAX, Users, Webhook};
 use crate::resources::catalog::Kind;
 use crate::state::reviewers::{Cluster, WriteTarget};
 use cel_k8s::Environment;
@@ -41,7 +41,7 @@ pub(super) struct Hook {
 }
 
 impl Hook {
-    fn read(configuration: &str, hook: &Tree) -> Self {
+    fn read(configuration: &str, hook: &Tree, users: &Users) -> Self {
         static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(Environment::for_admission);
         let text = |name: &str| tree::str_at(hook, name);
         let versions = tree::strings_at(hook, "admissionReviewVersions");
@@ -63,7 +63,8 @@ impl Hook {
             timeout: Duration::from_secs(seconds.unwrap_or(DEFAULT_TIMEOUT_SECONDS)),
             version: version.unwrap_or("v1"),
             conditions: Conditions::read(&ENVIRONMENT, tree::list_at(hook, "matchConditions")),
-            client: Webhook::read(tree::at(hook, "clientConfig").unwrap_or(&Tree::Null), ANSWER_BYTES_MAX),
+            client: Webhook::read(tree::at(hook, "clientConfig").unwrap_or(&Tree::Null), ANSWER_BYTES_MAX)
+                .with_credentials(users),
         }
     }
 
@@ -92,12 +93,13 @@ pub(super) struct Hooks {
 pub(super) struct HookSource {
     plural: &'static str,
     hooks: WatchedValue<Hooks>,
+    users: Users,
 }
 
 impl HookSource {
     /// The webhooks of a resource, whose name in the store is `stored_as`.
-    pub(super) fn new(plural: &'static str, stored_as: &'static [&'static str; 1]) -> Self {
-        Self { plural, hooks: WatchedValue::new(stored_as) }
+    pub(super) fn new(plural: &'static str, stored_as: &'static [&'static str; 1], users: Users) -> Self {
+        Self { plural, hooks: WatchedValue::new(stored_as), users }
     }
 
     /// The webhooks as they are stored now; `None` if there are none.
@@ -117,7 +119,7 @@ impl HookSource {
             }
             let tree = cluster.codec.tree(kind, entry, entry.revision).ok()?;
             let hooks = tree::list_at(&tree, "webhooks").iter();
-            let hooks = hooks.map(|hook| Arc::new(Hook::read(name, hook))).collect();
+            let hooks = hooks.map(|hook| Arc::new(Hook::read(name, hook, &self.users))).collect();
             Some(Arc::new(Configuration { name: name.clone(), revision: entry.revision, hooks }))
         };
         let configurations: Vec<_> = view.list(&kind.stored_as, None, None).filter_map(read).collect();

@@ -11,8 +11,9 @@ mod review;
 use super::expression::{ExpressionError, Inputs, Values};
 use super::form::{self, Form};
 use super::self_repair;
+use crate::filters::audit::redact;
 use crate::filters::metrics::admission::{WebhookCall, WebhookOutcome};
-use crate::remote::WebhookError;
+use crate::remote::{WebhookCredentials, WebhookError};
 use crate::resources::catalog::TranslationCache;
 use crate::resources::clock;
 use crate::resources::status::{ApiError, ApiResult};
@@ -39,16 +40,18 @@ pub(crate) struct Webhooks {
     validating: HookSource,
 }
 
-impl Default for Webhooks {
-    fn default() -> Self {
+impl Webhooks {
+    pub(crate) fn new(credentials: &WebhookCredentials) -> Self {
         Self {
             mutating: HookSource::new(
                 "mutatingwebhookconfigurations",
                 &["mutatingwebhookconfigurations.admissionregistration.k8s.io"],
+                credentials.mutating.clone(),
             ),
             validating: HookSource::new(
                 "validatingwebhookconfigurations",
                 &["validatingwebhookconfigurations.admissionregistration.k8s.io"],
+                credentials.validating.clone(),
             ),
         }
     }
@@ -112,6 +115,7 @@ impl Reviewer for Webhooks {
                 let mut changed = false;
                 if let Some(operations) = &answer.patch {
                     let new = call.patched(write, &object, operations).await?;
+                    call.note_patch(write, operations);
                     changed = new != object;
                     object = new;
                 }
@@ -259,6 +263,14 @@ impl Call<'_> {
         let form = self.form(write, &translated).expect("the webhook was called");
         let patched = || review::patched(form, object, operations).map_err(ApiError::Internal);
         translated.complete(write.target.kind, patched).await
+    }
+
+    fn note_patch(&self, write: &Write<'_>, operations: &Tree) {
+        let Hook { configuration, name, .. } = self.hook;
+        let patch = redact::body(&write.target.kind.resource.plural, operations.clone());
+        let value = json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
+        let key = format!("{}round_{}_index_{}", redact::PATCH_PREFIX, self.round, self.index);
+        write.notes.annotate(&key, &value.to_string());
     }
 
     fn note_change(&self, write: &Write<'_>, mutated: bool) {

@@ -69,8 +69,13 @@ impl Converter {
         let uid = clock::uid(&server.seams);
         let body = Bytes::from(review::request(self.version, &uid, api_version, &objects));
         let catalog = server.catalog();
-        let services =
-            Services { store: &server.store, codec: &server.codec, catalog: &catalog, seams: &server.seams };
+        let services = Services {
+            store: &server.store,
+            codec: &server.codec,
+            catalog: &catalog,
+            seams: &server.seams,
+            slices: &server.slices,
+        };
         let answer = self.webhook.post(services, body, TIMEOUT).await.map_err(|error| error.to_string());
         let answer = answer.and_then(|answer| review::read(&answer, self.version, &uid));
         review::accept(answer, objects, api_version).map_err(ApiError::Plain)

@@ -5,7 +5,7 @@
 use super::{RESOURCE, describe};
 use crate::handlers::connect::aggregated;
 use crate::handlers::custom::write_status;
-use crate::remote::services::{ready_endpoints, slices_of};
+use crate::remote::services::ready_endpoints;
 use crate::remote::{AggregatedServer, ApiService, Services};
 use crate::resources::clock;
 use crate::resources::storage::objects::Objects;
@@ -53,7 +53,9 @@ impl LastCheck {
             spec: remote.spec.clone(),
             service: revision("services"),
             endpoints: revision("endpoints"),
-            slices: slices_of(&view, &remote.namespace, &remote.service)
+            slices: server
+                .slices
+                .of(&view, &remote.namespace, &remote.service)
                 .iter()
                 .map(|slice| slice.revision)
                 .collect(),
@@ -92,8 +94,13 @@ async fn condition(server: &Arc<State>, service: &ApiService, remote: &Aggregate
     }
     let path = format!("/apis/{}/{}", service.group, service.version);
     let catalog = server.catalog();
-    let services =
-        Services { store: &server.store, codec: &server.codec, catalog: &catalog, seams: &server.seams };
+    let services = Services {
+        store: &server.store,
+        codec: &server.codec,
+        catalog: &catalog,
+        seams: &server.seams,
+        slices: &server.slices,
+    };
     let failed = |why: String| Condition::new("False", "FailedDiscoveryCheck", why);
     let address = match services.address(&remote.namespace, &remote.service, remote.port) {
         Ok(address) => address,
@@ -135,7 +142,7 @@ fn unreachable(server: &State, remote: &AggregatedServer) -> Option<Condition> {
         return Some(Condition::new("False", "ServicePortError", text));
     };
     let port_name = tree::str_at(found, "name");
-    let Some(ready) = ready_endpoints(&objects, &service, port_name) else {
+    let Some(ready) = ready_endpoints(&objects, &server.slices, &service, port_name) else {
         let text = format!("cannot find endpointslices for {place}");
         return Some(Condition::new("False", "EndpointsNotFound", text));
     };

@@ -85,8 +85,13 @@ fn place<'r>(
     remote: &'r AggregatedServer,
 ) -> Result<(&'r Arc<Backend>, (String, u16)), String> {
     let catalog = server.catalog();
-    let services =
-        Services { store: &server.store, codec: &server.codec, catalog: &catalog, seams: &server.seams };
+    let services = Services {
+        store: &server.store,
+        codec: &server.codec,
+        catalog: &catalog,
+        seams: &server.seams,
+        slices: &server.slices,
+    };
     let address = services.address(&remote.namespace, &remote.service, remote.port)?;
     Ok((remote.backend.as_ref().map_err(Clone::clone)?, address))
 }
