@@ -5,14 +5,14 @@ mod loopback;
 
 use access::tokens::Signer;
 use access::{UserInfo, groups, users};
-use apiserver::{ApiServer, Config, Local};
+use apiserver::{ApiServer, Audit, AuditLimits, Config, Local, WebhookCredentials};
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::request::Parts;
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt as _;
-use loopback::{Loopback, client, must};
+use loopback::{Loopback, client, client_of, must};
 use raft_store::{Options, Seams, Store};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
@@ -75,6 +75,32 @@ fn answer(parts: &Parts, review: &Value) -> (u16, Value) {
             let value = json!({"trail": format!("{trail}{letter}")});
             let patch = json!([{"op": "add", "path": "/metadata/annotations", "value": value}]);
             response["patch"] = json!(STANDARD.encode(patch.to_string()));
+            response["patchType"] = json!("JSONPatch");
+        }
+        ["busy"] => return (429, Value::Null),
+        ["down"] => return (503, Value::Null),
+        ["away"] => {
+            return (
+                307,
+                json!(format!(
+                    "https://{}/",
+                    parts.headers["host"].to_str().expect("text").replace("127.0.0.1", "localhost")
+                )),
+            );
+        }
+        ["who"] => {
+            response["warnings"] = json!([parts
+                .headers
+                .get("authorization")
+                .map_or("none", |value| value.to_str().expect("text"))])
+        }
+        ["add", field] => {
+            let (path, value) = match *field {
+                "pull" => ("/spec/imagePullSecrets", json!([{"name": "foreign"}])),
+                _ => ("/data", json!({"token": "dDBw"})),
+            };
+            response["patch"] =
+                json!(STANDARD.encode(json!([{"op": "add", "path": path, "value": value}]).to_string()));
             response["patchType"] = json!("JSONPatch");
         }
         ["broken"] => response = Value::Null,
@@ -326,4 +352,136 @@ async fn the_pod_of_a_broken_webhook_gets_what_it_needs_and_no_other_does() {
         must(&api.local(pod, "test"), code, "POST", &path("secrets"), &json!({"metadata": {"name": name}}))
             .await;
     }
+}
+
+/// Fields of a webhook for the creation of objects of one resource.
+fn creating(group: &str, resource: &str) -> Value {
+    json!({"rules": [{"apiGroups": [group], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": [resource]}]})
+}
+
+fn selecting(label: &str) -> Value {
+    json!({"objectSelector": {"matchLabels": {"do": label}}, "timeoutSeconds": 30})
+}
+
+#[tokio::test]
+async fn a_call_is_repeated_ten_times_if_the_answer_asks_for_it() {
+    let (client, hooks) = (client().await, Hooks::start().await);
+    configure(
+        &client,
+        "validating",
+        "v",
+        ["down", "busy"].map(|path| hooks.hook(path, path, &selecting(path))).to_vec(),
+    )
+    .await;
+    for (path, calls) in [("down", 1), ("busy", 1 + 11)] {
+        must(&client, 500, "POST", MAPS, &map("a", &json!({"do": path}))).await;
+        assert_eq!(hooks.0.count(), calls);
+    }
+}
+
+#[tokio::test]
+async fn a_webhook_gets_the_credentials_of_its_plugin_and_no_other_server_does() {
+    let (hooks, folder) = (Hooks::start().await, tempfile::tempdir().unwrap());
+    let user = |name: String, token: &str| json!({"name": name, "user": {"token": token}});
+    let users =
+        json!({"users": [user("*".into(), "any"), user(format!("127.0.0.1:{}", hooks.0.port), "own")]});
+    let plugin = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "WebhookAdmissionConfiguration", "kubeConfigFile": "users"});
+    let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration",
+        "plugins": [{"name": "ValidatingAdmissionWebhook", "configuration": plugin}]});
+    for (name, content) in [("users", users), ("admission", file)] {
+        std::fs::write(folder.path().join(name), content.to_string()).unwrap();
+    }
+    let mut config = Config::new(Signer::generate());
+    let file = apiserver::read_admission(&folder.path().join("admission")).unwrap();
+    config.webhook_credentials = WebhookCredentials::read(&file).unwrap();
+    let client = client_of(config).await;
+    for (kind, expected) in [("mutating", "none"), ("validating", "Bearer own")] {
+        configure(&client, kind, "w", vec![hooks.hook("who", "who", &selecting(kind))]).await;
+        let (code, headers, _) = send(&client, "POST", MAPS, &map(kind, &json!({"do": kind}))).await;
+        assert_eq!((code, headers["warning"].to_str().unwrap()), (201, &*format!("299 - \"{expected}\"")));
+    }
+    configure(&client, "validating", "a", vec![hooks.hook("away", "away", &selecting("away"))]).await;
+    let answer = must(&client, 500, "POST", MAPS, &map("a", &json!({"do": "away"}))).await;
+    assert!(answer["message"].as_str().unwrap().contains("status code 307"), "{answer}");
+}
+
+#[tokio::test]
+async fn the_audit_log_has_patches_from_the_level_request_on_and_without_tokens() {
+    let (hooks, folder) = (Hooks::start().await, tempfile::tempdir().unwrap());
+    let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], rules: [
+        {level: Request, users: [admin], resources: [{resources: [secrets]}]},
+        {level: Metadata, users: [admin], resources: [{resources: [configmaps]}]}]}";
+    let (mut config, log) = (Config::new(Signer::generate()), folder.path().join("audit.log"));
+    config.audit = Some(Audit::open(Some(policy), &log, AuditLimits::default()).unwrap());
+    let api = ApiServer::new(config, Store::open(Options::in_memory(), Seams::system()).await.unwrap());
+    api.bootstrap().await;
+    let client = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+    let all = ["secrets", "configmaps"];
+    configure(
+        &client,
+        "mutating",
+        "m",
+        all.map(|plural| hooks.hook(plural, "add/token", &creating("", plural))).to_vec(),
+    )
+    .await;
+    for plural in all {
+        must(&client, 201, "POST", &format!("/api/v1/namespaces/default/{plural}"), &map("a", &json!({})))
+            .await;
+    }
+    api.flush_audit().await;
+    let text = std::fs::read_to_string(log).unwrap();
+    let events: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let [secret, plain] = &events[..] else { panic!("{text}") };
+    let noted = secret["annotations"]["patch.webhook.admission.k8s.io/round_0_index_0"].as_str().unwrap();
+    let patch = json!([{"op": "add", "path": "/data", "value": {"token": "REDACTED"}}]);
+    assert_eq!(
+        serde_json::from_str::<Value>(noted).unwrap(),
+        json!({"configuration": "m", "webhook": "secrets.hooks.example.net", "patch": patch, "patchType": "JSONPatch"})
+    );
+    let plain = plain["annotations"].to_string();
+    assert!(plain.contains("mutation.webhook") && !plain.contains("patch.webhook"), "{plain}");
+}
+
+#[tokio::test]
+async fn a_webhook_adds_no_secret_that_the_account_does_not_list() {
+    let (client, hooks) = (client().await, Hooks::start().await);
+    let account = json!({"metadata": {"name": "default", "annotations": {"kubernetes.io/enforce-mountable-secrets": "true"}}});
+    must(&client, 201, "POST", "/api/v1/namespaces/default/serviceaccounts", &account).await;
+    configure(&client, "mutating", "m", vec![hooks.hook("pull", "add/pull", &creating("", "pods"))]).await;
+    let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let answer = must(&client, 403, "POST", "/api/v1/namespaces/default/pods", &pod).await;
+    assert!(
+        answer["message"].as_str().unwrap().ends_with("does not reference that imagePullSecret"),
+        "{answer}"
+    );
+}
+
+#[tokio::test]
+async fn a_webhook_sees_the_zone_in_a_binding() {
+    let (client, hooks) = (client().await, Hooks::start().await);
+    let zone = json!({"topology.kubernetes.io/zone": "z"});
+    must(&client, 201, "POST", "/api/v1/nodes", &map("n", &zone)).await;
+    configure(&client, "validating", "v", vec![hooks.hook("deny", "deny", &creating("", "pods/binding"))])
+        .await;
+    let binding = json!({"metadata": {"name": "p"}, "target": {"kind": "Node", "name": "n"}});
+    must(&client, 409, "POST", "/api/v1/namespaces/default/pods/p/binding", &binding).await;
+    assert_eq!(hooks.last()["object"]["metadata"]["labels"], zone);
+}
+
+#[tokio::test]
+async fn a_webhook_sees_the_version_of_its_rule_that_is_no_longer_served() {
+    let (client, hooks) = (client().await, Hooks::start().await);
+    let version = |name: &str, is_new: bool| json!({"name": name, "served": is_new, "storage": is_new, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let definition = json!({"metadata": {"name": "jars.example.com"}, "spec": {"group": "example.com", "scope": "Cluster",
+        "names": {"plural": "jars", "kind": "Jar"}, "versions": [version("v1", false), version("v2", true)]}});
+    must(&client, 201, "POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
+    configure(&client, "validating", "v", vec![hooks.hook("deny", "deny", &creating("example.com", "jars"))])
+        .await;
+    let jars = "/apis/example.com/v2/jars";
+    while send(&client, "GET", jars, &Value::Null).await.0 != 200 {
+        tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+    }
+    let jar = json!({"apiVersion": "example.com/v2", "kind": "Jar", "metadata": {"name": "j"}});
+    must(&client, 409, "POST", jars, &jar).await;
+    assert_eq!(hooks.last()["object"]["apiVersion"], "example.com/v1");
 }
