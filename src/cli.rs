@@ -20,6 +20,7 @@ mod cert;
 mod check;
 mod config;
 mod connection;
+mod controller_flags;
 mod dev;
 mod extras;
 mod get;

@@ -130,6 +130,8 @@ pub struct Extras {
     pub is_without_page: bool,
     /// Whether this server runs no controllers while it leads.
     pub is_without_controllers: bool,
+    /// The limits and rates of the controllers while this server leads.
+    pub controllers: controllers::Settings,
     /// Settings of the running cluster from the flags of this server.
     pub given: FlagSettings,
 }
@@ -241,6 +243,7 @@ impl Server {
             is_paused: config.extras.is_without_controllers,
             scheduler: config.scheduler.clone().unwrap_or_default(),
             node_grace: config.node_grace.unwrap_or(controllers::NODE_GRACE),
+            settings: config.extras.controllers,
         };
         leading::spawn(&mut tasks, &api, &store, &leader, &stop);
         prepared.advertising.spawn(&mut tasks, &api, config.extras.name.clone(), &stop);

@@ -43,6 +43,7 @@ mod resources;
 mod rootca;
 mod service_cidr;
 mod serviceaccount;
+mod settings;
 mod statefulset;
 mod tokens;
 mod uptime;
@@ -56,6 +57,7 @@ mod tests;
 pub use certificates::{Certificates, RequestFacts};
 pub use election::Election;
 pub use metrics::Metrics;
+pub use settings::Settings;
 pub use tokens::Tokens;
 pub use volumes::local_storage_class;
 
@@ -193,6 +195,8 @@ pub struct Options {
     pub controllers: Vec<Controller>,
     /// Time without a report after which a node is not ready.
     pub node_grace: jiff::SignedDuration,
+    /// Limits and rates.
+    pub settings: Settings,
     /// Where the controllers count their work.
     pub metrics: Metrics,
     /// The term of the leader on which the controllers run. Their Lease shows it.
@@ -211,6 +215,7 @@ impl Options {
             tokens: None,
             controllers: Controller::ALL.to_vec(),
             node_grace: NODE_GRACE,
+            settings: Settings::default(),
             metrics: Metrics::default(),
             term: None,
             is_elected: false,
@@ -262,6 +267,7 @@ fn start(
         cancel,
         tasks: JoinSet::new(),
         metrics: options.metrics.clone(),
+        settings: options.settings,
         uptime: uptime::Uptime::new(),
     };
     starter.metrics.clear();
@@ -361,11 +367,11 @@ fn start_nodes(
     (pods, nodes): (&Cache<views::Pod>, &Cache<views::Node>),
     wanted: &dyn Fn(Controller) -> bool,
 ) {
-    if wanted(Controller::NodeLifecycle) {
-        node::start_lifecycle(starter, pods, nodes, options.node_grace);
-    }
-    if wanted(Controller::NodeIpam) {
-        node::start_ipam(starter, pods, nodes, &options.cluster_cidrs);
+    let has_lifecycle = wanted(Controller::NodeLifecycle);
+    let ipam = wanted(Controller::NodeIpam)
+        .then(|| node::start_ipam(starter, (pods, nodes), &options.cluster_cidrs, has_lifecycle));
+    if has_lifecycle {
+        node::start_lifecycle(starter, (pods, nodes), options.node_grace, ipam);
     }
     if wanted(Controller::PodGc) {
         node::start_pod_gc(starter, pods, nodes);
@@ -412,6 +418,7 @@ struct Starter<'a> {
     cancel: CancellationToken,
     tasks: JoinSet<()>,
     metrics: Metrics,
+    settings: Settings,
     uptime: uptime::Uptime,
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Upstream: `pkg/scheduler/metrics`, `k8s.io/component-base/metrics/prometheus/workqueue`.
 
+mod families;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -9,6 +11,9 @@ use std::time::Duration;
 use runtime::Queue;
 use runtime::queue::Counts;
 use values::metrics::{Histogram, MILLISECONDS, Text};
+
+use self::families::Families;
+pub(crate) use self::families::{Family, Samples};
 
 /// Upper bounds for the time from the creation of a pod to its binding, in seconds.
 const POD_SECONDS: [f64; 20] = [
@@ -26,6 +31,7 @@ pub struct Metrics(Arc<Inner>);
 struct Inner {
     /// The work queues of the running controllers by upstream's names.
     queues: Mutex<Vec<(&'static str, Queue)>>,
+    families: Families,
     scheduling: Scheduling,
 }
 
@@ -101,6 +107,29 @@ impl Metrics {
         &self.0.scheduling
     }
 
+    /// Adds to a counter. Adding zero makes a series appear.
+    pub(crate) fn count(&self, family: &Family, labels: &[&str], number: usize) {
+        self.0.families.record(family, &[], labels, real(number));
+    }
+
+    /// Adds a value to a histogram with these upper bounds.
+    pub(crate) fn observe(&self, family: &Family, bounds: &'static [f64], labels: &[&str], value: f64) {
+        self.0.families.record(family, bounds, labels, value);
+    }
+
+    /// Adds a gauge until the end of the term. Each scrape calls `read`.
+    pub(crate) fn gauge(&self, family: &'static Family, read: impl Fn() -> Samples + Send + Sync + 'static) {
+        self.0.families.add_gauge((family, Arc::new(read)));
+    }
+
+    /// The page of the controllers.
+    #[cfg(test)]
+    pub(crate) fn page(&self) -> String {
+        let mut out = Text::default();
+        self.write_controllers(&mut out);
+        out.into_string()
+    }
+
     /// Adds the queue of a controller that starts.
     pub(crate) fn add(&self, controller: &'static str, queue: &Queue) {
         self.queues().push((upstream_name(controller), queue.clone()));
@@ -111,17 +140,19 @@ impl Metrics {
         self.queues().retain(|(name, _)| *name != upstream_name(controller));
     }
 
-    /// Forgets the queues of the last term.
+    /// Forgets the queues and the gauges of the last term.
     pub(crate) fn clear(&self) {
         self.queues().clear();
+        self.0.families.clear_gauges();
     }
 
     fn queues(&self) -> std::sync::MutexGuard<'_, Vec<(&'static str, Queue)>> {
         self.0.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes the metrics of the controllers: those of their work queues.
+    /// Writes the metrics of the controllers: their own, and those of their work queues.
     pub fn write_controllers(&self, out: &mut Text) {
+        self.0.families.write(out);
         let queues = self.queues();
         let counts: Vec<(String, Counts<'_>)> =
             queues.iter().map(|(name, queue)| (format!("name=\"{name}\""), queue.counts())).collect();
@@ -184,6 +215,11 @@ impl Metrics {
             out.sample("scheduler_pending_pods", &format!("queue=\"{queue}\""), value);
         }
     }
+}
+
+/// A number of things as the value of a metric.
+pub(crate) fn real(number: usize) -> f64 {
+    whole(u64::try_from(number).unwrap_or(u64::MAX))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counters stay far below 2^53")]

@@ -40,9 +40,11 @@ pub(super) struct ExtraFlags {
     /// URL of the cluster's public keys in the OpenID discovery document, if they are published elsewhere.
     #[arg(long, value_name = "URL", value_parser = |text: &str| setting(KEYS, text))]
     service_account_jwks_uri: Option<String>,
-    /// File with an AdmissionConfiguration: the defaults and exemptions of Pod Security in the whole cluster.
+    /// File with an AdmissionConfiguration: Pod Security and required quotas in the whole cluster, and credentials for webhooks.
     #[arg(long, value_name = "FILE", value_parser = admission)]
     admission_control_config_file: Option<PathBuf>,
+    #[command(flatten)]
+    controllers: super::controller_flags::ControllerFlags,
 }
 
 fn setting(name: &str, value: &str) -> Result<String, String> {
@@ -77,6 +79,7 @@ impl ExtraFlags {
             collector: self.tracing_endpoint.clone(),
             is_without_page: self.no_ui,
             is_without_controllers: self.no_controllers,
+            controllers: self.controllers.settings(),
             given: self.given(),
         }
     }

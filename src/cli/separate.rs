@@ -45,6 +45,8 @@ pub(super) struct Controllers {
     /// Time without a report after which a node is NotReady.
     #[arg(long, default_value = "40s", value_name = "DURATION")]
     node_monitor_grace_period: jiff::SignedDuration,
+    #[command(flatten)]
+    limits: super::controller_flags::ControllerFlags,
 }
 
 #[derive(Debug, Args)]
@@ -107,6 +109,7 @@ impl Controllers {
         let mut options =
             controllers::Options::new(authorities(self.root_ca_file.as_deref(), &api, "--root-ca-file")?);
         options.node_grace = self.node_monitor_grace_period;
+        options.settings = self.limits.settings();
         match self.cluster_cidr {
             Some(ranges) => options.cluster_cidrs = ranges.texts(),
             None => options.controllers.retain(|one| *one != controllers::Controller::NodeIpam),

@@ -41,6 +41,7 @@ pub(super) struct ControllerInputs {
     pub(super) cluster: ClusterSettings,
     /// Time without a report after which a node is not ready.
     pub(super) node_grace: jiff::SignedDuration,
+    pub(super) settings: controllers::Settings,
     pub(super) scheduler: controllers::scheduler::Config,
     /// Names and addresses in the certificates of the servers that every server has, such as those of a load balancer.
     pub(super) server_names: Vec<String>,
@@ -109,6 +110,7 @@ async fn lead(api: ApiServer, term: u64, parts: ControllerInputs, until: Cancell
     options.metrics = parts.metrics.clone();
     options.term = Some(term);
     options.node_grace = parts.node_grace;
+    options.settings = parts.settings;
     options.cluster_cidrs = parts.cluster.cluster_cidr.texts();
     if parts.is_for_tests {
         options.controllers = vec![Controller::Namespace, Controller::GarbageCollector];

@@ -3,6 +3,8 @@
 //!
 //! Upstream: `pkg/controller/nodelifecycle`, `pkg/controller/ttl`.
 
+use std::ops::RangeInclusive;
+
 use runtime::Metadata;
 use serde_json::{Map, Value, json};
 
@@ -10,9 +12,10 @@ use serde_json::{Map, Value, json};
 const LABELS: [(&str, &str); 2] =
     [("kubernetes.io/os", "beta.kubernetes.io/os"), ("kubernetes.io/arch", "beta.kubernetes.io/arch")];
 const TTL: &str = "node.alpha.kubernetes.io/ttl";
-/// Seconds by the number of nodes up to which they apply.
-const TTLS: [(usize, &str); 4] = [(100, "0"), (500, "15"), (1000, "30"), (2000, "60")];
-const TTL_MAX: &str = "300";
+/// Seconds with the numbers of nodes for which they apply. These overlap, so that a cluster that grows and shrinks by a few
+/// nodes causes no writes.
+const TTLS: [(&str, RangeInclusive<usize>); 5] =
+    [("0", 0..=100), ("15", 90..=500), ("30", 450..=1000), ("60", 900..=2000), ("300", 1800..=usize::MAX)];
 
 /// The patch for a node in a cluster of this size. `None` if it needs none.
 pub(super) fn patch(node: &Metadata, nodes: usize) -> Option<Value> {
@@ -22,14 +25,14 @@ pub(super) fn patch(node: &Metadata, nodes: usize) -> Option<Value> {
             labels.insert(old.to_owned(), json!(value));
         }
     }
-    let has_ttl = node.annotations.contains_key(TTL);
+    let fitting = || TTLS.into_iter().filter(|(_, sizes)| sizes.contains(&nodes)).map(|(ttl, _)| ttl);
+    let has_ttl = node.annotations.get(TTL).is_some_and(|present| fitting().any(|ttl| ttl == present));
     if labels.is_empty() && has_ttl {
         return None;
     }
     let mut metadata = json!({ "uid": node.uid, "labels": labels });
     if !has_ttl {
-        let ttl = TTLS.iter().find(|(most, _)| nodes <= *most).map_or(TTL_MAX, |(_, ttl)| ttl);
-        metadata["annotations"] = json!({ TTL: ttl });
+        metadata["annotations"] = json!({ TTL: fitting().next() });
     }
     Some(json!({ "metadata": metadata }))
 }
@@ -47,6 +50,23 @@ mod tests {
         } });
         assert_eq!(patch(&new, 101), Some(expect));
         let known = node(json!({ "name": "a", "annotations": { TTL: "0" } }));
-        assert_eq!(patch(&known, 101), None);
+        assert_eq!(patch(&known, 100), None);
+    }
+
+    #[test]
+    fn the_cache_time_follows_the_size_of_the_cluster() {
+        for (present, nodes, expect) in [
+            ("0", 101, Some("15")),
+            ("15", 90, None),
+            ("15", 89, Some("0")),
+            ("60", 2001, Some("300")),
+            ("300", 1800, None),
+            ("soon", 1, Some("0")),
+        ] {
+            let node: Metadata =
+                serde_json::from_value(json!({ "name": "a", "annotations": { TTL: present } })).unwrap();
+            let written = patch(&node, nodes).unwrap_or_default();
+            assert_eq!(written["metadata"]["annotations"][TTL].as_str(), expect, "{present} {nodes}");
+        }
     }
 }

@@ -13,13 +13,12 @@ use serde_json::json;
 use tokio::time::Instant;
 use values::time;
 
+use super::metrics::{GC_DELETIONS, GC_ERRORS};
 use crate::uptime::Uptime;
 use crate::views::pod::on_node;
 use crate::views::{Node, Pod};
-use crate::{Starter, resources};
+use crate::{Metrics, Starter, resources};
 
-/// Number of terminal pods that are kept, as upstream.
-const ENDED_MAX: usize = 12_500;
 /// Time in which a deleted node may be created again before its pods are deleted.
 const QUARANTINE: Duration = Duration::from_secs(40);
 /// Pause before terminal pods are counted, so that one count serves many changes. It is upstream's period, and also the
@@ -33,6 +32,9 @@ struct PodGc {
     pods: Cache<Pod>,
     missing: MissingNodes,
     uptime: Uptime,
+    /// Number of terminal pods that are kept. With zero, all are.
+    terminal_max: usize,
+    metrics: Metrics,
 }
 
 /// Since when the nodes that still have pods do not exist, by name.
@@ -77,6 +79,8 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<
         nodes: nodes.clone(),
         pods: pods.clone(),
         missing,
+        terminal_max: starter.settings.terminal_pods_max,
+        metrics: starter.metrics.clone(),
         uptime: starter.uptime.clone(),
     });
     starter.work(controller, queue, 1, vec![nodes.synced(), pods.synced()]);
@@ -110,10 +114,13 @@ impl Reconcile for PodGc {
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         if key.name.is_empty() {
+            if self.terminal_max == 0 || self.pods.count() <= self.terminal_max {
+                return Ok(Next::Change);
+            }
             let pods = self.pods.all();
             let mut outcome = Ok(());
-            for pod in surplus(&pods, ENDED_MAX) {
-                outcome = outcome.and(self.delete(pod, None).await);
+            for pod in surplus(&pods, self.terminal_max) {
+                outcome = outcome.and(self.collect(pod, "terminated", None).await);
             }
             outcome?;
         } else if key.namespace.is_empty() {
@@ -121,7 +128,8 @@ impl Reconcile for PodGc {
         } else if let Some(pod) = self.pods.get(key)
             && is_stranded(&pod, &self.nodes)
         {
-            self.delete(&pod, None).await?;
+            let reason = if pod.spec.node_name.is_empty() { "unscheduled" } else { "out-of-service" };
+            self.collect(&pod, reason, None).await?;
         }
         Ok(Next::Change)
     }
@@ -146,11 +154,20 @@ impl PodGc {
         }
         let mut outcome = Ok(());
         for pod in &pods {
-            outcome = outcome.and(self.delete(pod, Some("PodGC: node no longer exists")).await);
+            outcome = outcome.and(self.collect(pod, "orphaned", Some("PodGC: node no longer exists")).await);
         }
         outcome?;
         // The next pass forgets the node if it has no pods left.
         Ok(Next::After(QUARANTINE))
+    }
+
+    /// Deletes a pod, and counts the attempt with a reason.
+    async fn collect(&self, pod: &Pod, reason: &str, disruption: Option<&str>) -> Result<(), kube::Error> {
+        let (outcome, labels) =
+            (self.delete(pod, disruption).await, [pod.metadata.namespace.as_str(), reason]);
+        self.metrics.count(&GC_DELETIONS, &labels, 1);
+        self.metrics.count(&GC_ERRORS, &labels, usize::from(outcome.is_err()));
+        outcome
     }
 
     /// Deletes a pod without a grace period. A pod that is not terminal is marked as failed before, because a Job may wait

@@ -9,17 +9,8 @@ use values::time;
 use crate::views::Node;
 use crate::views::node::Taint;
 
-/// Time without a report after which the state of a node is unknown that has never reported it.
-const STARTUP_GRACE: SignedDuration = SignedDuration::from_secs(60);
-/// A zone is disrupted if at least this share of its nodes is not ready.
-const DISRUPTED_PERCENT: usize = 55;
-/// No pods are evicted in a disrupted zone with at most this number of nodes.
-const SMALL_ZONE: usize = 50;
-
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// A node with this label does not count when the health of the cluster is judged.
-const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
 
 /// The state of one node.
 pub(crate) struct View<'a> {
@@ -28,6 +19,8 @@ pub(crate) struct View<'a> {
     pub(crate) reported: Timestamp,
     /// Time without a report after which the node's state is unknown.
     pub(crate) grace: SignedDuration,
+    /// The same for a node that has never reported its state.
+    pub(crate) startup_grace: SignedDuration,
     /// Whether pods may be evicted if the node is not ready.
     pub(crate) may_evict: bool,
     pub(crate) now: Timestamp,
@@ -39,19 +32,6 @@ pub(crate) enum Readiness {
     Ready,
     NotReady,
     Unknown,
-}
-
-/// How fast the nodes of a zone that are not ready get the taint that evicts their pods.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pace {
-    Normal,
-    /// Most nodes of a large zone are not ready.
-    Slow,
-    /// Most nodes of a small zone are not ready. No further node gets the taint.
-    Stopped,
-    /// No node is ready. More likely this process cannot receive their reports than that all of them failed at once, so
-    /// the taints are removed.
-    Cancelled,
 }
 
 /// The changes to write.
@@ -68,7 +48,7 @@ pub(crate) struct Plan {
 /// Decides the conditions and taints of one node.
 pub(crate) fn plan(view: &View<'_>) -> Plan {
     let node = view.node;
-    let grace = if node.condition("Ready").is_some() { view.grace } else { STARTUP_GRACE };
+    let grace = if node.condition("Ready").is_some() { view.grace } else { view.startup_grace };
     let deadline = view.reported + grace;
     let is_silent = view.now >= deadline;
     let readiness = if is_silent { Readiness::Unknown } else { readiness(node) };
@@ -186,45 +166,9 @@ fn wanted(view: &View<'_>, readiness: Readiness) -> Vec<Taint> {
     wanted
 }
 
-/// Whether the node has a taint of this controller that evicts its pods.
-pub(crate) fn is_evicting(node: &Node) -> bool {
-    node.spec.taints.iter().any(|taint| taint.effect == "NoExecute" && is_managed(taint))
-}
-
-/// The pace in the zone of a node, given how many nodes are not ready.
-pub(crate) fn pace<'a>(node: &Node, all: impl Iterator<Item = &'a Node>) -> Pace {
-    let zone_of_node = zone(node);
-    let (mut is_any_up, mut is_any_down, mut total, mut down) = (false, false, 0, 0);
-    for (zone, is_up) in all.filter_map(standing) {
-        is_any_up |= is_up;
-        is_any_down |= !is_up;
-        if zone == zone_of_node {
-            total += 1;
-            down += usize::from(!is_up);
-        }
-    }
-    let is_disrupted = down > 2 && down < total && down * 100 >= total * DISRUPTED_PERCENT;
-    match () {
-        () if is_any_down && !is_any_up => Pace::Cancelled,
-        () if !is_disrupted => Pace::Normal,
-        () if total > SMALL_ZONE => Pace::Slow,
-        () => Pace::Stopped,
-    }
-}
-
-/// All that [`pace`] reads of a node: its zone, and whether it is ready. `None` if the node does not count.
-pub(crate) fn standing(node: &Node) -> Option<((&str, &str), bool)> {
-    (!node.metadata.labels.contains_key(EXCLUDED)).then(|| (zone(node), node.is_ready()))
-}
-
-/// The region and the zone of a node. The old names of the labels have precedence, as upstream.
-pub(crate) fn zone(node: &Node) -> (&str, &str) {
-    let labels = &node.metadata.labels;
-    let label = |old: &str, new: &str| labels.get(old).or_else(|| labels.get(new)).map_or("", String::as_str);
-    (
-        label("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
-        label("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
-    )
+/// Whether one of the taints is of this controller and evicts pods.
+pub(crate) fn is_evicting(taints: &[Taint]) -> bool {
+    taints.iter().any(|taint| taint.effect == "NoExecute" && is_managed(taint))
 }
 
 #[cfg(test)]
@@ -251,6 +195,7 @@ mod tests {
             node: &node,
             reported: Timestamp::from_second(1000 - silent).unwrap(),
             grace: SignedDuration::from_secs(50),
+            startup_grace: SignedDuration::from_secs(60),
             may_evict,
             now,
         };
@@ -298,31 +243,5 @@ mod tests {
             &["unreachable:NoExecute", "not-ready:NoSchedule", "other:NoExecute"],
             " | other:NoExecute",
         );
-    }
-
-    #[test]
-    fn the_pace_of_evictions_depends_on_the_other_nodes() {
-        // Each group is a number of nodes, their readiness and a label. The node in question is of the first group.
-        let check = |groups: &[(usize, &str, &str)], expect: Pace| {
-            let mut all = Vec::new();
-            for (count, ready, label) in groups {
-                let mut node = node(ready, json!([]));
-                node.metadata.labels.insert((*label).to_owned(), "a".to_owned());
-                all.extend(std::iter::repeat_n(node, *count));
-            }
-            assert_eq!(pace(&all[0], all.iter()), expect, "{groups:?}");
-        };
-        check(&[(1, "Unknown", "")], Pace::Cancelled);
-        check(&[(1, "Unknown", ""), (1, "True", "")], Pace::Normal);
-        check(&[(2, "False", ""), (1, "True", "")], Pace::Normal);
-        check(&[(3, "Unknown", ""), (2, "True", "")], Pace::Stopped);
-        check(&[(60, "Unknown", ""), (40, "True", "")], Pace::Slow);
-        for zone in ["topology.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/zone"] {
-            check(&[(3, "Unknown", zone), (1, "True", "")], Pace::Normal);
-            check(&[(3, "Unknown", zone), (1, "True", zone), (9, "True", "")], Pace::Stopped);
-        }
-        check(&[(2, "Unknown", ""), (1, "True", EXCLUDED)], Pace::Cancelled);
-        check(&[(1, "Unknown", ""), (3, "Unknown", EXCLUDED), (1, "True", "")], Pace::Normal);
-        check(&[(1, "Unknown", EXCLUDED)], Pace::Normal);
     }
 }

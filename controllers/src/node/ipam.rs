@@ -11,19 +11,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use runtime::{
-    Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity, View as _,
+    Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity, View as _, failure,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::metrics::{RANGES_MAX, RANGES_USED};
 use crate::uptime::Uptime;
 use crate::views::pod::on_node;
 use crate::views::{Node, Pod};
-use crate::{Starter, resources};
+use crate::{Metrics, Settings, Starter, resources};
 
-/// Length of the prefix of a node's range.
-const NODE_PREFIX_V4: u32 = 24;
-const NODE_PREFIX_V6: u32 = 64;
+/// Time that the lifecycle controller has to write the ranges of a new node together with its taints and labels.
+const LIFECYCLE_PAUSE: Duration = Duration::from_secs(2);
 /// Pause until the next attempt if no range is free. A deleted node frees one.
 const FULL_PAUSE: Duration = Duration::from_secs(30);
 /// Time for which the range of a deleted node is reserved. Its pods are deleted before that.
@@ -35,6 +35,8 @@ struct Pool {
     base: u128,
     prefix: u32,
     ipv6: bool,
+    /// Length of the prefix of a node's range.
+    node_prefix: u32,
 }
 
 impl Pool {
@@ -45,12 +47,15 @@ impl Pool {
             IpAddr::V4(address) => (u128::from(u32::from(address)), false),
             IpAddr::V6(address) => (u128::from(address), true),
         };
-        (prefix <= if ipv6 { 128 } else { 32 }).then_some(Pool { base, prefix, ipv6 })
+        (prefix <= if ipv6 { 128 } else { 32 }).then_some(Pool { base, prefix, ipv6, node_prefix: prefix })
     }
 
-    fn node_prefix(self) -> u32 {
-        let length = if self.ipv6 { NODE_PREFIX_V6 } else { NODE_PREFIX_V4 };
-        length.max(self.prefix)
+    /// A pool that is divided into ranges of the size in the settings.
+    fn divided(cidr: &str, settings: &Settings) -> Option<Pool> {
+        let pool = Pool::parse(cidr)?;
+        let length =
+            if pool.ipv6 { settings.node_prefix_v6.min(128) } else { settings.node_prefix_v4.min(32) };
+        Some(Pool { node_prefix: length.max(pool.prefix), ..pool })
     }
 
     /// Whether `other` is a part of this range.
@@ -63,34 +68,32 @@ impl Pool {
 
     /// Whether a range is in this pool, but not one of those that are assigned from it.
     fn is_odd(self, range: Pool) -> bool {
-        let host_bits = if self.ipv6 { 128 } else { 32 } - range.prefix.min(self.node_prefix());
-        self.contains(range)
-            && (range.prefix != self.node_prefix() || range.base.trailing_zeros() < host_bits)
+        let host_bits = if self.ipv6 { 128 } else { 32 } - range.prefix.min(self.node_prefix);
+        self.contains(range) && (range.prefix != self.node_prefix || range.base.trailing_zeros() < host_bits)
     }
 
     /// The range for a node that contains this address of a pod. `None` if the address is not in this pool.
     fn range_of(self, address: &str) -> Option<String> {
         let bits = if self.ipv6 { 128 } else { 32 };
         let address = Pool::parse(&format!("{address}/{bits}")).filter(|address| self.contains(*address))?;
-        let at = address.base.checked_sub(self.base)?.checked_shr(bits - self.node_prefix()).unwrap_or(0);
-        self.ranges(at).next().map(|(_, range)| range)
+        let at = address.base.checked_sub(self.base)?.checked_shr(bits - self.node_prefix).unwrap_or(0);
+        self.range_at(at)
     }
 
-    /// The ranges for nodes with their positions, in ascending order from a position on.
-    fn ranges(self, from: u128) -> impl Iterator<Item = (u128, String)> {
+    /// The range for a node at a position. `None` beyond the last one.
+    fn range_at(self, at: u128) -> Option<String> {
         let bits = if self.ipv6 { 128 } else { 32 };
-        let length = self.node_prefix();
+        let length = self.node_prefix;
         let count = 1_u128.checked_shl(length - self.prefix).unwrap_or(u128::MAX);
         let step = 1_u128.checked_shl(bits - length).unwrap_or(0);
-        (from..count).map(move |at| {
+        (at < count).then(|| {
             let address = self.base + at * step;
-            let range = if self.ipv6 {
+            if self.ipv6 {
                 format!("{}/{length}", std::net::Ipv6Addr::from(address))
             } else {
                 let address = u32::try_from(address).unwrap_or(u32::MAX);
                 format!("{}/{length}", std::net::Ipv4Addr::from(address))
-            };
-            (at, range)
+            }
         })
     }
 }
@@ -125,19 +128,28 @@ impl AssignedRanges {
         let mut ranges = Vec::new();
         for (number, pool) in pools.iter().enumerate() {
             let from = self.searched.entry(number).or_default();
-            let overlaps = |range: Pool| {
-                self.odd.values().flatten().any(|odd| odd.contains(range) || range.contains(*odd))
+            let overlapping = |range: &str| {
+                let range = Pool::parse(range)?;
+                self.odd.values().flatten().find(|odd| odd.contains(range) || range.contains(**odd))
             };
             let is_free = |range: &str| {
-                !self.ranges.contains(range) && !is_taken(range) && !Pool::parse(range).is_some_and(overlaps)
+                !self.ranges.contains(range) && !is_taken(range) && overlapping(range).is_none()
             };
             if let Some(used) = addresses.iter().filter_map(|one| pool.range_of(one)).find(|one| is_free(one))
             {
                 ranges.push(used);
                 continue;
             }
-            let (at, range) = pool.ranges(*from).find(|(_, range)| is_free(range))?;
-            *from = at;
+            let range = loop {
+                let range = pool.range_at(*from)?;
+                if is_free(&range) {
+                    break range;
+                }
+                // A range of another size can cover too many positions to try each.
+                let covered =
+                    overlapping(&range).map_or(0, |odd| pool.node_prefix.saturating_sub(odd.prefix));
+                *from = (*from | 1_u128.checked_shl(covered)?.saturating_sub(1)).checked_add(1)?;
+            };
             ranges.push(range);
         }
         self.ranges.extend(ranges.clone());
@@ -175,7 +187,8 @@ impl AssignedRanges {
     }
 }
 
-struct Ipam {
+/// Assigns the ranges. The lifecycle controller asks it for those of a new node.
+pub(crate) struct Ipam {
     client: Client,
     recorder: Recorder,
     nodes: Cache<Node>,
@@ -185,9 +198,20 @@ struct Ipam {
     assigned: Arc<Mutex<AssignedRanges>>,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>, cidrs: &[String]) {
+pub(crate) fn start(
+    starter: &mut Starter<'_>,
+    (pods, nodes): (&Cache<Pod>, &Cache<Node>),
+    cidrs: &[String],
+    has_lifecycle: bool,
+) -> Arc<Ipam> {
     let queue = Queue::new();
-    let pools: Vec<Pool> = cidrs.iter().filter_map(|cidr| Pool::parse(cidr)).collect();
+    let named: Vec<(String, Pool)> = cidrs
+        .iter()
+        .filter_map(|cidr| Some((cidr.clone(), Pool::divided(cidr, &starter.settings)?)))
+        .collect();
+    let pools: Vec<Pool> = named.iter().map(|(_, pool)| *pool).collect();
+    export(&starter.metrics, named, nodes.clone());
+    let pause = if has_lifecycle { LIFECYCLE_PAUSE } else { Duration::ZERO };
     let assigned = Arc::<Mutex<AssignedRanges>>::default();
     let (changed, known, observed) = (queue.clone(), pools.clone(), assigned.clone());
     nodes.on_change(move |change| {
@@ -200,12 +224,15 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<
         if let Some(old) = change.old.filter(is_deleted) {
             assigned.reserve(&key.name, &old.spec.pod_cidrs);
         }
-        // From here on, the cache shows that the ranges are taken.
-        if !ranges.is_empty() && assigned.deleted.contains_key(&key.name) {
+        // From here on, the cache shows which ranges the node has. Another client may have given it others.
+        let has_others = assigned.by_node.get(&key.name).is_some_and(|own| own != ranges);
+        if !ranges.is_empty() && (has_others || assigned.deleted.contains_key(&key.name)) {
             assigned.release(&key.name);
         }
         drop(assigned);
-        changed.add(key);
+        if ranges.is_empty() {
+            changed.add_after(key, pause);
+        }
     });
     let client = starter.client("node-controller");
     let controller = Arc::new(Ipam {
@@ -217,8 +244,25 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<
         pools,
         assigned,
     });
-    // One worker, so that two nodes do not get the same range.
-    starter.work(controller, queue, 1, vec![nodes.synced(), pods.synced()]);
+    starter.work(Arc::clone(&controller), queue, 1, vec![nodes.synced(), pods.synced()]);
+    controller
+}
+
+fn export(metrics: &Metrics, pools: Vec<(String, Pool)>, nodes: Cache<Node>) {
+    // The number of ranges with this prefix in the pool.
+    let parts = |pool: &Pool, prefix: u32| (f64::from(prefix) - f64::from(pool.prefix)).exp2();
+    let sizes: Vec<_> =
+        pools.iter().map(|(name, pool)| (vec![name.clone()], parts(pool, pool.node_prefix))).collect();
+    metrics.gauge(&RANGES_MAX, move || sizes.clone());
+    metrics.gauge(&RANGES_USED, move || {
+        let nodes = nodes.all();
+        let ranges = || nodes.iter().flat_map(|node| &node.spec.pod_cidrs).filter_map(|one| Pool::parse(one));
+        let used = |pool: &Pool| {
+            let within = ranges().filter(|range| pool.contains(*range));
+            within.fold(0.0, |sum, range| sum + parts(pool, range.prefix).recip())
+        };
+        pools.iter().map(|(name, pool)| (vec![name.clone()], used(pool))).collect()
+    });
 }
 
 impl Reconcile for Ipam {
@@ -238,25 +282,43 @@ impl Reconcile for Ipam {
             }
             return Ok(Next::Change);
         };
-        if !node.spec.pod_cidrs.is_empty() || !node.spec.pod_cidr.is_empty() || self.pools.is_empty() {
+        if !self.needs_ranges(&node) {
             return Ok(Next::Change);
         }
-        let Some(ranges) = self.ranges_for(&node) else {
-            let text = format!("Node {} status is now: CIDRNotAvailable", key.name);
-            let regarding = Regarding::new(&resources::NODES, &node.metadata);
-            self.recorder.event(regarding, Severity::Normal, "CIDRNotAvailable", text);
+        let Some(spec) = self.missing_spec(&node) else {
+            self.event(&node, "CIDRNotAvailable");
             return Ok(Next::After(FULL_PAUSE));
         };
-        let patch = json!({
-            "metadata": { "uid": node.metadata.uid },
-            "spec": { "podCIDR": ranges[0], "podCIDRs": ranges },
-        });
-        self.client.patch(&resources::NODES, ("", &key.name, ""), PatchKind::Strategic, &patch).await?;
-        Ok(Next::Change)
+        let patch = json!({ "metadata": { "uid": node.metadata.uid }, "spec": spec });
+        match self.client.patch(&resources::NODES, ("", &key.name, ""), PatchKind::Strategic, &patch).await {
+            Err(error) if !failure::is_not_found(&error) => {
+                self.event(&node, "CIDRAssignmentFailed");
+                Err(error)
+            }
+            _ => Ok(Next::Change),
+        }
     }
 }
 
 impl Ipam {
+    /// The fields of the node's spec with its new ranges. `None` if it needs none, or if none is free. The ranges stay
+    /// reserved for the node, whether or not a write succeeds.
+    pub(super) fn missing_spec(&self, node: &Node) -> Option<Value> {
+        let ranges = self.needs_ranges(node).then(|| self.ranges_for(node))??;
+        Some(json!({ "podCIDR": ranges[0], "podCIDRs": ranges }))
+    }
+
+    fn needs_ranges(&self, node: &Node) -> bool {
+        let has_ranges = !node.spec.pod_cidrs.is_empty() || !node.spec.pod_cidr.is_empty();
+        !has_ranges && !node.metadata.deleting() && !self.pools.is_empty()
+    }
+
+    fn event(&self, node: &Node, reason: &str) {
+        let text = format!("Node {} status is now: {reason}", node.metadata.name);
+        let regarding = Regarding::new(&resources::NODES, &node.metadata);
+        self.recorder.event(regarding, Severity::Normal, reason, text);
+    }
+
     fn ranges_for(&self, node: &Node) -> Option<Vec<String>> {
         let name = node.metadata.name.as_str();
         let pods = self.pods.group(&on_node(name));
@@ -275,8 +337,12 @@ fn lock(assigned: &Mutex<AssignedRanges>) -> std::sync::MutexGuard<'_, AssignedR
 mod tests {
     use super::*;
 
+    fn pool(cidr: &str) -> Pool {
+        Pool::divided(cidr, &Settings::default()).unwrap()
+    }
+
     fn check(cidrs: &[&str], taken: &[&str], expect: Option<&[&str]>) {
-        let pools: Vec<Pool> = cidrs.iter().filter_map(|cidr| Pool::parse(cidr)).collect();
+        let pools: Vec<Pool> = cidrs.iter().map(|cidr| pool(cidr)).collect();
         let expect =
             expect.map(|ranges| ranges.iter().map(|range| (*range).to_owned()).collect::<Vec<String>>());
         let (mut assigned, is_taken) = (AssignedRanges::default(), |range: &str| taken.contains(&range));
@@ -300,8 +366,18 @@ mod tests {
     }
 
     #[test]
+    fn the_size_of_a_range_is_a_setting_that_can_change() {
+        let settings = Settings { node_prefix_v4: 23, node_prefix_v6: 112, ..Settings::default() };
+        let pools = ["10.244.0.0/16", "fd00::/56"].map(|cidr| Pool::divided(cidr, &settings).unwrap());
+        let mut assigned = AssignedRanges::default();
+        assigned.observe("old", &pools, &["10.244.1.0/24".to_owned(), "fd00::/64".to_owned()]);
+        let ranges = assigned.allocate(("a", &[]), &pools, &|_| false);
+        assert_eq!(ranges.unwrap(), ["10.244.2.0/23", "fd00:0:0:1::/112"]);
+    }
+
+    #[test]
     fn a_node_gets_the_range_of_its_pods_if_that_is_free() {
-        let pools = ["10.244.0.0/16", "fd00:10:244::/56"].map(|cidr| Pool::parse(cidr).unwrap());
+        let pools = ["10.244.0.0/16", "fd00:10:244::/56"].map(pool);
         let addresses = ["192.168.0.1", "10.244.7.9", "fd00:10:244:3::5"];
         let ranges = |taken: &str| {
             AssignedRanges::default().allocate(("a", &addresses), &pools, &|range| range == taken)

@@ -9,31 +9,32 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use runtime::{
-    Cache, Client, DeleteOptions, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity,
-    Source, View as _, failure,
+    Cache, Client, DeleteOptions, Key, Metadata, Next, PatchKind, Queue, Reconcile, Recorder, Regarding,
+    Severity, Source, View as _, failure,
 };
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use values::time;
 
-use super::enrollment;
 use super::eviction::TolerationTimers;
-use super::health::{self, Pace, Plan, Readiness, View};
+use super::health::{self, Plan, Readiness, View};
+use super::ipam::Ipam;
+use super::zones::{self, NodeCount, Pace, Zones};
+use super::{enrollment, metrics};
+use crate::metrics::{Family, real};
 use crate::uptime::Uptime;
 use crate::views::node::Taint;
 use crate::views::pod::on_node;
 use crate::views::{Lease, Node, Pod};
-use crate::{Starter, resources};
+use crate::{Metrics, Starter, resources};
 
-/// Shortest time between two nodes of a zone whose pods are evicted, as upstream.
-const EVICTION_PAUSE: Duration = Duration::from_secs(10);
-/// The same in a large zone in which most nodes are not ready.
-const EVICTION_PAUSE_SLOW: Duration = Duration::from_secs(100);
 /// Time for which the other nodes must permit an eviction before it begins, so that nodes which fail or return
 /// together are judged together. Upstream judges all nodes every five seconds.
 const JUDGEMENT_PAUSE: Duration = Duration::from_secs(2);
 /// Longest pause after a failure. The timers of a node are not looked at during it.
 const RETRY_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for the cache to show a write of this controller.
+const LAG_MAX: Duration = Duration::from_secs(5);
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The reason why the pods of a node are not evicted yet.
@@ -47,11 +48,14 @@ enum EvictionHold {
 }
 
 /// The node of a zone whose eviction began last, and when.
-type Turns = BTreeMap<(String, String), (String, Instant)>;
+type Turns = BTreeMap<String, (String, Instant)>;
+
+type Outcome = Result<(), kube::Error>;
 
 /// The last sign of life of a node.
 #[derive(Debug, Clone, PartialEq)]
 struct Report {
+    uid: String,
     /// Renewal of its lease, and heartbeat of its condition `Ready`.
     times: (Option<Timestamp>, Option<Timestamp>),
     /// When it arrived, on a clock that cannot be set.
@@ -62,6 +66,8 @@ struct Report {
     are_pods_marked: bool,
     /// Since when the other nodes permit the eviction of its pods.
     evictable_since: Option<Instant>,
+    /// The position and the time of the last write of the node.
+    written: Option<(u64, Instant)>,
 }
 
 struct Lifecycle {
@@ -76,26 +82,33 @@ struct Lifecycle {
     /// By name of the node. Nodes without a NoExecute taint have no entry.
     waits: Mutex<BTreeMap<String, TolerationTimers>>,
     turns: Mutex<Turns>,
+    zones: Arc<Mutex<Zones>>,
+    /// If it runs, the first write of a node contains its ranges.
+    ipam: Option<Arc<Ipam>>,
     /// Time without a report after which a node is not ready.
     grace: SignedDuration,
+    startup_grace: SignedDuration,
     uptime: Uptime,
+    metrics: Metrics,
 }
 
 pub(crate) fn start(
     starter: &mut Starter<'_>,
-    pods: &Cache<Pod>,
-    nodes: &Cache<Node>,
+    (pods, nodes): (&Cache<Pod>, &Cache<Node>),
     grace: SignedDuration,
+    ipam: Option<Arc<Ipam>>,
 ) {
     let queue = Queue::with_retry_max(RETRY_MAX);
     let leases = Cache::<Lease>::new();
     let changed = queue.clone();
-    let others = nodes.clone();
+    let zones = Arc::new(Mutex::new(Zones::new(starter.settings)));
+    export(&starter.metrics, &zones);
+    let (others, counted) = (nodes.clone(), Arc::clone(&zones));
     nodes.on_change(move |change| {
-        changed.add(change.latest().metadata().key());
-        // Whether pods may be evicted from a node depends on how many other nodes are not ready.
-        let [old, new] = [change.old, change.new].map(|node| health::standing(node?));
-        if old != new {
+        let (key, new) = (change.latest().metadata().key(), change.new.map(Arc::as_ref));
+        let has_new_pace = counted.lock().unwrap_or_else(PoisonError::into_inner).observe(&key.name, new);
+        changed.add(key);
+        if has_new_pace {
             for node in others.group(Node::NOT_READY) {
                 changed.add(node.metadata().key());
             }
@@ -127,10 +140,28 @@ pub(crate) fn start(
         reports: Mutex::default(),
         waits: Mutex::default(),
         turns: Mutex::default(),
+        zones,
+        ipam,
         grace,
+        startup_grace: starter.settings.node_startup_grace,
+        metrics: starter.metrics.clone(),
         uptime: starter.uptime.clone(),
     });
     starter.work(controller, queue, 4, vec![nodes.synced(), pods.synced(), leases.synced()]);
+}
+
+fn export(metrics: &Metrics, zones: &Arc<Mutex<Zones>>) {
+    let gauge = |family: &'static Family, value: fn(NodeCount) -> f64| {
+        let zones = Arc::clone(zones);
+        metrics.gauge(family, move || {
+            let zones = zones.lock().unwrap_or_else(PoisonError::into_inner);
+            zones.counts().iter().map(|(zone, count)| (vec![zone.clone()], value(*count))).collect()
+        });
+    };
+    gauge(&metrics::ZONE_SIZE, |count| real(count.total));
+    gauge(&metrics::ZONE_UNHEALTHY, |count| real(count.down));
+    gauge(&metrics::ZONE_HEALTH, |count| 100.0 * real(count.total - count.down) / real(count.total));
+    metrics.count(&metrics::TAINT_DELETIONS, &[], 0);
 }
 
 impl Reconcile for Lifecycle {
@@ -141,31 +172,39 @@ impl Reconcile for Lifecycle {
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let now = runtime::clock::now();
         let Some(node) = self.nodes.get(key) else {
-            self.lock().remove(&key.name);
-            self.waits.lock().unwrap_or_else(PoisonError::into_inner).remove(&key.name);
+            self.forget(&key.name);
             return Ok(Next::Change);
         };
         if !self.lock().contains_key(&key.name) {
             let text = format!("Node {0} event: Registered Node {0} in Controller", key.name);
             self.node_event(&node, "RegisteredNode", text);
+            self.metrics.count(&metrics::NODE_EVICTIONS, &[&zones::zone(&node)], 0);
         }
         let report = self.report(&node, now);
+        // A plan from the state before the last write would repeat that write, and end in a conflict.
+        if let Some((position, at)) = report.written
+            && node.metadata.position() < position
+            && at.elapsed() < LAG_MAX
+        {
+            return Ok(Next::After(LAG_MAX.saturating_sub(at.elapsed())));
+        }
         let hold = self.hold(&node);
         let view = View {
             node: &node,
             reported: report.at,
             grace: self.grace,
+            startup_grace: self.startup_grace,
             may_evict: hold == EvictionHold::No,
             now,
         };
         let plan = health::plan(&view);
         let version = self.write_conditions(&node, &plan).await?;
         // From here on, a step that fails does not prevent those that do not depend on it.
-        let tainted = self.write_taints(&key.name, &plan, version).await;
+        let (tainted, enrolled) = self.write_node(&node, &plan, &version).await;
         let marked = self.mark_pods(&node, &plan, &report).await;
         tainted?;
         let evicted = self.evict(&key.name, plan.taints.as_deref().unwrap_or(&node.spec.taints)).await;
-        self.enroll(&node).await.and(marked)?;
+        enrolled.and(marked)?;
         let turn = match hold {
             EvictionHold::Until(at) => Some(at - Instant::now()),
             EvictionHold::No | EvictionHold::ForCluster => None,
@@ -177,10 +216,14 @@ impl Reconcile for Lifecycle {
 }
 
 impl Lifecycle {
-    async fn enroll(&self, node: &Node) -> Result<(), kube::Error> {
-        let Some(patch) = enrollment::patch(&node.metadata, self.nodes.count()) else { return Ok(()) };
-        let path = ("", node.metadata.name.as_str(), "");
-        self.client.patch(&resources::NODES, path, PatchKind::Merge, &patch).await.map(drop)
+    /// Forgets a deleted node.
+    fn forget(&self, name: &str) {
+        self.waits.lock().unwrap_or_else(PoisonError::into_inner).remove(name);
+        let Some(report) = self.lock().remove(name) else { return };
+        let metadata = Metadata { name: name.to_owned(), uid: report.uid, ..Metadata::default() };
+        let text = format!("Node {name} event: Removing Node {name} from Controller");
+        let regarding = Regarding::new(&resources::NODES, &metadata);
+        self.recorder.event(regarding, Severity::Normal, "RemovingNode", text);
     }
 
     fn node_event(&self, node: &Node, reason: &'static str, text: String) {
@@ -200,11 +243,13 @@ impl Lifecycle {
         );
         let mut all = self.lock();
         let report = all.entry(node.metadata.name.clone()).or_insert_with(|| Report {
+            uid: node.metadata.uid.clone(),
             times,
             arrived: Instant::now(),
             at: now,
             are_pods_marked: health::readiness(node) == Readiness::NotReady,
             evictable_since: None,
+            written: None,
         });
         // The deletion of the lease is no sign of life.
         let is_new = |new: Option<Timestamp>, old| new.is_some() && new != old;
@@ -212,6 +257,7 @@ impl Lifecycle {
             report.arrived = Instant::now();
         }
         report.times = times;
+        report.uid.clone_from(&node.metadata.uid);
         report.at = now - self.uptime.elapsed(report.arrived);
         report.clone()
     }
@@ -223,19 +269,64 @@ impl Lifecycle {
             return Ok(version.clone());
         }
         let patch = json!({ "metadata": { "resourceVersion": version }, "status": { "conditions": plan.conditions } });
-        let path = ("", name, "status");
-        let written = self.client.patch(&resources::NODES, path, PatchKind::Strategic, &patch).await?;
+        let written = self.patch_node(name, "status", PatchKind::Strategic, &patch).await?;
         if node.is_ready() {
             self.node_event(node, "NodeNotReady", format!("Node {name} status is now: NodeNotReady"));
         }
-        Ok(written.metadata.resource_version)
+        Ok(written)
     }
 
-    /// The taints have the resource version as a precondition, because all of them are replaced.
-    async fn write_taints(&self, name: &str, plan: &Plan, version: String) -> Result<(), kube::Error> {
-        let Some(taints) = &plan.taints else { return Ok(()) };
-        let patch = json!({ "metadata": { "resourceVersion": version }, "spec": { "taints": taints } });
-        self.client.patch(&resources::NODES, ("", name, ""), PatchKind::Merge, &patch).await.map(drop)
+    /// Writes the taints, and the labels, annotation and ranges that every node gets, with one request. Returns the outcome
+    /// for the taints, which are written alone if that request fails, and the outcome for the rest.
+    async fn write_node(&self, node: &Node, plan: &Plan, version: &str) -> (Outcome, Outcome) {
+        let mut rest = enrollment::patch(&node.metadata, self.nodes.count());
+        if let Some(ranges) = self.ipam.as_ref().and_then(|ipam| ipam.missing_spec(node)) {
+            rest.get_or_insert_with(|| json!({ "metadata": { "uid": node.metadata.uid } }))["spec"] = ranges;
+        }
+        let mut enrolled = Ok(());
+        if let Some(rest) = rest {
+            match self.write_taints(node, plan, version, rest).await {
+                Ok(()) => return (Ok(()), Ok(())),
+                Err(error) if plan.taints.is_some() && failure::is_conflict(&error) => {
+                    return (Err(error), Ok(()));
+                }
+                Err(error) => enrolled = Err(error),
+            }
+        }
+        if plan.taints.is_none() {
+            return (Ok(()), enrolled);
+        }
+        (self.write_taints(node, plan, version, json!({})).await, enrolled)
+    }
+
+    /// Adds the planned taints to a patch and sends it. They have the resource version as a precondition, because all of them
+    /// are replaced.
+    async fn write_taints(&self, node: &Node, plan: &Plan, version: &str, mut patch: Value) -> Outcome {
+        if let Some(taints) = &plan.taints {
+            patch["metadata"]["resourceVersion"] = version.into();
+            patch["spec"]["taints"] = json!(taints);
+        }
+        self.patch_node(&node.metadata.name, "", PatchKind::Merge, &patch).await?;
+        if plan.taints.as_deref().is_some_and(health::is_evicting) && !health::is_evicting(&node.spec.taints)
+        {
+            self.metrics.count(&metrics::NODE_EVICTIONS, &[&zones::zone(node)], 1);
+        }
+        Ok(())
+    }
+
+    /// Returns the new resource version.
+    async fn patch_node(
+        &self,
+        name: &str,
+        part: &str,
+        kind: PatchKind,
+        patch: &Value,
+    ) -> Result<String, kube::Error> {
+        let written = self.client.patch(&resources::NODES, ("", name, part), kind, patch).await?.metadata;
+        if let Some(report) = self.lock().get_mut(name) {
+            report.written = Some((written.position(), Instant::now()));
+        }
+        Ok(written.resource_version)
     }
 
     /// Whether the eviction of the node's pods must wait. Only stored conditions count: a node that has just fallen
@@ -243,22 +334,21 @@ impl Lifecycle {
     fn hold(&self, node: &Node) -> EvictionHold {
         // Nearly every call is for the heartbeat of a healthy node, which does not depend on the other nodes.
         let has_failed = node.condition("Ready").is_some() && !node.is_ready();
-        let pace = has_failed.then(|| health::pace(node, self.nodes.all().iter().map(Arc::as_ref)));
+        let zone = if has_failed { zones::zone(node) } else { String::new() };
+        let pace = has_failed.then(|| self.zones().pace(&zone));
         let (name, now) = (node.metadata.name.as_str(), Instant::now());
         let mut reports = self.lock();
         let Some(report) = reports.get_mut(name) else { return EvictionHold::ForCluster };
         let since = report.evictable_since.take().unwrap_or(now);
         let pause = match pace {
             None | Some(Pace::Cancelled) => return EvictionHold::ForCluster,
-            Some(_) if health::is_evicting(node) => return EvictionHold::No,
+            Some(_) if health::is_evicting(&node.spec.taints) => return EvictionHold::No,
             Some(Pace::Stopped) => return EvictionHold::ForCluster,
-            Some(Pace::Slow) => EVICTION_PAUSE_SLOW,
-            Some(Pace::Normal) => EVICTION_PAUSE,
+            Some(Pace::Every(pause)) => pause,
         };
         report.evictable_since = Some(since);
         drop(reports);
-        let (region, zone) = health::zone(node);
-        let zone = (region.to_owned(), zone.to_owned());
+        let longest = self.zones().longest_pause();
         let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
         // A node keeps its turn if the write of its taint fails.
         let turn =
@@ -267,7 +357,7 @@ impl Lifecycle {
         if now < at {
             return EvictionHold::Until(at);
         }
-        turns.retain(|_, (_, began)| now - *began < EVICTION_PAUSE_SLOW);
+        turns.retain(|_, (_, began)| now - *began < longest);
         turns.insert(zone, (name.to_owned(), now));
         EvictionHold::No
     }
@@ -330,14 +420,14 @@ impl Lifecycle {
         }
         self.waits.lock().unwrap_or_else(PoisonError::into_inner).insert(node.to_owned(), waits);
         let mut outcome = Ok(());
-        for (pod, _) in ends.iter().filter(|(_, at)| *at <= now) {
-            outcome = outcome.and(self.evict_one(pod).await);
+        for (pod, due) in ends.iter().filter(|(_, at)| *at <= now) {
+            outcome = outcome.and(self.evict_one(pod, *due).await);
         }
         outcome?;
         Ok(ends.into_iter().filter(|(_, at)| *at > now).map(|(_, at)| at - now).min())
     }
 
-    async fn evict_one(&self, pod: &Pod) -> Result<(), kube::Error> {
+    async fn evict_one(&self, pod: &Pod, due: Instant) -> Result<(), kube::Error> {
         let key = pod.metadata.key();
         self.taint_event(pod, format!("Marking for deletion Pod {key}"));
         let condition = json!({
@@ -351,9 +441,13 @@ impl Lifecycle {
         self.patch_pod(pod, json!({ "uid": pod.metadata.uid }), condition).await?;
         let options = DeleteOptions::of(&pod.metadata.uid);
         match self.client.delete(&resources::PODS, &key.namespace, &key.name, &options).await {
-            Err(error) if !failure::is_not_found(&error) => Err(error),
-            _ => Ok(()),
+            Err(error) if failure::is_not_found(&error) => return Ok(()),
+            answer => answer?,
         }
+        self.metrics.count(&metrics::TAINT_DELETIONS, &[], 1);
+        let delay = due.elapsed().as_secs_f64();
+        self.metrics.observe(&metrics::TAINT_DELAY, &metrics::TAINT_DELAY_BOUNDS, &[], delay);
+        Ok(())
     }
 
     fn taint_event(&self, pod: &Pod, text: String) {
@@ -369,6 +463,10 @@ impl Lifecycle {
             Err(error) if !failure::is_not_found(&error) => Err(error),
             _ => Ok(()),
         }
+    }
+
+    fn zones(&self) -> std::sync::MutexGuard<'_, Zones> {
+        self.zones.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Report>> {

@@ -9,6 +9,8 @@ mod gc;
 mod health;
 mod ipam;
 mod lifecycle;
+mod metrics;
+mod zones;
 
 pub(crate) use self::gc::start as start_pod_gc;
 pub(crate) use self::ipam::start as start_ipam;

@@ -46,9 +46,17 @@ impl Taint {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct NodeStatus {
+    pub(crate) allocatable: Allocatable,
     pub(crate) conditions: Vec<Condition>,
     pub(crate) volumes_in_use: Vec<String>,
     pub(crate) volumes_attached: Vec<serde_json::Value>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Allocatable {
+    /// A quantity, or null.
+    pub(crate) cpu: serde_json::Value,
 }
 
 impl Node {

@@ -1,0 +1,44 @@
+//! The limits and rates of the controllers that an administrator can change.
+//!
+//! Upstream: `cmd/kube-controller-manager/app/options`.
+
+use jiff::SignedDuration;
+
+/// The defaults are upstream's.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Settings {
+    /// Time that a new node has for its first report.
+    pub node_startup_grace: SignedDuration,
+    /// Failed nodes of a zone per second whose pods are evicted. With zero, none are.
+    pub node_eviction_rate: f64,
+    /// The same in a large zone that is disrupted.
+    pub secondary_node_eviction_rate: f64,
+    /// A zone with more nodes is large. No eviction begins in a disrupted zone that is not.
+    pub large_zone_size: usize,
+    /// A zone is disrupted if at least three nodes, and at least this share of them, are not ready.
+    pub unhealthy_zone_share: f64,
+    /// Length of the prefix of a node's range of IPv4 addresses.
+    pub node_prefix_v4: u32,
+    /// The same for IPv6.
+    pub node_prefix_v6: u32,
+    /// Number of terminal pods that are kept. With zero, all are.
+    pub terminal_pods_max: usize,
+    /// Whether a volume stays attached to an unhealthy node that has not unmounted it in time.
+    pub disable_force_detach: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        Settings {
+            node_startup_grace: SignedDuration::from_secs(60),
+            node_eviction_rate: 0.1,
+            secondary_node_eviction_rate: 0.01,
+            large_zone_size: 50,
+            unhealthy_zone_share: 0.55,
+            node_prefix_v4: 24,
+            node_prefix_v6: 64,
+            terminal_pods_max: 12_500,
+            disable_force_detach: false,
+        }
+    }
+}

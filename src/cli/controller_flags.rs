@@ -1,0 +1,94 @@
+//! Flags for the limits and rates of the controllers, with the names of upstream's kube-controller-manager.
+
+use clap::{Args, value_parser};
+use jiff::SignedDuration;
+
+#[derive(Debug, Args)]
+pub(super) struct ControllerFlags {
+    /// Time that a new node has for its first report.
+    #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = duration)]
+    node_startup_grace_period: SignedDuration,
+    /// Failed nodes of a zone per second whose pods are evicted; with 0, none are.
+    #[arg(long, default_value = "0.1", value_name = "RATE", value_parser = rate)]
+    node_eviction_rate: f64,
+    /// The rate of evictions in a large zone that is unhealthy.
+    #[arg(long, default_value = "0.01", value_name = "RATE", value_parser = rate)]
+    secondary_node_eviction_rate: f64,
+    /// A zone with more nodes is large. No eviction begins in an unhealthy zone that is not.
+    #[arg(long, default_value = "50", value_name = "NODES")]
+    large_cluster_size_threshold: usize,
+    /// A zone is unhealthy if at least three nodes, and at least this share of them, are not ready.
+    #[arg(long, default_value = "0.55", value_name = "SHARE", value_parser = share)]
+    unhealthy_zone_threshold: f64,
+    /// Prefix length of the IPv4 range that a new node gets for its pods, from 16 to 28.
+    #[arg(long, default_value = "24", value_name = "BITS", value_parser = value_parser!(u32).range(16..=28))]
+    node_cidr_mask_size_ipv4: u32,
+    /// Prefix length of the IPv6 range that a new node gets for its pods, from 56 to 120.
+    #[arg(long, default_value = "64", value_name = "BITS", value_parser = value_parser!(u32).range(56..=120))]
+    node_cidr_mask_size_ipv6: u32,
+    /// Number of pods that have ended beyond which the oldest are deleted; with 0, none are.
+    #[arg(long, default_value = "12500", value_name = "PODS")]
+    terminated_pod_gc_threshold: usize,
+    /// Keep a volume attached to an unhealthy node that has not unmounted it after six minutes.
+    #[arg(long)]
+    disable_force_detach_on_timeout: bool,
+}
+
+impl ControllerFlags {
+    pub(super) fn settings(&self) -> controllers::Settings {
+        controllers::Settings {
+            node_startup_grace: self.node_startup_grace_period,
+            node_eviction_rate: self.node_eviction_rate,
+            secondary_node_eviction_rate: self.secondary_node_eviction_rate,
+            large_zone_size: self.large_cluster_size_threshold,
+            unhealthy_zone_share: self.unhealthy_zone_threshold,
+            node_prefix_v4: self.node_cidr_mask_size_ipv4,
+            node_prefix_v6: self.node_cidr_mask_size_ipv6,
+            terminal_pods_max: self.terminated_pod_gc_threshold,
+            disable_force_detach: self.disable_force_detach_on_timeout,
+        }
+    }
+}
+
+fn duration(text: &str) -> Result<SignedDuration, &'static str> {
+    let is_usable = |time: &SignedDuration| time.is_positive() && time.as_hours() < 24 * 365;
+    text.parse().ok().filter(is_usable).ok_or("it must be a positive time of less than a year, such as 60s")
+}
+
+fn rate(text: &str) -> Result<f64, &'static str> {
+    let is_usable = |rate: &f64| rate.is_finite() && *rate >= 0.0;
+    text.parse().ok().filter(is_usable).ok_or("it must be a number that is not negative, such as 0.1")
+}
+
+fn share(text: &str) -> Result<f64, &'static str> {
+    rate(text).ok().filter(|share| *share <= 1.0).ok_or("it must be a number from 0 to 1")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::{Command, FromArgMatches as _};
+
+    fn read(flags: &str) -> Option<controllers::Settings> {
+        let command = ControllerFlags::augment_args(Command::new("test").no_binary_name(true));
+        let matches = command.try_get_matches_from(flags.split_whitespace()).ok()?;
+        Some(ControllerFlags::from_arg_matches(&matches).ok()?.settings())
+    }
+
+    #[test]
+    fn the_flags_of_the_controllers_have_upstreams_defaults_and_refuse_unusable_values() {
+        let default = controllers::Settings::default();
+        assert_eq!(read(""), Some(default));
+        let changed = controllers::Settings { node_eviction_rate: 0.0, node_prefix_v4: 26, ..default };
+        assert_eq!(read("--node-eviction-rate=0 --node-cidr-mask-size-ipv4=26"), Some(changed));
+        for flag in [
+            "--node-eviction-rate=-1",
+            "--secondary-node-eviction-rate=NaN",
+            "--unhealthy-zone-threshold=55",
+            "--node-cidr-mask-size-ipv4=31",
+            "--node-startup-grace-period=0s",
+        ] {
+            assert_eq!(read(flag), None, "{flag}");
+        }
+    }
+}
