@@ -354,6 +354,25 @@ mod tests {
     }
 
     #[test]
+    fn locks_and_deleted_objects_get_no_slice() {
+        let (mut lock, mut deleted) = (endpoints(json!({}), subset()), endpoints(json!({}), subset()));
+        lock.metadata.annotations.insert(LEADER.to_owned(), String::new());
+        deleted.metadata.deletion_timestamp = Some(jiff::Timestamp::UNIX_EPOCH);
+        for endpoints in [lock, deleted] {
+            assert_eq!(plan(Some(&endpoints), Some(&plain()), &[]), Plan::default());
+        }
+    }
+
+    #[test]
+    fn the_annotations_of_users_are_copied() {
+        let mut endpoints = endpoints(json!({}), subset());
+        endpoints.metadata.annotations =
+            ["own", TRIGGER_TIME, LAST_APPLIED].map(|name| (name.to_owned(), "x".to_owned())).into();
+        let plan = plan(Some(&endpoints), Some(&plain()), &[]);
+        assert_eq!(created(&plan)[0]["metadata"]["annotations"], json!({ "own": "x" }));
+    }
+
+    #[test]
     fn a_slice_is_updated_when_the_ports_change() {
         let old = endpoints(
             json!({}),

@@ -2,8 +2,10 @@
 //!
 //! Upstream: `pkg/controller/endpointslice`, `pkg/controller/endpoint`, `pkg/controller/endpointslicemirroring`.
 
+mod hints;
 mod mirror;
 mod ports;
+mod report;
 mod slices;
 mod subsets;
 mod trigger;
@@ -12,7 +14,7 @@ mod trigger;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api_objects::selector::includes;
@@ -22,6 +24,8 @@ use runtime::{
     Severity, Source, View as _, failure,
 };
 
+use self::hints::{ZoneCpus, ZoneShares};
+use self::report::Reporter;
 use self::trigger::Triggers;
 use crate::views::service::{SERVICE_NAME, slices_of};
 use crate::views::{EndpointSlice, Endpoints, Node, Pod, Service, WithTree};
@@ -66,12 +70,24 @@ fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<Wit
             }
         }
     });
+    let cpus = Arc::<Mutex<ZoneCpus>>::default();
+    let (shifted, counted, services) = (queue.clone(), Arc::clone(&cpus), sources.services.clone());
+    sources.nodes.on_change(move |change| {
+        let (name, new) = (&change.latest().metadata.name, change.new.map(Arc::as_ref));
+        if counted.lock().unwrap_or_else(PoisonError::into_inner).observe(name, new) {
+            services
+                .group(Service::ZONE_HINTS)
+                .iter()
+                .for_each(|service| shifted.add(service.metadata.key()));
+        }
+    });
     let client = starter.client("endpointslice-controller");
     let recorder = starter.recorder(&client, "endpoint-slice-controller");
     let controller = Arc::new(SliceController {
         writer: SliceWriter { client, written: Expectations::default() },
         triggers: Triggers::default(),
-        recorder,
+        reporter: Reporter::new(starter.metrics.clone(), recorder, slices.clone()),
+        cpus,
         sources: sources.clone(),
         slices: slices.clone(),
     });
@@ -218,7 +234,8 @@ fn services_of(change: &Change<'_, Pod>, services: &Cache<Service>) -> Vec<Key> 
 struct SliceController {
     writer: SliceWriter,
     triggers: Triggers,
-    recorder: Recorder,
+    reporter: Reporter,
+    cpus: Arc<Mutex<ZoneCpus>>,
     sources: Sources,
     slices: Cache<WithTree<EndpointSlice>>,
 }
@@ -232,12 +249,15 @@ impl Reconcile for SliceController {
         let Some(service) = self.sources.services.get(key) else {
             self.writer.written.forget(key);
             self.triggers.forget(key);
+            self.reporter.forget(key);
             return Ok(Next::Change);
         };
         if !service.selects() {
+            self.reporter.forget(key);
             return Ok(Next::Change);
         }
         if !self.writer.written.satisfied(key, &self.slices, runtime::clock::now()) {
+            self.reporter.synced("stale");
             return Ok(Next::After(LAG_PAUSE));
         }
         let pods = self.sources.selected_pods(&service);
@@ -247,25 +267,46 @@ impl Reconcile for SliceController {
             service: &service,
             pods: &pods,
             zones: &self.sources.zones(&pods),
+            shares: &self.shares(&service),
             slices: &slices,
             trigger: self.triggers.next(&service, &pods),
         };
-        for action in slices::plan(&view) {
-            if let Err(error) = self.writer.execute(key, action).await {
-                if failure::is_namespace_terminating(&error) {
-                    return Ok(Next::Change);
-                }
-                if is_outdated(&error) {
-                    return Ok(Next::Retry);
-                }
+        let plans = slices::plan(&view);
+        self.reporter.planned(&service, &plans);
+        let mut outcome = Ok(());
+        for plan in &plans {
+            outcome = outcome.and(self.execute(key, &plan.actions).await);
+        }
+        let (result, next) = match outcome {
+            Ok(()) => ("success", Ok(Next::Change)),
+            Err(error) if failure::is_namespace_terminating(&error) => ("success", Ok(Next::Change)),
+            Err(error) if is_outdated(&error) => ("stale", Ok(Next::Retry)),
+            Err(error) => {
                 let text =
                     format!("Error updating Endpoint Slices for Service {key}: {}", failure::message(&error));
-                let regarding = Regarding::new(&resources::SERVICES, &service.metadata);
-                self.recorder.event(regarding, Severity::Warning, "FailedToUpdateEndpointSlices", text);
-                return Err(error);
+                self.reporter.event(&service, Severity::Warning, "FailedToUpdateEndpointSlices", text);
+                ("error", Err(error))
             }
+        };
+        self.reporter.synced(result);
+        next
+    }
+}
+
+impl SliceController {
+    fn shares(&self, service: &Service) -> ZoneShares {
+        if !service.wants_zone_hints() {
+            return ZoneShares::new();
         }
-        Ok(Next::Change)
+        self.cpus.lock().unwrap_or_else(PoisonError::into_inner).shares()
+    }
+
+    async fn execute(&self, key: &Key, actions: &[slices::Action]) -> Result<(), kube::Error> {
+        for action in actions {
+            self.writer.execute(key, action).await?;
+            self.reporter.wrote(action);
+        }
+        Ok(())
     }
 }
 
@@ -276,9 +317,9 @@ struct SliceWriter {
 }
 
 impl SliceWriter {
-    async fn execute(&self, key: &Key, action: slices::Action) -> Result<(), kube::Error> {
+    async fn execute(&self, key: &Key, action: &slices::Action) -> Result<(), kube::Error> {
         let resource = &resources::ENDPOINT_SLICES;
-        let answer = match &action {
+        let answer = match action {
             slices::Action::Create(tree) => {
                 self.client.create(resource, (&key.namespace, "", ""), tree).await?
             }
@@ -332,7 +373,7 @@ impl Reconcile for MirrorController {
         if let Some(endpoints) = &endpoints {
             self.record_events(endpoints, &plan);
         }
-        for action in plan.actions {
+        for action in &plan.actions {
             match self.writer.execute(key, action).await {
                 Err(error) if failure::is_namespace_terminating(&error) => return Ok(Next::Change),
                 outcome => outcome?,

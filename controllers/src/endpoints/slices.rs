@@ -13,6 +13,7 @@ use runtime::OwnerReference;
 use serde_json::{Value, json};
 
 use super::TRIGGER_TIME;
+use super::hints::{self, ZoneShares};
 use super::ports::{PORTS_MAX, address_of, has_hostname, is_endpoint, numbers, report_excess};
 use crate::views::service::SERVICE_NAME;
 use crate::views::{EndpointSlice, Pod, Service, WithTree};
@@ -32,6 +33,8 @@ pub(crate) struct View<'a> {
     pub(crate) pods: &'a [Arc<Pod>],
     /// The zones of the nodes.
     pub(crate) zones: &'a BTreeMap<String, String>,
+    /// The shares of the zones in the CPUs, if the Service wants hints by them.
+    pub(crate) shares: &'a ZoneShares,
     /// The slices of the Service that this controller manages.
     pub(crate) slices: &'a [Arc<WithTree<EndpointSlice>>],
     /// The time of the change that causes the writes.
@@ -45,6 +48,24 @@ pub(crate) enum Action {
     Delete { name: String, uid: String },
 }
 
+/// Whether the endpoints have hints by the CPUs of the zones, or why not.
+pub(crate) type HintOutcome = Result<(), String>;
+
+/// The plan for one IP family. Its writes depend on their order, and not on those of another family.
+#[derive(Debug, Default)]
+pub(crate) struct FamilyPlan {
+    pub(crate) family: &'static str,
+    pub(crate) actions: Vec<Action>,
+    /// `None` if the Service does not ask for them.
+    pub(crate) hints: Option<HintOutcome>,
+    /// Number of endpoints after the writes, and of those that come and go.
+    pub(crate) endpoints: usize,
+    pub(crate) added: usize,
+    pub(crate) removed: usize,
+    /// Number of slices if each were filled.
+    pub(crate) slices_needed: usize,
+}
+
 /// Endpoints by pod uid.
 type DesiredEndpoints = BTreeMap<String, Value>;
 
@@ -54,22 +75,16 @@ pub(super) fn is_managed(slice: &EndpointSlice) -> bool {
 }
 
 /// The writes that update the slices.
-pub(crate) fn plan(view: &View<'_>) -> Vec<Action> {
-    let mut actions = Vec::new();
-    let mut families = vec![];
-    for ipv6 in [false, true] {
-        let family = if ipv6 { "IPv6" } else { "IPv4" };
-        if view.service.spec.ip_families.iter().any(|have| have == family) {
-            families.push(family);
-            actions.extend(reused(view, plan_family(view, ipv6, family)));
-        }
+pub(crate) fn plan(view: &View<'_>) -> Vec<FamilyPlan> {
+    let is_wanted = |family: &str| view.service.spec.ip_families.iter().any(|have| have == family);
+    let mut plans: Vec<FamilyPlan> =
+        ["IPv4", "IPv6"].into_iter().filter(|one| is_wanted(one)).map(|one| plan_family(view, one)).collect();
+    // The slices of other families go after those of the last one are written.
+    let others = view.slices.iter().filter(|slice| !is_wanted(&slice.address_type));
+    if let Some(last) = plans.last_mut() {
+        last.actions.extend(others.map(|slice| delete(slice)));
     }
-    for slice in view.slices.iter().filter(|slice| !families.contains(&slice.address_type.as_str())) {
-        actions.push(delete(slice));
-    }
-    // A Service with a finalizer still has clients, but a new slice would prolong its deletion.
-    actions.retain(|action| !(view.service.metadata.deleting() && matches!(action, Action::Create(_))));
-    actions
+    plans
 }
 
 /// Whether the Service owns a slice. The garbage collector deletes those of an earlier Service with this name.
@@ -97,14 +112,23 @@ fn reused(view: &View<'_>, actions: Vec<Action>) -> Vec<Action> {
     writes
 }
 
-fn plan_family(view: &View<'_>, ipv6: bool, family: &str) -> Vec<Action> {
-    let (mut groups, mut actions) = (wanted(view, ipv6), Vec::new());
+fn plan_family(view: &View<'_>, family: &'static str) -> FamilyPlan {
+    let (mut groups, mut actions) = (wanted(view, family == "IPv6"), Vec::new());
     let slices: Vec<&WithTree<EndpointSlice>> = view
         .slices
         .iter()
         .map(Arc::as_ref)
         .filter(|slice| slice.address_type == family && !slice.metadata.deleting())
         .collect();
+    let before = served_zones(&slices);
+    let hints = view.service.wants_zone_hints().then(|| {
+        let all = groups.values_mut().flat_map(|(_, endpoints)| endpoints.iter_mut());
+        let ready = all.filter(|(_, endpoint)| endpoint["conditions"]["ready"] == true);
+        hints::assign(view.shares, ready.collect(), &before)
+    });
+    let uids = || groups.values().flat_map(|(_, endpoints)| endpoints.keys());
+    let (endpoints, kept) = (uids().count(), uids().filter(|uid| before.contains_key(uid.as_str())).count());
+    let slices_needed: usize = groups.values().map(|(_, all)| all.len().div_ceil(ENDPOINTS_MAX)).sum();
     if groups.is_empty() {
         // A Service without endpoints has one empty slice.
         let ports = slices.iter().map(|slice| slice.ports.clone().unwrap_or_default()).find(Vec::is_empty);
@@ -124,7 +148,20 @@ fn plan_family(view: &View<'_>, ipv6: bool, family: &str) -> Vec<Action> {
     actions.extend(
         slices.iter().filter(|slice| !used.contains(&slice.metadata.name)).map(|slice| delete(slice)),
     );
-    actions
+    let mut actions = reused(view, actions);
+    // A Service with a finalizer still has clients, but a new slice would prolong its deletion.
+    actions.retain(|action| !(view.service.metadata.deleting() && matches!(action, Action::Create(_))));
+    let (added, removed) = (endpoints - kept, before.len().saturating_sub(kept));
+    FamilyPlan { family, actions, hints, endpoints, added, removed, slices_needed: slices_needed.max(1) }
+}
+
+/// The zone in the hint of each endpoint, by pod uid. It is empty for an endpoint without a hint.
+fn served_zones<'a>(slices: &[&'a WithTree<EndpointSlice>]) -> BTreeMap<&'a str, &'a str> {
+    let endpoints = slices.iter().copied().flat_map(|slice| slice.endpoints.iter().flatten());
+    let text = |value: &'a Value| value.as_str().unwrap_or_default();
+    endpoints
+        .map(|one| (text(&one["targetRef"]["uid"]), text(&one["hints"]["forZones"][0]["name"])))
+        .collect()
 }
 
 /// The endpoints of an IP family, grouped by the ports of their pods.
@@ -194,7 +231,8 @@ fn endpoint(view: &View<'_>, pod: &Pod, address: &str) -> Value {
         endpoint["hostname"] = pod.spec.hostname.as_str().into();
     }
     let distribution = view.service.spec.traffic_distribution.as_str();
-    if ready && matches!(distribution, "PreferClose" | "PreferSameZone" | "PreferSameNode") {
+    let is_preferring = matches!(distribution, "PreferClose" | "PreferSameZone" | "PreferSameNode");
+    if ready && is_preferring && !view.service.wants_zone_hints() {
         if let Some(zone) = view.zones.get(node) {
             endpoint["hints"]["forZones"] = json!([{ "name": zone }]);
         }

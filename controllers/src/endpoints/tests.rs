@@ -50,7 +50,8 @@ fn pods(words: &str) -> Vec<Arc<Pod>> {
 }
 
 /// Applies a plan to slices, and returns the number of writes.
-fn apply(slices: &mut BTreeMap<String, Value>, actions: Vec<slices::Action>) -> usize {
+fn apply(slices: &mut BTreeMap<String, Value>, plans: Vec<slices::FamilyPlan>) -> usize {
+    let actions: Vec<slices::Action> = plans.into_iter().flat_map(|plan| plan.actions).collect();
     let count = actions.len();
     for action in actions {
         match action {
@@ -74,7 +75,14 @@ fn run(service: &Service, words: &str, slices: &mut BTreeMap<String, Value>) -> 
     let pods = pods(words);
     let old: Vec<Arc<WithTree<EndpointSlice>>> =
         slices.values().map(|tree| Arc::new(serde_json::from_value(tree.clone()).unwrap())).collect();
-    let view = slices::View { service, pods: &pods, zones: &BTreeMap::new(), slices: &old, trigger: None };
+    let view = slices::View {
+        service,
+        pods: &pods,
+        zones: &BTreeMap::new(),
+        shares: &BTreeMap::new(),
+        slices: &old,
+        trigger: None,
+    };
     apply(slices, slices::plan(&view))
 }
 
@@ -220,6 +228,7 @@ fn an_endpoint_has_the_hostname_the_port_of_a_sidecar_and_the_family_of_the_serv
             service: &service,
             pods: &pods,
             zones: &BTreeMap::new(),
+            shares: &BTreeMap::new(),
             slices: &[],
             trigger: None,
         };
@@ -307,6 +316,7 @@ fn ports_and_pods_do_not_multiply() {
             service: &service,
             pods: &pods,
             zones: &BTreeMap::new(),
+            shares: &BTreeMap::new(),
             slices: &[],
             trigger: None,
         };

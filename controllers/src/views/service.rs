@@ -38,6 +38,16 @@ pub(crate) struct ServicePort {
 }
 
 impl Service {
+    /// Cache group of the Services for which [`Service::wants_zone_hints`] holds.
+    pub(crate) const ZONE_HINTS: &str = "zone-hints";
+
+    /// Whether the endpoints are shared among the zones by their CPUs. The old annotation has precedence, as upstream.
+    pub(crate) fn wants_zone_hints(&self) -> bool {
+        let names = ["service.kubernetes.io/topology-aware-hints", "service.kubernetes.io/topology-mode"];
+        let mode = names.into_iter().find_map(|name| self.metadata.annotations.get(name));
+        mode.is_some_and(|mode| mode == "Auto" || mode == "auto")
+    }
+
     pub(crate) fn headless(&self) -> bool {
         self.spec.cluster_ip == "None" || self.spec.cluster_ip.is_empty()
     }
@@ -49,6 +59,10 @@ impl Service {
 }
 
 impl View for Service {
+    fn groups(&self) -> Vec<String> {
+        self.wants_zone_hints().then(|| Service::ZONE_HINTS.to_owned()).into_iter().collect()
+    }
+
     fn metadata(&self) -> &Metadata {
         &self.metadata
     }
