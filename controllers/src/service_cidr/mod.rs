@@ -8,7 +8,10 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runtime::{Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Source, View, failure};
+use runtime::{
+    Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity, Source, View,
+    failure,
+};
 use serde_json::json;
 
 use crate::views::Named;
@@ -27,6 +30,7 @@ impl View for ServiceCidr {
 
 struct Controller {
     client: Client,
+    recorder: Recorder,
     ranges: Cache<ServiceCidr>,
     addresses: Cache<Named>,
 }
@@ -48,8 +52,10 @@ pub(crate) fn start(starter: &mut Starter<'_>) {
     });
     starter.follow(&ranges, Source::all(&resources::SERVICE_CIDRS));
     starter.follow(&addresses, Source::metadata(&resources::IP_ADDRESSES));
+    let client = starter.client("service-cidrs-controller");
     let controller = Arc::new(Controller {
-        client: starter.client("service-cidrs-controller"),
+        recorder: starter.recorder(&client, "service-cidr-controller"),
+        client,
         ranges: ranges.clone(),
         addresses: addresses.clone(),
     });
@@ -85,7 +91,14 @@ impl Reconcile for Controller {
                 return Ok(Next::After(left));
             }
             match self.execute(&range, &action).await {
-                Err(error) if !failure::is_overtaken(&error) => return Err(error),
+                Err(error) if !failure::is_overtaken(&error) => {
+                    if matches!(action, Action::Conditions(_)) && !range.metadata.deleting() {
+                        let regarding = Regarding::new(&resources::SERVICE_CIDRS, &range.metadata);
+                        let text = "The ServiceCIDR Status can not be set to Ready=True".to_owned();
+                        self.recorder.event(regarding, Severity::Warning, "KubernetesServiceCIDRError", text);
+                    }
+                    return Err(error);
+                }
                 _ => {}
             }
         }

@@ -8,8 +8,9 @@
 mod cleaner;
 mod plan;
 
+use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile, Source, View, failure};
 
@@ -44,7 +45,15 @@ impl Caches {
     }
 }
 
+/// The deleted Secrets that their account may still list.
+type DeletedSecrets = Mutex<BTreeMap<Key, Arc<WithTree<Secret>>>>;
+
+fn lock(deleted: &DeletedSecrets) -> MutexGuard<'_, BTreeMap<Key, Arc<WithTree<Secret>>>> {
+    deleted.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 struct Controller {
+    deleted: Arc<DeletedSecrets>,
     client: Client,
     caches: Caches,
     signer: Arc<dyn Tokens>,
@@ -53,8 +62,16 @@ struct Controller {
 
 pub(crate) fn start(starter: &mut Starter<'_>, signer: Arc<dyn Tokens>, root_ca: String) {
     let (queue, caches) = (Queue::new(), Caches::default());
-    let changed = queue.clone();
-    caches.secrets.on_change(move |change| changed.add(change.latest().metadata().key()));
+    let deleted = Arc::<DeletedSecrets>::default();
+    let (changed, gone) = (queue.clone(), Arc::clone(&deleted));
+    caches.secrets.on_change(move |change| {
+        let key = change.latest().metadata().key();
+        match change.new {
+            None => lock(&gone).insert(key.clone(), Arc::clone(change.latest())),
+            Some(_) => lock(&gone).remove(&key),
+        };
+        changed.add(key);
+    });
     let (touched, secrets) = (queue.clone(), caches.secrets.clone());
     caches.accounts.on_change(move |change| {
         let metadata = change.latest().metadata();
@@ -63,8 +80,13 @@ pub(crate) fn start(starter: &mut Starter<'_>, signer: Arc<dyn Tokens>, root_ca:
         secrets.for_each(|secret| touched.add(secret.metadata().key()));
     });
     cleaner::start(starter, &caches);
-    let controller =
-        Arc::new(Controller { client: starter.reader.clone(), caches: caches.clone(), signer, root_ca });
+    let controller = Arc::new(Controller {
+        deleted,
+        client: starter.reader.clone(),
+        caches: caches.clone(),
+        signer,
+        root_ca,
+    });
     starter.work(controller, queue, WORKERS, vec![caches.secrets.synced(), caches.accounts.synced()]);
     let selector = format!("type={}", plan::TYPE);
     starter.follow(&caches.secrets, Source::all(&resources::SECRETS).fields(&selector));
@@ -77,7 +99,11 @@ impl Reconcile for Controller {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(secret) = self.caches.secrets.get(key) else { return Ok(Next::Change) };
+        let Some(secret) = self.caches.secrets.get(key) else {
+            self.unlist(key).await?;
+            lock(&self.deleted).remove(key);
+            return Ok(Next::Change);
+        };
         let account = self.caches.accounts.get(&Key::new(key.namespace.clone(), secret.account()));
         match plan::plan(&secret, account.as_deref(), &self.root_ca) {
             Action::Nothing if self.is_retired(&secret) => self.fill(&secret, account.as_deref()).await,
@@ -89,6 +115,30 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
+    /// Removes the name of a deleted Secret from its account. A later Secret with this name would otherwise count as
+    /// created automatically, and be cleaned up.
+    async fn unlist(&self, key: &Key) -> Result<(), kube::Error> {
+        let Some(secret) = lock(&self.deleted).get(key).cloned() else { return Ok(()) };
+        let account = self.caches.accounts.get(&Key::new(key.namespace.clone(), secret.account()));
+        let Some(account) = account.filter(|account| secret.is_of(account) && account.lists(&key.name))
+        else {
+            return Ok(());
+        };
+        match self.client.get_metadata(&resources::SECRETS, &key.namespace, &key.name).await {
+            Err(error) if failure::is_not_found(&error) => {}
+            answer => return answer.map(drop),
+        }
+        let mut tree = account.tree.clone();
+        if let Some(listed) = tree["secrets"].as_array_mut() {
+            listed.retain(|reference| reference["name"] != key.name);
+        }
+        let path = (key.namespace.as_str(), secret.account(), "");
+        match self.client.update(&resources::SERVICE_ACCOUNTS, path, &tree).await {
+            Err(error) if !failure::is_not_found(&error) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     fn is_retired(&self, secret: &Secret) -> bool {
         secret.token().is_some_and(|token| self.signer.is_retired(&token))
     }
