@@ -3,9 +3,14 @@
 mod api;
 mod attachments;
 mod binding;
+mod endpoints;
 mod garbage;
+mod housekeeping;
+mod node_writes;
 mod nodes;
+mod owners;
 mod quota;
+mod spy;
 mod volumes;
 mod workloads;
 
