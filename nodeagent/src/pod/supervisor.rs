@@ -3,6 +3,7 @@
 mod affinity;
 mod critical;
 mod statics;
+mod succession;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -356,7 +357,7 @@ impl Supervisor {
         };
         // The remains of a pod do not wait for its successor.
         let predecessor = self.handles.values().find(same_name).filter(|_| !desired.removed);
-        let predecessor = predecessor.map(|handle| handle.done.clone());
+        let predecessor = predecessor.map(|handle| self.turn_after(handle, &desired.pod));
         let room = self.preempt(&desired.pod, victims);
         let (sender, receiver) = watch::channel(desired);
         let (observation, shown) = watch::channel(Observation::default());
