@@ -388,7 +388,7 @@ fn start_storage(
         protection::start(starter, storage, pods);
     }
     if wanted(Controller::VolumeBinder) {
-        volumes::start(starter, storage);
+        volumes::start(starter, storage, pods);
     }
     if wanted(Controller::EphemeralVolume) {
         ephemeral::start(starter, pods, &storage.claims);

@@ -66,6 +66,8 @@ struct Attacher {
     /// For each attachment by uid: since when no pod needs it and its node is not ready.
     unneeded: Arc<Mutex<BTreeMap<String, Instant>>>,
     uptime: Uptime,
+    /// Whether a volume is detached from a node that cannot confirm that it has unmounted it.
+    may_force: bool,
 }
 
 /// The volumes, attachments and nodes of the disk that a queue key names.
@@ -123,6 +125,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<P
         created: Expectations::default(),
         unneeded,
         uptime: starter.uptime.clone(),
+        may_force: !starter.settings.disable_force_detach,
     };
     starter.work(Arc::new(attacher), queue, WORKERS, ready);
 }
@@ -156,6 +159,7 @@ impl Reconcile for Attacher {
             let is_taken = disk.is_exclusive && holders.iter().any(|holder| holder != name);
             match plan::plan(&self.view(&place, is_taken)) {
                 Some(Step::Wait(time)) => wait = wait.into_iter().chain([time]).min(),
+                Some(Step::Refuse) => self.refuse(&place, &holders),
                 Some(step) if step != Step::Attach && caches.has_unreadable_user(&place) => retries = true,
                 Some(step) => {
                     holders.extend((step == Step::Attach).then(|| name.to_owned()));
@@ -365,6 +369,7 @@ impl Attacher {
                 !node.is_out_of_service() && node.status.volumes_in_use.iter().any(|used| used == id)
             }),
             is_node_ready,
+            may_force: self.may_force,
         }
     }
 
@@ -386,12 +391,6 @@ impl Attacher {
                 self.client
                     .delete(&ATTACHMENTS, "", &one.metadata.name, &DeleteOptions::of(&one.metadata.uid))
                     .await?
-            }
-            (Step::Refuse, ..) => {
-                let why =
-                    "Volume is already exclusively attached to one node and can't be attached to another";
-                let text = |name: &str| format!("Multi-Attach error for volume {name:?} {why}");
-                self.tell(place, Severity::Warning, "FailedAttachVolume", &text);
             }
             _ => {}
         }
@@ -416,6 +415,22 @@ impl Attacher {
             self.created.wrote(&Key::new("", name), created.metadata.position(), runtime::clock::now());
         }
         Ok(())
+    }
+
+    /// Tells the pods which other pods have the disk on the nodes `holders`.
+    fn refuse(&self, place: &DiskOnNode<'_>, holders: &BTreeSet<String>) {
+        let mut users: Vec<&Arc<Pod>> = place.disk.volumes.iter().flat_map(|(_, pods)| pods).collect();
+        users.retain(|user| user.spec.node_name != place.name && holders.contains(&user.spec.node_name));
+        for (pod, volume) in &place.pods {
+            let near = users.iter().filter(|user| user.metadata.namespace == pod.metadata.namespace);
+            let names: Vec<&str> = near.map(|user| user.metadata.name.as_str()).collect();
+            let why = plan::refusal(&names, users.len() - names.len());
+            let (regarding, text) = (
+                Regarding::new(&PODS, &pod.metadata),
+                format!("Multi-Attach error for volume {volume:?} {why}"),
+            );
+            self.recorder.event(regarding, Severity::Warning, "FailedAttachVolume", text);
+        }
     }
 
     fn report_failure(&self, place: &DiskOnNode<'_>) {

@@ -31,6 +31,8 @@ pub(super) struct View {
     /// False on a node that is declared out of service. True if the Node object was deleted, because the host may still run.
     pub(super) is_in_use: bool,
     pub(super) is_node_ready: bool,
+    /// Whether a mounted volume is detached after [`UNMOUNT_MAX`].
+    pub(super) may_force: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,9 +52,22 @@ pub(super) fn plan(view: &View) -> Option<Step> {
         (Attachment::Missing, None) => Some(if view.is_taken { Step::Refuse } else { Step::Attach }),
         (Attachment::Attached, None) => (!view.is_listed).then_some(Step::List),
         (Attachment::Missing | Attachment::Deleting, _) | (Attachment::Requested, None) => None,
-        (_, Some(_)) if view.is_in_use && view.is_node_ready => None,
+        (_, Some(_)) if view.is_in_use && (view.is_node_ready || !view.may_force) => None,
         (_, Some(time)) if view.is_in_use && time < UNMOUNT_MAX => Some(Step::Wait(UNMOUNT_MAX - time)),
         (_, Some(_)) => Some(if view.is_listed { Step::Unlist } else { Step::Detach }),
+    }
+}
+
+/// Says who has an exclusive volume. `names` are the pods of the same namespace; those of others are only counted.
+pub(super) fn refusal(names: &[&str], others: usize) -> String {
+    let foreign = format!("{others} pod(s) in different namespaces");
+    match (names.join(", "), others) {
+        (_, 0) if names.is_empty() => {
+            "Volume is already exclusively attached to one node and can't be attached to another".to_owned()
+        }
+        _ if names.is_empty() => format!("Volume is already used by {foreign}"),
+        (names, 0) => format!("Volume is already used by pod(s) {names}"),
+        (names, _) => format!("Volume is already used by pod(s) {names} and {foreign}"),
     }
 }
 
@@ -69,6 +84,7 @@ mod tests {
             is_listed: facts.contains("listed"),
             is_in_use: facts.contains("mounted"),
             is_node_ready: !facts.contains("silent"),
+            may_force: !facts.contains("patient"),
         };
         assert_eq!(plan(&view), step, "{view:?}");
     }
@@ -87,8 +103,17 @@ mod tests {
             Some(Step::Wait(Duration::from_mins(5))),
         );
         check(Attachment::Attached, Some(6), "listed mounted silent", Some(Step::Unlist));
+        check(Attachment::Attached, Some(60), "listed mounted silent patient", None);
+        check(Attachment::Attached, Some(0), "listed silent patient", Some(Step::Unlist));
         check(Attachment::Attached, Some(0), "listed", Some(Step::Unlist));
         check(Attachment::Attached, Some(0), "", Some(Step::Detach));
         check(Attachment::Deleting, None, "", None);
+    }
+
+    #[test]
+    fn pods_of_other_namespaces_are_only_counted() {
+        assert!(refusal(&[], 0).contains("exclusively attached to one node"));
+        assert_eq!(refusal(&[], 2), "Volume is already used by 2 pod(s) in different namespaces");
+        assert!(refusal(&["a", "b"], 1).ends_with("by pod(s) a, b and 1 pod(s) in different namespaces"));
     }
 }

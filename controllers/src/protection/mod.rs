@@ -7,7 +7,8 @@
 mod plan;
 mod used;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api_objects::directories;
 use api_objects::tree::str_at;
@@ -17,6 +18,7 @@ use serde_json::Value;
 
 use self::plan::FinalizerChange;
 use crate::gated::GatedResources;
+use crate::views::pod::{ClaimVolume, using_claim};
 use crate::views::{Named, Pod, WithTree};
 use crate::{Starter, resources};
 
@@ -45,6 +47,16 @@ pub(crate) fn unprotected(volume: &Value) -> Option<Value> {
 
 fn start_claims(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<Pod>) {
     let queue = Queue::new();
+    let deleted = Deleted::default();
+    let known = deleted.clone();
+    storage.claims.on_change(move |change| {
+        let (key, mut known) = (change.latest().metadata().key(), known.lock());
+        match change.new.filter(|new| plan::need(&new.tree, plan::CLAIM_FINALIZER) == FinalizerChange::Remove)
+        {
+            Some(claim) => known.insert(key, Arc::clone(claim)),
+            None => known.remove(&key),
+        };
+    });
     queue_on_change(&storage.claims, &queue, plan::CLAIM_FINALIZER);
     let (touched, claims) = (queue.clone(), storage.claims.clone());
     pods.on_change(move |change| {
@@ -62,7 +74,8 @@ fn start_claims(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<Pod>)
         finalizer: plan::CLAIM_FINALIZER,
         objects: storage.claims.clone(),
     };
-    starter.work(Arc::new(Claims(protection, pods.clone())), queue, 1, vec![storage.claims.synced()]);
+    let claims = Claims { protection, pods: pods.clone(), deleted };
+    starter.work(Arc::new(claims), queue, 1, vec![storage.claims.synced()]);
 }
 
 fn start_volumes(starter: &mut Starter<'_>, storage: &Storage) {
@@ -168,7 +181,49 @@ impl Protection {
     }
 }
 
-struct Claims(Protection, Cache<Pod>);
+struct Claims {
+    protection: Protection,
+    pods: Cache<Pod>,
+    deleted: Deleted,
+}
+
+/// The claims that are being deleted, and whose finalizer this controller has not removed yet.
+#[derive(Clone, Default)]
+struct Deleted(Arc<Mutex<BTreeMap<Key, Arc<Object>>>>);
+
+impl Deleted {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<Object>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn of(&self, namespace: &str) -> Vec<(Key, Arc<Object>)> {
+        let all = self.lock();
+        let own = all.range(Key::new(namespace, "")..).take_while(|(key, _)| key.namespace == namespace);
+        own.map(|(key, claim)| (key.clone(), Arc::clone(claim))).collect()
+    }
+}
+
+impl Claims {
+    /// Whether the cache has a pod that certainly uses the claim. A change of that pod queues the claim.
+    fn has_cached_user(&self, key: &Key, claim: &Object) -> bool {
+        self.pods.group(&using_claim(&key.namespace, &key.name)).iter().any(|pod| {
+            let names_it =
+                |volume: &ClaimVolume| matches!(volume, ClaimVolume::Persistent(name) if *name == key.name);
+            let owns_it = claim.metadata.controller().is_some_and(|owner| owner.uid == pod.metadata.uid);
+            !pod.spec.node_name.is_empty()
+                && (pod.spec.volumes.iter().any(names_it) || (owns_it && !pod.metadata.deleting()))
+        })
+    }
+
+    async fn release(&self, key: &Key, claim: &Arc<Object>) -> Result<(), kube::Error> {
+        self.protection.release(key, claim).await?;
+        let mut deleted = self.deleted.lock();
+        if deleted.get(key).is_some_and(|known| Arc::ptr_eq(known, claim)) {
+            deleted.remove(key);
+        }
+        Ok(())
+    }
+}
 
 impl Reconcile for Claims {
     fn name(&self) -> &'static str {
@@ -176,13 +231,28 @@ impl Reconcile for Claims {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let Some(claim) = self.0.candidate(key).await? else { return Ok(Next::Change) };
-        // The server is asked, because a pod that the cache does not contain yet would lose its volume.
-        let pods: List<Value> = self.0.client.list(&resources::PODS, &key.namespace, &[]).await?;
-        if let Some(user) = pods.items.iter().find(|pod| plan::pod_uses(pod, &claim.tree)) {
-            return Ok(await_end(&self.1, key, str_at(user, "metadata.name")));
+        let Some(claim) = self.protection.candidate(key).await? else { return Ok(Next::Change) };
+        if !self.deleted.lock().contains_key(key) || self.has_cached_user(key, &claim) {
+            return Ok(Next::Change);
         }
-        self.0.release(key, &claim).await
+        // The server is asked, because a pod that the cache does not contain yet would lose its volume. Its answer holds
+        // for all claims of the namespace that were deleted before.
+        let claims = self.deleted.of(&key.namespace);
+        let pods: List<Value> = self.protection.client.list(&resources::PODS, &key.namespace, &[]).await?;
+        let mut result = Ok(Next::Change);
+        for (other, claim) in
+            claims.iter().filter(|(other, claim)| other == key || !self.has_cached_user(other, claim))
+        {
+            let next = match pods.items.iter().find(|pod| plan::pod_uses(pod, &claim.tree)) {
+                Some(user) => Ok(await_end(&self.pods, other, str_at(user, "metadata.name"))),
+                None => self.release(other, claim).await.map(|()| Next::Change),
+            };
+            // Each other claim is in the queue, or waits for a pod whose end queues it.
+            if other == key {
+                result = next;
+            }
+        }
+        result
     }
 }
 

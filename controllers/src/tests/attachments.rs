@@ -3,6 +3,7 @@
 use api_objects::tree::str_at;
 use serde_json::{Value, json};
 
+use super::volumes::{Faults, has_event};
 use super::{Api, add_node, lead, pass, using};
 use crate::Controller;
 
@@ -175,4 +176,56 @@ async fn a_node_stops_listing_a_disk_whose_attachment_is_gone() {
     let _leading = lead(&api, &CONTROLLERS);
     pass(60).await;
     assert_eq!(api.get("nodes", "one")["status"]["volumesAttached"], json!([]));
+}
+
+fn add_pod(api: &Api, name: &str, node: &str, mut spec: Value) {
+    spec["nodeName"] = node.into();
+    api.merge("pods", name, json!({ "spec": spec }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_pod_learns_who_has_the_disk_and_gets_it_when_that_pod_has_ended() {
+    let api = cluster();
+    let _leading = lead(&api, &CONTROLLERS);
+    mount(&api, "one").await;
+    add_pod(&api, "far", "two", using("db"));
+    pass(2).await;
+    assert!(has_event(&api, "far", "Volume is already used by pod(s) db"));
+    api.merge("pods", "db", json!({ "status": { "phase": "Succeeded" } }));
+    api.merge("nodes", "one", json!({ "status": { "volumesInUse": [] } }));
+    pass(60).await;
+    assert_eq!(attached(&api), "two");
+    let name = str_at(&api.all("volumeattachments")[0], "metadata.name").to_owned();
+    api.merge("volumeattachments", &name, json!({ "status": { "attachError": { "message": "no room" } } }));
+    pass(2).await;
+    assert!(has_event(&api, "far", r#"AttachVolume.Attach failed for volume "db" : no room"#));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_disk_reaches_each_node_although_one_fails() {
+    let (api, faults) = (cluster(), Faults::default());
+    add_user(&api, "db", "one", json!({ "accessModes": ["ReadWriteMany"], "fc": { "wwids": ["a"] } }));
+    add_pod(&api, "far", "two", using("db"));
+    faults.refuse(Some("PATCH /api/v1/nodes/one/status"));
+    let _leading = faults.lead(&api, Controller::AttachDetach);
+    pass(10).await;
+    assert_eq!(attached(&api), "one two");
+    let is_listed = ["one", "two"].map(|node| api.get("nodes", node)["status"]["volumesAttached"].is_array());
+    assert_eq!(is_listed, [false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_driver_or_a_node_may_do_without_attachments() {
+    let api = cluster();
+    api.merge("csidrivers", "disks.example", json!({ "spec": { "attachRequired": false } }));
+    add_user(&api, "db", "one", of_driver());
+    api.merge("nodes", "two", json!({ "metadata": { "annotations": null } }));
+    add_user(&api, "far", "two", json!({ "fc": { "wwids": ["a"] } }));
+    let _leading = lead(&api, &CONTROLLERS);
+    pass(10).await;
+    assert_eq!(attached(&api), "");
+    api.delete("csidrivers", "disks.example");
+    add_node(&api, "two");
+    pass(10).await;
+    assert_eq!(attached(&api), "one two");
 }

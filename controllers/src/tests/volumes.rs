@@ -1,13 +1,86 @@
 //! Claims and volumes reach a consistent state whichever of the two changes, and in any order.
 
+use std::sync::{Arc, Mutex};
+
 use api_objects::directories::{PROVISIONED_BY, PROVISIONER, USED};
+use api_objects::tree::str_at;
 use serde_json::{Value, json};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Api, lead, pass, using};
-use crate::Controller;
+use crate::{Controller, Options};
 
 const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
+
+/// Stands between the controllers and the API. A request is named by its verb and its path, as in `WATCH /api/v1/pods`.
+#[derive(Clone, Default)]
+pub(super) struct Faults(Arc<Mutex<FaultState>>);
+
+#[derive(Default)]
+struct FaultState {
+    requests: Vec<String>,
+    refused: Option<&'static str>,
+    /// Requests that get no answer.
+    stalled: Option<&'static str>,
+}
+
+impl Faults {
+    pub(super) fn refuse(&self, request: Option<&'static str>) {
+        self.0.lock().unwrap().refused = request;
+    }
+
+    fn stalling(request: &'static str) -> Faults {
+        Faults(Arc::new(Mutex::new(FaultState { stalled: Some(request), ..FaultState::default() })))
+    }
+
+    fn count(&self, request: &str) -> usize {
+        self.0.lock().unwrap().requests.iter().filter(|one| *one == request).count()
+    }
+
+    pub(super) fn lead(&self, api: &Api, controller: Controller) -> DropGuard {
+        let (client, faults, cancel) = (api.client(), self.clone(), CancellationToken::new());
+        let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+            let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
+            let name = format!(
+                "{} {}",
+                if is_watch { "WATCH" } else { request.method().as_str() },
+                request.uri().path()
+            );
+            let (client, mut state) = (client.clone(), faults.0.lock().unwrap());
+            let [is_refused, is_stalled] = [state.refused, state.stalled].map(|one| one == Some(&name));
+            state.requests.push(name);
+            async move {
+                if is_stalled {
+                    std::future::pending::<()>().await;
+                }
+                if !is_refused {
+                    return client.send(request).await;
+                }
+                let status =
+                    json!({ "kind": "Status", "status": "Failure", "code": 403, "message": "refused" });
+                Ok(http::Response::builder()
+                    .status(403)
+                    .body(status.to_string().into_bytes().into())
+                    .unwrap())
+            }
+        });
+        let (client, options) = (kube::Client::new(service, "default"), Options::new(String::new()));
+        tokio::spawn(crate::run(
+            |_| client.clone(),
+            Options { controllers: vec![controller], ..options },
+            cancel.clone(),
+        ));
+        cancel.drop_guard()
+    }
+}
+
+/// Whether an event about an object of this name has a message that contains the text.
+pub(super) fn has_event(api: &Api, name: &str, text: &str) -> bool {
+    api.all("events")
+        .iter()
+        .any(|event| event["involvedObject"]["name"] == name && str_at(event, "message").contains(text))
+}
 
 fn add_claim(api: &Api, name: &str) {
     api.merge(CLAIMS, name, json!({ "spec": { "resources": { "requests": { "storage": "1Gi" } } } }));
@@ -78,4 +151,115 @@ async fn a_volume_is_marked_as_used_although_it_arrives_after_its_pod() {
     api.merge(VOLUMES, "disk", json!({ "metadata": metadata, "spec": { "claimRef": { "uid": uid } } }));
     pass(60).await;
     assert_eq!(api.get(VOLUMES, "disk")["metadata"]["annotations"][USED], "yes");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_stays_bound_to_a_claim_that_only_the_server_has() {
+    let api = Api::new();
+    let _leading =
+        Faults::stalling("WATCH /api/v1/persistentvolumeclaims").lead(&api, Controller::VolumeBinder);
+    pass(2).await;
+    let claim = api.merge(CLAIMS, "data", json!({ "spec": { "volumeName": "kept" } }));
+    for (name, uid) in [("kept", claim["metadata"]["uid"].clone()), ("old", json!("earlier"))] {
+        api.merge(
+            VOLUMES,
+            name,
+            json!({ "spec": { "claimRef": { "namespace": "a", "name": "data", "uid": uid } } }),
+        );
+    }
+    pass(5).await;
+    assert_eq!([phase(&api, VOLUMES, "kept"), phase(&api, VOLUMES, "old")], ["Bound", "Released"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_says_which_pod_or_which_mode_it_waits_for() {
+    let api = Api::new();
+    api.merge("storageclasses", "late", json!({ "volumeBindingMode": "WaitForFirstConsumer" }));
+    api.merge(CLAIMS, "data", json!({ "spec": { "storageClassName": "late" } }));
+    let claim = api.merge(CLAIMS, "raw", json!({ "spec": { "volumeMode": "Block" } }));
+    let reference = json!({ "namespace": "a", "name": "raw", "uid": claim["metadata"]["uid"] });
+    api.merge(VOLUMES, "disk", json!({ "spec": { "claimRef": reference } }));
+    let _leading = lead(&api, &[Controller::VolumeBinder]);
+    pass(2).await;
+    let metadata = json!({ "creationTimestamp": runtime::clock::now() });
+    api.merge("pods", "db", json!({ "metadata": metadata, "spec": using("data") }));
+    pass(10).await;
+    assert!(has_event(&api, "data", "first consumer") && !has_event(&api, "data", "pod db"));
+    pass(10).await;
+    assert!(has_event(&api, "data", "waiting for pod db to be scheduled"));
+    assert!(["raw", "disk"].iter().all(|name| has_event(&api, name, "due to incompatible volumeMode")));
+}
+
+const LIST_PODS: &str = "GET /api/v1/namespaces/a/pods";
+
+fn add_deleted_claim(api: &Api, name: &str) {
+    let metadata = json!({ "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": ["kubernetes.io/pvc-protection"] });
+    api.merge(CLAIMS, name, json!({ "metadata": metadata }));
+}
+
+fn is_protected(api: &Api, claim: &str) -> bool {
+    api.get(CLAIMS, claim)["metadata"]["finalizers"] != json!([])
+}
+
+fn add_user(api: &Api, name: &str, claim: &str) {
+    let mut spec = using(claim);
+    spec["nodeName"] = "one".into();
+    api.merge("pods", name, json!({ "spec": spec }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_stays_for_a_pod_that_only_the_server_has() {
+    let api = Api::new();
+    let _leading = Faults::stalling("WATCH /api/v1/pods").lead(&api, Controller::StorageProtection);
+    pass(2).await;
+    add_user(&api, "db", "data");
+    add_deleted_claim(&api, "data");
+    pass(5).await;
+    assert!(is_protected(&api, "data"));
+    api.delete("pods", "db");
+    pass(120).await;
+    assert!(!is_protected(&api, "data"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_claims_share_a_list_of_pods_and_need_none_while_they_are_used() {
+    let (api, faults) = (Api::new(), Faults::default());
+    add_user(&api, "db", "used");
+    let _leading = faults.lead(&api, Controller::StorageProtection);
+    pass(2).await;
+    add_deleted_claim(&api, "used");
+    pass(2).await;
+    assert_eq!(faults.count(LIST_PODS), 0);
+    let free = ["a", "b", "c", "d"];
+    free.iter().for_each(|name| add_deleted_claim(&api, name));
+    pass(2).await;
+    assert!(is_protected(&api, "used") && !free.iter().any(|name| is_protected(&api, name)));
+    assert_eq!(faults.count(LIST_PODS), 1);
+    // The cache sees another pod of the same name, and no deletion.
+    api.merge("pods", "db", json!({ "metadata": { "uid": "next" }, "spec": using("other") }));
+    pass(2).await;
+    assert!(!is_protected(&api, "used"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ephemeral_claim_exists_for_as_long_as_its_pod_is_not_deleted() {
+    let (api, faults) = (Api::new(), Faults::default());
+    faults.refuse(Some("POST /api/v1/namespaces/a/persistentvolumeclaims"));
+    let _leading = faults.lead(&api, Controller::EphemeralVolume);
+    let volume = json!({ "name": "v", "ephemeral": { "volumeClaimTemplate": { "spec": {} } } });
+    api.merge("pods", "db", json!({ "spec": { "volumes": [volume] } }));
+    let exists = || !api.get(CLAIMS, "db-v").is_null();
+    pass(2).await;
+    assert!(!exists() && has_event(&api, "db", "create PVC db-v: "));
+    faults.refuse(None);
+    pass(60).await;
+    assert!(exists());
+    api.delete(CLAIMS, "db-v");
+    pass(2).await;
+    assert!(exists());
+    api.merge("pods", "db", json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }));
+    pass(2).await;
+    api.delete(CLAIMS, "db-v");
+    pass(60).await;
+    assert!(!exists());
 }

@@ -26,13 +26,17 @@ use self::plan::{ClaimStep, Event, Objects, VolumeStep};
 pub use self::provision::storage_class as local_storage_class;
 use self::reclaim::Reclaim;
 use crate::protection::{self, Storage};
-use crate::views::{Named, WithTree};
+use crate::views::pod::using_claim;
+use crate::views::{Named, Pod, WithTree};
 use crate::{Starter, resources};
 
 type Object = WithTree<Named>;
 
 /// Interval at which the controller checks whether a node has set aside the data of a volume.
 const RECLAIM_PAUSE: Duration = Duration::from_secs(2);
+
+/// Time after which a claim names a pod that has no node; the period of upstream's binder. Most pods get one sooner.
+const SCHEDULING_MAX: Duration = Duration::from_secs(15);
 
 struct Binder {
     client: Client,
@@ -43,22 +47,41 @@ struct Binder {
     expander: Recorder,
     storage: Storage,
     classes: Cache<Object>,
+    pods: Cache<Pod>,
     /// Claims and volumes. Only claims have a namespace.
     queue: Queue,
 }
 
-pub(crate) fn start(starter: &mut Starter<'_>, storage: &Storage) {
+pub(crate) fn start(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<Pod>) {
     let queue = Queue::new();
     let classes = Cache::<Object>::new();
     listen(storage, &classes, &queue);
+    let (due, claims) = (queue.clone(), storage.claims.clone());
+    pods.on_change(move |change| {
+        let Some(pod) = change.new.filter(|pod| change.old.is_none() && pod.spec.node_name.is_empty()) else {
+            return;
+        };
+        let keys = pod.claims().map(|name| Key::new(pod.metadata.namespace.as_str(), name));
+        for key in keys.filter(|key| claims.get(key).is_none_or(|claim| plan::is_waiting(&claim.tree))) {
+            due.add_after(key, SCHEDULING_MAX + Duration::from_secs(1));
+        }
+    });
     starter.follow(&classes, Source::all(&resources::STORAGE_CLASSES));
     let client = starter.client("persistent-volume-binder");
     let recorder = starter.recorder(&client, "persistentvolume-controller");
     let ready = vec![storage.claims.synced(), storage.volumes.synced(), classes.synced()];
     let expander = starter.recorder(&client, "volume_expand");
     let nodes = starter.client("node-controller");
-    let binder =
-        Binder { nodes, expander, client, recorder, storage: storage.clone(), classes, queue: queue.clone() };
+    let binder = Binder {
+        nodes,
+        expander,
+        client,
+        recorder,
+        storage: storage.clone(),
+        classes,
+        pods: pods.clone(),
+        queue: queue.clone(),
+    };
     // One worker, because two claims may match the same volume.
     starter.work(Arc::new(binder), queue, 1, ready);
 }
@@ -148,7 +171,8 @@ impl Binder {
         };
         let trees: Vec<&Value> = volumes.iter().map(|volume| &volume.tree).collect();
         let classes: Vec<Value> = self.classes.all().iter().map(|class| class.tree.clone()).collect();
-        match plan::claim_step(&claim.tree, &Objects { volumes: &trees, classes: &classes }) {
+        let unscheduled = &self.unscheduled(key);
+        match plan::claim_step(&claim.tree, &Objects { volumes: &trees, classes: &classes, unscheduled }) {
             ClaimStep::Bind(name) => {
                 match trees.iter().find(|volume| str_at(volume, "metadata.name") == name) {
                     Some(volume) => self.bind(&claim, volume).await,
@@ -179,6 +203,18 @@ impl Binder {
                 Ok(())
             }
         }
+    }
+
+    /// The names of the pods of a claim that have waited for a node for some time.
+    fn unscheduled(&self, claim: &Key) -> Vec<String> {
+        let latest = runtime::clock::now() - SCHEDULING_MAX;
+        let mut pods = self.pods.group(&using_claim(&claim.namespace, &claim.name));
+        pods.retain(|pod| {
+            pod.spec.node_name.is_empty()
+                && !pod.terminal()
+                && pod.metadata.creation_timestamp <= Some(latest)
+        });
+        pods.iter().map(|pod| pod.metadata.name.clone()).collect()
     }
 
     /// Reads from the server, because a claim and its volume that are restored together reach their caches one after the other.
@@ -314,6 +350,14 @@ impl Binder {
             VolumeStep::QueueClaim => {
                 if let Some((namespace, name)) = plan::claim_key(&volume.tree) {
                     self.queue.add(Key::new(namespace, name));
+                }
+                Ok(())
+            }
+            VolumeStep::Mismatch([of_volume, of_claim]) => {
+                self.event(&resources::VOLUMES, volume, Some(&of_volume));
+                let key = plan::claim_key(&volume.tree).map(|(namespace, name)| Key::new(namespace, name));
+                if let Some(claim) = key.and_then(|key| self.storage.claims.get(&key)) {
+                    self.event(&resources::CLAIMS, &claim, Some(&of_claim));
                 }
                 Ok(())
             }

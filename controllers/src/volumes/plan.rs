@@ -58,6 +58,8 @@ pub(super) enum ClaimStep {
 pub(super) struct Objects<'a> {
     pub(super) volumes: &'a [&'a Value],
     pub(super) classes: &'a [Value],
+    /// The names of the pods of the claim that wait for a node.
+    pub(super) unscheduled: &'a [String],
 }
 
 impl Objects<'_> {
@@ -147,8 +149,13 @@ fn free_claim(claim: &Value, objects: &Objects<'_>) -> ClaimStep {
         return ClaimStep::Write(claim, None);
     }
     if waits_for_pod && annotation(claim, SELECTED_NODE).is_none() {
-        let text = "waiting for first consumer to be created before binding";
-        return ClaimStep::Wait(Some(normal("WaitForFirstConsumer", text)));
+        return ClaimStep::Wait(Some(match objects.unscheduled {
+            [] => normal("WaitForFirstConsumer", "waiting for first consumer to be created before binding"),
+            [pod] => normal("WaitForPodScheduled", format!("waiting for pod {pod} to be scheduled")),
+            pods => {
+                normal("WaitForPodScheduled", format!("waiting for pods {} to be scheduled", pods.join(",")))
+            }
+        }));
     }
     match class_of(claim) {
         "" => {
@@ -339,6 +346,8 @@ pub(super) enum VolumeStep {
     Unbind(Value),
     /// Reconcile the claim.
     QueueClaim,
+    /// The claim for which the volume is reserved has another volumeMode. The events are for the volume and the claim.
+    Mismatch([Event; 2]),
     Nothing,
 }
 
@@ -353,7 +362,17 @@ pub(super) fn volume_step(volume: &Value, claim: Option<&Value>) -> VolumeStep {
     let name = str_at(volume, "metadata.name");
     match claim.map(|claim| (claim, str_at(claim, "spec.volumeName"))) {
         None => released(volume),
-        Some((claim, "")) if mode(claim) != mode(volume) => VolumeStep::Nothing,
+        Some((claim, "")) if mode(claim) != mode(volume) => {
+            let claim = str_at(claim, "metadata.name");
+            let ends = [
+                format!("PersistentVolume to requested PersistentVolumeClaim {claim:?}"),
+                format!("PersistentVolume {name:?} to requested PersistentVolumeClaim"),
+            ];
+            let event = |ends| {
+                warning("VolumeMismatch", format!("Cannot bind {ends} due to incompatible volumeMode."))
+            };
+            VolumeStep::Mismatch(ends.map(event))
+        }
         Some((_, "")) => VolumeStep::QueueClaim,
         Some((_, bound)) if bound == name => VolumeStep::Phase("Bound", None),
         Some(_) if annotation(volume, PROVISIONED_BY).is_some() && policy(volume) == "Delete" => {

@@ -45,7 +45,7 @@ fn claim(size: &str, class: &str) -> Value {
 fn step(claim: &Value, volumes: &[&str], classes: &[Value]) -> String {
     let volumes: Vec<Value> = volumes.iter().map(|text| volume(text)).collect();
     let trees: Vec<&Value> = volumes.iter().collect();
-    match claim_step(claim, &Objects { volumes: &trees, classes }) {
+    match claim_step(claim, &Objects { volumes: &trees, classes, unscheduled: &[] }) {
         ClaimStep::Bind(name) => format!("bind {name}"),
         ClaimStep::Write(..) => "write".to_owned(),
         ClaimStep::Provision(node) => format!("provision {node}"),
@@ -151,6 +151,7 @@ fn the_phase_of_a_volume_follows_its_claim() {
             }
             VolumeStep::Unbind(volume) => format!("unbind {}", volume["spec"]["claimRef"]["uid"]),
             VolumeStep::QueueClaim => "wake".to_owned(),
+            VolumeStep::Mismatch([event, _]) => event.reason.to_owned(),
             VolumeStep::Nothing => "nothing".to_owned(),
         };
         assert_eq!(step, expected, "{text} {claim:?}");
@@ -159,6 +160,7 @@ fn the_phase_of_a_volume_follows_its_claim() {
     check("v 1Gi ref=n/c", None, "Available");
     check("v 1Gi ref=n/c/u", Some(("u", "v")), "Bound");
     check("v 1Gi ref=n/c/u", Some(("u", "")), "wake");
+    check("v 1Gi ref=n/c/u mode=Block", Some(("u", "")), "VolumeMismatch");
     check("v 1Gi ref=n/c/u phase=Bound", None, "Released");
     check("v 1Gi ref=n/c/u phase=Bound", Some(("newer", "v")), "Released");
     check("v 1Gi ref=n/c/u phase=Released policy=Retain", None, "nothing");
@@ -191,7 +193,7 @@ fn a_volume_that_is_being_deleted_or_has_other_attributes_is_not_bound() {
         set(&mut volume, field, "x");
         for name in ["", "v"] {
             set(&mut claim, "spec.volumeName", name);
-            let step = claim_step(&claim, &Objects { volumes: &[&volume], classes: &[] });
+            let step = claim_step(&claim, &Objects { volumes: &[&volume], classes: &[], unscheduled: &[] });
             assert!(matches!(step, ClaimStep::Wait(Some(_))), "{field} {name}: {step:?}");
         }
     }
