@@ -123,6 +123,10 @@ impl<'a> Attempt<'a> {
     /// The weighted score of each node, in the order of `fitting`.
     pub(crate) fn score(&mut self, fitting: &[(&Node, &NodeState)]) -> Vec<i64> {
         let Class { incoming, preferences, rows, .. } = &mut *self.class;
+        if incoming.scores_devices() {
+            // The journal of the snapshot does not record the use of devices.
+            fitting.iter().for_each(|(_, state)| rows[state.slot].score = None);
+        }
         let locals: Vec<NodeScores> = fitting
             .iter()
             .map(|(node, state)| {

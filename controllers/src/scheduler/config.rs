@@ -225,7 +225,7 @@ fn default_spread(profile: &mut Profile, args: &Field<'_>) -> Result<(), String>
     let (kind, constraints) = (args.get("defaultingType"), args.get("defaultConstraints").items()?);
     match kind.or("System".to_owned())?.as_str() {
         "System" if constraints.is_empty() => return Ok(()),
-        "List" => profile.default_spread.clear(),
+        "List" => (profile.default_spread, profile.is_system_spread) = (Vec::new(), false),
         _ => return Err(kind.wrong("must be List, or System without defaultConstraints")),
     }
     for constraint in constraints {
@@ -249,7 +249,7 @@ fn strategy(profile: &mut Profile, field: &Field<'_>) -> Result<(), String> {
         "MostAllocated" => profile.shape = vec![(0, 0), (100, 100)],
         "RequestedToCapacityRatio" => {
             let shape = field.get("requestedToCapacityRatio").get("shape");
-            profile.shape.clear();
+            (profile.shape, profile.is_ratio) = (Vec::new(), true);
             for point in shape.items()? {
                 point.expect_object()?;
                 let least = profile.shape.last().map_or(0, |(before, _)| before + 1);

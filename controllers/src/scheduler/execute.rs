@@ -107,6 +107,11 @@ impl Scheduler {
 
     async fn assign(&self, pod: &Pod, assignment: &Assignment, attempt: &AttemptContext) {
         let mut reserved = Vec::new();
+        let may_wait = !(assignment.volumes.is_empty() && assignment.devices.is_empty());
+        if may_wait && pod.status.nominated_node_name != assignment.node {
+            // Node autoscalers and the next leader see the choice while the pod waits.
+            self.patch_status(pod, json!({ "status": { "nominatedNodeName": assignment.node } })).await;
+        }
         let prepared = contained(pod, self.prepare(pod, assignment, &attempt.profile, &mut reserved)).await;
         let mut bound = prepared.flatten().and_then(|()| self.end_preparing(pod)).map_err(BindError::Failed);
         if bound.is_ok() {
@@ -122,6 +127,10 @@ impl Scheduler {
         if let Err(error) = bound {
             for claim in &reserved {
                 self.give_up(pod, claim, Deallocate::Scheduled).await;
+            }
+            if may_wait {
+                // The next attempt would otherwise prefer the node on which this one has failed.
+                self.patch_status(pod, json!({ "status": { "nominatedNodeName": Value::Null } })).await;
             }
             return self.unbind(pod, error).await;
         }

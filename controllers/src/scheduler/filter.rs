@@ -2,7 +2,8 @@
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/nodeunschedulable`, `pkg/scheduler/framework/plugins/nodename`,
 //! `pkg/scheduler/framework/plugins/tainttoleration`, `pkg/scheduler/framework/plugins/nodeaffinity`,
-//! `pkg/scheduler/framework/plugins/nodeports`, `pkg/scheduler/framework/plugins/noderesources`.
+//! `pkg/scheduler/framework/plugins/nodeports`, `pkg/scheduler/framework/plugins/noderesources`,
+//! `pkg/scheduler/framework/plugins/nodedeclaredfeatures`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -49,6 +50,12 @@ impl IncomingPod {
             ports: host_ports(pod),
         }
     }
+
+    /// Whether the resource scores count devices.
+    pub(crate) fn scores_devices(&self) -> bool {
+        let mut scored = self.profile.scored.iter().chain(&self.profile.balanced);
+        scored.any(|(name, _)| self.by_devices.contains(name))
+    }
 }
 
 /// Returns the first reason against a node that depends only on the node and its pods.
@@ -88,6 +95,18 @@ pub(crate) fn filter(incoming: &IncomingPod, node: &Node, state: &NodeState) -> 
             check(Plugin::NodePorts, collides, "node(s) didn't have free ports for the requested pod ports")
         })
         .or_else(|| fit(incoming, state).filter(|_| profile.filters.has(Plugin::NodeResourcesFit)))
+        .or_else(|| {
+            let reason = "node(s) didn't match Pod's required features";
+            check(Plugin::NodeDeclaredFeatures, lacks_feature(pod, node), reason)
+        })
+}
+
+/// Earlier node agents declare nothing and can restart all containers, so that only a declaration can exclude a node.
+fn lacks_feature(pod: &Pod, node: &Node) -> bool {
+    let declared = &node.status.declared_features;
+    pod.restarts_all()
+        && !declared.is_empty()
+        && !declared.iter().any(|feature| feature == "RestartAllContainersOnContainerExits")
 }
 
 fn fit(incoming: &IncomingPod, state: &NodeState) -> Option<Rejection> {

@@ -503,5 +503,8 @@ fn events_of(old: Option<&Node>, new: &Node) -> Vec<ClusterEvent> {
     if old.status.allocatable != new.status.allocatable {
         list.push(ClusterEvent::NodeCapacity);
     }
+    if old.status.declared_features != new.status.declared_features {
+        list.push(ClusterEvent::NodeFeatures);
+    }
     list
 }

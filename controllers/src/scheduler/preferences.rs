@@ -78,23 +78,26 @@ impl Preferences {
         if self.spread.is_empty() {
             return Vec::new();
         }
-        // Nodes without the labels of explicit constraints get the lowest score.
-        let without_label = incoming.pod.spec.topology_spread_constraints.is_empty().then_some(0.0);
-        let mut costs = vec![Some(0.0); nodes.len()];
+        // Nodes without the labels of explicit constraints get the lowest score, and are no domains.
+        let is_lenient =
+            incoming.pod.spec.topology_spread_constraints.is_empty() && incoming.profile.is_system_spread;
+        let is_scored = |node: &Node| is_lenient || self.spread.iter().all(|one| one.domain(node).is_some());
+        let mut costs: Vec<Option<f64>> = nodes.iter().map(|node| is_scored(node).then_some(0.0)).collect();
         for spread in &self.spread {
             let domains: Vec<Option<&str>> = nodes.iter().map(|node| spread.domain(node)).collect();
+            let scored = domains.iter().zip(&costs).filter(|(_, cost)| cost.is_some());
             let distinct = if spread.constraint.topology_key == HOSTNAME {
-                nodes.len()
+                scored.count()
             } else {
                 let mut seen = BTreeSet::new();
-                domains.iter().flatten().filter(|domain| seen.insert(**domain)).count()
+                scored.filter(|(domain, _)| seen.insert(**domain)).count()
             };
             // Few domains differ more in their counts than many, so that they weigh less.
             let weight = ((distinct + 2) as f64).ln();
             let cost =
                 |domain| spread.count(domain) as f64 * weight + (spread.constraint.max_skew - 1) as f64;
             for (sum, domain) in costs.iter_mut().zip(domains) {
-                *sum = sum.zip(domain.map(cost).or(without_label)).map(|(sum, cost)| sum + cost);
+                *sum = sum.map(|sum| sum + domain.map_or(0.0, cost));
             }
         }
         let sums: Vec<Option<i64>> = costs.into_iter().map(|cost| Some(cost?.round() as i64)).collect();

@@ -29,6 +29,8 @@ pub(crate) struct Profile {
     pub(crate) ignored: Vec<String>,
     /// The score of a node by the percentage of a resource that is requested; linear between these points.
     pub(crate) shape: Vec<(i64, i64)>,
+    /// Whether the strategy is RequestedToCapacityRatio, which rounds differently and leaves out scores of zero.
+    pub(crate) is_ratio: bool,
     /// The resources for that score, with weights.
     pub(crate) scored: Vec<(String, i64)>,
     /// The resources that should be used evenly.
@@ -40,6 +42,8 @@ pub(crate) struct Profile {
     pub(crate) ignores_preferences_of_others: bool,
     /// For replicas without constraints.
     pub(crate) default_spread: Vec<SpreadConstraint>,
+    /// Whether these are the built-in constraints, which also score the nodes that lack one of their labels.
+    pub(crate) is_system_spread: bool,
     /// Number and percentage of the nodes on which evictions are compared at least.
     pub(crate) candidates_min: usize,
     pub(crate) candidates_percent: usize,
@@ -73,12 +77,14 @@ impl Default for Profile {
             ]),
             ignored: Vec::new(),
             shape: vec![(0, 100), (100, 0)],
+            is_ratio: false,
             scored: usual(),
             balanced: usual(),
             added_affinity: NodeAffinity::default(),
             hard_affinity_weight: 1,
             ignores_preferences_of_others: false,
             default_spread: vec![spread(HOSTNAME, 3), spread("topology.kubernetes.io/zone", 5)],
+            is_system_spread: true,
             candidates_min: 100,
             candidates_percent: 10,
             volumes_max: Duration::from_mins(10),

@@ -45,6 +45,8 @@ pub(crate) enum ClusterEvent {
     NodeTaints,
     /// A node's allocatable resources changed.
     NodeCapacity,
+    /// A node's declared features changed.
+    NodeFeatures,
     /// A pod of a node ended or was deleted.
     PodRemoved,
     /// A pod was assigned to a node, or an assigned pod changed.
@@ -70,6 +72,7 @@ impl ClusterEvent {
             ClusterEvent::NodeAdded => true,
             // The reasons of an extender are unknown.
             _ if plugin == Plugin::Extender => true,
+            ClusterEvent::NodeFeatures => plugin == Plugin::NodeDeclaredFeatures,
             ClusterEvent::Devices => plugin == Plugin::DynamicResources,
             ClusterEvent::NodeLabels => {
                 matches!(
@@ -460,6 +463,7 @@ mod tests {
             (Plugin::TaintToleration, &[NodeTaints]),
             (Plugin::NodeAffinity, &[NodeLabels]),
             (Plugin::NodePorts, &[PodRemoved]),
+            (Plugin::NodeDeclaredFeatures, &[NodeFeatures]),
             (Plugin::NodeResourcesFit, &[NodeCapacity, PodRemoved, DeviceClass]),
             (Plugin::VolumeRestrictions, &[PodRemoved]),
             (Plugin::NodeVolumeLimits, &[PodRemoved, Drivers]),
@@ -469,7 +473,7 @@ mod tests {
             (Plugin::InterPodAffinity, &[NodeRemoved, NodeLabels, PodRemoved, PodPlaced, Namespace]),
             (Plugin::DynamicResources, &[NodeLabels, NodeCapacity, Devices, DeviceClass]),
         ] {
-            let of_nodes = [NodeAdded, NodeRemoved, NodeLabels, NodeTaints, NodeCapacity];
+            let of_nodes = [NodeAdded, NodeRemoved, NodeLabels, NodeTaints, NodeCapacity, NodeFeatures];
             let others = [PodRemoved, PodPlaced, Volume, Drivers, Namespace, Devices, DeviceClass];
             for event in of_nodes.into_iter().chain(others) {
                 let mut pending = rejected_by(plugin);

@@ -3,6 +3,9 @@
 //! Upstream: `pkg/scheduler/framework/plugins/noderesources`, `pkg/scheduler/framework/plugins/tainttoleration`,
 //! `pkg/scheduler/framework/plugins/nodeaffinity`, `pkg/scheduler/framework/plugins/imagelocality`.
 
+use api_objects::pod_resources::is_huge_page;
+
+use super::devices::claims::supply;
 use super::filter::IncomingPod;
 use super::node_state::NodeState;
 use super::plugin::Plugin;
@@ -26,6 +29,14 @@ pub(crate) struct NodeScores {
     pub(crate) weighted: i64,
 }
 
+/// One resource of a node.
+struct Usage {
+    allocatable: i64,
+    /// What the pods of the node request, and what the new pod adds.
+    before: i64,
+    added: i64,
+}
+
 impl NodeScores {
     pub(crate) fn of(
         incoming: &IncomingPod,
@@ -34,13 +45,35 @@ impl NodeScores {
         state: &NodeState,
     ) -> NodeScores {
         let weight = |plugin| incoming.profile.weight(plugin);
+        let usage = |name: &str| Usage::of(name, incoming, snapshot, node, state);
         NodeScores {
             avoided_taints: avoided_taints(incoming, node),
             preference: preference(incoming, node),
-            weighted: weight(Plugin::NodeResourcesFit) * allocated(incoming, state)
-                + weight(Plugin::NodeResourcesBalancedAllocation) * balanced(incoming, state)
+            weighted: weight(Plugin::NodeResourcesFit) * allocated(incoming, state, &usage)
+                + weight(Plugin::NodeResourcesBalancedAllocation) * balanced(incoming, &usage)
                 + weight(Plugin::ImageLocality) * images(incoming, snapshot, node, snapshot.count()),
         }
+    }
+}
+
+impl Usage {
+    /// `None` if the resource does not count: the node lacks it, or it is a special one that the pod does not request.
+    fn of(
+        name: &str,
+        incoming: &IncomingPod,
+        snapshot: &Snapshot,
+        node: &Node,
+        state: &NodeState,
+    ) -> Option<Usage> {
+        let added = incoming.request.exact.get(name);
+        if added == 0 && (name.contains('/') || is_huge_page(name)) {
+            return None;
+        }
+        let (allocatable, before) = match state.allocatable.get(name) {
+            0 => supply(&snapshot.devices, name, node)?,
+            allocatable => (allocatable, state.requested.get(name)),
+        };
+        (allocatable > 0).then_some(Usage { allocatable, before, added })
     }
 }
 
@@ -68,23 +101,34 @@ fn preference(incoming: &IncomingPod, node: &Node) -> i64 {
     incoming.pod.spec.affinity.node_affinity.score(node) + incoming.profile.added_affinity.score(node)
 }
 
-/// Whether a resource counts for the scores: the node has it, and the pod requests it if it is an extended one.
-fn counts(incoming: &IncomingPod, state: &NodeState, name: &str) -> bool {
-    state.allocatable.get(name) > 0 && (!name.contains('/') || incoming.request.exact.get(name) > 0)
-}
-
 /// The profile's score for the share of the resources that would be requested with the pod.
-fn allocated(incoming: &IncomingPod, state: &NodeState) -> i64 {
-    let (mut sum, mut weights) = (0, 0);
-    for (name, weight) in incoming.profile.scored.iter().filter(|(name, _)| counts(incoming, state, name)) {
+fn allocated(incoming: &IncomingPod, state: &NodeState, usage: &dyn Fn(&str) -> Option<Usage>) -> i64 {
+    let (profile, mut sum, mut weights) = (&incoming.profile, 0, 0);
+    for (name, weight) in &profile.scored {
+        let Some(Usage { allocatable, before, added }) = usage(name) else { continue };
         let requested = match name.as_str() {
             "cpu" | "memory" => state.nonzero.get(name) + incoming.request.nonzero.get(name),
-            _ => state.requested.get(name) + incoming.request.exact.get(name),
+            _ => before + added,
         };
-        sum += weight * shaped(&incoming.profile.shape, requested, state.allocatable.get(name));
-        weights += weight;
+        let score = if profile.is_ratio {
+            stepped(&profile.shape, requested, allocatable)
+        } else {
+            shaped(&profile.shape, requested, allocatable)
+        };
+        if score > 0 || !profile.is_ratio {
+            sum += weight * score;
+            weights += weight;
+        }
     }
-    sum / i64::max(weights, 1)
+    (sum + if profile.is_ratio { weights / 2 } else { 0 }) / i64::max(weights, 1)
+}
+
+/// Like [`shaped`], at a whole percentage and rounded towards the value of the point before it.
+fn stepped(points: &[(i64, i64)], part: i64, whole: i64) -> i64 {
+    let at = i64::try_from(i128::from(part.clamp(0, whole)) * 100 / i128::from(whole)).unwrap_or(100);
+    let next = points.partition_point(|(percent, _)| *percent < at);
+    let ((left, low), (right, high)) = (points[next.saturating_sub(1)], points[next.min(points.len() - 1)]);
+    low + ((high - low) * (at - left)).checked_div(right - left).unwrap_or(0)
 }
 
 /// The value of a line through the points at the percentage `part` of `whole`, rounded down.
@@ -100,20 +144,24 @@ fn shaped(points: &[(i64, i64)], part: i64, whole: i64) -> i64 {
 }
 
 /// Higher if the pod makes the usage of the resources more balanced.
-fn balanced(incoming: &IncomingPod, state: &NodeState) -> i64 {
+fn balanced(incoming: &IncomingPod, usage: &dyn Fn(&str) -> Option<Usage>) -> i64 {
     let (exact, names) = (&incoming.request.exact, incoming.profile.balanced.iter().map(|(name, _)| name));
     if names.clone().all(|name| exact.get(name) == 0) {
         return 0;
     }
+    let usages: Vec<Usage> = names.filter_map(|name| usage(name)).collect();
     let evenness = |pods: i64| {
-        let share = |name: &String| {
-            ratio(state.requested.get(name) + pods * exact.get(name), state.allocatable.get(name)).min(1.0)
-        };
-        let shares: Vec<f64> =
-            names.clone().filter(|name| counts(incoming, state, name)).map(share).collect();
-        let each = ratio(1, i64::try_from(shares.len()).unwrap_or(1).max(1));
-        let mean = shares.iter().sum::<f64>() * each;
-        percent(1.0 - (shares.iter().map(|share| (share - mean).powi(2)).sum::<f64>() * each).sqrt())
+        let share = |one: &Usage| ratio(one.before + pods * one.added, one.allocatable).min(1.0);
+        let shares: Vec<f64> = usages.iter().map(share).collect();
+        let count = ratio(i64::try_from(shares.len()).unwrap_or(1).max(1), 1);
+        let mean = shares.iter().sum::<f64>() / count;
+        percent(
+            1.0 - match shares[..] {
+                // The same value as below, without the rounding errors that would cost a point.
+                [one, other] => (one - other).abs() / 2.0,
+                _ => (shares.iter().map(|share| (share - mean).powi(2)).sum::<f64>() / count).sqrt(),
+            },
+        )
     };
     MAX / 2 + (MAX / 2 + evenness(1) - evenness(0)) / 2
 }
@@ -121,13 +169,14 @@ fn balanced(incoming: &IncomingPod, state: &NodeState) -> i64 {
 /// Higher the more of the pod's images the node already has.
 fn images(incoming: &IncomingPod, snapshot: &Snapshot, node: &Node, total: usize) -> i64 {
     let spec = &incoming.pod.spec;
-    let mut sum = 0;
-    for container in spec.init_containers.iter().chain(&spec.containers) {
-        let name = tagged(&container.image);
+    let mut sum: i64 = 0;
+    let of_containers = spec.init_containers.iter().chain(&spec.containers).map(|container| &container.image);
+    for name in of_containers.chain(incoming.pod.volume_images()).map(|image| tagged(image)) {
         if let Some(image) = node.status.images.iter().find(|image| image.names.contains(&name)) {
             let nodes = snapshot.nodes_with_image(&name);
             let spread = i64::try_from(nodes).unwrap_or(0);
-            sum += image.size_bytes * spread / i64::try_from(total).unwrap_or(1).max(1);
+            let size = image.size_bytes.saturating_mul(spread) / i64::try_from(total).unwrap_or(1).max(1);
+            sum = sum.saturating_add(size);
         }
     }
     let containers = i64::try_from(spec.init_containers.len() + spec.containers.len()).unwrap_or(1);

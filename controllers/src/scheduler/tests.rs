@@ -1,8 +1,10 @@
 //! Scheduling decisions for small clusters.
 
+mod devices;
 mod faults;
 mod profiles;
 mod rules;
+mod scores;
 mod sharing;
 mod volumes;
 
@@ -10,8 +12,10 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use super::attempt::Attempt;
 use super::cycle::{Decision, schedule};
 use super::memo::Memo;
+use super::plugin::Plugin;
 use super::preempt::Preemption;
 use super::profile::Profile;
 use super::snapshot::Snapshot;
@@ -79,6 +83,17 @@ fn result_with(memo: &mut Memo, profile: &Arc<Profile>, pod: &Pod, snapshot: &Sn
         }
         Decision::Unschedulable { message, .. } | Decision::Failed(message) => message,
     }
+}
+
+/// The weighted scores of all nodes, by their names.
+fn scores_with(memo: &mut Memo, profile: &Arc<Profile>, pod: &Arc<Pod>, snapshot: &Snapshot) -> Vec<i64> {
+    let nodes: Vec<_> = snapshot.nodes().collect();
+    Attempt::new(pod, memo.class(pod, profile, snapshot), snapshot).unwrap().score(&nodes)
+}
+
+/// A profile in which one plugin scores.
+fn only(plugin: Plugin) -> Profile {
+    Profile { weights: [(plugin, 1)].into(), ..Profile::default() }
 }
 
 #[test]

@@ -55,6 +55,13 @@ pub(crate) struct Container {
     pub(crate) resources: Resources,
     #[serde(deserialize_with = "runtime::exact")]
     pub(crate) ports: Vec<Port>,
+    restart_policy_rules: Vec<RestartRule>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct RestartRule {
+    action: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
@@ -84,10 +91,17 @@ pub(crate) struct Volume {
     pub(crate) name: String,
     pub(crate) persistent_volume_claim: Option<ClaimSource>,
     pub(crate) ephemeral: Option<serde::de::IgnoredAny>,
+    image: Option<Box<ImageSource>>,
     iscsi: Option<Box<Disk>>,
     rbd: Option<Box<Disk>>,
     gce_persistent_disk: Option<Box<Disk>>,
     aws_elastic_block_store: Option<Box<Disk>>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+struct ImageSource {
+    reference: String,
 }
 
 /// The fields that identify a disk which a pod names without a claim. Each type has only some of them.
@@ -262,7 +276,18 @@ impl Pod {
             let places = (node_name, node_selector, affinity, tolerations, topology_spread_constraints);
             (identity, places, containers, init_containers, overhead, resources)
         }
-        compared(self) == compared(other)
+        compared(self) == compared(other) && self.volume_images().eq(other.volume_images())
+    }
+
+    /// The images that the pod mounts as volumes.
+    pub(crate) fn volume_images(&self) -> impl Iterator<Item = &String> {
+        self.spec.volumes.iter().filter_map(|volume| Some(&volume.image.as_ref()?.reference))
+    }
+
+    /// Whether the exit of a container can restart all containers.
+    pub(crate) fn restarts_all(&self) -> bool {
+        let containers = self.spec.init_containers.iter().chain(&self.spec.containers);
+        containers.flat_map(|one| &one.restart_policy_rules).any(|rule| rule.action == "RestartAllContainers")
     }
 
     /// Whether the controller has created a ResourceClaim for each template.
@@ -386,8 +411,9 @@ pub(crate) struct NodeSpec {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 pub(crate) struct NodeStatus {
+    pub(crate) declared_features: Vec<String>,
     pub(crate) allocatable: ResourceList,
     pub(crate) images: Vec<Image>,
 }

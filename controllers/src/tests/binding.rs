@@ -1,11 +1,14 @@
 //! A pod is bound to a node that has room, its volumes and its devices.
 
 mod devices;
+mod extenders;
+mod proxy;
 mod room;
 
 use serde_json::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use self::proxy::Proxy;
 use super::{Api, add_node, pass, using};
 use crate::scheduler::{Config, run};
 use crate::volumes::claim::SELECTED_NODE;
@@ -14,6 +17,11 @@ const CLAIMS: &str = "persistentvolumeclaims";
 
 /// Starts the scheduler for two nodes and the pod `db`, whose claim `data` waits for a provisioner.
 fn schedule(api: &Api, annotations: Value) -> DropGuard {
+    add_waiting_pod(api, annotations);
+    start_scheduler(api)
+}
+
+fn add_waiting_pod(api: &Api, annotations: Value) {
     ["east", "west"].into_iter().for_each(|name| add_node(api, name));
     let class = json!({ "provisioner": "disks.example", "volumeBindingMode": "WaitForFirstConsumer" });
     api.merge("storageclasses", "late", class);
@@ -22,12 +30,15 @@ fn schedule(api: &Api, annotations: Value) -> DropGuard {
     let mut spec = using("data");
     spec["schedulerName"] = "default-scheduler".into();
     api.merge("pods", "db", json!({ "spec": spec }));
-    start_scheduler(api)
 }
 
 fn start_scheduler(api: &Api) -> DropGuard {
+    start_with(&api.client(), Config::default())
+}
+
+fn start_with(client: &kube::Client, config: Config) -> DropGuard {
     let cancel = CancellationToken::new();
-    tokio::spawn(run(|_| api.client(), Config::default(), 0, crate::Metrics::default(), cancel.clone()));
+    tokio::spawn(run(|_| client.clone(), config, 0, crate::Metrics::default(), cancel.clone()));
     cancel.drop_guard()
 }
 
@@ -73,7 +84,7 @@ async fn a_pod_stops_waiting_for_its_volume_when_the_node_is_deleted() {
     let api = Api::new();
     let _scheduling = schedule(&api, json!({ SELECTED_NODE: "east" }));
     pass(5).await;
-    assert_eq!(api.get("pods", "db")["status"], Value::Null);
+    assert_eq!(api.get("pods", "db")["status"], json!({ "nominatedNodeName": "east" }));
     api.delete("nodes", "east");
     pass(30).await;
     assert_eq!(api.get("pods", "db")["status"]["conditions"][0]["status"], "False");
@@ -103,4 +114,43 @@ async fn another_volume_is_chosen_when_the_first_is_deleted_or_taken() {
         pass(30).await;
         assert_eq!(claim_of("two"), "data");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_a_volume_ends_with_its_reason_and_without_a_nomination() {
+    for (seconds, expected) in [(5, "was deleted"), (5, "provisioning failed"), (600, "timed out waiting")] {
+        let api = Api::new();
+        add_waiting_pod(&api, json!({}));
+        let proxy = Proxy::to(&api);
+        let _scheduling = start_with(&proxy.client(), Config::default());
+        pass(5).await;
+        let selected = api.get(CLAIMS, "data")["metadata"]["annotations"][SELECTED_NODE].clone();
+        assert_eq!(
+            api.get("pods", "db")["status"],
+            json!({ "nominatedNodeName": selected.as_str().unwrap() })
+        );
+        match expected {
+            "was deleted" => api.delete(CLAIMS, "data"),
+            "provisioning failed" => {
+                drop(api.merge(CLAIMS, "data", json!({ "metadata": { "annotations": null } })))
+            }
+            _ => {}
+        }
+        pass(seconds).await;
+        let patches = proxy.bodies("PATCH pods/db/status");
+        assert_eq!(patches[1]["status"], json!({ "nominatedNodeName": null }));
+        let message = patches[2]["status"]["conditions"][0]["message"].as_str().unwrap();
+        assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_is_deleted_while_it_waits_for_its_volume_is_not_bound() {
+    let api = Api::new();
+    let _scheduling = schedule(&api, json!({ SELECTED_NODE: "east" }));
+    pass(5).await;
+    api.merge("pods", "db", json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }));
+    pass(5).await;
+    provision(&api, "east").await;
+    assert_eq!(api.get("pods", "db")["spec"]["nodeName"], Value::Null);
 }

@@ -3,8 +3,8 @@
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 
-use api_objects::tree::{at, list_at};
-use serde_json::Value;
+use api_objects::tree::{at, list_at, str_at};
+use serde_json::{Value, json};
 
 use super::extended::{ExtendedRequests, translate};
 use super::inventory::{Inventory, Object};
@@ -101,6 +101,33 @@ pub(crate) fn left_over(pod: &Pod, inventory: &Inventory) -> Option<Arc<Object>>
     at(&claim.tree, "status.allocation").map(|_| Arc::clone(claim))
 }
 
+/// The number of devices that serve an extended resource on a node, and how many of them are in use.
+pub(crate) fn supply(inventory: &Inventory, resource: &str, node: &Node) -> Option<(i64, i64)> {
+    let request = json!({ "exactly": { "deviceClassName": inventory.class_of(resource)?.metadata.name } });
+    let option = Alternative::all(&request, &runtime::Key::new("", ""), inventory).ok()?.pop()?;
+    let (mut all, mut used) = (0, 0);
+    for ((driver, _), pool) in inventory.pools(&node.metadata.name) {
+        for device in pool.devices().filter(|device| device.reach.includes(node)) {
+            if option.selects(driver, device).ok()? {
+                all += 1;
+                used += i64::from(pool.used.contains_key(&device.name));
+            }
+        }
+    }
+    Some((all, used))
+}
+
+/// The position of each alternative that an allocated claim has got.
+fn ranks(claim: &Value) -> impl Iterator<Item = usize> {
+    let results = list_at(claim, "status.allocation.devices.results");
+    list_at(claim, "spec.devices.requests").iter().filter_map(move |request| {
+        list_at(request, "firstAvailable").iter().position(|option| {
+            let name = format!("{}/{}", str_at(request, "name"), str_at(option, "name"));
+            results.iter().any(|result| result["request"] == name)
+        })
+    })
+}
+
 impl<'a> DeviceClaims<'a> {
     /// An error if the pod can run on no node. `extended` has the resources of the pod that a class provides.
     pub(crate) fn of(pod: &'a Pod, extended: &[String], inventory: &'a Inventory) -> Result<Self, String> {
@@ -194,7 +221,9 @@ impl<'a> DeviceClaims<'a> {
         }
         let mut picks = self.search(node, allocatable, &Cell::new(0)).unwrap_or_default();
         picks.dedup_by(|one, other| std::ptr::eq(one.option, other.option));
-        let points: usize = picks.iter().map(|pick| ALTERNATIVES_MAX.saturating_sub(pick.option.rank)).sum();
+        let chosen = picks.iter().filter(|pick| pick.option.name.contains('/')).map(|pick| pick.option.rank);
+        let earlier = self.allocated.iter().flat_map(|(claim, _)| ranks(&claim.tree));
+        let points: usize = chosen.chain(earlier).map(|rank| ALTERNATIVES_MAX.saturating_sub(rank)).sum();
         i64::try_from(points).unwrap_or(0)
     }
 

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::capacity::{ConsumedCapacity, amount, entries};
 use super::slice::{Device, PoolId, Selector, Slice};
+use crate::scheduler::view::Node;
 use crate::views::{Named, WithTree};
 
 /// A ResourceClaim or a DeviceClass.
@@ -37,8 +38,10 @@ pub(crate) struct Inventory {
 #[derive(Debug, Default)]
 pub(super) struct Pool {
     slices: BTreeMap<String, Arc<Slice>>,
-    /// The slices of the latest generation. Empty while some are missing or two devices have the same name.
+    /// The slices of the latest generation. Empty while some are missing or they contradict each other.
     pub(super) current: Vec<Arc<Slice>>,
+    /// Whether a pod may have to wait for a driver before it can use a device.
+    pub(super) has_binding_conditions: bool,
     /// The allocated devices by name.
     pub(super) used: BTreeMap<String, DeviceUsage>,
 }
@@ -158,15 +161,37 @@ impl Pool {
         self.current.iter().flat_map(|slice| &slice.devices)
     }
 
+    /// Whether the pool concerns a node, and its devices are not known.
+    pub(super) fn is_pending(&self, node: &Node) -> bool {
+        let concerns = |slice: &Arc<Slice>| {
+            slice.node == node.metadata.name || slice.devices.iter().any(|device| device.reach.includes(node))
+        };
+        self.current.is_empty() && self.slices.values().any(concerns)
+    }
+
     fn update(&mut self) {
         let latest = self.slices.values().map(|slice| slice.generation).max();
         self.current =
             self.slices.values().filter(|slice| Some(slice.generation) == latest).cloned().collect();
         let is_complete =
             self.current.iter().all(|slice| usize::try_from(slice.count) == Ok(self.current.len()));
-        let mut names = BTreeSet::new();
-        if !is_complete || !self.devices().all(|device| names.insert(device.name.as_str())) {
+        if !is_complete || !self.is_consistent() {
             self.current.clear();
         }
+        let waits = self.devices().any(|device| !list_at(&device.tree, "bindingConditions").is_empty());
+        self.has_binding_conditions = waits;
+    }
+
+    /// Whether the names of devices and counter sets are unique, and each consumed counter exists.
+    fn is_consistent(&self) -> bool {
+        let (mut names, mut sets) = (BTreeSet::new(), BTreeMap::new());
+        let mut declared = self.current.iter().flat_map(|slice| &slice.counters);
+        let mut consumed = self.devices().flat_map(|device| list_at(&device.tree, "consumesCounters"));
+        self.devices().all(|device| names.insert(device.name.as_str()))
+            && declared.all(|set| sets.insert(str_at(set, "name"), &set["counters"]).is_none())
+            && consumed.all(|wanted| {
+                let set = sets.get(str_at(wanted, "counterSet"));
+                set.is_some_and(|set| entries(&wanted["counters"]).all(|(name, _)| set.get(name).is_some()))
+            })
     }
 }

@@ -67,8 +67,11 @@ pub(super) fn search<'a>(
     let allowed = NODE_RETREATS_MAX.min(POD_RETREATS_MAX - retreats.get());
     let mut search =
         Search { offers: Vec::new(), is_complete: true, picks: Vec::new(), retreats_left: allowed };
-    for (id, pool) in inventory.pools(&node.metadata.name) {
-        search.is_complete &= !pool.current.is_empty();
+    // Devices that can be used at once come first.
+    let mut pools: Vec<_> = inventory.pools(&node.metadata.name).collect();
+    pools.sort_by_key(|(_, pool)| pool.has_binding_conditions);
+    for (id, pool) in pools {
+        search.is_complete &= !pool.is_pending(node);
         let devices = pool.devices().filter(|device| device.reach.includes(node));
         search.offers.extend(devices.map(|device| CandidateDevice { id, pool, device }));
     }
@@ -81,6 +84,10 @@ impl<'a> Search<'a> {
     fn serve(&mut self, requests: &[&'a Request<'a>]) -> Result<bool, SearchError> {
         let Some(request) = requests.first() else { return Ok(true) };
         for option in &request.options {
+            // A later alternative must not be taken because this one cannot be judged yet.
+            if option.count.is_none() && !self.is_complete {
+                return Err(SearchError::Unavailable);
+            }
             // If nothing else depends on the choice, the first free devices are as good as any.
             let is_independent = requests.len() == 1 && request.constraints.is_empty();
             let (mut free, mut matching, mut interfere) = (Vec::new(), 0, false);
@@ -89,12 +96,12 @@ impl<'a> Search<'a> {
                     break;
                 }
                 if option.selects(&offer.id.0, offer.device).map_err(SearchError::Selector)? {
-                    matching += 1;
+                    matching += usize::from(share(option, *offer, std::iter::empty()).is_some());
                     interfere |= offer.device.tree.get("consumesCounters").is_some();
                     free.extend(self.pick(request, option, *offer).map(|pick| pick.offer));
                 }
             }
-            let count = option.count.unwrap_or(if self.is_complete { matching } else { 0 });
+            let count = option.count.unwrap_or(matching);
             let of_claim = self.picks.iter().filter(|pick| pick.claim == request.claim).count();
             let room = (CLAIM_DEVICES_MAX - of_claim).min(POD_DEVICES_MAX - self.picks.len());
             if (1..=room).contains(&count) && self.take(requests, option, &free, count)? {
@@ -147,19 +154,7 @@ impl<'a> Search<'a> {
         {
             return None;
         }
-        let mut consumed = ConsumedCapacity::new();
-        if device.is_shared {
-            let capacities = &device.tree["capacity"];
-            consumed = capacity::consumed(capacities, &option.capacity)?;
-            for (name, wanted) in &consumed {
-                let others = picked.clone().map(|pick| &pick.consumed).chain(used.map(|used| &used.consumed));
-                if others.filter_map(|other| other.get(name)).sum::<i128>() + wanted
-                    > amount(&capacities[name]["value"])
-                {
-                    return None;
-                }
-            }
-        }
+        let consumed = share(option, offer, picked.map(|pick| &pick.consumed))?;
         let pick = ChosenDevice { claim: request.claim, option, offer, consumed };
         let fits = (is_used || option.is_admin || self.has_counters(offer))
             && request.constraints.iter().all(|constraint| self.fulfills(constraint, &pick));
@@ -204,4 +199,25 @@ impl<'a> Search<'a> {
             self.picks.iter().filter(|pick| pick.claim == new.claim && pick.option.is_named_by(constraint));
         value(new).is_some() && others.all(|other| (value(other) == value(new)) == must_match)
     }
+}
+
+/// What a request takes from a shared device beside the `chosen` shares. `None` if that much is not left.
+fn share<'a>(
+    option: &Alternative<'_>,
+    offer: CandidateDevice<'a>,
+    chosen: impl Iterator<Item = &'a ConsumedCapacity> + Clone,
+) -> Option<ConsumedCapacity> {
+    let device = offer.device;
+    if !device.is_shared {
+        return Some(ConsumedCapacity::new());
+    }
+    let capacities = &device.tree["capacity"];
+    let consumed = capacity::consumed(capacities, &option.capacity)?;
+    let used = offer.pool.used.get(&device.name).filter(|_| !option.is_admin);
+    let fits = consumed.iter().all(|(name, wanted)| {
+        let others = chosen.clone().chain(used.map(|used| &used.consumed));
+        others.filter_map(|other| other.get(name)).sum::<i128>() + wanted
+            <= amount(&capacities[name]["value"])
+    });
+    fits.then_some(consumed)
 }

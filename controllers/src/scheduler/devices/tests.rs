@@ -144,6 +144,36 @@ fn partitions_and_shares_do_not_exceed_the_hardware() {
 }
 
 #[test]
+fn a_pool_whose_counters_contradict_each_other_is_not_used() {
+    let counters = |name: &str| json!({ name: { "value": "1" } });
+    let set = json!({ "name": "gpu", "counters": counters("memory") });
+    for (sets, wanted, counter, expected) in [
+        (json!([set]), "gpu", "memory", "r=plain"),
+        (json!([set, set]), "gpu", "memory", NONE),
+        (json!([set]), "other", "memory", NONE),
+        (json!([set]), "gpu", "cores", NONE),
+    ] {
+        let part = json!({ "name": "part", "consumesCounters": [{ "counterSet": wanted, "counters": counters(counter) }] });
+        check(
+            json!({ "sharedCounters": sets, "devices": [{ "name": "plain" }, part] }),
+            &one(json!({})),
+            &[expected],
+        );
+    }
+}
+
+#[test]
+fn a_request_for_all_devices_leaves_out_the_shared_ones_that_are_full() {
+    let shared = |name: &str, size: &str| json!({ "name": name, "allowMultipleAllocations": true, "capacity": { "memory": { "value": size } } });
+    let all = one(json!({ "allocationMode": "All", "capacity": { "requests": { "memory": "1Gi" } } }));
+    check(
+        json!({ "devices": [shared("a:", "1Gi"), shared("b:", "2Gi")] }),
+        &all,
+        &["r=a:1Gi r=b:1Gi", "r=b:1Gi", NONE],
+    );
+}
+
+#[test]
 fn init_containers_borrow_the_devices_of_later_containers() {
     let asks =
         |name: &str, count: &str| json!({ "name": name, "resources": { "requests": { "x.io/gpu": count } } });

@@ -113,3 +113,82 @@ fn a_pod_evicts_no_others_while_its_victim_ends() {
     snapshot.put_node(node("a1", json!({ "spec": { "unschedulable": true } })));
     assert_eq!(result(&waiting, &snapshot), "b1: -y");
 }
+
+#[test]
+fn a_node_that_declares_features_must_declare_those_of_the_pod() {
+    let restarting =
+        json!({ "initContainers": [{ "restartPolicyRules": [{ "action": "RestartAllContainers" }] }] });
+    for (declared, spec, expected) in [
+        (json!(["Other"]), &restarting, false),
+        (json!(["Other", "RestartAllContainersOnContainerExits"]), &restarting, true),
+        (json!([]), &restarting, true),
+        (json!(["Other"]), &json!({}), true),
+    ] {
+        let node = json!({ "status": { "declaredFeatures": declared } });
+        assert_eq!(fits(node, json!({}), spec.clone()), expected, "{declared} {spec}");
+    }
+}
+
+#[test]
+fn the_nominated_node_is_taken_although_another_is_emptier() {
+    let mut waiting = Pod::clone(&ranked("w", 0, 1));
+    waiting.status.nominated_node_name = "b1".to_owned();
+    let nodes = [node("a1", json!({})), node("b1", json!({}))];
+    check(&nodes, &[(ranked("x", 0, 3), "b1")], &waiting, "b1");
+    check(&nodes, &[(ranked("x", 0, 4), "b1")], &waiting, "a1");
+}
+
+#[test]
+fn the_pods_of_a_deleted_node_count_when_it_returns() {
+    let mut snapshot = Snapshot::default();
+    snapshot.put_node(node("a1", json!({})));
+    snapshot.place(ranked("x", 0, 4), "a1");
+    snapshot.remove_node("a1");
+    snapshot.put_node(node("a1", json!({})));
+    assert!(result(&ranked("w", 0, 1), &snapshot).contains("1 Insufficient cpu"));
+}
+
+/// The node has the pods x and y.
+#[test]
+fn one_pod_must_match_all_terms_of_an_affinity() {
+    for (terms, expected) in [
+        ([("x", "zone"), ("x", "kubernetes.io/hostname")], true),
+        ([("x", "zone"), ("y", "zone")], false),
+        ([("x", "zone"), ("x", "rack")], false),
+        ([("w", "zone"), ("w", "rack")], false),
+    ] {
+        let mut snapshot = Snapshot::default();
+        snapshot.put_node(node("a1", json!({})));
+        for name in ["x", "y"] {
+            snapshot.place(pod(name, json!({})), "a1");
+        }
+        let terms = terms.map(
+            |(app, key)| json!({ "labelSelector": { "matchLabels": { "app": app } }, "topologyKey": key }),
+        );
+        let spec = json!({ "affinity": { "podAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": terms } } });
+        assert_eq!(result(&pod("w", spec.clone()), &snapshot) == "a1", expected, "{spec}");
+    }
+}
+
+#[test]
+fn a_budget_protects_neither_all_pods_nor_a_disrupted_one() {
+    let of_x = json!({ "matchLabels": { "app": "x" } });
+    let all_but_y = json!({ "matchExpressions": [{ "key": "app", "operator": "NotIn", "values": ["y"] }] });
+    for (selector, disrupted, other, expected) in [
+        (&of_x, json!({}), "a", "b1: -y"),
+        (&all_but_y, json!({ "x": "2026-01-01T00:00:00Z" }), "a", "a1: -x"),
+        (&json!({}), json!({}), "far", "a1: -x"),
+    ] {
+        let mut snapshot = Snapshot::default();
+        ["a1", "b1"].into_iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
+        let mut important = Pod::clone(&ranked("y", 1, 4));
+        important.metadata.namespace = other.to_owned();
+        snapshot.place(ranked("x", 0, 4), "a1");
+        snapshot.place(Arc::new(important), "b1");
+        let status = json!({ "disruptionsAllowed": 0, "disruptedPods": disrupted });
+        let budget =
+            json!({ "metadata": { "namespace": "a" }, "spec": { "selector": selector }, "status": status });
+        snapshot.set_budget(runtime::Key::new("a", "x"), Some(serde_json::from_value(budget).unwrap()));
+        assert_eq!(result(&ranked("w", 9, 1), &snapshot), expected, "{selector}");
+    }
+}

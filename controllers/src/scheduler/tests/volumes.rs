@@ -188,3 +188,57 @@ fn only_readers_share_a_disk_on_a_node() {
         expect(&snapshot, &pod("w", json!({ "volumes": [second] })), expected);
     }
 }
+
+#[test]
+fn a_node_without_zone_labels_accepts_the_volumes_of_every_zone() {
+    let mut snapshot = cluster(json!({}));
+    snapshot.put_node(node("c1", json!({})));
+    add_volume(
+        &mut snapshot,
+        "v",
+        json!({ "metadata": { "labels": { "topology.kubernetes.io/zone": "z" } } }),
+    );
+    add_claim(&mut snapshot, "c", bound_to("v"));
+    assert_eq!(result(&using("w", &["c"]), &snapshot), "c1");
+}
+
+/// Both claims would take the smaller volume.
+#[test]
+fn the_smallest_claim_chooses_first_and_its_volume_is_kept_from_other_pods() {
+    let mut snapshot = cluster(json!({ "provisioner": "kubernetes.io/no-provisioner" }));
+    add_claim(
+        &mut snapshot,
+        "large",
+        json!({ "spec": { "resources": { "requests": { "storage": "2Gi" } } } }),
+    );
+    ["small", "other"].into_iter().for_each(|name| add_claim(&mut snapshot, name, json!({})));
+    for (name, size) in [("two", "2Gi"), ("three", "3Gi")] {
+        add_volume(&mut snapshot, name, json!({ "spec": { "capacity": { "storage": size } } }));
+    }
+    let both = using("w", &["large", "small"]);
+    let decision =
+        schedule(&both, Memo::default().class(&both, &Arc::default(), &snapshot), &snapshot, None, 0);
+    let Decision::Node(assignment) = decision else { panic!("{decision:?}") };
+    let pairs = assignment
+        .volumes
+        .iter()
+        .map(|one| (one.claim.metadata.name.as_str(), one.volume.as_ref().unwrap().metadata.name.as_str()));
+    assert_eq!(pairs.collect::<Vec<_>>(), [("small", "two"), ("large", "three")]);
+    snapshot.storage.reserve(&assignment.volumes);
+    expect(&snapshot, &using("x", &["other"]), "2 node(s) didn't find available persistent volumes");
+    snapshot.storage.release(&assignment.volumes);
+    expect(&snapshot, &using("x", &["other"]), "a1");
+}
+
+#[test]
+fn a_claim_whose_volume_is_not_known_counts_for_the_driver_of_its_class() {
+    let mut snapshot = cluster(json!({}));
+    snapshot.remove_node("b1");
+    let drivers = json!({ "spec": { "drivers": [{ "name": "d", "allocatable": { "count": 1 } }] } });
+    snapshot.storage.set_limits("a1".to_owned(), Some(&object(drivers, json!({}))));
+    add_claim(&mut snapshot, "c", bound_to("unknown"));
+    add_claim(&mut snapshot, "new", json!({}));
+    expect(&snapshot, &using("w", &["new"]), "a1");
+    snapshot.place(using("x", &["c"]), "a1");
+    expect(&snapshot, &using("w", &["new"]), "1 node(s) exceed max volume count");
+}

@@ -1,10 +1,12 @@
 //! The ResourceClaims of pods are created, reserved and given up.
 
 use serde_json::{Value, json};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::proxy::{Fault, Proxy};
 use super::start_scheduler;
-use crate::Controller;
 use crate::tests::{Api, add_node, lead, pass};
+use crate::{Controller, Options};
 
 const CLAIMS: &str = "resourceclaims";
 
@@ -83,4 +85,103 @@ async fn a_pod_waits_for_the_binding_conditions_and_a_failure_ends_only_its_rese
         assert_eq!(api.get("pods", "db")["spec"]["nodeName"], node);
         assert_eq!(api.get(CLAIMS, "c")["status"]["reservedFor"].as_array().map(Vec::len), Some(users));
     }
+}
+
+fn lead_through(proxy: &Proxy) -> DropGuard {
+    let options = Options { controllers: vec![Controller::ResourceClaim], ..Options::new(String::new()) };
+    let cancel = CancellationToken::new();
+    tokio::spawn(crate::run(|_| proxy.client(), options, cancel.clone()));
+    cancel.drop_guard()
+}
+
+/// Adds pods with a node, and reserves the claim `c` for them.
+fn add_users(api: &Api, names: &[&str]) {
+    let user = |name: &&str| {
+        let pod = api.merge("pods", name, json!({ "spec": { "nodeName": "east" } }));
+        json!({ "resource": "pods", "name": name, "uid": pod["metadata"]["uid"] })
+    };
+    let users: Vec<Value> = names.iter().map(user).collect();
+    api.merge(CLAIMS, "c", json!({ "status": { "reservedFor": users } }));
+}
+
+fn set_taints(api: &Api, is_tainted: bool) {
+    let taints = is_tainted
+        .then(|| json!([{ "key": "hot", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z" }]));
+    let spec =
+        json!({ "driver": "x.io", "pool": { "name": "p" }, "devices": [{ "name": "d", "taints": taints }] });
+    api.merge("resourceslices", "s", json!({ "spec": spec }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_that_was_created_before_a_failure_is_not_created_again() {
+    let api = Api::new();
+    let proxy = Proxy::to(&api);
+    api.merge(
+        "resourceclaimtemplates",
+        "t",
+        json!({ "metadata": { "namespace": "a" }, "spec": { "spec": {} } }),
+    );
+    let wanted = json!([{ "name": "one", "resourceClaimTemplateName": "t" }]);
+    let uid =
+        api.merge("pods", "db", json!({ "spec": { "resourceClaims": wanted } }))["metadata"]["uid"].clone();
+    let metadata = json!({
+        "namespace": "a",
+        "annotations": { "resource.kubernetes.io/pod-claim-name": "one" },
+        "ownerReferences": [{ "apiVersion": "v1", "kind": "Pod", "name": "db", "uid": uid, "controller": true }],
+    });
+    api.merge(CLAIMS, "db-one-x", json!({ "metadata": metadata }));
+    let _leading = lead_through(&proxy);
+    pass(10).await;
+    assert_eq!(proxy.bodies("POST resourceclaims").len(), 0);
+    assert_eq!(api.get("pods", "db")["status"]["resourceClaimStatuses"][0]["resourceClaimName"], "db-one-x");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_the_cache_lacks_keeps_its_reservation_if_the_server_has_it() {
+    let api = Api::new();
+    let proxy = Proxy::to(&api);
+    add_claim(&api, "c", json!({}));
+    add_users(&api, &["new", "gone"]);
+    api.delete("pods", "gone");
+    proxy.fail("GET pods", Fault::Empty);
+    let _leading = lead_through(&proxy);
+    pass(10).await;
+    let users = api.get(CLAIMS, "c")["status"]["reservedFor"].clone();
+    assert_eq!((&users[0]["name"], &users[1]), (&json!("new"), &Value::Null));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_removal_of_a_taint_cancels_the_eviction() {
+    for stays_tainted in [true, false] {
+        let api = Api::new();
+        add_claim(&api, "c", json!({ "tolerations": [{ "key": "hot", "tolerationSeconds": 20 }] }));
+        add_users(&api, &["db"]);
+        set_taints(&api, true);
+        let _leading = lead(&api, &[Controller::ResourceClaim]);
+        pass(5).await;
+        assert!(!api.get("pods", "db").is_null());
+        set_taints(&api, stays_tainted);
+        pass(60).await;
+        assert_eq!(api.get("pods", "db").is_null(), stays_tainted);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_pod_of_a_tainted_device_is_marked_and_deleted_by_its_uid_whatever_happens_to_the_others() {
+    let api = Api::new();
+    let proxy = Proxy::to(&api);
+    add_claim(&api, "c", json!({}));
+    add_users(&api, &["first", "second"]);
+    set_taints(&api, true);
+    proxy.fail("DELETE pods/first", Fault::Refused);
+    let _leading = lead_through(&proxy);
+    pass(2).await;
+    let first = api.get("pods", "first");
+    assert_eq!(api.get("pods", "second"), Value::Null);
+    assert_eq!(first["status"]["conditions"][0]["reason"], "DeletionByDeviceTaintManager");
+    assert_eq!(proxy.bodies("DELETE pods/first")[0]["preconditions"]["uid"], first["metadata"]["uid"]);
+    assert!(proxy.bodies("POST events").iter().any(|event| event["reason"] == "DeviceTaintManagerEviction"));
+    proxy.repair();
+    pass(60).await;
+    assert_eq!(api.get("pods", "first"), Value::Null);
 }

@@ -2,11 +2,13 @@
 
 use serde_json::{Value, json};
 
-use super::{CLAIMS, start_scheduler};
+use super::proxy::{Fault, Proxy};
+use super::{CLAIMS, start_scheduler, start_with};
+use crate::scheduler::Config;
 use crate::tests::{Api, add_node, pass, using};
 
 /// A cluster with the node `east`, which has four cores.
-fn cluster() -> Api {
+pub(super) fn cluster() -> Api {
     let api = Api::new();
     add_node(&api, "east");
     api.merge("nodes", "east", json!({ "status": { "allocatable": { "cpu": "4" } } }));
@@ -17,7 +19,7 @@ fn cores(count: &str) -> Value {
     json!({ "requests": { "cpu": count } })
 }
 
-fn add_pod(api: &Api, name: &str, count: &str, mut pod: Value) {
+pub(super) fn add_pod(api: &Api, name: &str, count: &str, mut pod: Value) {
     pod["spec"]["containers"] = json!([{ "name": "c", "resources": cores(count) }]);
     if pod["spec"]["schedulerName"].is_null() {
         pod["spec"]["schedulerName"] = "default-scheduler".into();
@@ -106,4 +108,81 @@ async fn a_pod_that_can_run_nowhere_loses_its_nomination() {
     let _scheduling = start_scheduler(&api);
     pass(20).await;
     assert_eq!(api.get("pods", "web")["spec"]["nodeName"], "east");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_tried_again_when_its_claim_appears() {
+    let api = cluster();
+    api.merge("persistentvolumes", "v", json!({ "spec": {} }));
+    add_pod(&api, "web", "1", json!({ "spec": using("data") }));
+    let bound = json!({ "annotations": { "pv.kubernetes.io/bind-completed": "yes" } });
+    let claim = json!({ "metadata": bound, "spec": { "volumeName": "v" } });
+    waits_for(&api, || drop(api.merge(CLAIMS, "data", claim))).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_binding_names_its_pod_by_uid_and_a_refused_one_fails_no_other() {
+    let api = cluster();
+    let proxy = Proxy::to(&api);
+    ["one", "two", "three"].into_iter().for_each(|name| add_pod(&api, name, "1", json!({})));
+    proxy.fail("POST pods/two/binding", Fault::Refused);
+    let _scheduling = start_with(&proxy.client(), Config::default());
+    pass(5).await;
+    assert_ne!(proxy.bodies("POST transactions").len(), 0);
+    for (name, node) in [("one", json!("east")), ("two", Value::Null), ("three", json!("east"))] {
+        let (pod, bindings) = (api.get("pods", name), proxy.bodies(&format!("POST pods/{name}/binding")));
+        assert_eq!(
+            (&pod["spec"]["nodeName"], &bindings[0]["metadata"]["uid"]),
+            (&node, &pod["metadata"]["uid"])
+        );
+    }
+    assert_eq!(api.get("pods", "one")["status"], Value::Null, "no attempt has failed");
+}
+
+/// A cluster in which the pod `web` needs the room of `db`.
+fn crowded() -> (Api, Proxy) {
+    let api = cluster();
+    add_pod(&api, "db", "4", json!({ "spec": { "nodeName": "east" } }));
+    add_pod(&api, "web", "4", json!({ "spec": { "priority": 9 } }));
+    let proxy = Proxy::to(&api);
+    (api, proxy)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_victim_is_deleted_only_after_it_has_its_condition() {
+    let (api, proxy) = crowded();
+    proxy.fail("PATCH pods/db/status", Fault::Refused);
+    let _scheduling = start_with(&proxy.client(), Config::default());
+    pass(5).await;
+    assert_eq!(api.get("pods", "db")["spec"]["nodeName"], "east");
+    proxy.repair();
+    pass(40).await;
+    assert_eq!(
+        (api.get("pods", "db"), &api.get("pods", "web")["spec"]["nodeName"]),
+        (Value::Null, &json!("east"))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_not_tried_again_while_its_evictions_are_under_way() {
+    let (api, proxy) = crowded();
+    proxy.fail("DELETE pods/db", Fault::Stuck);
+    let _scheduling = start_with(&proxy.client(), Config::default());
+    pass(2).await;
+    add_node(&api, "west");
+    pass(5).await;
+    assert_eq!(proxy.bodies("DELETE pods/db").len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_less_important_pods_lose_their_nomination_for_the_chosen_node() {
+    let (api, _) = crowded();
+    for (name, priority) in [("low", 1), ("equal", 9)] {
+        let spec = json!({ "schedulerName": "other", "priority": priority });
+        add_pod(&api, name, "0", json!({ "spec": spec, "status": { "nominatedNodeName": "east" } }));
+    }
+    let _scheduling = start_scheduler(&api);
+    pass(20).await;
+    let nominated = |name| api.get("pods", name)["status"]["nominatedNodeName"].clone();
+    assert_eq!((nominated("low"), nominated("equal")), (Value::Null, json!("east")));
 }
