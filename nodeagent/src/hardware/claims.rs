@@ -2,16 +2,18 @@
 //!
 //! Upstream: `pkg/kubelet/cm/dra`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ::runtime::Resource;
 use api_objects::tree::{list_at, str_at};
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceHealth, ResourceStatus};
 use k8s_openapi::api::resource::v1::ResourceClaim;
+use prost::Message;
 use proto::cri::CdiDevice;
-use proto::plugins::{Claims, Prepared, Unprepared, claims};
+use proto::plugins::{Claims, Unprepared, claims};
 use serde::{Deserialize, Serialize};
 
+use crate::plugins::health::{DeviceName, Health};
 use crate::plugins::registry::{CLAIMS, Socket};
 use crate::pod::spec;
 use crate::shared::Shared;
@@ -38,6 +40,41 @@ struct ClaimRecord {
     devices: Vec<(Vec<String>, Vec<String>)>,
 }
 
+/// The names in the API of the devices of the [`ClaimRecord`] with the same key. Earlier agents did not record them.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct NamesRecord(Vec<DeviceName>);
+
+impl Record for NamesRecord {
+    const KIND: &'static str = "devicenames";
+}
+
+/// The answer of NodePrepareResources, by the uid of the claim.
+#[derive(Clone, PartialEq, Message)]
+struct Prepared {
+    #[prost(btree_map = "string, message", tag = "1")]
+    claims: BTreeMap<String, PreparedClaim>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct PreparedClaim {
+    #[prost(message, repeated, tag = "1")]
+    devices: Vec<PreparedDevice>,
+    #[prost(string, tag = "2")]
+    error: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct PreparedDevice {
+    #[prost(string, repeated, tag = "1")]
+    requests: Vec<String>,
+    #[prost(string, tag = "2")]
+    pool: String,
+    #[prost(string, tag = "3")]
+    name: String,
+    #[prost(string, repeated, tag = "4")]
+    cdi: Vec<String>,
+}
+
 impl Record for ClaimRecord {
     const KIND: &'static str = "claim";
 }
@@ -58,6 +95,34 @@ impl ClaimRecord {
         let plugin = plugin.ok_or_else(|| format!("DRA driver {} is not registered", self.driver))?;
         let is_current = plugin.identity.versions.iter().any(|version| version == "v1.DRAPlugin");
         Ok((plugin.socket, if is_current { V1 } else { V1_BETA }))
+    }
+
+    /// The health of the devices for a request, by their first name for the runtime.
+    fn health(&self, names: &[DeviceName], request: &str, health: &Health) -> Vec<ResourceHealth> {
+        let devices = self.devices.iter().zip(names).filter(|((requests, _), _)| serves(requests, request));
+        let describe = |((_, cdi), name): (&(Vec<String>, Vec<String>), &DeviceName)| {
+            let (health, message) = health.of(&self.driver, name);
+            ResourceHealth {
+                resource_id: cdi
+                    .first()
+                    .cloned()
+                    .unwrap_or_else(|| format!("{}/{}/{}", self.driver, name.0, name.1)),
+                health: Some(health.to_owned()),
+                message: (!message.is_empty()).then_some(message),
+            }
+        };
+        devices.map(describe).collect()
+    }
+
+    /// An error if this record belongs to an earlier claim of the same name. Drivers may identify a claim by its name.
+    fn check_replaced(&self, namespace: &str, name: &str, uid: &str) -> Result<(), String> {
+        if self.namespace == namespace && self.name == name && self.uid != uid {
+            let old = &self.uid;
+            return Err(format!(
+                "old ResourceClaim with same name {name} and different UID {old} still exists"
+            ));
+        }
+        Ok(())
     }
 
     /// Checks the driver's error for this claim, which is missing if the driver has skipped it.
@@ -106,6 +171,8 @@ pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), String> {
             .map(|one| str_at(one, "driver"))
             .collect();
         let _guard = shared.locks.lock(uid).await;
+        let known = shared.state.all::<ClaimRecord>("")?;
+        known.iter().try_for_each(|(_, record)| record.check_replaced(namespace, name, uid))?;
         for driver in drivers {
             let key = format!("{pod_uid}/{name}/{driver}");
             let mut record = ClaimRecord {
@@ -117,15 +184,16 @@ pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), String> {
             };
             let (socket, [method, _]) = record.driver(shared).await?;
             // A call without an answer may have succeeded, and must be undone too.
-            shared.state.put(&key, Some(&record)).await?;
+            if !known.iter().any(|(other, _)| *other == key) {
+                shared.state.put(&key, Some(&record)).await?;
+            }
             let outcome = socket.call::<Prepared>(method, &record.request()).await?.claims.remove(uid);
             record.check(outcome.as_ref().map(|outcome| outcome.error.as_str()))?;
-            record.devices = outcome
-                .unwrap_or_default()
-                .devices
-                .into_iter()
-                .map(|device| (device.requests, device.cdi))
-                .collect();
+            let devices = outcome.unwrap_or_default().devices.into_iter();
+            let mut names = NamesRecord::default();
+            (record.devices, names.0) =
+                devices.map(|device| ((device.requests, device.cdi), (device.pool, device.name))).unzip();
+            shared.state.put(&key, Some(&names)).await?;
             shared.state.put(&key, Some(&record)).await?;
         }
     }
@@ -151,12 +219,7 @@ pub fn devices(shared: &Shared, pod: &Pod, container: &Container) -> Result<Vec<
     for (in_pod, name) in names(pod)? {
         let record = shared.state.all::<ClaimRecord>(&format!("{}/{name}/", spec::uid(pod)))?;
         for (requests, cdi) in record.into_iter().flat_map(|(_, record)| record.devices) {
-            let serves = |request: &str| {
-                request.is_empty()
-                    || requests.is_empty()
-                    || requests.iter().any(|one| one.split('/').next() == Some(request))
-            };
-            if wanted.iter().any(|(claim, request)| *claim == in_pod && serves(request)) {
+            if wanted.iter().any(|(claim, request)| *claim == in_pod && serves(&requests, request)) {
                 all.extend(cdi);
             }
         }
@@ -164,22 +227,92 @@ pub fn devices(shared: &Shared, pod: &Pod, container: &Container) -> Result<Vec<
     Ok(all.into_iter().map(|name| CdiDevice { name }).collect())
 }
 
+/// Whether a container that names this request, or none, gets a device that the driver has prepared for `requests`.
+fn serves(requests: &[String], request: &str) -> bool {
+    request.is_empty()
+        || requests.is_empty()
+        || requests.iter().any(|one| one.split('/').next() == Some(request))
+}
+
+/// The health of the prepared devices, for each claim that a container names.
+pub(super) fn health(shared: &Shared, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
+    let (names, mut all) = (names(pod).unwrap_or_default(), Vec::new());
+    for claim in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
+        let Some((_, name)) = names.iter().find(|(in_pod, _)| *in_pod == claim.name) else { continue };
+        let request = claim.request.as_deref().unwrap_or_default();
+        let records =
+            shared.state.all::<ClaimRecord>(&format!("{}/{name}/", spec::uid(pod))).unwrap_or_default();
+        let mut devices = Vec::new();
+        for (key, record) in records {
+            let NamesRecord(names) = shared.state.get(&key).ok().flatten().unwrap_or_default();
+            devices.extend(record.health(&names, request, shared.plugins.health()));
+        }
+        // The API refuses a device that is listed twice, as the shares of one device would be.
+        let mut seen = BTreeSet::new();
+        devices.retain(|device| seen.insert(device.resource_id.clone()));
+        if !devices.is_empty() {
+            let name = format!("claim:{}{}{request}", claim.name, if request.is_empty() { "" } else { "/" });
+            all.push(ResourceStatus { name, resources: Some(devices) });
+        }
+    }
+    all
+}
+
 /// Releases the claims of a pod whose containers have stopped.
 pub async fn release(shared: &Shared, pod_uid: &str) -> Result<(), String> {
+    // A driver that fails does not keep the devices of the others.
+    let mut released = Ok(());
     for (key, record) in shared.state.all::<ClaimRecord>(&format!("{pod_uid}/"))? {
-        let _guard = shared.locks.lock(&record.uid).await;
-        let users = shared
-            .state
-            .all::<ClaimRecord>("")?
-            .iter()
-            .filter(|(_, other)| other.uid == record.uid && other.driver == record.driver)
-            .count();
-        if users == 1 {
-            let (socket, [_, method]) = record.driver(shared).await?;
-            let answer: Unprepared = socket.call(method, &record.request()).await?;
-            record.check(answer.claims.get(&record.uid).map(|outcome| outcome.error.as_str()))?;
-        }
-        shared.state.put::<ClaimRecord>(&key, None).await?;
+        released = released.and(release_one(shared, &key, &record).await);
     }
+    released
+}
+
+async fn release_one(shared: &Shared, key: &str, record: &ClaimRecord) -> Result<(), String> {
+    let _guard = shared.locks.lock(&record.uid).await;
+    let all = shared.state.all::<ClaimRecord>("")?;
+    if all.iter().filter(|(_, other)| other.uid == record.uid && other.driver == record.driver).count() == 1 {
+        let (socket, [_, method]) = record.driver(shared).await?;
+        let answer: Unprepared = socket.call(method, &record.request()).await?;
+        record.check(answer.claims.get(&record.uid).map(|outcome| outcome.error.as_str()))?;
+    }
+    shared.state.put::<NamesRecord>(key, None).await?;
+    shared.state.put::<ClaimRecord>(key, None).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn record() -> ClaimRecord {
+        let devices = json!([[["one"], ["x.io/gpu=0", "x.io/gpu=all"]], [["two/small"], []]]);
+        let record =
+            json!({ "driver": "x.io", "namespace": "a", "name": "c", "uid": "1", "devices": devices });
+        serde_json::from_value(record).unwrap()
+    }
+
+    #[test]
+    fn a_claim_waits_until_an_earlier_one_of_its_name_is_released() {
+        for (namespace, name, uid) in [("a", "c", "1"), ("b", "c", "2"), ("a", "d", "2")] {
+            assert_eq!(record().check_replaced(namespace, name, uid), Ok(()));
+        }
+        let expected = "old ResourceClaim with same name c and different UID 1 still exists";
+        assert_eq!(record().check_replaced("a", "c", "2"), Err(expected.to_owned()));
+    }
+
+    #[test]
+    fn a_container_sees_the_health_of_the_devices_of_its_request() {
+        let names = [("p".to_owned(), "d0".to_owned()), ("p".to_owned(), "d1".to_owned())];
+        let health = Health::default();
+        let reports = [(names[0].clone(), ("Unhealthy", "hot".to_owned()))].into();
+        health.reports.send_replace([(("x.io".to_owned(), 0), reports)].into());
+        let record = record();
+        let first = json!({ "resourceID": "x.io/gpu=0", "health": "Unhealthy", "message": "hot" });
+        let second = json!({ "resourceID": "x.io/p/d1", "health": "Unknown" });
+        assert_eq!(json!(record.health(&names, "", &health)), json!([first, second]));
+        assert_eq!(json!(record.health(&names, "two", &health)), json!([second]));
+    }
 }

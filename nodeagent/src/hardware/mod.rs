@@ -3,11 +3,13 @@
 //!
 //! `machine` reads the layout of the host, and `plan` chooses from it. `grant` records the choice for each pod and applies it
 //! to containers. The scheduler has chosen the devices of ResourceClaims; `claims` asks their drivers to prepare them.
+//! `health` reports the state of both kinds of devices.
 //!
 //! Upstream: `pkg/kubelet/cm/cpumanager`, `pkg/kubelet/cm/memorymanager`, `pkg/kubelet/cm/devicemanager`, `pkg/kubelet/cm/topologymanager`.
 
 pub mod claims;
 pub mod cpusets;
 pub mod grant;
+pub mod health;
 pub mod machine;
 mod plan;

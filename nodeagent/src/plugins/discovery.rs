@@ -16,8 +16,8 @@ use proto::plugins::{Identity, Verdict};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use super::csi_node;
 use super::registry::{CLAIMS, DEVICES, Plugin, STORAGE, Socket};
+use super::{csi_node, health};
 use crate::shared::Shared;
 
 /// The directories that plugins mount from the node.
@@ -85,6 +85,9 @@ async fn follow(shared: &Shared, origin: PathBuf, removed: CancellationToken) {
     shared.plugins.0.send_modify(|all| all.push(plugin.clone()));
     if kind == DEVICES {
         removed.run_until_cancelled(shared.devices.follow(name, plugin.socket.clone())).await;
+    }
+    if kind == CLAIMS && plugin.identity.versions.iter().any(|version| version == health::SERVICE) {
+        removed.run_until_cancelled(shared.plugins.health().follow(name, &plugin.socket.0)).await;
     }
     removed.cancelled().await;
     shared

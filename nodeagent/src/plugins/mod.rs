@@ -8,5 +8,6 @@
 pub mod csi_node;
 pub mod devices;
 pub mod discovery;
+pub mod health;
 mod kubelet_socket;
 pub mod registry;

@@ -10,6 +10,7 @@ use proto::plugins::Identity;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
+use super::health::Health;
 use crate::grpc;
 use crate::runtime::RuntimeError;
 
@@ -74,11 +75,17 @@ pub struct Plugin {
     pub(super) origin: PathBuf,
 }
 
-/// The plugins in the order of their registration. While one is upgraded, two have the same name.
+/// The plugins in the order of their registration. While one is upgraded, two have the same name. The second field has what
+/// they report about their devices.
 #[derive(Default)]
-pub struct Registry(pub(super) watch::Sender<Vec<Plugin>>);
+pub struct Registry(pub(super) watch::Sender<Vec<Plugin>>, Health);
 
 impl Registry {
+    /// What the drivers for ResourceClaims report about their devices.
+    pub fn health(&self) -> &Health {
+        &self.1
+    }
+
     /// The newest plugin of a kind with this name.
     pub async fn find(&self, kind: &str, name: &str) -> Option<Plugin> {
         let is_it = |plugin: &Plugin| plugin.identity.kind == kind && plugin.identity.name == name;

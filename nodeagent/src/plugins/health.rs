@@ -1,0 +1,194 @@
+//! Follows the health that drivers for ResourceClaims report for their devices.
+//!
+//! Upstream: `pkg/kubelet/cm/dra`.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use prost::Message;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::transport::Channel;
+
+use crate::grpc;
+
+/// A driver that reports health lists this among its versions.
+pub(super) const SERVICE: &str = "v1alpha1.DRAResourceHealth";
+const METHOD: &str = "/v1alpha1.DRAResourceHealth/NodeWatchResources";
+/// Pause before a stream that has ended is opened again, as upstream.
+const RETRY: Duration = Duration::from_secs(5);
+/// How long a report holds unless the driver gives a time, as upstream.
+const VALID_SECONDS: u32 = 30;
+/// Length of a message in bytes, as limited by the API.
+const MESSAGE_MAX: usize = 1024;
+
+/// The health of a device in the words of the API, and the driver's message.
+pub type DeviceHealth = (&'static str, String);
+/// The pool and the name of a device.
+pub type DeviceName = (String, String);
+/// The valid reports, by the driver and the number of its stream. While a driver is upgraded, it has two streams.
+pub type Reports = BTreeMap<(String, u64), BTreeMap<DeviceName, DeviceHealth>>;
+
+#[derive(Default)]
+pub struct Health {
+    pub reports: watch::Sender<Reports>,
+    streams: AtomicU64,
+}
+
+/// One stream. Its reports are withdrawn when it is dropped.
+struct Stream<'a> {
+    health: &'a Health,
+    key: (String, u64),
+    /// Each report with the time at which it expires.
+    devices: BTreeMap<DeviceName, (DeviceHealth, Instant)>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Response {
+    #[prost(message, repeated, tag = "1")]
+    devices: Vec<Report>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Report {
+    #[prost(message, optional, tag = "1")]
+    device: Option<Identifier>,
+    #[prost(int32, tag = "2")]
+    health: i32,
+    #[prost(int64, tag = "4")]
+    valid_seconds: i64,
+    #[prost(string, tag = "5")]
+    message: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Identifier {
+    #[prost(string, tag = "1")]
+    pool: String,
+    #[prost(string, tag = "2")]
+    name: String,
+}
+
+impl Health {
+    /// The health of a device, from the newest stream that reports it.
+    pub fn of(&self, driver: &str, device: &DeviceName) -> DeviceHealth {
+        let reports = self.reports.borrow();
+        let mut streams = reports.iter().rev().filter(|((name, _), _)| name == driver);
+        streams.find_map(|(_, devices)| devices.get(device)).cloned().unwrap_or(("Unknown", String::new()))
+    }
+
+    /// Reads the reports of a driver until it is dropped.
+    pub(super) async fn follow(&self, driver: &str, channel: &Channel) {
+        loop {
+            let ended = self.stream(driver).read(channel.clone()).await;
+            tracing::debug!(driver, error = ?ended.err(), "the health stream of a driver ended, retrying");
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    fn stream(&self, driver: &str) -> Stream<'_> {
+        let key = (driver.to_owned(), self.streams.fetch_add(1, Ordering::Relaxed));
+        Stream { health: self, key, devices: BTreeMap::new() }
+    }
+}
+
+impl Stream<'_> {
+    async fn read(mut self, channel: Channel) -> Result<(), tonic::Status> {
+        let mut responses = grpc::server_streaming(channel, METHOD, Vec::new()).await?;
+        loop {
+            let expiry = self.devices.values().map(|(_, until)| *until).min();
+            let next = match expiry {
+                Some(expiry) => tokio::time::timeout_at(expiry, responses.message()).await.ok(),
+                None => Some(responses.message().await),
+            };
+            let response = match next.transpose()? {
+                Some(Some(bytes)) => grpc::decode(bytes)?,
+                Some(None) => return Ok(()),
+                None => Response::default(),
+            };
+            self.update(response, Instant::now());
+        }
+    }
+
+    /// Adds new reports and removes expired ones. A report that only repeats the last one wakes no pod.
+    fn update(&mut self, response: Response, now: Instant) {
+        for Report { device, health, valid_seconds, mut message } in response.devices {
+            let Identifier { pool, name } = device.unwrap_or_default();
+            let health = match health {
+                1 => "Healthy",
+                2 => "Unhealthy",
+                _ => "Unknown",
+            };
+            if message.len() > MESSAGE_MAX {
+                let end = (0..=MESSAGE_MAX - 3).rfind(|end| message.is_char_boundary(*end)).unwrap_or(0);
+                message.replace_range(end.., "...");
+            }
+            let seconds = if valid_seconds > 0 {
+                u32::try_from(valid_seconds).unwrap_or(u32::MAX)
+            } else {
+                VALID_SECONDS
+            };
+            self.devices.insert((pool, name), ((health, message), now + Duration::from_secs(seconds.into())));
+        }
+        self.devices.retain(|_, (_, until)| now < *until);
+        let valid: BTreeMap<_, _> =
+            self.devices.iter().map(|(name, (health, _))| (name.clone(), health.clone())).collect();
+        self.health.reports.send_if_modified(|all| {
+            let is_new = all.get(&self.key) != Some(&valid);
+            all.insert(self.key.clone(), valid);
+            is_new
+        });
+    }
+}
+
+impl Drop for Stream<'_> {
+    fn drop(&mut self) {
+        self.health.reports.send_if_modified(|all| all.remove(&self.key).is_some());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn response(health: i32, valid_seconds: i64, message: &str) -> Response {
+        let device = Some(Identifier { pool: "p".into(), name: "d".into() });
+        Response { devices: vec![Report { device, health, valid_seconds, message: message.into() }] }
+    }
+
+    #[test]
+    fn a_report_holds_until_it_expires_or_its_stream_ends() {
+        let (health, start, device) = (Health::default(), Instant::now(), ("p".to_owned(), "d".to_owned()));
+        let mut stream = health.stream("x.io");
+        for (second, response, expected) in [
+            (0, response(1, 0, ""), "Healthy"),
+            (29, Response::default(), "Healthy"),
+            (30, Response::default(), "Unknown"),
+            (40, response(2, 100, ""), "Unhealthy"),
+            (139, Response::default(), "Unhealthy"),
+        ] {
+            stream.update(response, start + Duration::from_secs(second));
+            assert_eq!(health.of("x.io", &device).0, expected, "{second}");
+        }
+        assert_eq!(health.of("y.io", &device).0, "Unknown");
+        let mut newer = health.stream("x.io");
+        newer.update(response(1, 0, "fine"), start);
+        assert_eq!(health.of("x.io", &device), ("Healthy", "fine".to_owned()));
+        drop(newer);
+        assert_eq!(health.of("x.io", &device).0, "Unhealthy");
+        drop(stream);
+        assert_eq!(health.of("x.io", &device).0, "Unknown");
+    }
+
+    #[test]
+    fn a_long_message_is_shortened_and_a_repeated_one_wakes_no_pod() {
+        let (health, now) = (Health::default(), Instant::now());
+        let mut stream = health.stream("x.io");
+        stream.update(response(2, 0, &"°".repeat(600)), now);
+        assert_eq!(health.of("x.io", &("p".into(), "d".into())).1, "°".repeat(510) + "...");
+        let changes = health.reports.subscribe();
+        stream.update(response(2, 0, &"°".repeat(600)), now);
+        assert!(!changes.has_changed().unwrap());
+    }
+}
