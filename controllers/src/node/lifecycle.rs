@@ -247,7 +247,7 @@ impl Lifecycle {
             times,
             arrived: Instant::now(),
             at: now,
-            are_pods_marked: health::readiness(node) == Readiness::NotReady,
+            are_pods_marked: false,
             evictable_since: None,
             written: None,
         });
@@ -362,12 +362,13 @@ impl Lifecycle {
         EvictionHold::No
     }
 
-    /// Marks the pods of a node that is not ready as not ready, so that they are no longer endpoints. While the node
-    /// reports, this happens once, and its agent has the last word.
+    /// Marks the pods of a node whose state is unknown as not ready, so that they are no longer endpoints. While the
+    /// node reports, this happens once, and its agent has the last word. An agent that says that its node is not ready
+    /// also knows the state of its pods.
     async fn mark_pods(&self, node: &Node, plan: &Plan, report: &Report) -> Result<(), kube::Error> {
         let (name, is_silent) = (node.metadata.name.as_str(), plan.wake_at.is_none());
         let has_failed =
-            is_silent || (plan.readiness != Readiness::Ready && node.condition("Ready").is_some());
+            is_silent || (plan.readiness == Readiness::Unknown && node.condition("Ready").is_some());
         if has_failed && (is_silent || !report.are_pods_marked) {
             let mut outcome = Ok(());
             for pod in self.pods.group(&on_node(name)).iter().filter(|pod| pod.ready()) {

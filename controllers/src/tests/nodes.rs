@@ -183,6 +183,19 @@ async fn the_agent_of_a_node_that_reports_has_the_last_word_on_its_pods() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pods_stay_ready_while_their_node_reports_that_it_is_not() {
+    let api = Api::new();
+    report(&api, "bad", "True");
+    add_pod(&api, "p", "bad", Some(300));
+    let _leading = lead(&api, &[Controller::NodeLifecycle]);
+    pass(1).await;
+    pass_reporting(&api, 20).await;
+    assert!(is_ready(&api, "p"));
+    pass(45).await;
+    assert!(!is_ready(&api, "p"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pod_that_cannot_be_written_does_not_hold_back_the_others() {
     for controller in [Controller::NodeLifecycle, Controller::PodGc] {
         let api = Api::new();
