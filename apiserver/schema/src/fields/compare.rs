@@ -41,6 +41,12 @@ impl Comparison {
         self
     }
 
+    /// Like [`Self::without`], for a comparison in another version than that of the request. As in upstream, a write
+    /// to a custom resource itself resets its status only in the version of the request.
+    pub(super) fn without_in_other_version(self, schema: &Schema, subresource: &str, reset: &Set) -> Self {
+        if schema.custom.is_some() && subresource.is_empty() { self } else { self.without(reset) }
+    }
+
     fn attach(&mut self, element: &str, change: Change) {
         self.removed.attach(element, change.removed, change.below.removed);
         self.modified.attach(element, change.modified, change.below.modified);

@@ -112,7 +112,11 @@ pub fn update_managers(schema: &Schema, old: Option<&Tree>, new: &mut Tree, writ
         }
     };
     let comparison = compare(schema, before, new).without(write.reset);
-    if untouched && comparison.is_empty() {
+    // Only the schemas of custom resources change under their objects.
+    let is_custom = schema.custom.is_some();
+    if is_custom {
+        reconcile(&mut records, schema, write);
+    } else if untouched && comparison.is_empty() {
         if let Some(live) = live {
             put_managers(new, live.clone());
         }
@@ -226,6 +230,20 @@ fn given_or_stored(given: Option<&Tree>, live: Option<&Tree>) -> Vec<Record> {
     if given.is_empty() { stored(live) } else { given.into_iter().map(Record::from).collect() }
 }
 
+/// Gives the owner of a part of a value the complete value if its schema has become atomic.
+fn reconcile(records: &mut [Record], schema: &Schema, write: &Write<'_>) {
+    for record in records {
+        let version = &record.manager.api_version;
+        let other = write.others.iter().find(|other| other.api_version == version);
+        let schema =
+            if version == write.api_version { Some(schema) } else { other.map(|other| other.schema) };
+        if let Some(schema) = schema {
+            let fields = record.fields();
+            *fields = fields.reconciled(schema);
+        }
+    }
+}
+
 fn take_from_all(records: &mut Vec<Record>, comparison: &Comparison, write: &Write<'_>) {
     let mut versions: Vec<(&str, Cow<'_, Comparison>)> = vec![(write.api_version, Cow::Borrowed(comparison))];
     records.retain_mut(|record| {
@@ -234,7 +252,9 @@ fn take_from_all(records: &mut Vec<Record>, comparison: &Comparison, write: &Wri
             Some(at) => at,
             None => match write.others.iter().find(|other| other.api_version == version) {
                 Some(other) => {
-                    let comparison = compare(other.schema, other.old, other.new).without(write.reset);
+                    let comparison = compare(other.schema, other.old, other.new);
+                    let comparison =
+                        comparison.without_in_other_version(other.schema, write.subresource, write.reset);
                     versions.push((other.api_version, Cow::Owned(comparison)));
                     versions.len() - 1
                 }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use kinds::autoscaling::scale;
 use kinds::{Subresource, tree};
 use schema::Tree;
-use schema::fields::apply::scale as managers_of;
+use schema::fields::apply::scale::{self as managers_of, Replicas};
 use std::sync::Arc;
 
 fn expected() -> ExpectedKind<'static> {
@@ -28,19 +28,24 @@ fn expected() -> ExpectedKind<'static> {
 }
 
 /// The scale of a stored object, with its field managers, as the base of an update.
-fn of(kind: &Kind, parent: &Tree) -> ApiResult<Tree> {
+fn of(context: &Context, kind: &Kind, parent: &Tree) -> ApiResult<Tree> {
     let mut current = kind.scale_of(parent);
     let managers = tree::at(parent, "metadata.managedFields");
-    let field = split(kind.replicas_path());
-    let managers = managers_of::of_parent(managers, &kind.api_version, &field).map_err(ApiError::Plain)?;
+    let managers = managers_of::of_parent(managers, &versions(context, kind)).map_err(ApiError::Plain)?;
     if !managers.is_null() {
         tree::set(&mut current, "metadata.managedFields", managers);
     }
     Ok(current)
 }
 
-fn split(path: &str) -> Vec<&str> {
-    path.split('.').collect()
+fn replicas(kind: &Kind) -> Replicas<'_> {
+    Replicas { api_version: &kind.api_version, field: kind.replicas_path().split('.').collect() }
+}
+
+/// The replicas in each version that has a scale.
+fn versions<'a>(context: &'a Context, kind: &'a Kind) -> Vec<Replicas<'a>> {
+    let others = context.catalog.other_versions(kind).filter(|other| other.scale().is_some());
+    std::iter::once(kind).chain(others).map(replicas).collect()
 }
 
 fn show(context: &Context, kind: &Kind, accepted: Accepted, code: u16, parent: &Tree) -> ApiResult<Reply> {
@@ -86,7 +91,7 @@ pub(super) async fn update(context: &Context, kind: &Arc<Kind>, bytes: Bytes) ->
     super::create::check_namespace(context, kind, &mut wanted)?;
     update::check_name(context, &wanted)?;
     let written = update::apply(context, kind, Subresource::Scale, &options, |old| {
-        let current = of(kind, old)?;
+        let current = of(context, kind, old)?;
         let mut wanted = wanted.clone();
         managed::on_scale(context, expected(), &options, &mut wanted, &current);
         if kind.scale().is_some() {
@@ -108,7 +113,7 @@ pub(super) async fn patch(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> 
     let options = WriteOptions::parse(&context.query, WriteVerb::Patch(patch_type))?;
     let change = Change::read(patch_type, &bytes)?;
     let written = update::apply(context, kind, Subresource::Scale, &options, |old| {
-        let current = of(kind, old)?;
+        let current = of(context, kind, old)?;
         let wanted = change.apply(context, &options, &current)?;
         let tree = into_parent(context, kind, &wanted, old, |_| ())?;
         Ok(UpdatedObject { has_managers: true, ..UpdatedObject::from_patch(tree, old) })
@@ -164,8 +169,8 @@ fn into_parent(
     let managers = managers_of::to_parent(
         managers(old).as_ref(),
         managers(wanted).as_ref(),
-        &kind.api_version,
-        &split(field),
+        &replicas(kind),
+        &versions(context, kind),
     )
     .map_err(ApiError::Plain)?;
     tree::remove(&mut parent, "metadata.managedFields");

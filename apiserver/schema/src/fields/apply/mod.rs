@@ -219,7 +219,12 @@ impl Attempt<'_, '_> {
                         continue;
                     };
                     let Some((_, new)) = self.in_version(merged, &manager.api_version) else { continue };
-                    let changes = compare(schema, &live, &new).without(self.apply.reset);
+                    let changes = compare(schema, &live, &new);
+                    let changes = if manager.api_version == self.api_version() {
+                        changes.without(self.apply.reset)
+                    } else {
+                        changes.without_in_other_version(schema, self.apply.subresource, self.apply.reset)
+                    };
                     comparisons.push((manager.api_version.clone(), changes));
                     comparisons.len() - 1
                 }

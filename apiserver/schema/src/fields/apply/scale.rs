@@ -12,11 +12,19 @@ const SCALE: &str = "autoscaling/v1";
 /// The replicas in a scale.
 const REPLICAS: &[&str] = &["spec", "replicas"];
 
-/// Returns the `managedFields` of the scale for those of the object. `version` is the object's `group/version`, and `field`
-/// the path of its replicas.
-pub fn of_parent(parent: Option<&Tree>, version: &str, field: &[&str]) -> Result<Tree, String> {
+/// The field with the replicas in one version of a kind.
+#[derive(Debug, Clone)]
+pub struct Replicas<'a> {
+    /// The `group/version`.
+    pub api_version: &'a str,
+    /// The path of the field.
+    pub field: Vec<&'a str>,
+}
+
+/// Returns the `managedFields` of the scale for those of the object. `versions` are the versions that have a scale.
+pub fn of_parent(parent: Option<&Tree>, versions: &[Replicas<'_>]) -> Result<Tree, String> {
     let mut managers = decoded(parent)?;
-    managers.retain(|manager| manager.api_version == version && owns(manager, field));
+    managers.retain(|manager| owned_replicas(manager, versions).is_some());
     for manager in &mut managers {
         manager.fields = Set::of_fields(&[REPLICAS]);
         manager.api_version = SCALE.to_owned();
@@ -26,38 +34,36 @@ pub fn of_parent(parent: Option<&Tree>, version: &str, field: &[&str]) -> Result
 
 /// Returns the `managedFields` of the object after those of the scale have changed.
 ///
-/// A manager that is added through the scale has no time, because the object has no earlier write by it.
+/// A manager that is added through the scale has the version `request`. It has no time, because the object has no
+/// earlier write by it.
 pub fn to_parent(
     parent: Option<&Tree>,
     scale: Option<&Tree>,
-    version: &str,
-    field: &[&str],
+    request: &Replicas<'_>,
+    versions: &[Replicas<'_>],
 ) -> Result<Tree, String> {
-    let replicas = || Set::of_fields(&[field]);
     let parents = decoded(parent)?;
     let mut scales = decoded(scale)?;
     let mut managers: Vec<Manager> = Vec::with_capacity(parents.len() + 1);
     for manager in parents {
-        if manager.api_version != version {
-            continue;
-        }
-        if !owns(&manager, field) {
+        let Some(field) = owned_replicas(&manager, versions) else {
             managers.push(manager);
             continue;
-        }
+        };
         match scales.iter().position(|scale| is_seen_as(&manager, scale)) {
             Some(at) => {
                 scales.remove(at);
                 managers.push(manager);
             }
             None => {
-                let fields = manager.fields.difference(&replicas());
+                let fields = manager.fields.difference(&Set::of_fields(&[field]));
                 managers.push(Manager { fields, ..manager });
             }
         }
     }
     for manager in scales.into_iter().filter(|scale| owns(scale, REPLICAS)) {
-        managers.push(Manager { fields: replicas(), api_version: version.to_owned(), time: None, ..manager });
+        let (fields, api_version) = (Set::of_fields(&[&request.field]), request.api_version.to_owned());
+        managers.push(Manager { fields, api_version, time: None, ..manager });
     }
     Ok(encode_managers(managers))
 }
@@ -67,6 +73,12 @@ fn is_seen_as(parent: &Manager, scale: &Manager) -> bool {
     parent.operation == scale.operation
         && parent.name == scale.name
         && parent.subresource == scale.subresource
+}
+
+/// Returns the path of the replicas in the version of a manager, if the manager owns them.
+fn owned_replicas<'a>(manager: &Manager, versions: &'a [Replicas<'a>]) -> Option<&'a [&'a str]> {
+    let replicas = versions.iter().find(|replicas| replicas.api_version == manager.api_version)?;
+    owns(manager, &replicas.field).then_some(&replicas.field[..])
 }
 
 fn owns(manager: &Manager, field: &[&str]) -> bool {
@@ -96,13 +108,14 @@ mod tests {
             entry("b", "Update", "apps/v1", json!({"f:spec": {"f:paused": {}}})),
             entry("c", "Update", "apps/v1", both.clone()),
         ]);
-        let seen = of_parent(Some(&parent), "apps/v1", REPLICAS).expect("managers");
+        let versions = [Replicas { api_version: "apps/v1", field: REPLICAS.to_vec() }];
+        let seen = of_parent(Some(&parent), &versions).expect("managers");
         let expected = json!([
             entry("a", "Apply", "autoscaling/v1", only.clone()),
             entry("c", "Update", "autoscaling/v1", only.clone())
         ]);
         assert_eq!(seen, expected);
-        assert_eq!(to_parent(Some(&parent), Some(&seen), "apps/v1", REPLICAS), Ok(parent.clone()));
+        assert_eq!(to_parent(Some(&parent), Some(&seen), &versions[0], &versions), Ok(parent.clone()));
 
         let stolen = json!([entry("m", "Apply", "autoscaling/v1", only.clone())]);
         let expected = json!([
@@ -111,6 +124,28 @@ mod tests {
             entry("b", "Update", "apps/v1", json!({"f:spec": {"f:paused": {}}})),
             entry("c", "Update", "apps/v1", json!({"f:spec": {"f:paused": {}}})),
         ]);
-        assert_eq!(to_parent(Some(&parent), Some(&stolen), "apps/v1", REPLICAS), Ok(expected));
+        assert_eq!(to_parent(Some(&parent), Some(&stolen), &versions[0], &versions), Ok(expected));
+    }
+
+    #[test]
+    fn managers_of_other_versions_lose_only_their_replicas() {
+        let versions = [
+            Replicas { api_version: "a.example/v2", field: REPLICAS.to_vec() },
+            Replicas { api_version: "a.example/v1", field: vec!["spec", "size"] },
+        ];
+        let (only, rest) = (json!({"f:spec": {"f:replicas": {}}}), json!({"f:spec": {"f:colour": {}}}));
+        let unscaled = entry("b", "Apply", "a.example/v0", only.clone());
+        let both = json!({"f:spec": {"f:size": {}, "f:colour": {}}});
+        let parent = json!([entry("a", "Apply", "a.example/v1", both), unscaled]);
+        let seen = json!([entry("a", "Apply", "autoscaling/v1", only.clone())]);
+        assert_eq!(of_parent(Some(&parent), &versions), Ok(seen));
+
+        let taken = json!([entry("m", "Update", "autoscaling/v1", only.clone())]);
+        let expected = json!([
+            entry("a", "Apply", "a.example/v1", rest),
+            unscaled,
+            entry("m", "Update", "a.example/v2", only)
+        ]);
+        assert_eq!(to_parent(Some(&parent), Some(&taken), &versions[0], &versions), Ok(expected));
     }
 }
