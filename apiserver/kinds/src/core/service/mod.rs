@@ -99,8 +99,9 @@ impl Strategy for Services {
         errors
     }
 
-    fn status_warns(&self) -> bool {
-        true
+    fn review_update(&self, sub: Subresource, new: &Value, old: &Value) -> (Errors, Vec<String>) {
+        let warnings = if sub == Subresource::Status { warnings::of_status(new) } else { Vec::new() };
+        (self.validate_update(sub, new, old), warnings)
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {

@@ -8,7 +8,7 @@ use super::validate::{HINTS_ANNOTATION, MODE_ANNOTATION};
 use crate::field::Path;
 use crate::meta::annotation;
 use crate::network::{cidr_warnings, ip_warning};
-use crate::tree::{str_at, strings_at};
+use crate::tree::{list_at, str_at, strings_at};
 
 /// Returns the warnings for a service in upstream's order.
 pub(super) fn of(obj: &Value) -> Vec<String> {
@@ -52,6 +52,13 @@ pub(super) fn of(obj: &Value) -> Vec<String> {
         );
     }
     warnings
+}
+
+/// Returns the warnings for an update of the status, which say nothing about the spec.
+pub(super) fn of_status(obj: &Value) -> Vec<String> {
+    let path = Path::new("status.loadBalancer.ingress");
+    let ingresses = list_at(obj, "status.loadBalancer.ingress").iter().enumerate();
+    ingresses.filter_map(|(index, ingress)| ip_warning(&path.index(index), str_at(ingress, "ip"))).collect()
 }
 
 fn ips(obj: &Value, name: &str) -> Vec<String> {
