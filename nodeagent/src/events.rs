@@ -46,6 +46,7 @@ struct Record {
     severity: Severity,
     reason: String,
     message: String,
+    annotations: BTreeMap<String, String>,
     at: Timestamp,
 }
 
@@ -68,6 +69,11 @@ impl Recorder {
     /// Records an event about a pod.
     pub fn pod(&self, pod: &Pod, severity: Severity, reason: &str, message: impl Into<String>) {
         self.record(reference(pod, None), severity, reason, message.into());
+    }
+
+    /// Records a warning about a pod, with annotations for programs.
+    pub fn annotated(&self, pod: &Pod, reason: &str, message: String, annotations: BTreeMap<String, String>) {
+        self.queue(reference(pod, None), Severity::Warning, reason, message, annotations);
     }
 
     /// Records an event about a container of a pod.
@@ -97,12 +103,24 @@ impl Recorder {
     }
 
     fn record(&self, about: ObjectReference, severity: Severity, reason: &str, message: String) {
+        self.queue(about, severity, reason, message, BTreeMap::new());
+    }
+
+    fn queue(
+        &self,
+        about: ObjectReference,
+        severity: Severity,
+        reason: &str,
+        message: String,
+        annotations: BTreeMap<String, String>,
+    ) {
         let message = message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned();
         if severity == Severity::Warning {
             // Usually there is no receiver.
             let _ = self.warnings.send((about.uid.clone().unwrap_or_default(), message.clone()));
         }
-        let record = Record { about, severity, reason: reason.to_owned(), message, at: Timestamp::now() };
+        let record =
+            Record { about, severity, reason: reason.to_owned(), message, annotations, at: Timestamp::now() };
         if self.queue.try_send(record).is_err() {
             tracing::debug!(reason, "event queue is full, dropped an event");
         }
@@ -185,7 +203,7 @@ async fn repeat(client: &Client, written: &RecordedEvent, at: Timestamp) -> Resu
 async fn create(client: &Client, node_name: &str, record: Record) -> Result<RecordedEvent, kube::Error> {
     let namespace = record.about.namespace.clone().unwrap_or_else(|| "default".into());
     let name = format!("{}.{:x}", record.about.name.clone().unwrap_or_default(), record.at.as_nanosecond());
-    let event = json!({
+    let mut event = json!({
         "apiVersion": "v1",
         "kind": "Event",
         "metadata": { "name": name, "namespace": namespace },
@@ -200,6 +218,9 @@ async fn create(client: &Client, node_name: &str, record: Record) -> Result<Reco
         "reportingComponent": "kubelet",
         "reportingInstance": node_name,
     });
+    if !record.annotations.is_empty() {
+        event["metadata"]["annotations"] = json!(record.annotations);
+    }
     client.create(&Resource::of::<Event>(), (&namespace, "", ""), &event).await?;
     Ok(RecordedEvent { namespace, name, count: 1 })
 }

@@ -293,9 +293,10 @@ impl Request<'_> {
         // The pull took time, and the back-off starts at its end.
         let failed = now + jiff::SignedDuration::try_from(begun.elapsed()).unwrap_or_default();
         let backoff = Backoff::next(known.map(|pull| pull.backoff), failed, failed);
-        let error = format!("ErrImagePull: {failure}");
+        let reason = pull_reason(&failure);
+        let error = format!("{reason}: {failure}");
         let retry_at = Some(failed + jiff::SignedDuration::from_secs(1));
-        absent("ErrImagePull", failure, Some(Pull { backoff, error }), retry_at)
+        absent(reason, failure, Some(Pull { backoff, error }), retry_at)
     }
 
     /// Pulls the image and records who may use it.
@@ -433,6 +434,13 @@ fn absent(
     ImageAvailability::Absent { waiting: Waiting { reason: reason.to_owned(), message }, pull, retry_at }
 }
 
+/// The reason of a failed pull. The CRI tells two causes only by the first word of the runtime's message.
+fn pull_reason(failure: &str) -> &'static str {
+    let message = failure.split_once(" desc = ").map_or(failure, |(_, message)| message);
+    let mut known = ["RegistryUnavailable", "SignatureValidationFailed"].into_iter();
+    known.find(|reason| message.starts_with(reason)).unwrap_or("ErrImagePull")
+}
+
 /// Returns the pull policy. The default depends on the tag.
 fn policy<'a>(wanted: Option<&'a str>, full: &str) -> &'a str {
     match wanted {
@@ -448,5 +456,19 @@ async fn reads_hosts(runtime: &dyn Runtime) -> Result<bool, RuntimeError> {
     match runtime.pull(format!("{}/probe:1", hosts::PROBE), None).await {
         Err(error) if error.code == tonic::Code::Unavailable => Err(error),
         result => Ok(result.is_err_and(|error| error.message.contains(hosts::PROBE_PATH))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_causes_of_a_failed_pull_have_their_own_reasons() {
+        let reason =
+            |message: &str| pull_reason(&RuntimeError::from(tonic::Status::unknown(message)).to_string());
+        assert_eq!(reason("RegistryUnavailable: no route"), "RegistryUnavailable");
+        assert_eq!(reason("SignatureValidationFailed"), "SignatureValidationFailed");
+        assert_eq!(reason("no image RegistryUnavailable"), "ErrImagePull");
     }
 }

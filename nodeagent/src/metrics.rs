@@ -2,12 +2,13 @@
 //!
 //! Upstream: `pkg/kubelet/metrics`.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio_util::sync::CancellationToken;
@@ -83,6 +84,12 @@ struct Inner {
     expiry: OnceLock<Timestamp>,
     operations: [Operation; OPERATIONS.len()],
     lists: Histogram,
+    /// The end of the last list that succeeded.
+    listed_at: Mutex<Option<Instant>>,
+    /// Numbers of ended containers by their labels.
+    terminations: Mutex<BTreeMap<String, u64>>,
+    /// Starts of pods with a user namespace, and failures of such pods.
+    user_namespaces: [AtomicU64; 2],
     rounds: [Histogram; Work::NAMES.len()],
     starts: Histogram,
     probes: Counts,
@@ -127,6 +134,9 @@ impl Default for Metrics {
             expiry: OnceLock::new(),
             operations: std::array::from_fn(|_| operation()),
             lists: Histogram::new(&DEFAULT),
+            listed_at: Mutex::default(),
+            terminations: Mutex::default(),
+            user_namespaces: Default::default(),
             rounds: std::array::from_fn(|_| Histogram::new(&DEFAULT)),
             starts: Histogram::new(&START_SECONDS),
             probes: Counts::default(),
@@ -176,9 +186,52 @@ impl Metrics {
         operation.durations.observe(took);
     }
 
-    /// Counts a list of all sandboxes and containers.
+    /// Counts a list of all sandboxes and containers that has succeeded.
     pub(crate) fn listed(&self, took: Duration) {
         self.0.lists.observe(took);
+        *self.0.listed_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    /// The time since the last list; `None` before the first one.
+    pub(crate) fn since_list(&self) -> Option<Duration> {
+        self.0.listed_at.lock().unwrap_or_else(PoisonError::into_inner).map(|at| at.elapsed())
+    }
+
+    /// Counts the start of a pod, or a failure during it, if the pod has a user namespace.
+    pub(crate) fn user_namespace(&self, pod: &Pod, is_failure: bool) {
+        if pod.spec.as_ref().is_some_and(|spec| spec.host_users == Some(false)) {
+            self.0.user_namespaces[usize::from(is_failure)].fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts the containers that have ended between two statuses of a pod.
+    pub(crate) fn terminated(&self, old: &PodStatus, new: &PodStatus) {
+        for (kind, old, new) in [
+            ("container", &old.container_statuses, &new.container_statuses),
+            ("init_container", &old.init_container_statuses, &new.init_container_statuses),
+            ("ephemeral_container", &old.ephemeral_container_statuses, &new.ephemeral_container_statuses),
+        ] {
+            for status in new.iter().flatten() {
+                let before = old.iter().flatten().find(|before| before.name == status.name);
+                let [before, now] =
+                    [before, Some(status)].map(|one| one?.state.as_ref()?.terminated.as_ref());
+                let (None, Some(end)) = (before, now) else { continue };
+                let reason = end
+                    .reason
+                    .as_deref()
+                    .unwrap_or_default()
+                    .replace(|one: char| !one.is_ascii_alphanumeric(), "");
+                let labels =
+                    format!("container_type=\"{kind}\",exit_code=\"{}\",reason=\"{reason}\"", end.exit_code);
+                *self
+                    .0
+                    .terminations
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .entry(labels)
+                    .or_default() += 1;
+            }
+        }
     }
 
     /// Counts a round of actions for a pod.
@@ -210,6 +263,19 @@ impl Metrics {
             let name = "kubelet_certificate_manager_server_ttl_seconds";
             out.family(name, "gauge", "Remaining lifetime of the serving certificate.");
             out.sample(name, "", expiry.duration_since(Timestamp::now()).as_secs());
+        }
+        let name = "kubelet_terminated_containers_total";
+        out.family(name, "counter", "Number of containers that have ended.");
+        for (labels, count) in self.0.terminations.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            out.sample(name, labels, count);
+        }
+        let families = [
+            ("kubelet_started_user_namespaced_pods_total", "Number of starts of pods with a user namespace."),
+            ("kubelet_started_user_namespaced_pods_errors_total", "Number of failed starts in such pods."),
+        ];
+        for ((name, help), count) in families.into_iter().zip(&self.0.user_namespaces) {
+            out.family(name, "counter", help);
+            out.sample(name, "", count.load(Ordering::Relaxed));
         }
         ::runtime::panics::write(out);
     }

@@ -135,6 +135,16 @@ fn is_running(host: &Host) -> bool {
     std::os::unix::net::UnixStream::connect(host.runtime_socket()).is_ok()
 }
 
+/// Whether a process that this one starts can lower its OOM score. Root in a container or a user namespace often cannot.
+pub fn may_lower_oom_scores() -> bool {
+    static ANSWER: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
+        let mut trial = Command::new("sh");
+        trial.args(["-c", "echo -999 >/proc/self/oom_score_adj"]).env("PATH", shell::path());
+        trial.output().is_ok_and(|output| output.status.success())
+    });
+    *ANSWER
+}
+
 fn setup(host: &Host) -> Setup {
     let dir = host.dir().join("containerd");
     Setup {
@@ -146,7 +156,7 @@ fn setup(host: &Host) -> Setup {
         networks: host.dir().join("cni/net.d"),
         handlers: containerd::handlers(),
         has_systemd_cgroups: false,
-        restricts_oom_score: true,
+        restricts_oom_score: !may_lower_oom_scores(),
         has_apparmor: containerd::has_apparmor(),
         // The files of a host are in an overlay, with the labels of the machine's user.
         has_selinux: false,

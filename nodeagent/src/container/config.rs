@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
+use k8s_openapi::api::core::v1::{Container, Lifecycle, Pod, VolumeMount};
 use proto::cri::{
     ContainerConfig, ContainerMetadata, Image, ImageSpec, KeyValue, LinuxContainerConfig,
     LinuxContainerResources, LinuxContainerSecurityContext, Mount,
@@ -52,6 +52,11 @@ pub fn config(
     {
         security::join(namespaces, target);
     }
+    let mut annotations = annotations(container, config_inputs.attempt);
+    annotations.extend(for_stopping(pod, container));
+    if config_inputs.mounts.iter().any(|mount| mount.recursive_read_only) {
+        annotations.insert(labels::RECURSIVE_MOUNTS.to_owned(), "true".to_owned());
+    }
     Ok(ContainerConfig {
         metadata: Some(ContainerMetadata { name: container.name.clone(), attempt: config_inputs.attempt }),
         image: Some(ImageSpec {
@@ -67,7 +72,7 @@ pub fn config(
         devices: Vec::new(),
         cdi_devices: Vec::new(),
         labels: labels(pod, container, config_inputs.node_name),
-        annotations: annotations(container, config_inputs.attempt),
+        annotations,
         log_path: format!("{}/{}.log", container.name, config_inputs.attempt),
         stdin: container.stdin == Some(true),
         stdin_once: container.stdin_once == Some(true),
@@ -136,6 +141,25 @@ fn annotations(container: &Container, attempt: u32) -> HashMap<String, String> {
     .into_iter()
     .map(|(key, value)| (key.to_owned(), value))
     .collect()
+}
+
+/// The annotations that [`recorded`] reads.
+fn for_stopping(pod: &Pod, container: &Container) -> Vec<(String, String)> {
+    let mut all = vec![(labels::GRACE_PERIOD.to_owned(), spec::grace_seconds(pod).to_string())];
+    if let Some(hook) = container.lifecycle.as_ref().and_then(|hooks| hooks.pre_stop.as_ref()) {
+        all.push((labels::PRE_STOP.to_owned(), serde_json::json!(hook).to_string()));
+        all.push((labels::PORTS.to_owned(), serde_json::json!(container.ports).to_string()));
+    }
+    all
+}
+
+/// Returns what a container has recorded about its end: its hook and ports, and the grace period of its pod.
+pub fn recorded(name: String, annotations: &HashMap<String, String>) -> (Container, Option<i64>) {
+    let pre_stop = annotations.get(labels::PRE_STOP).and_then(|text| serde_json::from_str(text).ok());
+    let ports = annotations.get(labels::PORTS).and_then(|text| serde_json::from_str(text).ok());
+    let lifecycle = Some(Lifecycle { pre_stop, ..Lifecycle::default() });
+    let grace = annotations.get(labels::GRACE_PERIOD).and_then(|text| text.parse().ok());
+    (Container { name, lifecycle, ports, ..Container::default() }, grace)
 }
 
 #[cfg(test)]

@@ -29,6 +29,14 @@ pub mod labels {
     pub const TERMINATION_MESSAGE_POLICY: &str = "io.kubernetes.container.terminationMessagePolicy";
     /// Annotation with the image as the pod's specification names it. A change restarts the container.
     pub const IMAGE: &str = "io.kontiki.image";
+    /// Annotation of a container with a mount that is recursively read-only.
+    pub const RECURSIVE_MOUNTS: &str = "io.kontiki.recursive-mounts";
+    /// Annotation with the grace period of the pod in seconds, for a pod that is deleted while no agent runs.
+    pub const GRACE_PERIOD: &str = "io.kubernetes.pod.terminationGracePeriod";
+    /// Annotation with the preStop hook as JSON, for the same purpose.
+    pub const PRE_STOP: &str = "io.kubernetes.container.preStopHandler";
+    /// Annotation with the ports as JSON, because the hook may name one.
+    pub const PORTS: &str = "io.kubernetes.container.ports";
     /// Annotation with the number of earlier containers of the same name.
     pub const RESTART_COUNT: &str = "io.kubernetes.container.restartCount";
 }

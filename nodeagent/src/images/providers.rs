@@ -40,12 +40,16 @@ type Auths = BTreeMap<String, AuthEntry>;
 /// The provider, the images that an answer is for, and the account that has got it.
 type CacheKey = (String, String, String);
 
+type Accounts = Mutex<BTreeMap<String, Value>>;
+
 /// The providers of a node. Clones share the answers.
 #[derive(Clone, Default)]
 pub struct Providers {
     all: Vec<Provider>,
     answers: Arc<Mutex<BTreeMap<CacheKey, (Timestamp, Auths)>>>,
     locks: Arc<KeyedLocks>,
+    /// The service account that each pod had at its last start, by the uid of the pod.
+    accounts: Arc<Accounts>,
 }
 
 #[derive(Clone, Deserialize)]
@@ -86,7 +90,7 @@ impl Providers {
             if !provider.match_images.iter().any(|pattern| keyring::covers(pattern, repository)) {
                 continue;
             }
-            let provided = match account(provider, pod, objects).await {
+            let provided = match account(provider, pod, objects, &self.accounts).await {
                 Ok(Some(account)) => {
                     self.provide(provider, repository, Some(account), Timestamp::now()).await
                 }
@@ -185,12 +189,38 @@ fn registry(repository: &str) -> &str {
     repository.split('/').next().unwrap_or_default()
 }
 
+/// Falls back to the account that the pod has read before, so that its containers restart without the API server.
+fn or_last(known: &Accounts, pod_uid: &str, read: Result<Option<Value>, String>) -> Result<Value, String> {
+    let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+    let object = match read {
+        Ok(object) => object,
+        Err(error) => return known.get(pod_uid).cloned().ok_or(error),
+    };
+    known.remove(pod_uid);
+    let object = object.ok_or("it does not exist")?;
+    if known.len() >= ANSWERS_MAX {
+        known.pop_first();
+    }
+    let metadata = &object["metadata"];
+    let kept = json!({"metadata": {"uid": metadata["uid"], "annotations": metadata["annotations"]}});
+    known.insert(pod_uid.to_owned(), kept);
+    Ok(object)
+}
+
 /// Returns `None` if the provider wants no account, or if the pod has none with the required annotations.
-async fn account(provider: &Provider, pod: &Pod, objects: &Objects) -> Result<Option<Account>, String> {
+async fn account(
+    provider: &Provider,
+    pod: &Pod,
+    objects: &Objects,
+    known: &Accounts,
+) -> Result<Option<Account>, String> {
     let name = spec::spec(pod).service_account_name.clone().filter(|name| !name.is_empty());
     let (Some(wanted), Some(name)) = (&provider.token_attributes, name) else { return Ok(None) };
     let namespace = spec::namespace(pod).to_owned();
-    let object = objects.required(&Resource::of::<ServiceAccount>(), &namespace, &name).await?;
+    let read = objects.tree(&Resource::of::<ServiceAccount>(), &namespace, &name).await;
+    let object =
+        or_last(known, spec::uid(pod), read.map_err(|error| ::runtime::failure::message(&error).to_string()))
+            .map_err(|why| format!("cannot read the ServiceAccount {name:?}: {why}"))?;
     let mut annotations = object["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
     if !wanted.required.iter().all(|key| annotations.contains_key(key)) {
         return Ok(None);

@@ -24,21 +24,24 @@ pub async fn run(runtime: &dyn Runtime, settings: &Kubelet, pods: Pods, shutdown
             () = tokio::time::sleep(CHECK_EVERY) => {}
         }
         for (id, path) in pods.running_logs() {
-            let size = std::fs::metadata(&path).map(|metadata| metadata.len());
-            // The runtime would fill the disk through a file that was deleted, and no log could be read.
-            if size.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) && path.is_absolute()
-            {
-                if let Err(error) = runtime.reopen_log(id).await {
-                    tracing::debug!(%error, log = %path.display(), "failed to replace a deleted log");
-                }
-            } else if size.is_ok_and(|size| size > settings.container_log_max_size.0)
-                && let Err(error) = rotate(runtime, id, &path, Timestamp::now())
-                    .await
-                    .and_then(|()| remove_oldest(&path, settings.container_log_max_files))
-            {
-                tracing::warn!(%error, log = %path.display(), "failed to rotate log");
-            }
+            check(runtime, settings, id, &path).await;
         }
+    }
+}
+
+async fn check(runtime: &dyn Runtime, settings: &Kubelet, id: String, path: &Path) {
+    let size = std::fs::metadata(path).map(|metadata| metadata.len());
+    // The runtime would fill the disk through a file that was deleted, and no log could be read.
+    if size.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) && path.is_absolute() {
+        if let Err(error) = runtime.reopen_log(id).await {
+            tracing::debug!(%error, log = %path.display(), "failed to replace a deleted log");
+        }
+    } else if size.is_ok_and(|size| size > settings.container_log_max_size.0)
+        && let Err(error) = rotate(runtime, id, path, Timestamp::now())
+            .await
+            .and_then(|()| remove_oldest(path, settings.container_log_max_files))
+    {
+        tracing::warn!(%error, log = %path.display(), "failed to rotate log");
     }
 }
 
@@ -104,5 +107,16 @@ mod tests {
                 "1.log"
             ]
         );
+    }
+
+    #[tokio::test]
+    async fn a_deleted_log_is_opened_again() {
+        let (dir, runtime) =
+            (tempfile::tempdir().expect("a directory"), crate::runtime::fake::Fake::default());
+        std::fs::write(dir.path().join("present"), "").expect("written");
+        for name in ["present", "deleted"] {
+            check(&runtime, &Kubelet::default(), name.into(), &dir.path().join(name)).await;
+        }
+        assert_eq!(runtime.take_calls(), ["reopen deleted"]);
     }
 }

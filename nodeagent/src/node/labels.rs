@@ -13,6 +13,15 @@ use crate::shared::Shared;
 
 pub type Labels = BTreeMap<String, String>;
 
+/// Records the taints for which the node rejects new pods.
+pub fn note_taints(shared: &Shared, node: &Node) {
+    let all = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    let taints: Vec<_> = all.filter(|taint| taint.effect == "NoExecute").cloned().collect();
+    if shared.node_pressure.borrow().taints != taints {
+        shared.node_pressure.send_modify(|node_pressure| node_pressure.taints = taints);
+    }
+}
+
 /// Keeps `labels` up to date until `shutdown`.
 pub async fn follow(shared: Arc<Shared>, labels: watch::Sender<Option<Labels>>, shutdown: CancellationToken) {
     let own = format!("metadata.name={}", shared.options.node_name);
@@ -30,6 +39,7 @@ pub async fn follow(shared: Arc<Shared>, labels: watch::Sender<Option<Labels>>, 
             Event::Deleted(_) => None,
         };
         let Some(node) = node else { continue };
+        note_taints(&shared, &node);
         let now = Some(node.metadata.labels.unwrap_or_default());
         labels.send_if_modified(|known| {
             let changed = *known != now;

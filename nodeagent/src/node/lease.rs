@@ -87,3 +87,23 @@ fn spec(holder: &str) -> Value {
 fn owner(node: &Node) -> Value {
     json!({ "apiVersion": "v1", "kind": "Node", "name": node.metadata.name, "uid": node.metadata.uid })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_heartbeat_without_an_answer_is_repeated() {
+        let (asked, mut requests) = tokio::sync::mpsc::unbounded_channel();
+        let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
+            asked.send(tokio::time::Instant::now()).expect("the test listens");
+            std::future::pending::<Result<http::Response<kube::client::Body>, std::convert::Infallible>>()
+        });
+        let mut node = Node::default();
+        node.metadata.name = Some("n".into());
+        tokio::spawn(run(Client::new(kube::Client::new(service, "default")), node, CancellationToken::new()));
+        let first = requests.recv().await.expect("a request");
+        let second = tokio::time::timeout(Duration::from_secs(12), requests.recv()).await;
+        assert!(second.ok().flatten().is_some_and(|second| second - first >= request::SHORT));
+    }
+}

@@ -17,6 +17,13 @@ use crate::Options;
 
 /// Annotation of a node whose volumes are attached by the controllers.
 pub const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
+/// The features that the scheduler and the API server may rely on, sorted. Every node has all of them.
+const DECLARED_FEATURES: [&str; 4] = [
+    "ExtendWebSocketsToKubelet",
+    "InPlacePodLevelResourcesVerticalScaling",
+    "InPlacePodVerticalScalingInitContainers",
+    "RestartAllContainersOnContainerExits",
+];
 /// Number of listed images. The largest ones are listed.
 const IMAGES_MAX: usize = 50;
 /// Number of listed names per image.
@@ -147,6 +154,7 @@ pub fn status(
             system_uuid: facts.system_uuid.clone(),
         }),
         runtime_handlers: observation.support.node_handlers(),
+        declared_features: Some(DECLARED_FEATURES.map(str::to_owned).into()),
         features: observation.support.node_features(),
         ..NodeStatus::default()
     }

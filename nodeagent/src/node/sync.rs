@@ -14,7 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::object::{self, Observation};
 use super::support::Support;
-use super::{cni, extended, handlers, lease};
+use super::{cni, extended, handlers, labels, lease};
 use crate::events::Severity;
 use crate::plugins::csi_node;
 use crate::request;
@@ -26,6 +26,8 @@ use crate::volumes;
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// The same while the node is not ready.
 const CHECK_EARLY: Duration = Duration::from_millis(250);
+/// Time without a list of the containers after which the node is not ready; upstream's value.
+const LIST_AGE_MAX: Duration = Duration::from_secs(180);
 /// Time after which an unchanged status is sent again.
 const SEND_EVERY: SignedDuration = SignedDuration::from_secs(300);
 
@@ -34,7 +36,11 @@ pub async fn register(shared: &Shared, port: Option<u16>) -> Node {
     let mut pause = Duration::from_millis(100);
     loop {
         match request::within(request::LONG, register_once(shared, port)).await {
-            Ok(node) => return node,
+            Ok(node) => {
+                // The first pods may arrive before the watch of the Node.
+                labels::note_taints(shared, &node);
+                return node;
+            }
             Err(error) => tracing::debug!(%error, "failed to register node, retrying"),
         }
         tokio::time::sleep(pause).await;
@@ -251,6 +257,7 @@ fn own_part(node: &Node, own: &NodeStatus) -> NodeStatus {
         addresses: stored.addresses,
         daemon_endpoints: stored.daemon_endpoints,
         node_info: stored.node_info,
+        declared_features: stored.declared_features,
         capacity,
         allocatable,
         ..NodeStatus::default()
@@ -323,6 +330,7 @@ async fn observe(shared: &Shared, port: Option<u16>, pod_cidrs: &[String], is_re
             *shared.support.write().expect("no panic while held") = support;
         }
     }
+    let not_ready = not_ready.or_else(|| stalled(shared.options.metrics.since_list()?));
     let not_ready = not_ready.or_else(|| shared.options.host_check.as_ref()?.0(is_ready));
     let version = shared.runtime.version().await.unwrap_or_default();
     let node_pressure = shared.node_pressure.borrow().clone();
@@ -341,6 +349,12 @@ async fn observe(shared: &Shared, port: Option<u16>, pod_cidrs: &[String], is_re
         support: shared.support.read().expect("no panic while held").clone(),
         now: Timestamp::now(),
     }
+}
+
+/// A runtime that answers for its status but lists no containers hides the end of every container.
+fn stalled(since_list: Duration) -> Option<String> {
+    (since_list > LIST_AGE_MAX)
+        .then(|| "PLEG is not healthy: the runtime has not listed its containers for 3m0s".to_owned())
 }
 
 /// Why the runtime cannot run pods. Its other conditions are advice, such as containerd's about deprecated settings.
@@ -403,5 +417,11 @@ mod tests {
             changed[field] = value;
             assert_eq!(part(&changed) != part(&own), is_noticed, "{changed}");
         }
+    }
+
+    #[test]
+    fn a_runtime_that_lists_nothing_makes_the_node_not_ready() {
+        let after = |seconds| super::stalled(std::time::Duration::from_secs(seconds)).is_some();
+        assert!(!after(180) && after(181));
     }
 }

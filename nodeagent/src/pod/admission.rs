@@ -2,12 +2,25 @@
 //!
 //! Upstream: `pkg/kubelet/lifecycle`.
 
+use std::sync::Arc;
+
 use api_objects::node_affinity::{NodeAffinity, NodeIdentity};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
 
 use super::failure::{PodFailure, Reason};
 use super::resources::{self, Totals};
 use super::{spec, sysctls};
+use crate::node::facts::HostFacts;
+
+/// The sizes of huge pages on amd64 and arm64.
+const HUGE_PAGES: [&str; 6] = [
+    "hugepages-64Ki",
+    "hugepages-2Mi",
+    "hugepages-32Mi",
+    "hugepages-512Mi",
+    "hugepages-1Gi",
+    "hugepages-16Gi",
+];
 
 /// The capacity of the node.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +45,43 @@ pub fn admit_affinity(pod: &Pod, node: NodeIdentity<'_>) -> Result<(), PodFailur
         serde_json::to_value(declared).and_then(serde_json::from_value).unwrap_or_default();
     let allows = affinity.allows(&spec.node_selector.clone().unwrap_or_default(), node);
     if allows { Ok(()) } else { Err(wrong_node()) }
+}
+
+/// Rejects a pod that does not tolerate one of these NoExecute taints. Static pods need no tolerations.
+pub fn admit_taints(pod: &Pod, taints: &[Taint]) -> Result<(), PodFailure> {
+    let is_tolerated =
+        |taint: &Taint| spec::spec(pod).tolerations.iter().flatten().any(|one| tolerates(one, taint));
+    if spec::is_static(pod) || taints.iter().all(is_tolerated) {
+        return Ok(());
+    }
+    let message = "Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate";
+    Err(refusal(Reason::TaintToleration, message.into()))
+}
+
+fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
+    let covers = |own: Option<&str>, of_taint: &str| own.is_none_or(|own| own.is_empty() || own == of_taint);
+    let is_equal =
+        toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default();
+    covers(toleration.effect.as_deref(), &taint.effect)
+        && covers(toleration.key.as_deref(), &taint.key)
+        && (toleration.operator.as_deref() == Some("Exists") || is_equal)
+}
+
+/// Rejects a pod whose ephemeral storage or huge pages do not fit beside the others. A disk of unknown size rejects no pod.
+pub fn admit_storage(pod: &Pod, others: &[Arc<Pod>], facts: &HostFacts) -> Result<(), PodFailure> {
+    let requests = |pod: &Pod| resources::summary(pod).requests;
+    let wanted = requests(pod);
+    let disk = (facts.disk_bytes > 0).then(|| ("ephemeral-storage", facts.allocatable_disk()));
+    let pages = HUGE_PAGES.map(|name| (name, facts.huge_pages.get(name).copied().unwrap_or(0)));
+    for (name, capacity) in disk.into_iter().chain(pages) {
+        let Some(wanted) = resources::whole(wanted.as_ref(), name).map(i128::from) else { continue };
+        let used = others.iter().filter_map(|other| resources::whole(requests(other).as_ref(), name));
+        let used: i128 = used.map(i128::from).sum();
+        if used + wanted > i128::from(capacity) {
+            return Err(out_of(name, wanted, used, capacity.into()));
+        }
+    }
+    Ok(())
 }
 
 fn wrong_node() -> PodFailure {
@@ -160,6 +210,50 @@ mod tests {
         for rejected in [pod("", "TCP", 80), pod("127.0.0.1", "TCP", 80), pod("127.0.0.1", "UDP", 53)] {
             let refused = admit(&rejected, &others, capacity, &none).expect_err("the port is used");
             assert_eq!(refused.reason.to_string(), "NodePorts");
+        }
+    }
+
+    fn requesting(name: &str, amount: &str) -> Pod {
+        let container = json!({"name": "c", "resources": {"requests": {name: amount}}});
+        serde_json::from_value(json!({"spec": {"containers": [container]}})).expect("a valid pod")
+    }
+
+    #[test]
+    fn memory_storage_and_huge_pages_have_to_fit() {
+        let facts = HostFacts {
+            disk_bytes: 10,
+            huge_pages: [("hugepages-2Mi".into(), 10)].into(),
+            ..HostFacts::default()
+        };
+        let capacity = Capacity { cpu: 0, memory: 10, pods: 3 };
+        for name in ["memory", "ephemeral-storage", "hugepages-2Mi"] {
+            let other = Arc::new(requesting(name, "6"));
+            let reason = |amount| {
+                let pod = requesting(name, amount);
+                let stored = admit_storage(&pod, std::slice::from_ref(&other), &facts);
+                stored
+                    .and(admit(&pod, [other.as_ref()], capacity, &Default::default()))
+                    .err()
+                    .map(|why| why.reason)
+            };
+            assert_eq!((reason("4"), reason("5")), (None, Some(Reason::OutOf(name))));
+        }
+    }
+
+    #[test]
+    fn no_execute_taints_need_a_toleration() {
+        let taint =
+            Taint { key: "k".into(), value: Some("v".into()), effect: "NoExecute".into(), time_added: None };
+        for (toleration, is_admitted) in [
+            (json!({"operator": "Exists"}), true),
+            (json!({"key": "k", "value": "v", "effect": "NoExecute", "tolerationSeconds": 1}), true),
+            (json!({"key": "k", "value": "other"}), false),
+            (json!({"operator": "Exists", "effect": "NoSchedule"}), false),
+        ] {
+            let pod =
+                serde_json::from_value(json!({"spec": {"containers": [], "tolerations": [toleration]}}));
+            let admitted = admit_taints(&pod.expect("a pod"), std::slice::from_ref(&taint));
+            assert_eq!(admitted.is_ok(), is_admitted, "{toleration}");
         }
     }
 }

@@ -99,8 +99,7 @@ pub fn of_status(pod: &Pod) -> Pod {
 
 /// Returns the containers whose resources a resize may change.
 fn resizable(spec: &mut k8s_openapi::api::core::v1::PodSpec) -> impl Iterator<Item = &mut Container> {
-    let sidecars = spec.init_containers.iter_mut().flatten().filter(|init| spec::is_sidecar(init));
-    sidecars.chain(&mut spec.containers)
+    spec.init_containers.iter_mut().flatten().chain(&mut spec.containers)
 }
 
 /// Whether both pods have the same CPU and memory.

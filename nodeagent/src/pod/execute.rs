@@ -169,6 +169,7 @@ impl Round {
 
     async fn run_sandbox(&self, attempt: u32) -> Result<(), ActionFailed> {
         let (options, pod) = (&self.shared.options, &self.pod);
+        options.metrics.user_namespace(pod, false);
         if attempt > 0 {
             let message = "Pod sandbox changed, it will be killed and re-created.";
             self.shared.recorder.pod(pod, Severity::Normal, "SandboxChanged", message);
@@ -189,6 +190,7 @@ impl Round {
         match created {
             Ok(_) => self.send(Update::SandboxRetry(None)),
             Err(error) => {
+                options.metrics.user_namespace(pod, true);
                 let message = format!("Failed to create pod sandbox: {error}");
                 self.shared.recorder.pod(pod, Severity::Warning, "FailedCreatePodSandBox", message);
                 self.send(Update::SandboxRetry(Some(self.now() + START_RETRY)));

@@ -17,6 +17,8 @@ use crate::shared::Shared;
 
 /// Longest termination message, in bytes; upstream's limit.
 const MESSAGE_MAX: usize = 4096;
+/// Bytes of the messages of all containers of a pod; upstream's limit.
+const MESSAGES_MAX: usize = 12 << 10;
 /// Number of log lines that may replace a missing termination message; upstream's limit.
 const FALLBACK_LINES: usize = 80;
 /// The same in bytes.
@@ -115,11 +117,15 @@ async fn container(
             groups: user.supplemental_groups.clone(),
         }),
         log_path: status.log_path.clone(),
+        has_recursive_mounts: status.annotations.contains_key(labels::RECURSIVE_MOUNTS),
     };
     if found.state == State::Exited {
-        let termination_message = termination_message(shared, pod, &found, &status);
+        let file =
+            start::termination_log(&shared.options.pod_dir(spec::uid(pod)), &found.name, found.attempt);
+        let termination_message = termination_message(&file, &status);
         let parts = [found.message.clone(), termination_message];
         found.message = parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ");
+        found.message.truncate(found.message.floor_char_boundary(message_share(pod)));
     }
     Ok(Some(found))
 }
@@ -144,29 +150,58 @@ fn nanoseconds(value: i64) -> Option<Timestamp> {
 }
 
 /// Returns the termination message that the container wrote, or the end of its log if the policy says so.
-fn termination_message(
-    shared: &Shared,
-    pod: &Pod,
-    found: &Container,
-    status: &cri::ContainerStatus,
-) -> String {
-    let pod_dir = shared.options.pod_dir(spec::uid(pod));
-    let file = start::termination_log(&pod_dir, &found.name, found.attempt);
-    let text = read_up_to(&file, MESSAGE_MAX).unwrap_or_default();
+fn termination_message(file: &std::path::Path, status: &cri::ContainerStatus) -> String {
+    let text = read_end(file, MESSAGE_MAX).unwrap_or_default();
     if !text.is_empty() {
         return text;
     }
     let falls_back = status.annotations.get(labels::TERMINATION_MESSAGE_POLICY).map(String::as_str)
         == Some("FallbackToLogsOnError");
-    if !falls_back || found.exit_code == 0 {
+    if !falls_back || status.exit_code == 0 {
         return String::new();
     }
     logs::tail::last_lines(std::path::Path::new(&status.log_path), FALLBACK_LINES, FALLBACK_MAX)
 }
 
-fn read_up_to(path: &std::path::Path, max: usize) -> std::io::Result<String> {
-    use std::io::Read;
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)?.take(max as u64).read_to_end(&mut bytes)?;
+/// The bytes that the message of one container may have.
+fn message_share(pod: &Pod) -> usize {
+    MESSAGES_MAX / (spec::containers(pod).count() + spec::ephemeral(pod).len()).max(1)
+}
+
+fn read_end(path: &std::path::Path, max: usize) -> std::io::Result<String> {
+    use std::io::{Read, Seek, SeekFrom};
+    let (mut file, mut bytes) = (std::fs::File::open(path)?, Vec::new());
+    let start = file.metadata()?.len().saturating_sub(max as u64);
+    file.seek(SeekFrom::Start(start))?;
+    file.take(max as u64).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_termination_message_is_the_end_of_its_file_or_of_the_log() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let (file, log) = (folder.path().join("0"), folder.path().join("0.log"));
+        std::fs::write(&log, "2026-07-01T10:00:00.000000000Z stdout F last\n").expect("written");
+        let message = |policy: &str, exit_code| {
+            let annotations = [(labels::TERMINATION_MESSAGE_POLICY.to_owned(), policy.to_owned())].into();
+            let log_path = log.display().to_string();
+            termination_message(
+                &file,
+                &cri::ContainerStatus { annotations, exit_code, log_path, ..Default::default() },
+            )
+        };
+        let falling_back = "FallbackToLogsOnError";
+        assert_eq!(
+            [message("File", 1), message(falling_back, 0), message(falling_back, 1)],
+            ["", "", "last\n"]
+        );
+        std::fs::write(&file, format!("first{}", "x".repeat(4096))).expect("written");
+        assert_eq!(message(falling_back, 1), "x".repeat(4096));
+        let pod = serde_json::json!({"spec": {"containers": vec![serde_json::json!({"name": "c"}); 6]}});
+        assert_eq!(message_share(&serde_json::from_value(pod).expect("a pod")), 2048);
+    }
 }

@@ -50,6 +50,8 @@ pub struct Container {
     pub user: Option<User>,
     /// Path of the log file.
     pub log_path: String,
+    /// Whether mounts that ask for it are recursively read-only. Earlier versions did not record it.
+    pub has_recursive_mounts: bool,
 }
 
 impl Container {

@@ -125,6 +125,7 @@ fn container_of(text: &str, index: usize) -> Container {
         image_ref: String::new(),
         user: None,
         log_path: String::new(),
+        has_recursive_mounts: false,
     }
 }
 
@@ -403,4 +404,14 @@ fn removing_all_traces() {
     check_forget("Always a | dead | a#0 exit 143 1", "torndown", "remove sandbox, stopped");
     check_forget("Always a | none | ~a#0 exit 143 1", "torndown", "remove a0, stopped");
     check_forget("Always a | none", "torndown", "remove directories, stopped, forgotten");
+}
+
+#[test]
+fn a_sandbox_needs_an_address_and_has_to_be_the_only_ready_one() {
+    let mut observed = situation("Always a | ready", "").observed;
+    assert!(observed.usable_sandbox(false).is_some());
+    observed.sandboxes[0].ips.clear();
+    assert!(observed.usable_sandbox(false).is_none() && observed.usable_sandbox(true).is_some());
+    observed.sandboxes.extend(sandboxes("ready"));
+    assert!(observed.usable_sandbox(true).is_none());
 }

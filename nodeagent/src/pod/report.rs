@@ -309,4 +309,21 @@ mod tests {
         reports.send_modify(|report| report.stored = status);
         assert!(tokio::time::timeout(Duration::from_secs(600), requests.recv()).await.is_err());
     }
+
+    /// The API server refuses a patch that would change the uid.
+    #[tokio::test]
+    async fn a_status_names_the_uid_of_its_pod() {
+        let service = tower::service_fn(|request: http::Request<kube::client::Body>| async move {
+            let body = request.into_body().collect_bytes().await.expect("a body");
+            assert_eq!(serde_json::from_slice::<Value>(&body).expect("JSON")["metadata"]["uid"], "u");
+            let status = json!({"kind": "Status", "status": "Failure", "code": 409, "metadata": {}});
+            http::Response::builder()
+                .status(409)
+                .body(http_body_util::Full::new(bytes::Bytes::from(status.to_string())))
+        });
+        let status = Some(PodStatus { phase: Some("Running".into()), ..PodStatus::default() });
+        let report = Report { object: Some("u".into()), status, ..Report::default() };
+        let sent = send(&Client::new(kube::Client::new(service, "default")), &Pod::default(), &report).await;
+        assert!(matches!(sent, Err(kube::Error::Api(status)) if status.code == 409));
+    }
 }

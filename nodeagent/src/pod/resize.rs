@@ -11,7 +11,7 @@ use super::memory::Memory;
 use super::observed::{Container, Observed};
 use super::resources::{self, Amounts};
 use super::round::{Round, Update};
-use super::spec::{self, Role};
+use super::spec;
 use crate::events::Severity;
 
 /// Pause after a failed resize.
@@ -24,8 +24,7 @@ fn running<'a>(
     pod: &'a Pod,
     observed: &'a Observed,
 ) -> impl Iterator<Item = (&'a Spec, &'a Container, Amounts)> {
-    let resizable = spec::containers(pod).filter(|(role, _)| *role != Role::Init);
-    resizable.filter_map(move |(_, container)| {
+    spec::containers(pod).filter_map(move |(_, container)| {
         let running = observed.latest(&container.name).filter(|latest| latest.is_running())?;
         Some((container, running, resources::amounts(pod, container.resources.as_ref())))
     })
@@ -222,5 +221,17 @@ fn condition(
             .or(Some(Time(progress.now))),
         observed_generation: progress.pod.metadata.generation,
         last_probe_time: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_memory_limit_is_not_lowered_below_the_use() {
+        let refusal = "attempting to set pod memory limit (5) below current usage (9)";
+        assert_eq!(fits("pod", Some(9), Some(5)), Err(refusal.to_owned()));
+        assert!(fits("pod", Some(4), Some(5)).is_ok() && fits("pod", Some(9), Some(0)).is_ok());
     }
 }

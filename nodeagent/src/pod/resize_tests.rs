@@ -36,6 +36,7 @@ fn observed() -> Observed {
         image_ref: String::new(),
         user: None,
         log_path: String::new(),
+        has_recursive_mounts: false,
     };
     Observed { sandboxes: Vec::new(), containers: vec![container] }
 }
@@ -97,4 +98,13 @@ fn the_status_shows_what_the_container_has() {
     let same = pod("1", "NotRequired");
     assert_eq!(status(&same, &memory(), Some("full")), json!([[["PodResizePending", "Deferred"]], "2"]));
     assert_eq!(status(&same, &memory(), None), json!([[], "2"]));
+}
+
+#[test]
+fn a_running_init_container_is_resized() {
+    let mut pod = pod("2", "NotRequired");
+    let spec = pod.spec.as_mut().expect("a specification");
+    spec.init_containers = Some(std::mem::take(&mut spec.containers));
+    let memory = Memory { pod_size: Some(resources::totals(&pod)), ..memory() };
+    assert_eq!(steps(&pod, &memory), ("resize".into(), None));
 }

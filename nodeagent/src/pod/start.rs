@@ -101,6 +101,7 @@ pub async fn start(round: &Round, sandbox_id: String, name: &str, role: Role, at
             round.send(Update::Retry(name.to_owned(), None));
         }
         Err(Failure { reason, message }) => {
+            round.shared.options.metrics.user_namespace(&round.pod, true);
             let waiting = Waiting { reason: reason.to_owned(), message };
             round.send(Update::Waiting(name.to_owned(), Some(waiting)));
             round.send(Update::Retry(name.to_owned(), Some(Timestamp::now() + START_RETRY)));

@@ -254,7 +254,7 @@ fn container_status(
         Some(latest) => observed_status(view, container, latest, old),
         None => unobserved_status(view, role, container, old, has_init),
     };
-    status.volume_mounts = volume_mounts(container);
+    status.volume_mounts = volume_mounts(container, latest.is_some_and(|latest| latest.has_recursive_mounts));
     if waits_for_start(view, role, container, latest)
         && let Some(waiting) = view.memory.waiting.get(&container.name)
     {
@@ -502,7 +502,7 @@ fn set_readiness(view: &View<'_>, role: Role, container: &Spec, status: &mut Con
     };
 }
 
-fn volume_mounts(container: &Spec) -> Option<Vec<VolumeMountStatus>> {
+pub(super) fn volume_mounts(container: &Spec, is_possible: bool) -> Option<Vec<VolumeMountStatus>> {
     let mounts: Vec<VolumeMountStatus> = container
         .volume_mounts
         .iter()
@@ -513,8 +513,13 @@ fn volume_mounts(container: &Spec) -> Option<Vec<VolumeMountStatus>> {
             read_only: mount.read_only.filter(|read_only| *read_only),
             recursive_read_only: (mount.read_only == Some(true)).then(|| {
                 // A container that demands the mode does not start without it.
-                let is_demanded = mount.recursive_read_only.as_deref() == Some("Enabled");
-                if is_demanded { "Enabled" } else { "Disabled" }.to_owned()
+                let mode = mount.recursive_read_only.as_deref();
+                if mode == Some("Enabled") || (mode == Some("IfPossible") && is_possible) {
+                    "Enabled"
+                } else {
+                    "Disabled"
+                }
+                .to_owned()
             }),
             volume_status: None,
         })

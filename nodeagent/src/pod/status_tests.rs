@@ -279,3 +279,66 @@ fn a_disruption_replaces_one_that_was_withdrawn() {
     let shown: Vec<&str> = status.conditions.iter().flatten().map(|one| one.status.as_str()).collect();
     assert_eq!(shown, ["True"]);
 }
+
+#[test]
+fn mounts_report_their_recursive_mode() {
+    let mount = |mode| json!({"name": "v", "mountPath": "/v", "readOnly": true, "recursiveReadOnly": mode});
+    let mounts = ["Enabled", "IfPossible", "Disabled"].map(mount);
+    let container =
+        serde_json::from_value(json!({"name": "c", "volumeMounts": mounts})).expect("a container");
+    for (is_possible, second) in [(true, "Enabled"), (false, "Disabled")] {
+        let mounts = super::status::volume_mounts(&container, is_possible).into_iter().flatten();
+        let modes: Vec<String> = mounts.filter_map(|mount| mount.recursive_read_only).collect();
+        assert_eq!(modes, ["Enabled", second, "Disabled"]);
+    }
+}
+
+#[test]
+fn a_phase_is_final_only_when_no_container_runs() {
+    let running = next(&PodStatus::default(), "Never a | ready | a#0 running", None, false);
+    let phase = |text| next(&running, text, None, false).phase.unwrap_or_default();
+    assert_eq!(phase("Never look:l a | ready | a#0 exit 0 1, l#0 running"), "Running");
+    assert_eq!(phase("Never look:l a | ready | a#0 exit 0 1, l#0 exit 0 1"), "Succeeded");
+}
+
+#[test]
+fn readiness_gates_keep_a_pod_from_being_ready() {
+    let mut pod = pod("Always a");
+    pod.spec.as_mut().expect("a specification").readiness_gates =
+        serde_json::from_value(json!([{"conditionType": "gate"}])).expect("gates");
+    for (kind, state, ready) in
+        [("other", "True", "False"), ("gate", "False", "False"), ("gate", "True", "True")]
+    {
+        pod.status = serde_json::from_value(json!({"conditions": [{"type": kind, "status": state}]}))
+            .expect("a status");
+        let (inputs, now) = (ConditionInputs::default(), Timestamp::UNIX_EPOCH);
+        let all = conditions::conditions(&pod, &statuses("a ready"), "Running", inputs, &[], now);
+        assert_eq!((all[2].type_.as_str(), all[2].status.as_str()), ("Ready", ready));
+    }
+}
+
+#[test]
+fn readiness_needs_a_result_for_this_container_and_outlives_the_agent() {
+    let is_ready = |text, stored: &PodStatus| {
+        let Situation { mut pod, observed, .. } = situation(text, "");
+        pod.spec.as_mut().expect("a specification").containers[0].readiness_probe = Some(Default::default());
+        let status = super::status::status(&super::status::View {
+            pod: &pod,
+            old: stored,
+            observed: &observed,
+            memory: &super::memory::seed(&pod, stored),
+            node_ips: &[],
+            runtime_name: "fake",
+            forced: None,
+            refused: false,
+            ending: false,
+            stopped: false,
+            now: Timestamp::UNIX_EPOCH,
+        });
+        spec::container_statuses(&status).all(|status| status.ready)
+    };
+    let first = "Always a | ready | a#0 running";
+    let ready = next(&PodStatus::default(), first, None, false);
+    assert!(!is_ready(first, &PodStatus::default()) && is_ready(first, &ready));
+    assert!(!is_ready("Always a | ready | a#0 exit 1 1, a#1 running", &ready));
+}

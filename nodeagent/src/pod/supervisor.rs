@@ -2,6 +2,7 @@
 
 mod affinity;
 mod critical;
+mod orphans;
 mod statics;
 mod succession;
 
@@ -10,8 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::runtime::{Event, Resource, Source, Watch, panics};
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -28,9 +28,6 @@ use crate::node::labels::Labels;
 use crate::runtime::Inventory;
 use crate::shared::Shared;
 use crate::statics::{Files, mirror};
-
-/// Pause before the directory of a pod is removed again.
-const SWEEP_RETRY: Duration = Duration::from_secs(60);
 
 struct Handle {
     desired: watch::Sender<DesiredPod>,
@@ -50,8 +47,7 @@ struct Supervisor {
     unreadable: BTreeSet<String>,
     finished: (mpsc::UnboundedSender<String>, mpsc::UnboundedReceiver<String>),
     states: HashMap<String, Vec<(String, i32)>>,
-    /// When to search the directories for pods that no longer exist: at the start, and after a removal has failed.
-    sweep_at: Option<Instant>,
+    sweep: orphans::Sweep,
     /// The labels that were read for the admission of the pods of the current event.
     fresh_labels: Option<Labels>,
     shutdown: CancellationToken,
@@ -83,7 +79,7 @@ pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: Ca
         unreadable: BTreeSet::new(),
         finished: mpsc::unbounded_channel(),
         states: HashMap::new(),
-        sweep_at: Some(Instant::now()),
+        sweep: orphans::Sweep::at(Instant::now()),
         fresh_labels: None,
         shutdown: shutdown.clone(),
     };
@@ -145,9 +141,9 @@ async fn list_runtime(shared: Arc<Shared>, sender: mpsc::Sender<Inventory>, shut
     loop {
         let began = Instant::now();
         let inventory = shared.runtime.inventory(label.clone()).await;
-        shared.options.metrics.listed(began.elapsed());
         match inventory {
             Ok(inventory) => {
+                shared.options.metrics.listed(began.elapsed());
                 if sender.send(inventory).await.is_err() {
                     return;
                 }
@@ -389,9 +385,7 @@ impl Supervisor {
         let handle = self.handles.remove(uid);
         assert!(handle.is_some(), "a worker ends only once");
         self.states.remove(uid);
-        if self.shared.options.pod_dir(uid).exists() {
-            self.sweep_at.get_or_insert(Instant::now() + SWEEP_RETRY);
-        }
+        self.sweep.after_worker(&self.shared.options.pod_dir(uid), Instant::now());
         self.pods.entries.write().expect("no panic while held").remove(uid);
     }
 
@@ -443,14 +437,14 @@ impl Supervisor {
         let sandboxes = inventory.sandboxes.iter().map(|sandbox| &sandbox.labels);
         let all = sandboxes.chain(inventory.containers.iter().map(|container| &container.labels));
         let mut uids: BTreeSet<String> = all.filter_map(|all| all.get(labels::POD_UID).cloned()).collect();
-        if self.sweep_at.take_if(|at| *at <= Instant::now()).is_some() {
+        if self.sweep.take_due(Instant::now()) {
             uids.extend(remains::owners(&self.shared.options));
         }
         uids.retain(|uid| {
             !self.handles.contains_key(uid) && !self.unreadable.contains(uid) && !known.contains(uid.as_str())
         });
         for uid in uids {
-            let pod = Arc::new(remembered(&uid, inventory));
+            let pod = Arc::new(orphans::remembered(&uid, inventory));
             tracing::info!(pod = spec::full_name(&pod), "pod no longer exists, removing its remains");
             self.assign(
                 uid,
@@ -467,31 +461,4 @@ fn has_started(pod: &Pod) -> bool {
 
 fn needs_admission(pod: &Pod) -> bool {
     !(has_started(pod) || spec::is_deleting(pod) || spec::is_finished(pod))
-}
-
-/// Reconstructs a pod whose object no longer exists from the labels of its containers.
-fn remembered(uid: &str, inventory: &Inventory) -> Pod {
-    let is_its =
-        |labels: &HashMap<String, String>| labels.get(labels::POD_UID).is_some_and(|other| other == uid);
-    let sandboxes = inventory.sandboxes.iter().map(|sandbox| &sandbox.labels);
-    let containers = inventory.containers.iter().map(|container| &container.labels);
-    let labels =
-        sandboxes.chain(containers.clone()).find(|labels| is_its(labels)).cloned().unwrap_or_default();
-    let names: BTreeSet<String> = containers
-        .filter(|labels| is_its(labels))
-        .filter_map(|labels| labels.get(labels::CONTAINER_NAME).cloned())
-        .collect();
-    Pod {
-        metadata: ObjectMeta {
-            uid: Some(uid.to_owned()),
-            name: labels.get(labels::POD_NAME).cloned(),
-            namespace: labels.get(labels::POD_NAMESPACE).cloned(),
-            ..ObjectMeta::default()
-        },
-        spec: Some(PodSpec {
-            containers: names.into_iter().map(|name| Container { name, ..Container::default() }).collect(),
-            ..PodSpec::default()
-        }),
-        status: None,
-    }
 }

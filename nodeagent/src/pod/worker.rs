@@ -77,6 +77,7 @@ struct Worker {
     verdicts: (mpsc::UnboundedSender<Verdict>, mpsc::UnboundedReceiver<Verdict>),
     probes: BTreeMap<(String, Kind), Task>,
     refresher: Refresher,
+    device_health: hardware::health::HealthWatch,
     reports: watch::Sender<Report>,
     /// When this worker began.
     began: Instant,
@@ -133,7 +134,9 @@ async fn run_worker(inputs: WorkerInputs) {
     tokio::spawn(panics::retrying("pod-status", move || {
         report::run(client.clone(), Arc::clone(&pod), receiver.clone())
     }));
+    let device_health = hardware::health::HealthWatch::new(&inputs.shared, &inputs.desired.borrow().pod);
     let worker = Worker {
+        device_health,
         refresher: Refresher::new(&inputs.shared, &inputs.desired),
         memory,
         shared: inputs.shared,
@@ -290,7 +293,7 @@ impl Worker {
         };
         self.sync_probes(&desired.pod, goal);
         self.report(&desired, status, plan.stopped && deleting);
-        plan.actions = self.without_what_runs(plan.actions, goal, &desired.pod);
+        plan.actions = self.without_what_runs(plan.actions, goal, &desired);
         tracing::trace!(pod = spec::full_name(&desired.pod), ?goal, ?plan, "planned");
         plan
     }
@@ -318,6 +321,7 @@ impl Worker {
             now,
         });
         desired.ending.iter().for_each(|ending| ending.mark(&mut status));
+        self.device_health.report(&self.shared, &desired.pod, &mut status);
         resize::report(
             &mut status,
             resize::Progress {
@@ -355,6 +359,7 @@ impl Worker {
         if runs(&status) && !runs(&self.status) {
             self.shared.options.metrics.started(self.began.elapsed());
         }
+        self.shared.options.metrics.terminated(&self.status, &status);
         self.status = status;
         self.observation.send_replace(Observation {
             observed: Arc::clone(&self.observed),
@@ -376,9 +381,11 @@ impl Worker {
     }
 
     /// Discards the actions while a round is in progress, and cancels that round if it is obsolete.
-    fn without_what_runs(&mut self, actions: Vec<Action>, goal: Goal, pod: &Pod) -> Vec<Action> {
+    fn without_what_runs(&mut self, actions: Vec<Action>, goal: Goal, desired: &DesiredPod) -> Vec<Action> {
         let Some(round) = &self.round else { return actions };
-        let hurried = goal != Goal::Run && spec::grace_seconds(pod) < round.grace;
+        // An eviction also shortens the grace period of a pod that is being deleted.
+        let longest = desired.ending.as_ref().map_or(i64::MAX, |ending| ending.grace);
+        let hurried = goal != Goal::Run && spec::grace_seconds(&desired.pod).min(longest) < round.grace;
         if round.goal != goal && round.goal == Goal::Run || hurried {
             round.cancelled.cancel();
         }
@@ -470,6 +477,7 @@ impl Worker {
             Some(update) = self.updates.1.recv() => Wake::Update(update),
             Some(verdict) = self.verdicts.1.recv() => Wake::Verdict(verdict),
             () = self.wake.notified() => Wake::Runtime,
+            () = self.device_health.changed() => Wake::Desired,
             () = tokio::time::sleep_until(deadline) => Wake::Time,
         }
     }

@@ -1,16 +1,17 @@
 //! Measures the node periodically, sets its conditions, frees what no pod needs, and evicts one pod at a time.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 
-use super::images::Collector;
+use super::images::{self, Collector};
 use super::plan::{self, Breach, History, Levels};
-use super::storage::{self, Meter, shown};
+use super::storage::{self, Meter, Usage};
 use crate::container::NODE_LABEL;
 use crate::events::Severity;
 use crate::pod::ending::Ending;
@@ -68,26 +69,35 @@ impl Evictor<'_> {
             &self.shared.options.kubelet,
             self.images_dir.as_deref().and_then(file_system).unwrap_or_default(),
         );
-        let above = |percent: u64| {
-            disk.capacity.saturating_sub(disk.available).saturating_sub(disk.capacity / 100 * percent)
-        };
-        let is_due = settings.image_percent_high < 100 && above(settings.image_percent_high) > 0;
-        self.collect(if is_due { above(settings.image_percent_low) } else { 0 }).await;
-    }
-
-    async fn collect(&mut self, bytes: u64) {
-        if let Err(error) = self.images.collect(self.shared, self.pods, bytes).await {
-            tracing::warn!(%error, "failed to remove unused images");
+        let bytes = images::surplus(disk.capacity, disk.available, settings);
+        let freed = self.collect(bytes).await;
+        if let Some(message) = images::shortfall(bytes, freed) {
+            self.warn("FreeDiskSpaceFailed", message);
         }
     }
 
+    /// Returns the bytes that were freed.
+    async fn collect(&mut self, bytes: u64) -> u64 {
+        self.images.collect(self.shared, self.pods, bytes).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to remove unused images");
+            0
+        })
+    }
+
+    fn warn(&self, reason: &str, message: String) {
+        let mut node = Node::default();
+        node.metadata.name = Some(self.shared.options.node_name.clone());
+        self.shared.recorder.node(&node, Severity::Warning, reason, message);
+    }
+
+    /// The pods end at the same time, so that many of them do not delay the next measurement of the node.
     async fn enforce_limits(&self) {
         let limited = self.evictable().into_iter().filter(|(pod, _)| storage::is_limited(pod));
-        for (pod, (_, excess)) in self.storage(limited.collect()).await {
-            if let Some(message) = excess {
-                self.evict(&pod, message, 1, None).await;
-            }
-        }
+        let measured = self.storage(limited.collect()).await;
+        let evictions = measured.iter().filter_map(|(pod, (_, excess))| {
+            Some(self.evict(pod, (excess.clone()?, BTreeMap::new()), 1, None))
+        });
+        futures::future::join_all(evictions.collect::<Vec<_>>()).await;
     }
 
     /// Gives up the data of deleted volumes before the node reports pressure, but not for a shortage of another disk.
@@ -109,35 +119,51 @@ impl Evictor<'_> {
 
     async fn relieve(&mut self) {
         self.make_room().await;
-        let is_disk = |breach: &Breach| !matches!(breach.signal, Signal::Memory | Signal::Pids);
-        let mut breach = self.measure();
-        if breach.as_ref().is_some_and(is_disk) {
-            self.remove_ended().await;
-            self.collect(u64::MAX).await;
-            breach = self.measure();
-        }
-        let Some(breach) = breach else { return };
+        let Some(mut breach) = self.measure() else { return };
         let resource = plan::names(breach.signal).1;
-        let usage: Vec<(Arc<Pod>, u64)> = if is_disk(&breach) {
-            let sizes = self.storage(self.evictable()).await.into_iter();
-            sizes
-                .map(|(pod, (size, _))| (pod, if resource == "inodes" { size.inodes } else { size.bytes }))
-                .collect()
-        } else {
-            let used = |pod: &Pod| self.in_cgroup(self.shared.cgroups.pod(pod), breach.signal).unwrap_or(0);
-            self.evictable().iter().map(|(pod, _)| (Arc::clone(pod), used(pod))).collect()
-        };
-        let Some((pod, _)) = usage.into_iter().min_by_key(|(pod, used)| plan::rank(pod, resource, *used))
+        self.warn("EvictionThresholdMet", format!("Attempting to reclaim {resource}"));
+        let (of_images, of_pods) = self.disks(breach.signal);
+        if of_images || of_pods {
+            self.remove_ended().await;
+            if of_images {
+                self.collect(u64::MAX).await;
+            }
+            let Some(remaining) = self.measure() else { return };
+            breach = remaining;
+        }
+        let resource = plan::names(breach.signal).1;
+        let usage = self.usage(breach.signal).await.into_iter();
+        let Some((pod, _, containers)) = usage.min_by_key(|(pod, used, _)| plan::rank(pod, resource, *used))
         else {
             return;
         };
-        let (threshold, available) = (shown(breach.threshold), shown(breach.available));
-        let message = format!(
-            "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. "
-        );
-        let grace =
-            if breach.is_soft { self.shared.options.kubelet.eviction_max_pod_grace_period.into() } else { 1 };
-        self.evict(&pod, message, grace, Some(Timestamp::now())).await;
+        let grace = breach.grace(&self.shared.options.kubelet);
+        self.evict(&pod, breach.explain(&pod, &containers), grace, Some(Timestamp::now())).await;
+    }
+
+    /// See [`plan::disks`]. Unless the disks are known to be separate, they count as one.
+    fn disks(&self, signal: Signal) -> (bool, bool) {
+        let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+        let both = self.images_dir.as_deref().and_then(device).zip(device(&self.shared.options.pods_dir));
+        plan::disks(signal, both.is_some_and(|(images, pods)| images != pods))
+    }
+
+    /// What each pod that may be evicted uses of the resource of a signal, and what its containers use.
+    async fn usage(&self, signal: Signal) -> Vec<(Arc<Pod>, u64, Vec<(String, u64)>)> {
+        let disks = self.disks(signal);
+        if disks != (false, false) {
+            let amount =
+                |size: Size| if plan::names(signal).1 == "inodes" { size.inodes } else { size.bytes };
+            let sizes = self.storage(self.evictable()).await.into_iter();
+            return sizes.map(|(pod, (usage, _))| (pod, amount(usage.on(disks)), usage.containers)).collect();
+        }
+        let (cgroups, used) = (&self.shared.cgroups, |path| self.in_cgroup(path, signal).unwrap_or(0));
+        let of_pod = |(pod, observed): ObservedPod| {
+            let containers =
+                observed.running().map(|one| (one.name.clone(), used(cgroups.container(&pod, &one.id))));
+            (Arc::clone(&pod), used(cgroups.pod(&pod)), containers.collect())
+        };
+        self.evictable().into_iter().map(of_pod).collect()
     }
 
     /// Updates the conditions of the node, and returns the threshold that demands an eviction.
@@ -154,9 +180,8 @@ impl Evictor<'_> {
     fn levels(&self) -> Levels {
         let (mut levels, facts) = (Levels::new(), &self.shared.facts);
         let of_pods = self.in_cgroup(self.shared.cgroups.all(), Signal::Memory);
-        let for_pods =
-            of_pods.map(|used| facts.memory_bytes.saturating_sub(facts.reserved.memory_bytes + used));
-        let memory = for_pods.into_iter().chain(machine::available_memory()).min();
+        let for_pods = facts.memory_bytes.saturating_sub(facts.reserved.memory_bytes);
+        let memory = plan::memory_left(machine::available_memory(), for_pods, of_pods);
         levels.extend(memory.map(|available| (Signal::Memory, (available, facts.memory_bytes))));
         if let (Some(max), Some(used)) = machine::tasks() {
             levels.insert(Signal::Pids, (max.saturating_sub(used), max));
@@ -191,7 +216,7 @@ impl Evictor<'_> {
         self.pods.active().into_iter().filter(|(pod, _)| !resources::is_critical(pod)).collect()
     }
 
-    async fn storage(&self, pods: Vec<ObservedPod>) -> Vec<(Arc<Pod>, (Size, Option<String>))> {
+    async fn storage(&self, pods: Vec<ObservedPod>) -> Vec<(Arc<Pod>, (Usage, Option<String>))> {
         if pods.is_empty() {
             return Vec::new();
         }
@@ -235,9 +260,15 @@ impl Evictor<'_> {
         }
     }
 
-    async fn evict(&self, pod: &Pod, message: String, grace: i64, disrupted: Option<Timestamp>) {
+    async fn evict(
+        &self,
+        pod: &Pod,
+        (message, annotations): (String, BTreeMap<String, String>),
+        grace: i64,
+        disrupted: Option<Timestamp>,
+    ) {
         tracing::warn!(pod = spec::full_name(pod), reason = message.trim(), "evicting pod");
-        self.shared.recorder.pod(pod, Severity::Warning, "Evicted", message.clone());
+        self.shared.recorder.annotated(pod, "Evicted", message.clone(), annotations);
         let ending = Ending { why: PodFailure { reason: Reason::Evicted, message }, grace, disrupted };
         let _ = tokio::time::timeout(
             STOP_MAX + Duration::from_secs(grace.unsigned_abs()),

@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Taint};
+use values::quantity::{Format, Quantity};
 
 use crate::pod::failure::{PodFailure, Reason};
 use crate::pod::resources::{self, Qos};
@@ -17,11 +18,13 @@ const MEMORY: &str = "MemoryPressure";
 pub type Levels = BTreeMap<Signal, (u64, u64)>;
 
 /// The state of the node that keeps new pods away.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct NodePressure {
     /// Types of the conditions that are true.
     pub conditions: BTreeSet<&'static str>,
     pub is_shutting_down: bool,
+    /// The taints of the Node with the effect NoExecute.
+    pub taints: Vec<Taint>,
 }
 
 /// A threshold that demands an eviction.
@@ -37,6 +40,8 @@ pub struct Breach {
 pub struct History {
     /// Since when a threshold is crossed, by its signal and whether it is soft.
     since: BTreeMap<(Signal, bool), Timestamp>,
+    /// The thresholds that have demanded an eviction. Only they need the minimum reclaim.
+    breached: BTreeSet<(Signal, bool)>,
     /// When a threshold of each condition was last crossed.
     last: BTreeMap<&'static str, Timestamp>,
 }
@@ -45,6 +50,7 @@ impl History {
     /// Returns the most urgent threshold that has been crossed for long enough.
     pub fn on_levels(&mut self, levels: &Levels, settings: &Kubelet, now: Timestamp) -> Option<Breach> {
         let (before, mut urgent) = (std::mem::take(&mut self.since), None);
+        let breached = std::mem::take(&mut self.breached);
         self.last.retain(|_, at| now.duration_since(*at) < settings.eviction_pressure_transition_period.0);
         for (&signal, &(available, capacity)) in levels {
             for (is_soft, thresholds) in [(false, &settings.eviction_hard), (true, &settings.eviction_soft)] {
@@ -52,7 +58,8 @@ impl History {
                     continue;
                 };
                 let since = before.get(&(signal, is_soft)).copied();
-                let margin = since
+                let margin = breached
+                    .get(&(signal, is_soft))
                     .and(settings.eviction_minimum_reclaim.get(&signal))
                     .map_or(0, |amount| amount.of(capacity));
                 if available >= threshold.saturating_add(margin) {
@@ -62,6 +69,7 @@ impl History {
                 self.since.insert((signal, is_soft), since);
                 self.last.insert(names(signal).0, now);
                 if !is_soft || now.duration_since(since) >= settings.eviction_soft_grace_period[&signal].0 {
+                    self.breached.insert((signal, is_soft));
                     urgent.get_or_insert(Breach { signal, is_soft, threshold, available });
                 }
             }
@@ -99,6 +107,60 @@ pub fn rank(pod: &Pod, resource: &str, used: u64) -> (bool, i32, Reverse<i128>) 
     let excess = i128::from(used)
         - i128::from(resources::whole(resources::summary(pod).requests.as_ref(), resource).unwrap_or(0));
     (excess <= 0, spec::spec(pod).priority.unwrap_or(0), Reverse(excess))
+}
+
+pub fn shown(bytes: u64) -> Quantity {
+    Quantity::new(i64::try_from(bytes).unwrap_or(i64::MAX), Format::BinarySi)
+}
+
+/// The memory that is left: on the host, and of what all pods together may use. A missing measurement does not count.
+pub fn memory_left(on_host: Option<u64>, for_pods: u64, used_by_pods: Option<u64>) -> Option<u64> {
+    used_by_pods.map(|used| for_pods.saturating_sub(used)).into_iter().chain(on_host).min()
+}
+
+/// Whether a signal concerns the disk with the images and the writable layers, and the one with volumes and logs.
+pub fn disks(signal: Signal, are_separate: bool) -> (bool, bool) {
+    match signal {
+        Signal::Memory | Signal::Pids => (false, false),
+        Signal::NodeSpace | Signal::NodeInodes => (!are_separate, true),
+        Signal::ImageSpace | Signal::ImageInodes => (true, !are_separate),
+    }
+}
+
+impl Breach {
+    /// The longest grace period of the evicted pod, in seconds.
+    pub fn grace(&self, settings: &Kubelet) -> i64 {
+        if self.is_soft { settings.eviction_max_pod_grace_period.into() } else { 1 }
+    }
+
+    /// The message of an evicted pod whose containers use these amounts, and the annotations of its event.
+    pub fn explain(&self, pod: &Pod, containers: &[(String, u64)]) -> (String, BTreeMap<String, String>) {
+        let resource = names(self.signal).1;
+        let (threshold, available) = (shown(self.threshold), shown(self.available));
+        let mut message = format!(
+            "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. "
+        );
+        let (mut offenders, mut amounts) = (Vec::new(), Vec::new());
+        for (name, used) in containers.iter().filter(|_| matches!(resource, "memory" | "ephemeral-storage")) {
+            let Some((_, container)) = spec::container(pod, name) else { continue };
+            let requests = container.resources.as_ref().and_then(|own| own.requests.as_ref());
+            let request = resources::whole(requests, resource).unwrap_or(0);
+            if *used > request {
+                let (used, request) = (shown(*used), shown(request));
+                message += &format!(
+                    "Container {name} was using {used}, request is {request}, has larger consumption of {resource}. "
+                );
+                offenders.push(name.as_str());
+                amounts.push(used.to_string());
+            }
+        }
+        let annotations = [
+            ("offending_containers", offenders.join(",")),
+            ("offending_containers_usage", amounts.join(",")),
+            ("starved_resource", resource.to_owned()),
+        ];
+        (message, annotations.map(|(key, value)| (key.to_owned(), value)).into())
+    }
 }
 
 impl NodePressure {
@@ -149,9 +211,14 @@ mod tests {
             (10, 19, None, true),
             (20, 9, Some(10), true),
             (30, 14, Some(10), true),
-            (40, 24, Some(20), true),
+            (40, 19, Some(20), true),
+            (45, 24, Some(20), true),
             (50, 25, None, true),
-            (100, 20, None, false),
+            (105, 20, None, false),
+            // A dip that ends within the grace period needs no reclaim.
+            (110, 19, None, true),
+            (120, 21, None, true),
+            (150, 21, None, true),
         ] {
             let breach = history.on_levels(
                 &[(Signal::Memory, (available, 100))].into(),
@@ -202,9 +269,47 @@ mod tests {
             ("DiskPressure", json!({ "containers": burstable }), true),
             ("DiskPressure", json!({ "containers": [], "priority": 2_000_000_000 }), false),
         ] {
-            let pressure = NodePressure { conditions: [condition].into(), is_shutting_down: false };
+            let pressure = NodePressure { conditions: [condition].into(), ..NodePressure::default() };
             let pod = from_value(json!({ "spec": spec })).unwrap();
             assert_eq!(pressure.refusal(&pod).is_some(), is_refused, "{condition} {spec}");
         }
+    }
+
+    #[test]
+    fn a_node_that_shuts_down_rejects_even_critical_pods() {
+        let pod = from_value(json!({"spec": {"containers": [], "priority": 2_000_000_000}})).unwrap();
+        let pressure = NodePressure { is_shutting_down: true, ..NodePressure::default() };
+        assert_eq!(pressure.refusal(&pod).map(|refusal| refusal.reason), Some(Reason::NodeShutdown));
+    }
+
+    #[test]
+    fn the_memory_of_all_pods_is_limited_too() {
+        assert_eq!(memory_left(Some(50), 80, Some(70)), Some(10));
+        assert_eq!(memory_left(Some(5), 80, Some(70)), Some(5));
+        assert_eq!((memory_left(Some(90), 80, None), memory_left(None, 80, None)), (Some(90), None));
+    }
+
+    #[test]
+    fn only_the_disk_that_is_short_counts() {
+        assert_eq!(disks(Signal::NodeSpace, true), (false, true));
+        assert_eq!(disks(Signal::ImageInodes, true), (true, false));
+        assert_eq!(
+            (disks(Signal::NodeSpace, false), disks(Signal::Memory, false)),
+            ((true, true), (false, false))
+        );
+    }
+
+    #[test]
+    fn an_eviction_has_a_grace_period_and_names_the_containers_above_their_requests() {
+        let settings: Kubelet = from_value(json!({"evictionMaxPodGracePeriod": 20})).unwrap();
+        let hard = Breach { signal: Signal::Memory, is_soft: false, threshold: 2048, available: 1024 };
+        assert_eq!((hard.grace(&settings), Breach { is_soft: true, ..hard }.grace(&settings)), (1, 20));
+        let container = |name| json!({"name": name, "resources": {"requests": {"memory": "1Mi"}}});
+        let pod = from_value(json!({"spec": {"containers": [container("a"), container("b")]}})).unwrap();
+        let (message, annotations) = hard.explain(&pod, &[("a".into(), 1 << 20), ("b".into(), 2 << 20)]);
+        let end =
+            "available: 1Ki. Container b was using 2Mi, request is 1Mi, has larger consumption of memory. ";
+        assert!(message.ends_with(end), "{message}");
+        assert_eq!(Vec::from_iter(annotations.values()), ["b", "2Mi", "memory"]);
     }
 }

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use values::quantity::{self, Format, Quantity};
+use values::quantity;
 
+use super::plan::shown;
 use crate::Options;
 use crate::pod::observed::Observed;
 use crate::pod::{resources, spec};
@@ -22,6 +23,28 @@ pub struct Meter<'a> {
     pub written: &'a BTreeMap<String, Size>,
     /// The directory in which the runtime keeps the files of each sandbox.
     pub sandboxes: Option<&'a Path>,
+}
+
+/// What a pod occupies.
+#[derive(Debug, Default)]
+pub struct Usage {
+    pub total: Size,
+    /// The part of the total that lies in writable layers, on the disk of the images.
+    pub layers: Size,
+    /// Bytes by the name of the container.
+    pub containers: Vec<(String, u64)>,
+}
+
+impl Usage {
+    /// What lies on the disk of the images, on that of the volumes and logs, or on both.
+    pub fn on(&self, disks: (bool, bool)) -> Size {
+        let Usage { total, layers, .. } = *self;
+        match disks {
+            (true, false) => layers,
+            (false, true) => Size { bytes: total.bytes - layers.bytes, inodes: total.inodes - layers.inodes },
+            _ => total,
+        }
+    }
 }
 
 /// Whether the pod or one of its volumes has a limit.
@@ -44,13 +67,9 @@ fn on_disk(pod: &Pod) -> impl Iterator<Item = (&Volume, Option<u64>)> {
     })
 }
 
-pub fn shown(bytes: u64) -> Quantity {
-    Quantity::new(i64::try_from(bytes).unwrap_or(i64::MAX), Format::BinarySi)
-}
-
 impl Meter<'_> {
     /// What the pod uses, and upstream's message if that exceeds a limit.
-    pub fn read(&self, pod: &Pod, observed: &Observed) -> (Size, Option<String>) {
+    pub fn read(&self, pod: &Pod, observed: &Observed) -> (Usage, Option<String>) {
         let pod_dir = self.options.pod_dir(spec::uid(pod));
         let (mut total, mut excess) = (self.shared_files(&pod_dir, observed), None);
         for (volume, limit) in on_disk(pod) {
@@ -75,6 +94,7 @@ impl Meter<'_> {
             }
         }
         let logs = self.options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
+        let mut usage = Usage::default();
         for (_, container) in spec::containers(pod) {
             let written = observed.latest(&container.name).and_then(|latest| self.written.get(&latest.id));
             let messages = pod_dir.join("containers").join(&container.name);
@@ -82,6 +102,8 @@ impl Meter<'_> {
                 .plus(size(&messages))
                 .plus(written.copied().unwrap_or_default());
             total = total.plus(used);
+            usage.layers = usage.layers.plus(written.copied().unwrap_or_default());
+            usage.containers.push((container.name.clone(), used.bytes));
             let limit =
                 resources::whole(container.resources.as_ref().and_then(|own| own.limits.as_ref()), RESOURCE);
             if let Some(limit) = limit.filter(|limit| used.bytes > *limit) {
@@ -98,7 +120,7 @@ impl Meter<'_> {
                 shown(limit)
             ));
         }
-        (total, excess)
+        (Usage { total, ..usage }, excess)
     }
 
     /// /etc/hosts, /etc/resolv.conf and /etc/hostname, which all containers of the pod can write.
@@ -171,5 +193,15 @@ mod tests {
         assert_eq!(with(450, 1), "");
         assert!(with(450, 6 << 20).contains("exceeds the total limit"));
         assert!(with(600, 1).contains("nested more than 512 levels deep"));
+    }
+
+    #[test]
+    fn layers_and_volumes_lie_on_different_disks() {
+        let size = |bytes| Size { bytes, inodes: 1 };
+        let usage = Usage { total: size(10), layers: size(3), containers: Vec::new() };
+        assert_eq!(
+            [(true, false), (false, true), (true, true)].map(|disks| usage.on(disks).bytes),
+            [3, 7, 10]
+        );
     }
 }

@@ -302,4 +302,31 @@ mod tests {
         assert_eq!(ask("nope").await, ProbeResult::Failure(unknown.into()));
         server.abort();
     }
+
+    #[tokio::test]
+    async fn commands_and_connections() {
+        let runtime = Arc::new(crate::runtime::fake::Fake::default());
+        let id = runtime
+            .create_container(String::new(), Default::default(), Default::default())
+            .await
+            .expect("created");
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let ports = [
+            serde_json::json!({"name": "web", "containerPort": listener.local_addr().expect("bound").port()}),
+        ];
+        let container =
+            serde_json::json!({"name": "c", "env": [{"name": "A", "value": "b"}], "ports": ports});
+        let container = serde_json::from_value(container).expect("a container");
+        let subject = ProbedContainer { runtime: runtime.clone(), id, container, pod_ip: "127.0.0.1".into() };
+        let ask = async |text: &str| subject.probe(&serde_json::from_str(text).expect("a probe")).await;
+        runtime.take_calls();
+        assert!(matches!(ask(r#"{"exec": {"command": ["broken"]}}"#).await, ProbeResult::Unknown(_)));
+        assert_eq!(runtime.take_calls().len(), 3);
+        let timed_out = ProbeResult::Failure(r#"command timed out: "hang b" timed out after 1s"#.into());
+        assert_eq!(ask(r#"{"exec": {"command": ["hang", "$(A)"]}}"#).await, timed_out);
+        assert_eq!(
+            ask(r#"{"tcpSocket": {"port": "web"}, "timeoutSeconds": 20}"#).await,
+            ProbeResult::Success
+        );
+    }
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Probe};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 
 use super::Kind;
@@ -25,11 +25,28 @@ pub struct Verdict {
 
 /// A running series of attempts. Dropping it ends the series.
 #[derive(Debug)]
-pub struct Task(JoinHandle<()>);
+pub struct Task {
+    handle: JoinHandle<()>,
+    /// The pod as of the last call of [`Task::on_pod`].
+    pod: Arc<Pod>,
+    hurry: Arc<Notify>,
+}
+
+impl Task {
+    /// Probes at once if the specification, the labels or the annotations have changed.
+    pub fn on_pod(&mut self, pod: &Arc<Pod>) {
+        let (old, new) = (&self.pod.metadata, &pod.metadata);
+        if (old.generation, &old.labels, &old.annotations) != (new.generation, &new.labels, &new.annotations)
+        {
+            self.hurry.notify_one();
+        }
+        self.pod = Arc::clone(pod);
+    }
+}
 
 impl Drop for Task {
     fn drop(&mut self) {
-        self.0.abort();
+        self.handle.abort();
     }
 }
 
@@ -43,6 +60,8 @@ pub struct TaskInputs {
     pub probe: Probe,
     /// Start of the container, from which the initial delay counts.
     pub started: Timestamp,
+    /// An earlier agent has started the container.
+    pub is_inherited: bool,
     pub recorder: Recorder,
     pub verdicts: mpsc::UnboundedSender<Verdict>,
     /// Counts the results.
@@ -50,23 +69,42 @@ pub struct TaskInputs {
 }
 
 pub fn spawn(assignment: TaskInputs) -> Task {
-    Task(tokio::spawn(::runtime::panics::retrying("probe", move || run(assignment.clone()))))
+    let (pod, hurry) = (Arc::clone(&assignment.pod), Arc::new(Notify::new()));
+    let hurried = Arc::clone(&hurry);
+    let start = move || run(assignment.clone(), Arc::clone(&hurried));
+    Task { handle: tokio::spawn(::runtime::panics::retrying("probe", start)), pod, hurry }
 }
 
-async fn run(assignment: TaskInputs) {
-    let TaskInputs { pod, subject, kind, probe, started, recorder, verdicts, results } = assignment;
+/// The time until the first attempt for a container of this age. `inherited` is the id of a container of an earlier agent,
+/// whose probes are spread over their period so that they do not all run at once.
+fn first_wait(
+    probe: &Probe,
+    age: jiff::SignedDuration,
+    period: Duration,
+    inherited: Option<&str>,
+) -> Duration {
+    let delay = jiff::SignedDuration::from_secs(probe.initial_delay_seconds.unwrap_or(0).into());
+    let hash = |id: &str| id.bytes().fold(0_u32, |sum, byte| (sum * 31 + u32::from(byte)) % 1000);
+    Duration::try_from(delay - age).unwrap_or_default().max(period / 1000 * inherited.map_or(0, hash))
+}
+
+async fn run(assignment: TaskInputs, hurry: Arc<Notify>) {
+    let TaskInputs { pod, subject, kind, probe, started, is_inherited, recorder, verdicts, results } =
+        assignment;
     let count = |given: Option<i32>, default| u32::try_from(given.unwrap_or(default)).unwrap_or(1).max(1);
     let thresholds =
         Thresholds { success: count(probe.success_threshold, 1), failure: count(probe.failure_threshold, 3) };
     let period = Duration::from_secs(u64::from(count(probe.period_seconds, 10)));
-    let delay = jiff::SignedDuration::from_secs(probe.initial_delay_seconds.unwrap_or(0).into());
-    let wait = (started + delay).duration_since(Timestamp::now());
-    tokio::time::sleep(Duration::try_from(wait).unwrap_or_default()).await;
+    let age = Timestamp::now().duration_since(started);
+    tokio::time::sleep(first_wait(&probe, age, period, is_inherited.then_some(subject.id.as_str()))).await;
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut series = Series::default();
     loop {
-        ticks.tick().await;
+        tokio::select! {
+         _ = ticks.tick() => {}
+         () = hurry.notified() => {}
+        }
         let report = |reason: &str, message: String| {
             recorder.container(&pod, &subject.container.name, Severity::Warning, reason, message);
         };
@@ -102,5 +140,22 @@ async fn run(assignment: TaskInputs) {
         if kind == Kind::Startup || (kind == Kind::Liveness && !good) {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_delay_counts_from_the_start_and_inherited_probes_are_spread() {
+        let probe = Probe { initial_delay_seconds: Some(30), ..Probe::default() };
+        let period = Duration::from_secs(10);
+        let wait = |age, id| first_wait(&probe, jiff::SignedDuration::from_secs(age), period, id);
+        assert_eq!(
+            [wait(10, None), wait(99, None), wait(10, Some("a"))].map(|wait| wait.as_secs()),
+            [20, 0, 20]
+        );
+        assert!(wait(99, Some("ab")) != wait(99, Some("cd")) && wait(99, Some("cd")) < period);
     }
 }

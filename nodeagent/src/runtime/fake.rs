@@ -119,6 +119,13 @@ impl Fake {
         Some((config.linux.clone()?.security_context?, state.handler.clone()))
     }
 
+    /// Returns the names of the variables of the newest container.
+    pub fn newest_variables(&self) -> Vec<String> {
+        let state = self.lock();
+        let newest = state.containers.values().next_back().into_iter();
+        newest.flat_map(|held| held.config.envs.iter().map(|variable| variable.key.clone())).collect()
+    }
+
     /// Returns the mounts of all containers.
     pub fn mounts(&self) -> Vec<api::Mount> {
         self.lock().containers.values().flat_map(|held| held.config.mounts.clone()).collect()
@@ -405,14 +412,23 @@ impl Runtime for Fake {
     }
 
     fn reopen_log(&self, id: String) -> RuntimeFuture<'_, ()> {
-        self.apply(|state| state.container(&id).map(drop))
+        self.apply(|state| {
+            state.calls.push(format!("reopen {id}"));
+            state.container(&id).map(drop)
+        })
     }
 
     fn exec(&self, id: String, command: Vec<String>, _: Duration) -> RuntimeFuture<'_, ExecOutput> {
         self.apply(|state| {
             let call = format!("exec in {}: {}", state.container(&id)?.name(), command.join(" "));
             state.calls.push(call);
-            Ok(ExecOutput { exit_code: 0, stdout: Vec::new(), stderr: Vec::new() })
+            let exit_code = match command.first().map(String::as_str) {
+                Some("false") => 1,
+                Some("hang") => return Err(tonic::Status::deadline_exceeded("hang").into()),
+                Some("broken") => return Err(unimplemented("this command")),
+                _ => 0,
+            };
+            Ok(ExecOutput { exit_code, stdout: Vec::new(), stderr: Vec::new() })
         })
     }
 

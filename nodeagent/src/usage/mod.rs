@@ -84,6 +84,7 @@ pub mod fixture {
             image_ref: String::new(),
             user: None,
             log_path: String::new(),
+            has_recursive_mounts: false,
         };
         let sandbox = Sandbox { id: "s".into(), attempt: 0, ready: true, created: time, ips: Vec::new() };
         let containers = vec![container("a", State::Running), container("b", State::Exited)];

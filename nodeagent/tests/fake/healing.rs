@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{Bench, PODS, is_ready, pod, single_threaded};
 
-async fn until(what: &str, check: impl Fn() -> bool) {
+pub(super) async fn until(what: &str, check: impl Fn() -> bool) {
     let begun = Instant::now();
     while !check() {
         assert!(begun.elapsed() < Duration::from_secs(20), "{what}");

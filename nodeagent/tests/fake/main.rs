@@ -8,6 +8,7 @@ mod claims;
 mod critical;
 mod healing;
 mod isolation;
+mod lifecycle;
 mod network;
 mod objects;
 #[path = "../rig/pki.rs"]

@@ -127,3 +127,12 @@ fn wrong_configurations_are_refused() {
     std::fs::copy(folder.path().join("a.json"), folder.path().join("b.yaml")).unwrap();
     assert!(configured(folder.path(), &json!({})).err().unwrap().contains("two providers"));
 }
+
+#[test]
+fn a_pod_keeps_its_account_while_the_server_is_away() {
+    let (known, account) = (Accounts::default(), json!({"metadata": {"uid": "1", "annotations": {}}}));
+    let away = |pod| or_last(&known, pod, Err("away".into())).ok();
+    assert!(or_last(&known, "p", Ok(Some(account.clone()))).is_ok());
+    assert_eq!((away("p"), away("other")), (Some(account), None));
+    assert!(or_last(&known, "p", Ok(None)).is_err() && away("p").is_none());
+}

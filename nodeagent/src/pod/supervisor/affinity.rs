@@ -1,14 +1,14 @@
-//! Rejects a new pod whose required node affinity excludes this node.
+//! Rejects a new pod whose required node affinity excludes this node, or that does not tolerate its NoExecute taints.
 //!
 //! The watch of the Node can lag behind that of the pods, and a rejection is final. The supervisor therefore reads the Node
-//! before it rejects a pod for its labels.
+//! before it rejects a pod for its labels or taints.
 
 use ::runtime::Event;
 use api_objects::node_affinity::NodeIdentity;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{Supervisor, needs_admission};
-use crate::node::labels::Labels;
+use crate::node::labels::{Labels, note_taints};
 use crate::node::sync;
 use crate::pod::failure::PodFailure;
 use crate::pod::{admission, spec};
@@ -27,12 +27,15 @@ impl Supervisor {
         };
         if pods.iter().filter(is_new).any(|pod| self.selects(pod, &self.node_labels()).is_err()) {
             let node = sync::get(&self.shared).await.ok();
+            node.iter().for_each(|node| note_taints(&self.shared, node));
             self.fresh_labels = node.map(|node| node.metadata.labels.unwrap_or_default());
         }
     }
 
-    /// Accepts the pod if the labels could not be read, or if its directory shows that an earlier agent has accepted it.
+    /// Also checks the storage. Labels and taints reject no pod if they could not be read, or if the pod's directory shows that
+    /// an earlier agent has accepted it.
     pub(super) fn admit_affinity(&self, pod: &Pod) -> Result<(), PodFailure> {
+        self.admit_storage(pod)?;
         match &self.fresh_labels {
             Some(labels) if !self.shared.options.pod_dir(spec::uid(pod)).exists() => {
                 self.selects(pod, labels)
@@ -41,7 +44,16 @@ impl Supervisor {
         }
     }
 
+    /// Accepts a critical pod, and one whose directory shows that an earlier agent has accepted it.
+    fn admit_storage(&self, pod: &Pod) -> Result<(), PodFailure> {
+        if self.shared.options.pod_dir(spec::uid(pod)).exists() || crate::pod::resources::is_critical(pod) {
+            return Ok(());
+        }
+        admission::admit_storage(pod, &self.others(pod), &self.shared.facts)
+    }
+
     fn selects(&self, pod: &Pod, labels: &Labels) -> Result<(), PodFailure> {
-        admission::admit_affinity(pod, NodeIdentity { name: &self.shared.options.node_name, labels })
+        admission::admit_affinity(pod, NodeIdentity { name: &self.shared.options.node_name, labels })?;
+        admission::admit_taints(pod, &self.shared.node_pressure.borrow().taints)
     }
 }

@@ -43,6 +43,11 @@ impl Worker {
             running && (goal == Goal::Run || kind == Kind::Readiness)
         };
         self.probes.retain(|(id, kind), _| is_due(id, *kind));
+        for ((id, kind), task) in &mut self.probes {
+            if *kind == Kind::Readiness && self.memory.ready.get(id) != Some(&true) {
+                task.on_pod(pod);
+            }
+        }
         for running in observed.running() {
             let Some((role, container)) = spec::container(pod, &running.name) else { continue };
             let container = container.as_ref();
@@ -91,6 +96,8 @@ impl Worker {
             kind,
             probe: probe.clone(),
             started: running.started.unwrap_or(running.created),
+            is_inherited: jiff::Timestamp::now().duration_since(running.created).unsigned_abs()
+                > self.began.elapsed(),
             recorder: self.shared.recorder.clone(),
             verdicts: self.verdicts.0.clone(),
             results: self.shared.options.metrics.probe(pod, &container.name, kind),
