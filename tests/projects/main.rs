@@ -9,6 +9,8 @@
 //! | bin | the programs of the operators, named like their Deployments |
 //! | charts | a folder for each chart that helm installs |
 //! | suites | kubebuilder projects with their compiled suites: `go test -c -o suite.test` in the folder of a package |
+//! | envtest | controller-runtime and cluster-api, with the compiled suites of their packages that use envtest |
+//! | kubernetes | a writable source tree of Kubernetes, with kubectl and kubectl-convert in _output/bin |
 //! | manifests | a file for each project: published, or printed by `helm template` or `kubectl kustomize` |
 //!
 //! `PROJECT=argo-cd` applies the manifests of one project. With `UPSTREAM`, the stored objects are compared with upstream's.
@@ -18,6 +20,7 @@ mod cert_manager;
 mod kubelet;
 mod kueue;
 mod metrics_server;
+mod outside;
 mod prometheus_operator;
 mod same;
 mod stage;
@@ -86,4 +89,14 @@ fn suites_of_kubebuilder_projects_pass() -> Result<()> {
         Some(projects) => suites::pass(&projects.join("suites")),
         None => Ok(()),
     }
+}
+
+#[test]
+fn envtest_suites_of_other_projects_pass() -> Result<()> {
+    stage::alone().map_or(Ok(()), |(projects, _alone)| outside::envtest(&projects.join("envtest")))
+}
+
+#[test]
+fn the_kubectl_suite_of_upstream_passes() -> Result<()> {
+    stage::alone().map_or(Ok(()), |(projects, _alone)| outside::kubectl(&projects.join("kubernetes")))
 }

@@ -47,13 +47,7 @@ impl Drop for Operator {
 impl Stage {
     /// Starts the cluster, unless the test must be skipped.
     pub(crate) fn start() -> Result<Option<Self>> {
-        static ALONE: Mutex<()> = Mutex::new(());
-        let Some(projects) = projects() else { return Ok(None) };
-        if let Some(why) = Hosts::unfit() {
-            skipped::report!("published operators, because {why}");
-            return Ok(None);
-        }
-        let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some((projects, alone)) = alone() else { return Ok(None) };
         let folder = tempfile::tempdir()?;
         let hosts = Hosts::make(1)?;
         let command = hosts.command(0, &kontiki()?);
@@ -225,6 +219,17 @@ impl Stage {
         std::fs::write(folder.join("namespace"), namespace)?;
         Ok(folder)
     }
+}
+
+/// The folder of published projects and the right to use the machine alone, unless the test must be skipped.
+pub(crate) fn alone() -> Option<(PathBuf, MutexGuard<'static, ()>)> {
+    static ALONE: Mutex<()> = Mutex::new(());
+    let projects = projects()?;
+    if let Some(why) = Hosts::unfit() {
+        skipped::report!("published operators, because {why}");
+        return None;
+    }
+    Some((projects, ALONE.lock().unwrap_or_else(PoisonError::into_inner)))
 }
 
 /// The folder of published projects, or a message that they are skipped.

@@ -11,9 +11,7 @@ const SUITE: &str = "suite.test";
 
 /// Runs all suites below a folder.
 pub(crate) fn pass(folder: &Path) -> Result<()> {
-    let assets = Command::new(kontiki()?).args(["dev", "assets"]).output().context("kontiki dev assets")?;
-    ensure!(assets.status.success(), "{}", String::from_utf8_lossy(&assets.stderr));
-    let assets = String::from_utf8(assets.stdout)?;
+    let assets = assets(&[])?;
     let suites = find(folder)?;
     ensure!(!suites.is_empty(), "{} contains no {SUITE}", folder.display());
     for suite in suites {
@@ -21,7 +19,7 @@ pub(crate) fn pass(folder: &Path) -> Result<()> {
         let ended = Command::new(&suite)
             .args(["-test.v", "-test.timeout=300s", "-ginkgo.no-color"])
             .current_dir(package)
-            .env("KUBEBUILDER_ASSETS", assets.trim_end())
+            .env("KUBEBUILDER_ASSETS", &assets)
             .output()?;
         let output = String::from_utf8_lossy(&ended.stdout);
         let errors = String::from_utf8_lossy(&ended.stderr);
@@ -38,7 +36,19 @@ pub(crate) fn pass(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-fn find(folder: &Path) -> Result<Vec<PathBuf>> {
+/// The folder that `kontiki dev assets` prints.
+pub(crate) fn assets(flags: &[&str]) -> Result<PathBuf> {
+    let ended = Command::new(kontiki()?)
+        .args(["dev", "assets"])
+        .args(flags)
+        .output()
+        .context("kontiki dev assets")?;
+    ensure!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
+    Ok(String::from_utf8(ended.stdout)?.trim_end().into())
+}
+
+/// The compiled suites below a folder.
+pub(crate) fn find(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     let read = std::fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))?;
     for entry in read {
