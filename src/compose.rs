@@ -14,6 +14,7 @@ mod client;
 pub mod clock;
 pub mod data_dir;
 mod flag_settings;
+mod for_tests;
 mod host_shutdown;
 mod invitation;
 mod joining;
@@ -41,14 +42,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use access::authn::Anonymous;
-use access::pki::IssuedCertificate;
 use access::{Mode, UserInfo, groups, users};
 use apiserver::{ApiServer, Remotes, RequestHeader};
 use futures::FutureExt as _;
 use jiff::SignedDuration;
 use raft_store::Store;
 use runtime::panics::{restarting, retrying};
-use rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::cluster::{ClusterSettings, RequestedSettings};
@@ -63,6 +62,7 @@ pub use agent::servers::Health;
 pub use agent::{Agent, AgentConfig, JoinTarget, agent_renewal, ready_node};
 pub use audit::Audit;
 pub use flag_settings::FlagSettings;
+pub use for_tests::TestServer;
 pub use node::{AGENT_PORT, DNS_PORT, Node, Profile};
 use peers::Peers;
 pub use peers::{FOUNDER, Join, ListedMember, Members, Membership, PeersConfig, Role, server_of};
@@ -134,16 +134,6 @@ pub struct Extras {
     pub controllers: controllers::Settings,
     /// Settings of the running cluster from the flags of this server.
     pub given: FlagSettings,
-}
-
-/// An API server for the tests of an operator, which make its certificates and write the status of workloads themselves.
-pub struct TestServer {
-    /// The certificate to serve with.
-    pub serving: IssuedCertificate,
-    /// Authorities whose client certificates are accepted in addition to the server's own.
-    pub client_authorities: Vec<CertificateDer<'static>>,
-    /// Whether pods need a service account, which no controller creates.
-    pub needs_accounts: bool,
 }
 
 /// Authentication and authorization of requests.
@@ -245,7 +235,9 @@ impl Server {
             node_grace: config.node_grace.unwrap_or(controllers::NODE_GRACE),
             settings: config.extras.controllers,
         };
-        leading::spawn(&mut tasks, &api, &store, &leader, &stop);
+        if !config.test.as_ref().is_some_and(TestServer::is_standalone) {
+            leading::spawn(&mut tasks, &api, &store, &leader, &stop);
+        }
         prepared.advertising.spawn(&mut tasks, &api, config.extras.name.clone(), &stop);
         spawn_routes(&mut tasks, &api, (&config, peers.is_some()), &cluster, &stop);
         if let (Some(token), Some(dir)) = (prepared.server_token, config.data_dir.clone()) {

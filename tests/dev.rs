@@ -1,6 +1,9 @@
 //! What users do with `kontiki dev` besides kubectl: they pass files as Windows saves them, and read the metrics that the
 //! dashboards of kubernetes-mixin use.
 
+#[path = "dev/assets.rs"]
+mod assets;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;

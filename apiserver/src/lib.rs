@@ -37,7 +37,7 @@ pub use filters::authorization::AuthorizationWebhooks;
 pub use filters::traces::Collector;
 pub use kinds::coordination::until_renewal;
 pub use remote::{Client, Kubelet, WebhookCredentials, tunnel};
-pub use resources::manifests::{Support, documents, support};
+pub use resources::manifests::{Support, documents, has_resource, support};
 pub use resources::settings::{DEFAULTS as SETTINGS, NAME as SETTINGS_NAME, check_setting};
 pub use schema::selectors::names as label_names;
 pub use server::{ApiServer, Census, Endpoints, ServeError, proxy};
@@ -46,3 +46,4 @@ pub use state::config::{
 };
 pub use state::context::Fence;
 pub use state::local::Local;
+pub use state::switches::{AdmissionPlugins, Notice, PluginError, Standalone, Switches};

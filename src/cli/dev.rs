@@ -3,6 +3,8 @@
 mod apiserver;
 mod assets;
 mod etcd;
+mod exact;
+mod gates;
 mod run;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
@@ -52,7 +54,11 @@ pub(super) struct Dev {
 #[derive(Debug, Subcommand)]
 enum Verb {
     /// Print a folder with etcd, kube-apiserver and kubectl for KUBEBUILDER_ASSETS, so that envtest uses kontiki.
-    Assets,
+    Assets {
+        /// Behave as envtest's own API server: no controller runs, and a flag has its effect or is refused.
+        #[arg(long)]
+        exact: bool,
+    },
     /// Run a command with a cluster of its own, and stop the cluster when the command ends.
     Run(run::Run),
 }
@@ -60,7 +66,7 @@ enum Verb {
 impl Dev {
     pub(super) fn run(self) -> Result<(), Failure> {
         match self.verb {
-            Some(Verb::Assets) => return assets::print(),
+            Some(Verb::Assets { exact }) => return assets::print(exact),
             Some(Verb::Run(run)) => return run.run(),
             None => {}
         }

@@ -34,7 +34,7 @@ impl FlagSettings {
     ///
     /// # Errors
     /// A file cannot be read or is invalid.
-    pub(super) fn admission(&self) -> Result<(AdmissionFile, WebhookCredentials), Failure> {
+    pub fn admission(&self) -> Result<(AdmissionFile, WebhookCredentials), Failure> {
         let failed = |error: FileError| {
             Failure::new(Code::Usage, "cannot use --admission-control-config-file").why(with_causes(&error))
         };

@@ -78,6 +78,7 @@ impl Prepared {
             cluster.service_cidr.all().map(|range| (range.first(), range.bits())).collect();
         api_config.bootstrap_objects.extend(config.features.iter().flat_map(super::network::objects));
         api_config.bootstrap_objects.extend(first_settings(&config, &store));
+        config.test.as_mut().map_or(Ok(()), |test| test.configure(&mut api_config))?;
         api_config.audit = config.audit.open(config.data_dir.as_deref())?;
         api_config.bootstrap_objects.extend(for_nodes(&config, peers.is_some(), &material, &cluster)?);
         let tokens = api_config.signer.clone();
@@ -278,13 +279,7 @@ fn api_config(
     let chain = [vec![material.serving.certificate.clone()], lineage.server_issuers()].concat();
     let serving = RenewableCertificate::new(chain, material.serving.key())
         .step("cannot use the serving certificate")?;
-    let mut tls = Tls { certificate: serving, client_roots: lineage.roots() };
-    if let Some(test) = &config.test {
-        tls.certificate =
-            RenewableCertificate::of(&test.serving).step("cannot use the serving certificate")?;
-        tls.client_roots.extend(test.client_authorities.iter().cloned());
-        api.pods_need_accounts = test.needs_accounts;
-    }
+    let tls = Tls { certificate: serving, client_roots: lineage.roots() };
     api.tls = Some(tls);
     let chain = [vec![material.kubelet_client.certificate.clone()], lineage.client_issuers()].concat();
     let client = RenewableCertificate::new(chain, material.kubelet_client.key())

@@ -22,6 +22,11 @@ impl FrontProxy {
         Some(Self { authority_pem: lineage.bundle(), client, issuers: lineage.client_issuers() })
     }
 
+    /// A certificate of an authority that this server does not know.
+    pub(crate) fn given(client: IssuedCertificate) -> Self {
+        Self { authority_pem: String::new(), client, issuers: Vec::new() }
+    }
+
     /// The certificate with its key.
     pub(crate) fn identity(&self) -> ClientIdentity {
         ([&self.client.certificate].into_iter().chain(&self.issuers).cloned().collect(), self.client.key())

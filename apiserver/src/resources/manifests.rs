@@ -14,6 +14,14 @@ pub enum Support {
     Removed,
 }
 
+/// Whether a built-in group version exists, also behind a gate; with `plural`, whether it has that resource.
+pub fn has_resource(group: &str, version: &str, plural: Option<&str>) -> bool {
+    let mut all = kinds::resource::catalogue().iter();
+    all.any(|one| {
+        one.group == group && one.version == version && plural.is_none_or(|name| one.plural == name)
+    })
+}
+
 /// Says whether this version serves a resource, given by its plural, in a version such as `apps/v1`.
 pub fn support(api_version: &str, plural: &str) -> Support {
     let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));

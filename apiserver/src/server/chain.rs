@@ -183,6 +183,7 @@ async fn checked(
     link.iter().for_each(|link| bind(link, &user, visit.as_deref(), now));
     record.connection = link.as_ref().map(|link| link.connection.clone());
     may_answer(&server, &info, &query)?;
+    super::notice::announce(&server, &origin, &info, &warnings)?;
     let headers = std::mem::take(&mut parts.headers);
     let upgrade = registry::socket::is_asked(&headers).then(|| parts.extensions.get::<OnUpgrade>().cloned());
     let context = Context {

@@ -9,6 +9,7 @@
 mod background;
 mod census;
 pub(crate) mod chain;
+mod notice;
 pub mod proxy;
 #[cfg(test)]
 mod read_costs;

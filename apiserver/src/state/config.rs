@@ -4,6 +4,7 @@ use crate::filters::audit::Audit;
 use crate::filters::authentication::{Remotes, RequestHeader};
 use crate::filters::authorization::AuthorizationWebhooks;
 use crate::remote::{Kubelet, WebhookCredentials};
+use crate::state::switches::Switches;
 use access::Tree;
 use access::authn::Anonymous;
 use access::pki::RenewableCertificate;
@@ -71,8 +72,8 @@ pub struct Config {
     pub authorization_webhooks: Arc<AuthorizationWebhooks>,
     /// What the server presents to admission webhooks.
     pub webhook_credentials: WebhookCredentials,
-    /// Whether a pod is refused if its service account does not exist.
-    pub pods_need_accounts: bool,
+    /// What the flags of a server for tests switch on and off.
+    pub switches: Switches,
     /// Objects that are created at the first start besides those of every cluster.
     pub bootstrap_objects: Vec<Tree>,
     /// Whether the server answers for metrics.k8s.io with what its node agents measure.
@@ -151,7 +152,7 @@ impl Config {
             authorizers: access::Mode::DEFAULT.to_vec(),
             authorization_webhooks: Arc::default(),
             webhook_credentials: WebhookCredentials::default(),
-            pods_need_accounts: true,
+            switches: Switches::default(),
             bootstrap_objects: Vec::new(),
             resource_metrics: false,
             component_metrics: None,

@@ -4,6 +4,7 @@
 //! - [`context`] belongs to one request, and is the argument of every handler.
 //! - [`record`] collects the facts about one request for the audit log and the metrics.
 //! - [`reviewers`] defines the admission plugins that wait for a response, which the state holds.
+//! - [`switches`] are the parts of the configuration that only a server for tests changes.
 //! - [`local`] is a client that sends requests to the server in memory.
 //!
 //! Modules whose types are part of [`State`] do not import it. They get the values that they need as arguments.
@@ -13,6 +14,7 @@ pub(crate) mod context;
 pub(crate) mod local;
 pub(crate) mod record;
 pub(crate) mod reviewers;
+pub(crate) mod switches;
 
 use crate::filters::audit::Audit;
 use crate::filters::authentication::{Identities, Origin};
@@ -150,6 +152,7 @@ impl State {
                 config.anonymous.clone(),
                 remotes,
                 config.request_header.clone(),
+                config.switches.accepts_bootstrap_tokens,
             ),
             agents: Agents::new(config.kubelet.as_ref()),
             slices: SliceIndex::new(store.clone()),
@@ -188,7 +191,10 @@ impl State {
 
     /// Uses the settings in a view from now on.
     pub(crate) fn apply_settings(&self, view: &View) {
-        let settings = Settings::of(view);
+        let settings = match &self.config.switches.standalone {
+            Some(standalone) => standalone.settings(),
+            None => Settings::of(view),
+        };
         self.codec.encrypt(settings.encrypted.clone());
         self.store.past().retain(settings.history);
         if settings.gates != self.catalog().gates {

@@ -9,6 +9,7 @@ use crate::resources::status::ApiResult;
 use crate::resources::storage::codec::Codec;
 use crate::resources::storage::objects::Objects;
 use crate::resources::storage::turns::Turn;
+use crate::state::switches::Switches;
 use access::UserInfo;
 use futures::future::BoxFuture;
 use mvcc::View;
@@ -50,6 +51,7 @@ pub(crate) struct Cluster<'a> {
     pub(crate) slices: &'a SliceIndex,
     pub(crate) permissions: &'a Permissions,
     pub(crate) metrics: &'a AdmissionMetrics,
+    pub(crate) switches: &'a Switches,
 }
 
 impl<'a> Cluster<'a> {

@@ -1,28 +1,47 @@
 //! The program `kube-apiserver` of envtest: an API server with the certificates that the test has made, whose store is in
 //! the data directory of the program `etcd`.
 //!
-//! Besides the API server, only the controllers that end namespaces and collect garbage run. Tests write the status of
-//! workloads themselves.
+//! It has two modes. In the ordinary one, the controllers that end namespaces and collect garbage run too, and many flags
+//! only cause a warning. In the exact one no controller runs, and a flag has its effect or is refused.
 
+use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
 
-use ::access::pki::IssuedCertificate;
-use clap::{Args, Command, FromArgMatches as _};
+use apiserver::{Notice, Switches};
+use clap::error::{ContextKind, ErrorKind};
+use clap::{ArgMatches, Args, Command, FromArgMatches as _};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use super::super::access::AccessFlags;
 use super::super::audit::AuditFlags;
 use super::etcd;
-use crate::compose::{Administrator, Server, ServerConfig, TestServer, run as run_server};
+use super::exact::{self, ExactFlags, SharedFlags, TUNING, USE_UPSTREAM, read};
+use crate::compose::{Access, Administrator, Server, ServerConfig, TestServer, run as run_server};
 use crate::config::cluster::{ClusterFlags, RequestedSettings};
 use crate::failure::{Code, Failure, Step};
+
+/// The first argument in the exact mode.
+pub(super) const EXACT: &str = "--exact";
+
+/// The flags that a server needs to answer envtest at all.
+const ESSENTIAL: [&str; 7] = [
+    "--bind-address",
+    "--cert-dir",
+    "--client-ca-file",
+    "--etcd-servers",
+    "--secure-port",
+    "--tls-cert-file",
+    "--tls-private-key-file",
+];
 
 /// The plugin that tests disable, because no controller creates service accounts for them.
 const SERVICE_ACCOUNT: &str = "ServiceAccount";
 
-/// Flags of kube-apiserver that are accepted because tests pass them, and that change nothing here.
+/// Flags of kube-apiserver that are accepted because tests pass them, and that change nothing in the ordinary mode.
 const WITHOUT_EFFECT: [&str; 49] = [
     "admission-control-config-file",
     "allow-privileged",
@@ -75,7 +94,7 @@ const WITHOUT_EFFECT: [&str; 49] = [
     "watch-cache",
 ];
 
-/// The flags with an effect.
+/// The flags with an effect in both modes.
 #[derive(Debug, Args)]
 struct Flags {
     /// URL of the program etcd beside this one.
@@ -105,7 +124,7 @@ struct Flags {
     /// Range of the cluster IPs of Services.
     #[arg(long, default_value = "10.0.0.0/24")]
     service_cluster_ip_range: String,
-    /// Admission plugins to disable. Only ServiceAccount can be.
+    /// Admission plugins to disable. Without --exact, only ServiceAccount can be.
     #[arg(long, value_delimiter = ',')]
     disable_admission_plugins: Vec<String>,
     /// The port without TLS, which must be 0.
@@ -117,36 +136,154 @@ struct Flags {
     audit: AuditFlags,
 }
 
+/// A server as the flags describe it, before it has a socket and a store.
+struct Described {
+    flags: Flags,
+    test: TestServer,
+    access: Access,
+    cluster: ClusterFlags,
+}
+
 pub(super) fn run() -> Result<(), Failure> {
-    let matches = command().get_matches();
+    let mut words: Vec<OsString> = std::env::args_os().collect();
+    let is_exact = words.get(1).is_some_and(|word| word == EXACT);
+    if is_exact {
+        words.remove(1);
+    }
     tracing_subscriber::fmt().with_env_filter("warn").with_writer(std::io::stderr).with_ansi(false).init();
-    let ignored = etcd::given(&matches, &WITHOUT_EFFECT).join(", --");
-    tracing::info!("flags without effect: --{ignored}");
-    let flags = Flags::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let config = flags.config()?;
+    let described = match describe(&words, is_exact) {
+        Err(failure) if is_log_discarded() => refusing(&words, &failure).ok_or(failure)?,
+        described => described?,
+    };
+    if let Some(Notice::Warning(text)) = &described.test.switches.notice {
+        tracing::warn!("{text}");
+    }
+    let config = described.config()?;
     run_server(async { Server::start(config).await?.until_stopped().await })
 }
 
-fn command() -> Command {
-    let about = "Stands in for kube-apiserver in tests of operators.";
-    Flags::augment_args(Command::new("kube-apiserver").about(about))
-        .args(etcd::without_effect(&WITHOUT_EFFECT))
+fn describe(words: &[OsString], is_exact: bool) -> Result<Described, Failure> {
+    let matches = command(is_exact).try_get_matches_from(words).map_err(|error| unparsed(&error))?;
+    let flags = Flags::from_arg_matches(&matches).map_err(|error| unparsed(&error))?;
+    if flags.insecure_port != 0 {
+        return Err(Failure::new(Code::Usage, "cannot serve without TLS")
+            .why("--insecure-port is not 0")
+            .fix("use the secure port, as every Kubernetes since 1.20"));
+    }
+    let (mut test, mut access) = (flags.test()?, flags.access.read()?);
+    if is_exact {
+        let shared = SharedFlags {
+            disabled_plugins: &flags.disable_admission_plugins,
+            service_ranges: &flags.service_cluster_ip_range,
+            client_ca_file: flags.client_ca_file.as_deref(),
+            matches: &matches,
+        };
+        let own = ExactFlags::from_arg_matches(&matches).map_err(|error| unparsed(&error))?;
+        own.apply(&shared, &mut test, &mut access)?;
+        return Ok(Described { flags, test, access, cluster: ClusterFlags::default() });
+    }
+    if flags.disable_admission_plugins.iter().any(|name| name == SERVICE_ACCOUNT) {
+        test.switches.plugins.disable(SERVICE_ACCOUNT).expect("a plugin of upstream");
+    }
+    test.switches.notice = ignored(&matches, &flags).map(Notice::Warning);
+    let cluster = wanted(&flags.service_cluster_ip_range)?;
+    Ok(Described { flags, test, access, cluster })
 }
 
-impl Flags {
-    fn config(self) -> Result<ServerConfig, Failure> {
-        if self.insecure_port != 0 {
-            return Err(Failure::new(Code::Usage, "cannot serve without TLS")
-                .why("--insecure-port is not 0")
-                .fix("use the secure port, as every Kubernetes since 1.20"));
+fn command(is_exact: bool) -> Command {
+    let about = "Stands in for kube-apiserver in tests of operators.";
+    let command = Flags::augment_args(Command::new("kube-apiserver"));
+    let command = if is_exact {
+        let command = ExactFlags::augment_args(command).args_override_self(true);
+        command.args(exact::fixed()).args(etcd::without_effect(&TUNING))
+    } else {
+        command.args(etcd::without_effect(&WITHOUT_EFFECT))
+    };
+    command.about(about)
+}
+
+/// Explains an error of the parser. After `--help`, it prints the help and ends the process.
+fn unparsed(error: &clap::Error) -> Failure {
+    match (error.kind(), error.get(ContextKind::InvalidArg)) {
+        (ErrorKind::DisplayHelp, _) => error.exit(),
+        (ErrorKind::UnknownArgument, Some(flag)) => Failure::new(Code::Usage, format!("cannot use {flag}"))
+            .why("the kube-apiserver of kontiki does not have this flag")
+            .fix(USE_UPSTREAM),
+        _ => {
+            let text = error.to_string();
+            let first = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
+            Failure::new(Code::Usage, "cannot use the flags of kube-apiserver")
+                .why(first.split_whitespace().collect::<Vec<_>>().join(" "))
+                .fix("correct the flag; `kube-apiserver --help` lists all")
         }
-        let address = SocketAddr::new(self.bind_address, self.secure_port);
+    }
+}
+
+/// The warning about flags that change results in upstream and not in the ordinary mode. The defaults of envtest cause none.
+fn ignored(matches: &ArgMatches, flags: &Flags) -> Option<String> {
+    let issuer = format!("https://{}/", SocketAddr::new(flags.bind_address, flags.secure_port));
+    let is_default = |name: &str, value: &str| match name {
+        "allow-privileged" => value == "true",
+        "authorization-mode" => value == "RBAC",
+        "service-account-issuer" => value == issuer,
+        "service-account-key-file" | "service-account-signing-key-file" => value.contains("sa-signer."),
+        _ => false,
+    };
+    let matters = |name: &&str| {
+        let mut values = matches.get_many::<String>(name).into_iter().flatten().peekable();
+        !TUNING.contains(name) && (values.peek().is_none() || !values.all(|value| is_default(name, value)))
+    };
+    let given =
+        etcd::given(matches, &WITHOUT_EFFECT).into_iter().filter(matters).map(|name| format!("--{name}"));
+    let plugins =
+        flags.disable_admission_plugins.iter().filter(|name| !name.is_empty() && *name != SERVICE_ACCOUNT);
+    let all: Vec<String> =
+        given.chain(plugins.map(|name| format!("--disable-admission-plugins={name}"))).collect();
+    (!all.is_empty()).then(|| {
+        format!(
+            "kontiki ignores these flags of kube-apiserver: {}; with `kontiki dev assets --exact` they have their effect or \
+             are refused",
+            all.join(", ")
+        )
+    })
+}
+
+/// Whether the errors of this process go to /dev/null, as they do unless a test asks envtest for them.
+fn is_log_discarded() -> bool {
+    let log =
+        std::io::stderr().as_fd().try_clone_to_owned().and_then(|log| std::fs::File::from(log).metadata());
+    let both = log.ok().zip(std::fs::metadata("/dev/null").ok());
+    both.is_some_and(|(log, null)| (log.dev(), log.ino()) == (null.dev(), null.ino()))
+}
+
+/// A server that answers requests with the failure, so that the test shows it.
+fn refusing(words: &[OsString], failure: &Failure) -> Option<Described> {
+    let is_essential = |word: &&OsString| {
+        word.to_str().and_then(|word| word.split_once('=')).is_some_and(|(name, _)| ESSENTIAL.contains(&name))
+    };
+    let words: Vec<OsString> =
+        words.iter().take(1).chain(words.iter().filter(is_essential)).cloned().collect();
+    let mut described = describe(&words, true).ok()?;
+    let lines: Vec<String> =
+        failure.to_string().lines().map(|line| line.trim().replacen("   ", ": ", 1)).collect();
+    let text = lines.join("; ").replacen("error: ", "kontiki: ", 1);
+    described.test.switches.notice = Some(Notice::Refusal(text));
+    Some(described)
+}
+
+impl Described {
+    fn config(self) -> Result<ServerConfig, Failure> {
+        let Self { flags, test, access, cluster } = self;
+        let address = SocketAddr::new(flags.bind_address, flags.secure_port);
         let listener = TcpListener::bind(address).map_err(|error| {
             Failure::new(Code::Conflict, format!("cannot listen on {address}")).why(error)
         })?;
         let public = listener.local_addr().step("cannot read the port of the API server")?;
-        let data_dir = etcd::data_dir(&self.etcd_servers)?.join("kontiki");
-        let advertise = self.advertise_address.unwrap_or_else(super::advertised);
+        let data_dir = etcd::data_dir(&flags.etcd_servers)?.join("kontiki");
+        let advertise = flags.advertise_address.unwrap_or_else(super::advertised);
+        let mut audit = flags.audit.options();
+        // Upstream writes no log without a path.
+        audit.disabled |= test.switches.standalone.is_some() && audit.log_path.is_none();
         Ok(ServerConfig {
             features: None,
             listeners: vec![listener],
@@ -155,47 +292,42 @@ impl Flags {
             public,
             advertise: SocketAddr::new(advertise, public.port()),
             context: "envtest".to_owned(),
-            test: Some(self.test()?),
-            audit: self.audit.options(),
+            test: Some(test),
+            audit,
             node: None,
-            cluster: RequestedSettings {
-                flags: wanted(&self.service_cluster_ip_range)?,
-                ..RequestedSettings::default()
-            },
+            cluster: RequestedSettings { flags: cluster, ..RequestedSettings::default() },
             extra_names: Vec::new(),
             accept_unreadable_secrets: false,
             extras: Default::default(),
             node_grace: None,
             scheduler: None,
-            access: self.access.read()?,
+            access,
             administrator: Administrator::Privileged,
             peers: None,
         })
     }
+}
 
+impl Flags {
     fn test(&self) -> Result<TestServer, Failure> {
         let in_dir = |name: &str| self.cert_dir.join(name);
         let certificate = self.tls_cert_file.clone().unwrap_or_else(|| in_dir("apiserver.crt"));
         let key = self.tls_private_key_file.clone().unwrap_or_else(|| in_dir("apiserver.key"));
-        let serving = IssuedCertificate::from_pem(&read(&certificate)?, &read(&key)?).ok_or_else(|| {
-            Failure::new(Code::Usage, format!("cannot use {}", certificate.display()))
-                .why("it is not a certificate in PEM format with its private key")
-        })?;
+        let serving = exact::certificate(&certificate, &key)?;
         let mut client_authorities = Vec::new();
         if let Some(path) = &self.client_ca_file {
             let read = CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>();
             client_authorities = read.step(&format!("cannot use {}", path.display()))?;
         }
-        if let Some(other) = self.disable_admission_plugins.iter().find(|name| *name != SERVICE_ACCOUNT) {
-            tracing::warn!("the admission plugin {other} cannot be disabled");
-        }
-        let needs_accounts = !self.disable_admission_plugins.iter().any(|name| name == SERVICE_ACCOUNT);
-        Ok(TestServer { serving, client_authorities, needs_accounts })
+        Ok(TestServer {
+            serving,
+            client_authorities,
+            switches: Switches::default(),
+            signer: None,
+            service_ranges: None,
+            webhook_credentials: None,
+        })
     }
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    std::fs::read(path).step(&format!("cannot read {}", path.display()))
 }
 
 /// The settings of a new cluster with this range of Services.
@@ -206,34 +338,4 @@ fn wanted(range: &str) -> Result<ClusterFlags, Failure> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_flags_of_envtest_are_accepted() {
-        let words = [
-            "kube-apiserver",
-            "--allow-privileged=true",
-            "--authorization-mode=RBAC",
-            "--bind-address=127.0.0.1",
-            "--cert-dir=/tmp/certs",
-            "--client-ca-file=/tmp/certs/client-cert-auth-ca.crt",
-            "--disable-admission-plugins=ServiceAccount",
-            "--etcd-servers=http://127.0.0.1:2379",
-            "--secure-port=1234",
-            "--service-account-issuer=https://127.0.0.1:1234/",
-            "--service-account-key-file=/tmp/certs/sa-signer.crt",
-            "--service-account-signing-key-file=/tmp/certs/sa-signer.key",
-            "--service-cluster-ip-range=10.0.0.0/24",
-            "--feature-gates=A=true",
-            "--feature-gates=B=true",
-            "--v=4",
-        ];
-        let matches = command().try_get_matches_from(words).expect("known flags");
-        let flags = Flags::from_arg_matches(&matches).expect("values");
-        assert_eq!((flags.secure_port, flags.insecure_port), (1234, 0));
-        assert_eq!(flags.disable_admission_plugins, [SERVICE_ACCOUNT]);
-        let unknown = command().try_get_matches_from(["kube-apiserver", "--no-such-flag"]);
-        assert!(unknown.is_err(), "an unknown flag is an error");
-    }
-}
+mod tests;

@@ -5,6 +5,8 @@
 
 use std::ffi::{OsStr, OsString};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -30,8 +32,43 @@ pub fn named() -> Option<Result<(), Failure>> {
 }
 
 /// Prints the folder with the programs.
-pub(super) fn print() -> Result<(), Failure> {
-    answer(&folder()?.display().to_string())
+pub(super) fn print(is_exact: bool) -> Result<(), Failure> {
+    let folder = if is_exact { exact_folder()? } else { folder()? };
+    answer(&folder.display().to_string())
+}
+
+/// The folder for the exact mode. Its `kube-apiserver` is a script, so that a link to it or a copy keeps the mode.
+fn exact_folder() -> Result<PathBuf, Failure> {
+    let ordinary = folder()?;
+    let folder = ordinary.join("exact");
+    std::fs::create_dir_all(&folder).step(&format!("cannot create {}", folder.display()))?;
+    for name in [ETCD, KUBECTL] {
+        replace(&folder, name, |new| std::os::unix::fs::symlink(ordinary.join(name), new))?;
+    }
+    replace(&folder, APISERVER, |new| {
+        std::fs::write(new, script(&ordinary.join(APISERVER)))?;
+        std::fs::set_permissions(new, std::fs::Permissions::from_mode(0o755))
+    })?;
+    Ok(folder)
+}
+
+/// A script that runs the program in the exact mode.
+fn script(program: &Path) -> Vec<u8> {
+    let parts: Vec<&[u8]> = program.as_os_str().as_bytes().split(|byte| *byte == b'\'').collect();
+    let end = format!("' {} \"$@\"\n", apiserver::EXACT);
+    [b"#!/bin/sh\nexec '".to_vec(), parts.join(&b"'\\''"[..]), end.into_bytes()].concat()
+}
+
+/// Creates or replaces a program at once, because another test may start it now.
+fn replace(
+    folder: &Path,
+    name: &str,
+    create: impl FnOnce(&Path) -> std::io::Result<()>,
+) -> Result<(), Failure> {
+    let (new, program) = (folder.join(format!(".{name}-{}", std::process::id())), folder.join(name));
+    create(&new)
+        .and_then(|()| std::fs::rename(&new, &program))
+        .step(&format!("cannot create {}", program.display()))
 }
 
 /// The folder with the programs. Each build of `kontiki` has its own, so that a running test keeps its programs.
@@ -46,11 +83,7 @@ pub(super) fn folder() -> Result<PathBuf, Failure> {
         if std::fs::read_link(&link).is_ok_and(|target| target == program) {
             continue;
         }
-        // Replaced at once, because another test may start the program now.
-        let new = folder.join(format!(".{name}-{}", std::process::id()));
-        std::os::unix::fs::symlink(&program, &new)
-            .and_then(|()| std::fs::rename(&new, &link))
-            .step(&format!("cannot create {}", link.display()))?;
+        replace(&folder, name, |new| std::os::unix::fs::symlink(&program, new))?;
     }
     Ok(folder)
 }
@@ -88,6 +121,12 @@ fn installed(path: &OsStr, own: Option<&Path>) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_script_quotes_the_path() {
+        let text = script(Path::new("/it's here/kube-apiserver"));
+        assert_eq!(text, b"#!/bin/sh\nexec '/it'\\''s here/kube-apiserver' --exact \"$@\"\n");
+    }
 
     #[test]
     fn kubectl_is_never_kontiki_itself() {

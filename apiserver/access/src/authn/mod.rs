@@ -19,7 +19,7 @@ pub mod impersonation;
 pub mod jwt;
 mod token_file;
 
-pub use anonymous::Anonymous;
+pub use anonymous::{Anonymous, Condition};
 pub use bearer::{Bearer, MalformedBearer, bearer, strip};
 pub use bootstrap_token::{BootstrapToken, NAMESPACE as BOOTSTRAP_NAMESPACE};
 pub use certificate::{expiry_of_certificate, user_of_certificate};
@@ -86,13 +86,20 @@ pub enum Unauthorized {
 pub struct Authenticator {
     verifier: Verifier,
     anonymous: Anonymous,
+    accepts_bootstrap_tokens: bool,
     cache: Cache,
 }
 
 impl Authenticator {
     /// Creates an authenticator that accepts the same tokens as `verifier`.
     pub fn new(verifier: Verifier, anonymous: Anonymous) -> Authenticator {
-        Authenticator { verifier, anonymous, cache: Cache::default() }
+        Authenticator { verifier, anonymous, accepts_bootstrap_tokens: true, cache: Cache::default() }
+    }
+
+    /// Sets whether bootstrap tokens are credentials, as they are by default.
+    #[must_use]
+    pub fn with_bootstrap_tokens(self, accepts_bootstrap_tokens: bool) -> Authenticator {
+        Authenticator { accepts_bootstrap_tokens, ..self }
     }
 
     /// Returns the user of a request. The objects that a token refers to are read from `objects`, a pinned view.
@@ -129,7 +136,8 @@ impl Authenticator {
             Err(error) => error,
         };
         let audiences = self.agnostic(audiences);
-        let bootstrapper = BootstrapToken::parse(token).filter(|_| !audiences.is_empty());
+        let bootstrapper =
+            BootstrapToken::parse(token).filter(|_| self.accepts_bootstrap_tokens && !audiences.is_empty());
         let user = bootstrapper.and_then(|token| {
             let stored = objects.whole_secret(BOOTSTRAP_NAMESPACE, &token.secret_name())?;
             token.user(&stored, now)

@@ -103,6 +103,7 @@ impl Authenticated {
 pub(crate) struct Identities {
     signer: Signer,
     anonymous: Anonymous,
+    accepts_bootstrap_tokens: bool,
     /// Replaced with its cache when the settings change, so that no token of a removed issuer stays valid.
     own: ArcSwap<ClusterTokens>,
     impersonation: impersonation::Impersonation,
@@ -117,10 +118,11 @@ struct ClusterTokens {
 }
 
 impl ClusterTokens {
-    fn new(signer: &Signer, anonymous: &Anonymous, tokens: Tokens) -> Self {
+    fn new(signer: &Signer, anonymous: &Anonymous, accepts_bootstrap_tokens: bool, tokens: Tokens) -> Self {
         let verifier =
             Verifier::new(signer.clone(), tokens.issuer(), tokens.audiences()).with_earlier(&tokens.issuers);
-        Self { authenticator: authn::Authenticator::new(verifier, anonymous.clone()), tokens }
+        let authenticator = authn::Authenticator::new(verifier, anonymous.clone());
+        Self { authenticator: authenticator.with_bootstrap_tokens(accepts_bootstrap_tokens), tokens }
     }
 }
 
@@ -130,9 +132,12 @@ impl Identities {
         anonymous: Anonymous,
         remotes: Remotes,
         request_header: Option<Arc<RequestHeader>>,
+        accepts_bootstrap_tokens: bool,
     ) -> Self {
+        let own = ClusterTokens::new(&signer, &anonymous, accepts_bootstrap_tokens, Tokens::default());
         Self {
-            own: ArcSwap::from_pointee(ClusterTokens::new(&signer, &anonymous, Tokens::default())),
+            own: ArcSwap::from_pointee(own),
+            accepts_bootstrap_tokens,
             signer,
             anonymous,
             impersonation: impersonation::Impersonation::default(),
@@ -144,7 +149,13 @@ impl Identities {
     /// Accepts the tokens of these issuers and audiences from now on.
     pub(crate) fn accept(&self, tokens: &Tokens) {
         if self.own.load().tokens != *tokens {
-            self.own.store(Arc::new(ClusterTokens::new(&self.signer, &self.anonymous, tokens.clone())));
+            let own = ClusterTokens::new(
+                &self.signer,
+                &self.anonymous,
+                self.accepts_bootstrap_tokens,
+                tokens.clone(),
+            );
+            self.own.store(Arc::new(own));
         }
     }
 

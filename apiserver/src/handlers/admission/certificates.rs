@@ -9,6 +9,7 @@ use super::{Operation, Review, joining};
 use crate::resources::clock;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::signing::TOKEN_GROUPS;
+use crate::state::switches::Plugin;
 use access::groups;
 use access::rbac::Attributes;
 use kinds::certificates::{request, signers};
@@ -39,12 +40,14 @@ pub(super) fn validate(review: &mut Review<'_>, csr: &Tree, old: Option<&Tree>) 
     }
     match (review.operation, review.sub, old) {
         (Operation::Create, Subresource::None, _) => {
-            restrict_subject(review, csr)?;
+            review.run(Plugin::CertificateSubjectRestriction, |review| restrict_subject(review, csr))?;
             restrict_token(review, csr)
         }
-        (Operation::Update, Subresource::Approval, Some(old)) => authorize(review, "approve", old),
+        (Operation::Update, Subresource::Approval, Some(old)) => {
+            review.run(Plugin::CertificateApproval, |review| authorize(review, "approve", old))
+        }
         (Operation::Update, Subresource::Status, Some(old)) if signs(csr, old) => {
-            authorize(review, "sign", old)
+            review.run(Plugin::CertificateSigning, |review| authorize(review, "sign", old))
         }
         _ => Ok(()),
     }

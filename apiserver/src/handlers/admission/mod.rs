@@ -36,7 +36,9 @@ mod namespace_lifecycle;
 mod node_claims;
 mod node_features;
 mod node_restriction;
+mod optional;
 mod options;
+mod owner_permissions;
 mod pod_group;
 mod pod_resize;
 mod pod_security;
@@ -67,6 +69,7 @@ use crate::resources::storage::objects::Objects;
 use crate::state::context::Context;
 pub(crate) use crate::state::reviewers::Operation;
 use crate::state::reviewers::{Attempts, Cluster, NoteLists, Notes, Plugins, Reviewer, Write, WriteTarget};
+use crate::state::switches::Plugin;
 pub(crate) use connections::ask_to_connect;
 use kinds::Subresource;
 use mvcc::{Precondition, View};
@@ -127,6 +130,7 @@ impl<'a> WriteAttributes<'a> {
             slices: &server.slices,
             permissions: &server.permissions,
             metrics: &server.metrics.admission,
+            switches: &server.config.switches,
         };
         WriteTarget { kind, sub, operation, namespace: context.namespace(), cluster }
     }
@@ -262,8 +266,13 @@ pub(crate) async fn ask_about(subject: WriteAttributes<'_>, object: Tree) -> Api
 /// Runs the plugins for a Binding, before the reviewers see it.
 pub(crate) fn prepare_binding(context: &Context, kind: &Kind, binding: &mut Tree) -> ApiResult<()> {
     let view = context.server.store.view();
-    namespace_lifecycle::admit_binding(&view, kind, context.namespace(), binding)?;
-    topology_labels::mutate_binding(&view, binding);
+    let switches = &context.server.config.switches;
+    if switches.has(Plugin::NamespaceLifecycle) {
+        namespace_lifecycle::admit_binding(&view, kind, context.namespace(), binding)?;
+    }
+    if switches.has(Plugin::PodTopologyLabels) {
+        topology_labels::mutate_binding(&view, binding);
+    }
     Ok(())
 }
 
@@ -301,6 +310,18 @@ impl<'a> Review<'a> {
         self.effects.operations.push(operation);
     }
 
+    /// Runs a plugin that may refuse the write, if it is enabled.
+    fn run(&mut self, plugin: Plugin, run: impl FnOnce(&mut Self) -> ApiResult<()>) -> ApiResult<()> {
+        if self.context.server.config.switches.has(plugin) { run(self) } else { Ok(()) }
+    }
+
+    /// Runs a plugin that only changes the object, if it is enabled.
+    fn change(&self, plugin: Plugin, change: impl FnOnce(&Self)) {
+        if self.context.server.config.switches.has(plugin) {
+            change(self);
+        }
+    }
+
     /// The objects of the view.
     pub(crate) fn objects(&self) -> Objects<'a> {
         self.context.objects(self.view)
@@ -321,18 +342,22 @@ impl<'a> Review<'a> {
 
 /// Runs the plugins that change the object, in upstream's order.
 pub(crate) fn mutate(review: &mut Review<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
-    namespace_lifecycle::admit(review, object)?;
-    limit_ranger::mutate(review, object, old)?;
-    service_account::mutate(review, object)?;
-    node_restriction::admit(review, object, old)?;
-    taint_nodes::mutate(review, object);
-    priority::mutate(review, object, old)?;
-    default_tolerations::mutate(review, object);
-    default_ingress_class::mutate(review, object);
-    storage_protection::mutate(review, object);
-    runtime_class::mutate(review, object)?;
-    storage_class::mutate(review, object);
-    topology_labels::mutate(review, object);
+    review.run(Plugin::NamespaceLifecycle, |review| namespace_lifecycle::admit(review, object))?;
+    review.run(Plugin::LimitRanger, |review| limit_ranger::mutate(review, object, old))?;
+    review.run(Plugin::ServiceAccount, |review| service_account::mutate(review, object))?;
+    review.run(Plugin::NodeRestriction, |review| node_restriction::admit(review, object, old))?;
+    review.change(Plugin::TaintNodesByCondition, |review| taint_nodes::mutate(review, object));
+    review.change(Plugin::AlwaysPullImages, |review| optional::pull_always(review, object, old));
+    review.run(Plugin::Priority, |review| priority::mutate(review, object, old))?;
+    review.change(Plugin::DefaultTolerationSeconds, |review| default_tolerations::mutate(review, object));
+    review.change(Plugin::ExtendedResourceToleration, |review| optional::tolerate_resources(review, object));
+    review.change(Plugin::DefaultIngressClass, |review| default_ingress_class::mutate(review, object));
+    let is_group = review.is_on("scheduling.k8s.io", "podgroups", Subresource::None);
+    let protection = if is_group { Plugin::PodGroupProtection } else { Plugin::StorageObjectInUseProtection };
+    review.change(protection, |review| storage_protection::mutate(review, object));
+    review.run(Plugin::RuntimeClass, |review| runtime_class::mutate(review, object))?;
+    review.change(Plugin::DefaultStorageClass, |review| storage_class::mutate(review, object));
+    review.change(Plugin::PodTopologyLabels, |review| topology_labels::mutate(review, object));
     Ok(())
 }
 
@@ -353,28 +378,40 @@ pub(crate) fn release(review: &mut Review<'_>, old: &Tree) {
 /// Plugins that accept or refuse the object, after the strategy has validated it.
 pub(crate) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     if review.operation == Operation::Delete {
-        namespace_lifecycle::admit(review, object)?;
-        node_restriction::admit(review, object, old)?;
+        review.run(Plugin::NamespaceLifecycle, |review| namespace_lifecycle::admit(review, object))?;
+        review.run(Plugin::NodeRestriction, |review| node_restriction::admit(review, object, old))?;
     }
-    limit_ranger::validate(review, object, old)?;
-    pod_security::validate(review, object, old)?;
-    priority::validate(review, object)?;
-    claim_resize::validate(review, object, old)?;
-    runtime_class::validate(review, object)?;
-    pod_group::validate(review, object)?;
-    node_features::validate(review, object, old)?;
-    pod_resize::validate(review, object, old)?;
+    let switches = &review.context.server.config.switches;
+    if !switches.allows_privileged {
+        optional::refuse_privileged(review, object)?;
+    }
+    review.run(Plugin::LimitPodHardAntiAffinityTopology, |review| {
+        optional::limit_anti_affinity(review, object)
+    })?;
+    review.run(Plugin::LimitRanger, |review| limit_ranger::validate(review, object, old))?;
+    review.run(Plugin::PodSecurity, |review| pod_security::validate(review, object, old))?;
+    review.run(Plugin::Priority, |review| priority::validate(review, object))?;
+    review.run(Plugin::OwnerReferencesPermissionEnforcement, |review| {
+        owner_permissions::validate(review, object, old)
+    })?;
+    review.run(Plugin::PersistentVolumeClaimResize, |review| claim_resize::validate(review, object, old))?;
+    review.run(Plugin::RuntimeClass, |review| runtime_class::validate(review, object))?;
+    review.run(Plugin::PodGroupWorkloadExists, |review| pod_group::validate(review, object))?;
+    review
+        .run(Plugin::NodeDeclaredFeatureValidator, |review| node_features::validate(review, object, old))?;
+    review.run(Plugin::PodResizeValidator, |review| pod_resize::validate(review, object, old))?;
     certificates::validate(review, object, old)?;
-    node_claims::validate(review, object, old)?;
+    review.run(Plugin::DenyServiceExternalIPs, |review| optional::deny_external_ips(review, object, old))?;
+    review.run(Plugin::NodeRestriction, |review| node_claims::validate(review, object, old))?;
     role_escalation::validate(review, object, old)?;
     policy::validate_params(review, object, old)?;
-    settings::validate(review, object)
+    if switches.is_standalone() { Ok(()) } else { settings::validate(review, object) }
 }
 
 /// Adds the usage of a create or an update to the quotas. The caller reports a refusal after [`ask_to_validate`], because
 /// quotas are the last of upstream's plugins.
 pub(crate) fn charge(review: &mut Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    resource_quota::validate(review, object, old)
+    review.run(Plugin::ResourceQuota, |review| resource_quota::validate(review, object, old))
 }
 
 #[cfg(test)]

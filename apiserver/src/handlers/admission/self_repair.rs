@@ -1,4 +1,5 @@
-//! Writes that broken webhooks and policies must not stop, because the cluster needs them to repair itself.
+//! Writes that broken webhooks and policies must not stop, because the cluster needs them to repair itself. A server
+//! without controllers repairs nothing, so it has only upstream's exemption of configurations.
 
 use crate::state::reviewers::WriteTarget;
 
@@ -11,7 +12,8 @@ const LEASE_NAMESPACES: [&str; 2] = ["kube-system", "kube-node-lease"];
 /// Whether a write is a lease of the system, about which no webhook or policy is asked.
 pub(super) fn is_system_lease(target: &WriteTarget<'_>) -> bool {
     let resource = &target.kind.resource;
-    resource.group == "coordination.k8s.io"
+    !target.cluster.switches.is_standalone()
+        && resource.group == "coordination.k8s.io"
         && resource.plural == "leases"
         && LEASE_NAMESPACES.contains(&target.namespace)
 }
@@ -25,10 +27,11 @@ pub(super) fn is_configuration(target: &WriteTarget<'_>) -> bool {
 /// expression fails, because nothing can be repaired without it.
 pub(super) fn reports_state(target: &WriteTarget<'_>) -> bool {
     let resource = &target.kind.resource;
-    matches!(
-        (resource.group.as_str(), resource.plural.as_str(), target.sub),
-        ("", "nodes" | "endpoints", _)
-            | ("discovery.k8s.io", "endpointslices", _)
-            | ("", "pods", "status" | "binding")
-    )
+    !target.cluster.switches.is_standalone()
+        && matches!(
+            (resource.group.as_str(), resource.plural.as_str(), target.sub),
+            ("", "nodes" | "endpoints", _)
+                | ("discovery.k8s.io", "endpointslices", _)
+                | ("", "pods", "status" | "binding")
+        )
 }

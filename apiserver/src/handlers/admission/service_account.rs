@@ -9,6 +9,7 @@ use crate::resources::catalog::Kind;
 use crate::resources::clock;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::Context;
+use crate::state::switches::Plugin;
 use kinds::core::pod::admission;
 use kinds::{Subresource, tree};
 use schema::Tree;
@@ -22,7 +23,7 @@ const LOOKS_MAX: usize = 50;
 /// Lets a pod in a new namespace wait until the controller has created the default account.
 pub(crate) async fn await_default_account(context: &Context, kind: &Kind, pod: &Tree) {
     let needs_it = &*kind.stored_as == "pods"
-        && context.server.config.pods_need_accounts
+        && context.server.config.switches.has(Plugin::ServiceAccount)
         && context.staging.is_none()
         && matches!(tree::str_at(pod, "spec.serviceAccountName"), "" | "default")
         && !admission::is_mirror(pod);
@@ -42,7 +43,7 @@ pub(crate) async fn await_default_account(context: &Context, kind: &Kind, pod: &
 pub(super) fn mutate(review: &Review<'_>, object: &mut Tree) -> ApiResult<()> {
     let ephemeral = review.sub == Subresource::EphemeralContainers && review.operation == Operation::Update;
     let created = review.is_core("pods") && review.operation == Operation::Create;
-    if (!created && !ephemeral) || !review.context.server.config.pods_need_accounts {
+    if !created && !ephemeral {
         return Ok(());
     }
     let name = tree::str_at(object, "metadata.name").to_owned();

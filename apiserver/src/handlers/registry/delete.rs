@@ -131,7 +131,7 @@ impl Attempt<'_> {
         if admission == Admission::Needed {
             admission::validate(&mut review, &Tree::Null, Some(&old))?;
         }
-        let planned = plan(kind, &old, options, context.now);
+        let planned = plan(context, kind, &old, options);
         if matches!(planned, Deletion::Remove(_)) {
             admission::release(&mut review, &old);
         }
@@ -196,14 +196,19 @@ impl Attempt<'_> {
 
 /// Plans the deletion of any object. A namespace is marked and gets the phase Terminating; it is deleted when
 /// the finalizers in its spec are removed, too.
-fn plan(kind: &Kind, old: &Tree, options: &DeleteOptions, now: jiff::Timestamp) -> Deletion {
+fn plan(context: &Context, kind: &Kind, old: &Tree, options: &DeleteOptions) -> Deletion {
+    let now = context.now;
     if &*kind.stored_as == DEFINITIONS && tree::at(old, "metadata.deletionTimestamp").is_none() {
         return Deletion::Mark(kinds::apiextensions::mark(old, &clock::seconds(now)));
     }
     if &*kind.stored_as != "namespaces"
         || (tree::at(old, "metadata.deletionTimestamp").is_some() && namespace_is_finished(kind, old))
     {
-        return deletion::plan(&*kind.strategy, old, options.deletion(), now);
+        let mut options = options.deletion();
+        if !context.server.config.switches.collects_garbage {
+            (options.propagation, options.orphan_dependents) = (Some(present_propagation(old)), None);
+        }
+        return deletion::plan(&*kind.strategy, old, options, now);
     }
     let mut tree = old.clone();
     if tree::at(&tree, "metadata.deletionTimestamp").is_none() {
@@ -212,6 +217,17 @@ fn plan(kind: &Kind, old: &Tree, options: &DeleteOptions, now: jiff::Timestamp) 
     tree::set(&mut tree, "status.phase", "Terminating");
     collect_finalizers(&mut tree, options);
     Deletion::Mark(tree)
+}
+
+/// The policy that leaves the finalizers of an object as they are.
+fn present_propagation(object: &Tree) -> deletion::Propagation {
+    let policy = |finalizer| match finalizer {
+        "orphan" => Some(deletion::Propagation::Orphan),
+        "foregroundDeletion" => Some(deletion::Propagation::Foreground),
+        _ => None,
+    };
+    let found = tree::strings_at(object, "metadata.finalizers").into_iter().find_map(policy);
+    found.unwrap_or(deletion::Propagation::Background)
 }
 
 /// Adds the garbage collector's finalizer to a namespace if the delete options demand it.

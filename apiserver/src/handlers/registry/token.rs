@@ -61,11 +61,21 @@ pub(super) async fn create(context: &Context, kind: &Arc<Kind>, bytes: Bytes) ->
         extends,
     };
     request::prepare(&mut wanted, &account, &terms).map_err(refused)?;
+    shorten(context, &mut wanted);
     let grant = request::grant(&wanted, &account, &objects, &terms).map_err(refused)?;
     let token = if options.dry_run { String::new() } else { key.sign(&grant.claims) };
     wanted["status"] = json!({"token": token, "expirationTimestamp": grant.expiration.to_string()});
     let body = render_answer(&wanted, accepted)?;
     Ok(context.reply(201, accepted, body))
+}
+
+/// Limits the lifetime of the token, with a warning.
+fn shorten(context: &Context, request: &mut Tree) {
+    let wanted = request["spec"]["expirationSeconds"].as_i64().unwrap_or_default();
+    if let Some(most) = context.server.config.switches.token_seconds_max.filter(|most| wanted > *most) {
+        context.warnings.add(format!("requested expiration of {wanted} seconds shortened to {most} seconds"));
+        request["spec"]["expirationSeconds"] = json!(most);
+    }
 }
 
 fn render_answer(

@@ -14,6 +14,7 @@ use crate::resources::clock;
 use crate::server::background::api_services::front_proxy;
 use crate::server::background::flow_objects;
 use crate::server::background::objects::{AUTHENTICATION, RETRY_MS, TOKEN_TRACKING, ensure};
+use crate::server::background::standalone;
 use crate::state::State;
 use futures::StreamExt;
 use kinds::networking::service_cidr;
@@ -34,10 +35,12 @@ pub(crate) async fn run(server: &Arc<State>) {
     let mut first = access::bootstrap::namespaces();
     first.extend(service_range(server));
     each(server, first).await;
-    if server.config.is_front_proxy {
-        front_proxy::prepare(server).await;
-    }
     let mut objects = access::bootstrap::objects();
+    match &server.config.switches.standalone {
+        Some(given) => standalone::prepare(server, given, &mut objects).await,
+        None if server.config.is_front_proxy => front_proxy::prepare(server).await,
+        None => {}
+    }
     objects.push(authentication_config(server));
     objects.push(token_tracking(server));
     objects.extend(kubernetes_service(server));
@@ -116,7 +119,9 @@ fn service_range(server: &State) -> Option<Tree> {
 fn authentication_config(server: &State) -> Tree {
     let rotated = server.trusted.borrow().as_ref().map(|trusted| trusted.pem.clone());
     let mut data = json!({"client-ca-file": rotated.as_ref().unwrap_or(&server.config.authority_pem)});
-    if let Some(front_proxy) = server.front_proxy.load_full() {
+    if let Some(given) = &server.config.switches.standalone {
+        data = json!(given.authentication);
+    } else if let Some(front_proxy) = server.front_proxy.load_full() {
         let list = |name: &str| json!([name]).to_string();
         data["requestheader-allowed-names"] = json!(list(FRONT_PROXY_NAME));
         data["requestheader-client-ca-file"] = json!(front_proxy.authority_pem);

@@ -12,6 +12,7 @@ mod objects;
 mod repair;
 pub(crate) mod reseal;
 mod settings;
+mod standalone;
 
 use crate::handlers::admission;
 use crate::handlers::custom;
@@ -22,7 +23,10 @@ use std::sync::atomic::Ordering;
 /// Starts all tasks that run until the server stops. The bootstrap objects exist at this point.
 pub(crate) fn start(server: &Arc<State>) {
     custom::start(server);
-    admission::follow_types(server);
+    // Upstream checks the types of policies in a controller.
+    if !server.config.switches.is_standalone() {
+        admission::follow_types(server);
+    }
     api_services::start(server);
     spawn(server, "event-expiry", expiry::run);
     spawn(server, "settings", settings::run);

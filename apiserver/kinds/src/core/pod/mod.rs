@@ -31,6 +31,8 @@ mod update;
 pub(crate) mod validate;
 pub(crate) mod warnings;
 
+pub use resource_names::is_extended;
+
 use std::sync::LazyLock;
 
 use jiff::Timestamp;

@@ -26,7 +26,7 @@ pub(crate) fn is_native(name: &str) -> bool {
 
 /// Whether this is an extended resource, whose domain does not belong to Kubernetes, such as
 /// `example.com/gpu`.
-pub(crate) fn is_extended(name: &str) -> bool {
+pub fn is_extended(name: &str) -> bool {
     !is_native(name)
         && !name.starts_with("requests.")
         && qualified_name(&format!("requests.{name}")).is_empty()

@@ -18,6 +18,7 @@ use super::self_repair;
 use crate::resources::catalog::TranslationCache;
 use crate::resources::status::ApiResult;
 use crate::state::reviewers::{Operation, Reviewer, Rounds, Write, WriteTarget};
+use crate::state::switches::Plugin;
 use futures::future::BoxFuture;
 use params::ConvertedParams;
 use schema::Tree;
@@ -106,11 +107,13 @@ async fn convert_params(
 
 impl Reviewer for Policies {
     fn mutates(&self, target: &WriteTarget<'_>) -> bool {
-        target.operation != Operation::Delete && concern(&self.mutating, target)
+        target.operation != Operation::Delete
+            && target.cluster.switches.has(Plugin::MutatingAdmissionPolicy)
+            && concern(&self.mutating, target)
     }
 
     fn validates(&self, target: &WriteTarget<'_>) -> bool {
-        concern(&self.validating, target)
+        target.cluster.switches.has(Plugin::ValidatingAdmissionPolicy) && concern(&self.validating, target)
     }
 
     /// Only the conversion of a custom resource has to wait.

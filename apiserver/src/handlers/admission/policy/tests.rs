@@ -141,6 +141,7 @@ fn cluster<'a>(state: &'a State, catalog: &'a Catalog) -> Cluster<'a> {
         slices: &state.slices,
         permissions: &state.permissions,
         metrics: &state.metrics.admission,
+        switches: &state.config.switches,
     }
 }
 

@@ -16,6 +16,9 @@ const POD_UID: &str = "authentication.kubernetes.io/pod-uid";
 /// they need to start.
 pub(super) fn is_accepted_without(hook: &Hook, write: &Write<'_>, object: &Tree, old: Option<&Tree>) -> bool {
     let target = &write.target;
+    if target.cluster.switches.is_standalone() {
+        return false;
+    }
     if self_repair::reports_state(target) {
         return true;
     }

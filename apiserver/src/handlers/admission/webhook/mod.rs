@@ -18,6 +18,7 @@ use crate::resources::catalog::TranslationCache;
 use crate::resources::clock;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::reviewers::{Reviewer, Rounds, Write, WriteTarget};
+use crate::state::switches::Plugin;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use hook::{Hook, HookSource};
@@ -86,11 +87,11 @@ fn concern(source: &HookSource, target: &WriteTarget<'_>) -> bool {
 
 impl Reviewer for Webhooks {
     fn mutates(&self, target: &WriteTarget<'_>) -> bool {
-        concern(&self.mutating, target)
+        target.cluster.switches.has(Plugin::MutatingAdmissionWebhook) && concern(&self.mutating, target)
     }
 
     fn validates(&self, target: &WriteTarget<'_>) -> bool {
-        concern(&self.validating, target)
+        target.cluster.switches.has(Plugin::ValidatingAdmissionWebhook) && concern(&self.validating, target)
     }
 
     fn mutate<'a>(

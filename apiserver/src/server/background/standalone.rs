@@ -1,0 +1,49 @@
+//! The start of a server without controllers.
+//!
+//! Upstream: `pkg/controlplane/controller/defaultservicecidr`.
+
+use crate::remote::FrontProxy;
+use crate::resources::clock;
+use crate::resources::status::ApiResult;
+use crate::resources::storage::managed::record_status;
+use crate::server::background::objects::replace;
+use crate::state::State;
+use crate::state::switches::Standalone;
+use kinds::networking::service_cidr;
+use kinds::tree;
+use mvcc::Operation;
+use schema::Tree;
+use serde_json::json;
+use std::sync::Arc;
+
+/// Does the work that a cluster leaves to a controller and upstream does in its API server. Removes from the bootstrap objects
+/// what upstream leaves to a controller.
+pub(super) async fn prepare(server: &State, given: &Standalone, objects: &mut [Tree]) {
+    server.front_proxy.store(given.proxy_client.clone().map(|client| Arc::new(FrontProxy::given(client))));
+    for role in objects.iter_mut().filter(|object| object.get("aggregationRule").is_some()) {
+        tree::remove(role, "rules");
+    }
+    if let Err(error) = mark_range_ready(server).await {
+        tracing::error!(%error, "cannot write the status of the default ServiceCIDR");
+    }
+}
+
+async fn mark_range_ready(server: &State) -> ApiResult<()> {
+    let catalog = server.catalog();
+    let Some(kind) = catalog.find("networking.k8s.io", "v1", "servicecidrs") else { return Ok(()) };
+    let entry = server.store.view().find(&kind.stored_as, "", service_cidr::DEFAULT).cloned();
+    let Some(entry) = entry else { return Ok(()) };
+    let old = server.codec.tree(kind, &entry, entry.revision)?;
+    if !tree::list_at(&old, "status.conditions").is_empty() {
+        return Ok(());
+    }
+    let (mut range, now) = (old.clone(), clock::now(&server.seams));
+    let ready = json!({
+        "type": "Ready", "status": "True", "lastTransitionTime": clock::seconds(now),
+        "reason": "", "message": "Kubernetes default Service CIDR is ready",
+    });
+    tree::set(&mut range, "status.conditions", json!([ready]));
+    record_status(kind, "kube-apiserver", now, &mut range, &old);
+    let object = server.codec.object(kind, entry.object.key.clone(), &range)?;
+    replace(server, &entry, Operation::Put(object)).await
+}

@@ -1,0 +1,155 @@
+//! The flags `--feature-gates` and `--runtime-config` of the program `kube-apiserver`. An entry is accepted if the server can
+//! do what it says, or does so anyway.
+//!
+//! Upstream: `pkg/features`, `k8s.io/apiserver/pkg/server/resourceconfig`.
+
+use std::collections::BTreeMap;
+
+use crate::failure::{Code, Failure};
+
+const DEFAULTS: &str = include_str!("gates.txt");
+/// The gates of the setting `feature-gates`, with the API that each adds.
+const SETTABLE: [(&str, &str); 4] = [
+    ("GangScheduling", ""),
+    ("GenericWorkload", "scheduling.k8s.io/v1alpha2"),
+    ("MaxUnavailableStatefulSet", ""),
+    ("StorageVersionMigrator", "storagemigration.k8s.io/v1beta1"),
+];
+const FIX: &str = "remove the entry, or run these tests with upstream's kube-apiserver";
+
+/// Checks the entries of both flags. Returns the value of the setting `feature-gates`.
+pub(super) fn setting(gates: &[String], apis: &[String]) -> Result<String, Failure> {
+    let mut enabled = Vec::new();
+    for (name, value) in entries(gates) {
+        let refused = |why: String| refused("feature-gates", name, value, why);
+        let wanted = switch(value).ok_or_else(|| refused("the value must be true or false".into()))?;
+        match (SETTABLE.iter().find(|(gate, _)| *gate == name), default(name)) {
+            (Some(gate), _) => enabled.extend(wanted.then_some(*gate)),
+            (None, Some(default)) if default == wanted => {}
+            (None, Some(default)) => {
+                let settable = SETTABLE.map(|(gate, _)| gate).join(", ");
+                return Err(refused(format!(
+                    "in kontiki it is always {default}; only {settable} can be changed"
+                )));
+            }
+            (None, None) if !wanted && name == "AllAlpha" => {}
+            (None, None) => {
+                return Err(refused(format!(
+                    "it is not a single gate of Kubernetes {}",
+                    crate::compose::VERSION
+                )));
+            }
+        }
+    }
+    for (name, value) in entries(apis) {
+        let refused = |why: &str| refused("runtime-config", name, value, why.to_owned());
+        let wanted = if value.is_empty() { Some(true) } else { switch(value) };
+        match (wanted.ok_or_else(|| refused("the value must be true or false"))?, serves(name, &enabled)) {
+            (true, Some(true)) | (false, Some(false)) => {}
+            (true, _) => {
+                return Err(refused(
+                    "kontiki serves the stable APIs, and those of the gates that are enabled",
+                ));
+            }
+            (false, _) => return Err(refused("kontiki cannot stop serving an API")),
+        }
+    }
+    Ok(enabled.iter().map(|(gate, _)| format!("{gate}=true")).collect::<Vec<_>>().join(","))
+}
+
+/// The names with their values. The last value of a name applies.
+fn entries(list: &[String]) -> BTreeMap<&str, &str> {
+    let entries =
+        list.iter().map(|entry| entry.trim_start_matches("kube:")).filter(|entry| !entry.trim().is_empty());
+    let pairs = entries.map(|entry| entry.split_once('=').unwrap_or((entry, "")));
+    pairs.map(|(name, value)| (name.trim(), value.trim())).collect()
+}
+
+/// A Boolean as Go writes it.
+pub(super) fn switch(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
+        _ => None,
+    }
+}
+
+fn default(gate: &str) -> Option<bool> {
+    let mut lines =
+        DEFAULTS.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(' '));
+    lines.find(|(_, names)| names.split(' ').any(|name| name == gate)).map(|(state, _)| state == "on")
+}
+
+/// Whether the server has the APIs that an entry names. `None` if it has only some of them.
+fn serves(name: &str, enabled: &[(&str, &str)]) -> Option<bool> {
+    let mut previews = enabled.iter().map(|(_, api)| *api).filter(|api| !api.is_empty());
+    let (group, rest) = name.split_once('/').unwrap_or(("", name));
+    let (version, plural) =
+        rest.split_once('/').map_or((rest, None), |(version, plural)| (version, Some(plural)));
+    match (group, version) {
+        ("api", "all") => None,
+        ("api", "ga") => Some(true),
+        ("api", "alpha" | "beta") => (!previews.any(|api| api.contains(version))).then_some(false),
+        _ => {
+            let group = if group == "api" { "" } else { group };
+            let is_stable = !version.contains("alpha") && !version.contains("beta");
+            let is_on = is_stable || previews.any(|api| api.split_once('/') == Some((group, version)));
+            Some(is_on && apiserver::has_resource(group, version, plural))
+        }
+    }
+}
+
+fn refused(flag: &str, name: &str, value: &str, why: String) -> Failure {
+    let entry = if value.is_empty() { name.to_owned() } else { format!("{name}={value}") };
+    Failure::new(Code::Usage, format!("cannot use --{flag}={entry}")).why(why).fix(FIX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_has_its_effect_or_is_refused() {
+        let list = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
+        let migrations = "StorageVersionMigrator=true";
+        for (gates, apis, expected) in [
+            ("", "", Ok("")),
+            (
+                "WatchList=true,kube:MemoryQoS=false,AllAlpha=false",
+                "api/v1,apps/v1=true,api/beta=false",
+                Ok(""),
+            ),
+            ("WatchList=false,WatchList=1", "batch/v1/jobs=true,resource.k8s.io/v1beta2=false", Ok("")),
+            (migrations, "storagemigration.k8s.io/v1beta1=true", Ok(migrations)),
+            ("StorageVersionMigrator=false", "", Ok("")),
+            ("WatchList=false", "", Err("--feature-gates=WatchList=false: in kontiki it is always true")),
+            ("MemoryQoS=true", "", Err("--feature-gates=MemoryQoS=true: in kontiki it is always false")),
+            ("WatchList", "", Err("--feature-gates=WatchList: the value must be")),
+            ("AllAlpha=true", "", Err("--feature-gates=AllAlpha=true: it is not a single gate")),
+            ("Missing=false", "", Err("--feature-gates=Missing=false: it is not a single gate")),
+            (
+                "",
+                "storagemigration.k8s.io/v1beta1",
+                Err("--runtime-config=storagemigration.k8s.io/v1beta1: kontiki serves"),
+            ),
+            ("", "api/all=true", Err("--runtime-config=api/all=true: kontiki serves")),
+            ("", "batch/v1=false", Err("--runtime-config=batch/v1=false: kontiki cannot stop")),
+            (migrations, "api/beta=false", Err("--runtime-config=api/beta=false: kontiki cannot stop")),
+        ] {
+            match (setting(&list(gates), &list(apis)), expected) {
+                (Ok(setting), Ok(expected)) => assert_eq!(setting, expected),
+                (Err(failure), Err(expected)) => assert!(failure.summary().contains(expected), "{failure}"),
+                (other, _) => panic!("{gates} {apis}: {other:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn the_gates_that_can_be_set_are_those_of_the_setting() {
+        let all = SETTABLE.map(|(gate, _)| format!("{gate}=true")).join(",");
+        assert_eq!(apiserver::check_setting("feature-gates", &all), Ok(()));
+        let listed = apiserver::check_setting("feature-gates", "Missing=true").expect_err("an unknown gate");
+        assert!(listed.ends_with(&format!("are {}", SETTABLE.map(|(gate, _)| gate).join(", "))), "{listed}");
+        assert_eq!(SETTABLE.map(|(gate, _)| default(gate)), [Some(false); 4]);
+    }
+}
