@@ -16,10 +16,10 @@ def program():
 
 
 @contextlib.contextmanager
-def dev():
+def dev(*flags):
     """Yields the path of a new server's kubeconfig."""
     with tempfile.TemporaryFile() as log:
-        process = subprocess.Popen([program(), 'dev'], stdout=subprocess.PIPE, stderr=log, text=True)
+        process = subprocess.Popen([program(), 'dev', *flags], stdout=subprocess.PIPE, stderr=log, text=True)
         try:
             line = process.stdout.readline()
             if not line.startswith('KUBECONFIG='):

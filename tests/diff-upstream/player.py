@@ -9,7 +9,7 @@ A scenario is a file NAME.jsonl with one step per line. The steps are played in 
   b64     body as base64 (protobuf)
   save    {var: dotted.path} taken from the answer, for later steps
   until   {path, eq|has|lacks|exists|absent} or {status} repeats the request until it holds, then takes that answer;
-          has and lacks search for a text
+          has and lacks search for a text; with the key `served`, it also waits for a resource that is not served yet
   events  read a watch stream until this many events or `wait` seconds (default 5); the body is the list of events
   mask    dotted paths or bare key names whose values may differ, on top of the usual ones
   set     dotted paths of lists that upstream returns in random order
@@ -106,7 +106,7 @@ def play(server, step, variables, until_max_seconds=UNTIL_MAX_SECONDS):
         response, data = exchange(server, step, headers, body)
         if 'until' not in step or holds(step['until'], response.status, data) or time.monotonic() > deadline:
             break
-        if isinstance(data, dict) and data.get('message') == NO_SUCH_RESOURCE:
+        if isinstance(data, dict) and data.get('message') == NO_SUCH_RESOURCE and 'served' not in step['until']:
             break
         time.sleep(0.1)
     for name, path in step.get('save', {}).items():

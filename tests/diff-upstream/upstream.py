@@ -1,7 +1,7 @@
 """Starts the control plane that the answers are recorded from: upstream's programs in the folder $UPSTREAM.
 
-It consists of etcd, kube-apiserver and kube-controller-manager on loopback. There is no scheduler, so that pods stay
-as they were written.
+It consists of etcd, kube-apiserver and kube-controller-manager on loopback. By default there is no scheduler, so that
+pods stay as they were written.
 """
 import base64
 import contextlib
@@ -20,6 +20,16 @@ START_MAX_SECONDS = 120
 SERVICE_RANGE = '10.96.0.0/16'
 # The endpoint of the Service `kubernetes`, which must not be a loopback address. Nothing connects to it.
 ADVERTISED_ADDRESS = '192.0.2.1'
+# The programs beside etcd and the API server, with their additional flags.
+API_ONLY = {}
+WITH_CONTROLLERS = {'kube-controller-manager': []}
+# For many scenarios at once: no client is throttled, periods are short, and nodes have Kontiki's grace period.
+UNTHROTTLED = ['--kube-api-qps=1000', '--kube-api-burst=1000']
+WITH_SCHEDULER = {
+    'kube-controller-manager': [*UNTHROTTLED, '--node-monitor-period=1s', '--node-monitor-grace-period=40s',
+                                '--pvclaimbinder-sync-period=3s'],
+    'kube-scheduler': UNTHROTTLED,
+}
 
 
 def check_version():
@@ -40,7 +50,7 @@ def program(name):
 
 
 @contextlib.contextmanager
-def control_plane():
+def control_plane(parts=WITH_CONTROLLERS):
     """Yields the path of a new control plane's kubeconfig."""
     check_version()
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as running:
@@ -56,7 +66,7 @@ def control_plane():
         kubeconfig = write_credentials(folder, api)
         programs = [start('etcd', f'--listen-client-urls=http://{etcd}', f'--advertise-client-urls=http://{etcd}',
                           f'--listen-peer-urls=http://{peer}', f'--initial-advertise-peer-urls=http://{peer}',
-                          f'--initial-cluster=default=http://{peer}')]
+                          f'--initial-cluster=default=http://{peer}', '--unsafe-no-fsync')]
         programs.append(start(
             'kube-apiserver', f'--etcd-servers=http://{etcd}', '--bind-address=127.0.0.1',
             f'--advertise-address={ADVERTISED_ADDRESS}',
@@ -67,12 +77,16 @@ def control_plane():
             '--service-account-issuer=https://kubernetes.default.svc.cluster.local',
             '--service-account-key-file=tls.key', '--service-account-signing-key-file=tls.key'))
         wait_for(kubeconfig, '/readyz', programs)
-        programs.append(start(
-            'kube-controller-manager', f'--kubeconfig={kubeconfig}', '--leader-elect=false', '--secure-port=0',
-            '--use-service-account-credentials=true', '--service-account-private-key-file=tls.key',
-            '--root-ca-file=tls.crt', '--cluster-signing-cert-file=tls.crt', '--cluster-signing-key-file=tls.key'))
-        for path in ('serviceaccounts/default', 'configmaps/kube-root-ca.crt'):
-            wait_for(kubeconfig, f'/api/v1/namespaces/default/{path}', programs)
+        client = [f'--kubeconfig={kubeconfig}', '--leader-elect=false', '--secure-port=0']
+        if 'kube-scheduler' in parts:
+            programs.append(start('kube-scheduler', *client, *parts['kube-scheduler']))
+        if 'kube-controller-manager' in parts:
+            programs.append(start(
+                'kube-controller-manager', *client, *parts['kube-controller-manager'],
+                '--use-service-account-credentials=true', '--service-account-private-key-file=tls.key',
+                '--root-ca-file=tls.crt', '--cluster-signing-cert-file=tls.crt', '--cluster-signing-key-file=tls.key'))
+            for path in ('serviceaccounts/default', 'configmaps/kube-root-ca.crt'):
+                wait_for(kubeconfig, f'/api/v1/namespaces/default/{path}', programs)
         yield kubeconfig
 
 

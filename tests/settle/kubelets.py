@@ -224,8 +224,8 @@ class Kubelets:
             'hostIP': self.nodes[node]['addresses'][0]['address'],
             'podIP': before['podIPs'][0]['ip'],
             'podIPs': before['podIPs'],
-            'startTime': before.setdefault('startTime', now()),
-            'conditions': [{**c, 'lastTransitionTime': now()} for c in conditions],
+            'startTime': before.setdefault('startTime', self.pod_time()),
+            'conditions': [{**c, 'lastTransitionTime': self.pod_time()} for c in conditions],
             'containerStatuses': containers,
         }
         path = self.api.path('Pod', m['namespace'], m['name'], 'status')
@@ -273,12 +273,15 @@ class Kubelets:
         )
 
     @staticmethod
-    def ended(code):
+    def pod_time():
+        return now()
+
+    def ended(self, code):
         return {
             'terminated': {
                 'exitCode': code,
                 'reason': 'Error' if code else 'Completed',
-                'startedAt': now(),
-                'finishedAt': now(),
+                'startedAt': self.pod_time(),
+                'finishedAt': self.pod_time(),
             }
         }

@@ -1,0 +1,148 @@
+"""Plays the steps of a scenario on two sides at once, and compares the results after each step.
+
+Beside the keys of its player, a step may have:
+  wait     seconds that pass at least before the comparison, for the timers of controllers
+  unseen   the results are not compared, because they depend on when a controller tries again
+  setup    the step is not removed when the scenario is shrunk
+"""
+
+import json
+import re
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+
+Json = Any
+Step = dict[str, Json]
+Facts = dict[str, str]
+
+# Upstream's Job controller collects changes for a second. Also, objects of different steps get different creation times.
+QUIET_SECONDS = 1.6
+# A side that never comes to rest differs from one that does.
+STEP_MAX_SECONDS = 180
+ABSENT = '(absent)'
+
+
+class Side(Protocol):
+    """One play of a scenario: on a control plane, or from a recording."""
+
+    def take(self, step: Step) -> None: ...
+
+    def quiet_seconds(self) -> float:
+        """How long the result has not changed. It is infinite if the result cannot change."""
+        ...
+
+    def result(self) -> Json: ...
+
+    def close(self) -> None: ...
+
+
+class Recording:
+    """A side that repeats the results of an earlier play."""
+
+    def __init__(self, results: Sequence[Json]) -> None:
+        self.results, self.index = results, -1
+
+    def take(self, step: Step) -> None:
+        self.index += 1
+
+    def quiet_seconds(self) -> float:
+        return float('inf')
+
+    def result(self) -> Json:
+        return self.results[self.index]
+
+    def close(self) -> None:
+        pass
+
+
+@dataclass(frozen=True)
+class Difference:
+    path: str
+    upstream: str
+    kontiki: str
+
+    def __str__(self) -> str:
+        return f'{self.path}: upstream {self.upstream}, kontiki {self.kontiki}'
+
+
+@dataclass(frozen=True)
+class Accepted:
+    """A row of accepted.tsv."""
+
+    pattern: re.Pattern[str]
+    reason: str
+    # The sides are in different states afterwards, so the rest of the scenario cannot be compared.
+    ends: bool
+
+
+@dataclass
+class Outcome:
+    """The results of both sides up to the first step with a difference that is not accepted."""
+
+    upstream: list[Json] = field(default_factory=list)
+    kontiki: list[Json] = field(default_factory=list)
+    differences: list[Difference] = field(default_factory=list)
+    accepted: set[Accepted] = field(default_factory=set)
+
+
+def play(steps: Sequence[Step], upstream: Side, kontiki: Side, accepted: Sequence[Accepted], patience: float) -> Outcome:
+    """Results differ if they are still unequal after `patience` seconds without a change on either side."""
+    outcome = Outcome()
+    try:
+        for step in steps:
+            upstream.take(step)
+            kontiki.take(step)
+            time.sleep(step.get('wait', 0))
+            wait_and_compare(step, upstream, kontiki, accepted, patience, outcome)
+            if outcome.differences or any(row.ends for row in outcome.accepted):
+                break
+    finally:
+        upstream.close()
+        kontiki.close()
+    return outcome
+
+
+def wait_and_compare(
+    step: Step, upstream: Side, kontiki: Side, accepted: Sequence[Accepted], patience: float, outcome: Outcome
+) -> None:
+    deadline = time.monotonic() + STEP_MAX_SECONDS
+    while True:
+        quiet = min(upstream.quiet_seconds(), kontiki.quiet_seconds())
+        late = time.monotonic() > deadline
+        if quiet >= QUIET_SECONDS or late:
+            want, got = (None, None) if step.get('unseen') else (upstream.result(), kontiki.result())
+            rows = {found: row_for(found, accepted) for found in differences(want, got)}
+            left = [found for found, row in rows.items() if not row]
+            # A difference that ends the scenario must last, like one that fails it.
+            ending = {row for row in rows.values() if row and row.ends}
+            if quiet < QUIET_SECONDS:
+                left.append(Difference('at rest', *(str(s.quiet_seconds() >= QUIET_SECONDS) for s in (upstream, kontiki))))
+            if not (left or ending) or quiet >= patience or late:
+                outcome.upstream.append(want)
+                outcome.kontiki.append(got)
+                outcome.differences = [] if ending else left
+                outcome.accepted.update(filter(None, rows.values()))
+                return
+        time.sleep(max(0.2, QUIET_SECONDS - quiet) if quiet < QUIET_SECONDS else 1)
+
+
+def row_for(difference: Difference, accepted: Sequence[Accepted]) -> Accepted | None:
+    return next((row for row in accepted if row.pattern.search(str(difference))), None)
+
+
+def differences(upstream: Json, kontiki: Json) -> list[Difference]:
+    if upstream == kontiki:
+        return []
+    want, got = facts(upstream), facts(kontiki)
+    pairs = (Difference(path, want.get(path, ABSENT), got.get(path, ABSENT)) for path in sorted(want.keys() | got.keys()))
+    return [pair for pair in pairs if pair.upstream != pair.kontiki]
+
+
+def facts(tree: Json, path: str = '') -> Facts:
+    """Every leaf of a result with its path."""
+    if not tree or not isinstance(tree, dict | list):
+        return {path: json.dumps(tree, ensure_ascii=False)}
+    children = tree.items() if isinstance(tree, dict) else enumerate(tree)
+    return {leaf: value for key, child in children for leaf, value in facts(child, f'{path} {key}'.lstrip()).items()}
