@@ -3,9 +3,9 @@
 
   images.py OUT.tar --agnhost FILE --rootfs DIR
 
-FILE is the suite's test program, which is part of the folder UPSTREAM. If this folder also contains the programs
-sample-apiserver and etcd, their images are packed, too. DIR is a small Debian with the tools that tests call; it is
-created with debootstrap if it does not exist, which needs root. The package bash-static must be installed.
+FILE is the suite's test program, which is part of the folder UPSTREAM. Each image of the table OPTIONAL is packed if this
+folder also contains its programs. DIR is a small Debian with the tools that tests call; it is created with debootstrap if
+it does not exist, which needs root. The package bash-static must be installed.
 Load the archive with `kontiki local image load OUT.tar`.
 """
 
@@ -24,7 +24,24 @@ from pathlib import Path
 
 E2E = "registry.k8s.io/e2e-test-images/"
 PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-TOOLS = "dnsutils,curl,wget,conntrack,netcat-openbsd,iproute2,iperf,procps"
+TOOLS = "dnsutils,curl,wget,conntrack,netcat-openbsd,iproute2,iperf,procps,mount,net-tools,stress"
+STORAGE = "registry.k8s.io/sig-storage/"
+# The name of an image, and the paths of its programs. The first is the entry point.
+OPTIONAL = {
+    f"{E2E}sample-apiserver:1.29.2": ["sample-apiserver"],
+    "registry.k8s.io/etcd:3.6.8-0": ["usr/local/bin/etcd"],
+    f"{E2E}regression-issue-74839:1.5": ["regression-issue-74839"],
+    f"{E2E}resource-consumer:1.14": ["consumer", "consume-cpu/consume-cpu"],
+    f"{E2E}sample-device-plugin:1.7": ["sampledeviceplugin"],
+    f"{STORAGE}hostpathplugin:v1.17.1": ["hostpathplugin"],
+    f"{STORAGE}csi-attacher:v4.11.0": ["csi-attacher"],
+    f"{STORAGE}csi-node-driver-registrar:v2.16.0": ["csi-node-driver-registrar"],
+    f"{STORAGE}csi-provisioner:v6.1.1": ["csi-provisioner"],
+    f"{STORAGE}csi-resizer:v2.1.0": ["csi-resizer"],
+    f"{STORAGE}csi-snapshotter:v8.5.0": ["csi-snapshotter"],
+    f"{STORAGE}livenessprobe:v2.18.0": ["livenessprobe"],
+    f"{STORAGE}snapshot-controller:v8.5.0": ["snapshot-controller"],
+}
 # Folders of the small Debian that no test reads.
 SKIPPED = (
     "usr/share/doc", "usr/share/man", "usr/share/locale", "usr/lib/locale", "var/lib/apt", "var/cache", "var/log",
@@ -182,29 +199,19 @@ def private_registry(pause: tuple[str, bytes], settings: dict) -> Layer:
     return layer.file("var/registry/pause/manifests/testing", manifest.encode())
 
 
-def aggregated_server(programs: Path, base: tuple[str, bytes]) -> list[Image]:
-    """The images of the aggregated API server that the suite installs, and of its etcd."""
-    images = (
-        ("sample-apiserver", "sample-apiserver", f"{E2E}sample-apiserver:1.29.2"),
-        ("etcd", "usr/local/bin/etcd", "registry.k8s.io/etcd:3.6.8-0"),
-    )
+def optional(programs: Path, base: tuple[str, bytes]) -> list[Image]:
+    """The images of OPTIONAL whose programs are in the folder."""
     packed: list[Image] = []
-    for program, path, name in images:
-        if not (programs / program).exists():
-            print(f"{programs} does not contain {program}: the test of the sample API server cannot run")
-            return []
-        layer = Layer().file(path, (programs / program).read_bytes(), 0o755).packed()
-        packed.append((name, [base, layer], {"Entrypoint": [f"/{path}"]}))
+    for name, paths in OPTIONAL.items():
+        files = {path: programs / Path(path).name for path in paths}
+        if absent := [file.name for file in files.values() if not file.exists()]:
+            print(f"{programs} does not contain {absent[0]}: the tests with {name} cannot run")
+            continue
+        layer = Layer()
+        for path, file in files.items():
+            layer.file(path, file.read_bytes(), 0o755)
+        packed.append((name, [base, layer.packed()], {"Entrypoint": [f"/{paths[0]}"]}))
     return packed
-
-
-def invalid_packets(folder: Path) -> list[Image]:
-    """The server of one test in network.tsv, if the folder has its program."""
-    name = "regression-issue-74839"
-    if not (folder / name).exists():
-        return []
-    layer = Layer().file(name, (folder / name).read_bytes(), 0o755).packed()
-    return [(f"{E2E}{name}:1.5", [layer], {"Entrypoint": [f"/{name}"]})]
 
 
 def images(agnhost_program: str, rootfs: str) -> list[Image]:
@@ -229,12 +236,12 @@ def images(agnhost_program: str, rootfs: str) -> list[Image]:
         (f"{E2E}nonewprivs:1.4", [base, uid], {"Cmd": ["nnp"]}),
         (f"{E2E}nonroot:1.5", [base], {"Cmd": ["/bin/bash"], "User": "1234"}),
         (f"{E2E}busybox:1.37.0-1", [busybox], {"Cmd": ["sh"]}),
+        (f"{E2E}busybox:1.36.1-1", [busybox], {"Cmd": ["sh"]}),
         ("docker.io/library/busybox:1.36", [busybox], {"Cmd": ["sh"]}),
         ("registry.k8s.io/pause:3.10.2", [pause], pauses),
         ("registry.k8s.io/pause:3.10", [pause], pauses),
         ("registry.k8s.io/build-image/distroless-iptables:v0.9.3", [base], {"Cmd": ["/bin/bash"]}),
-        *invalid_packets(Path(agnhost_program).parent),
-        *aggregated_server(Path(agnhost_program).parent, base),
+        *optional(Path(agnhost_program).parent, base),
     ]
 
 

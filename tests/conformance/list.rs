@@ -1,6 +1,6 @@
 //! Reads and writes tests.tsv: every conformance test of Kubernetes 1.36, what it needs, and whether it passes.
-//! network.tsv has the same columns for the other tests of sig-network, and beyond.tsv for those of nodes, sig-apps and
-//! sig-scheduling.
+//! network.tsv has the same columns for the other tests of sig-network, beyond.tsv for the common ones of nodes, sig-apps and
+//! sig-scheduling, and rest.tsv for all that remain.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -8,6 +8,9 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 
 use crate::report::{Outcome, Outcomes};
+
+/// The names of all tables.
+pub const TABLES: [&str; 4] = ["tests", "network", "beyond", "rest"];
 
 pub struct Row {
     /// The requirements for the cluster: `api` only, existing `nodes`, running `pods`, or pods with `dual` stack.
@@ -39,7 +42,7 @@ impl Verdict {
 /// The text for [`Verdict::Passes`] in the table.
 const PASSES: &str = "passes";
 /// The reason that `--update` writes for a test that no longer passes.
-const NO_REASON: &str = "?";
+pub const NO_REASON: &str = "?";
 
 fn path(table: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("conformance/{table}.tsv"))

@@ -7,6 +7,7 @@
 
 #![expect(clippy::print_stdout, reason = "the report is the output of this program")]
 
+mod coverage;
 mod leftovers;
 mod list;
 mod node;
@@ -42,6 +43,10 @@ struct Options {
     /// Run the tests of beyond.tsv instead: those of nodes, workloads and scheduling outside conformance.
     #[arg(long, conflicts_with = "network")]
     beyond: bool,
+    /// Run the tests of rest.tsv instead: all that are in no other table, among them storage and devices. They need
+    /// containerd 2 in PATH.
+    #[arg(long, conflicts_with_all = ["network", "beyond"])]
+    rest: bool,
     /// Number of servers; 3 by default, and 1 with --network.
     #[arg(long)]
     servers: Option<u8>,
@@ -88,6 +93,7 @@ fn main() -> Result<ExitCode> {
         );
         return Ok(ExitCode::SUCCESS);
     };
+    let binaries = std::path::absolute(binaries)?;
     if options.needs.is_none()
         && let Some(reason) = Local::unfit()
     {
@@ -97,6 +103,7 @@ fn main() -> Result<ExitCode> {
     let table = match (&options.network, options.beyond) {
         (Some(_), _) => "network",
         (None, true) => "beyond",
+        (None, false) if options.rest => "rest",
         (None, false) => "tests",
     };
     let rows = list::read(table)?;
@@ -149,6 +156,10 @@ fn run(
     wrong: &mut usize,
 ) -> Result<Outcomes> {
     let mut suite = Suite { binaries, procs: options.procs, nodes: 2, output, network: None };
+    if options.rest {
+        let gaps = coverage::gaps(&suite.names()?)?;
+        anyhow::ensure!(gaps.is_empty(), "the tables differ from the suite:\n{}", gaps.join("\n"));
+    }
     if let Some(kubeconfig) = &options.kubeconfig {
         return repeated(options, &suite, (kubeconfig, &[]), chosen, None, wrong);
     }
@@ -189,10 +200,16 @@ fn repeated(
 ) -> Result<Outcomes> {
     let mut outcomes = Outcomes::new();
     for number in 1..=options.runs.max(1) {
+        if let Some(node) = node.filter(|_| options.rest) {
+            node.add_snapshots(suite.binaries)?;
+        }
         outcomes = measured("kontiki", pids, || suite.run(kubeconfig, chosen, &run_name(number)))?;
         println!("run {number}: {} of {} pass", passed(&outcomes), chosen.len());
         *wrong += compare(chosen, &outcomes);
         print_slowest(&outcomes);
+        if let Some(node) = node.filter(|_| options.rest) {
+            node.remove_snapshots(suite.binaries)?;
+        }
         let left = node.map(|node| leftovers::find(node, &suite.binaries.join("kubectl")));
         for left in left.transpose()?.into_iter().flatten() {
             println!("left on the node after run {number}: {left}");

@@ -83,9 +83,19 @@ impl Node {
         self.hosts().iter().try_for_each(|host| self.kubectl(binaries, &label(host)))
     }
 
+    /// Installs the definitions of volume snapshots and their controller, whose manifests are in the folder `snapshots`.
+    pub fn add_snapshots(&self, binaries: &Path) -> Result<()> {
+        self.kubectl(binaries, "apply --filename snapshots")
+    }
+
+    /// Removes what [`Node::add_snapshots`] has installed.
+    pub fn remove_snapshots(&self, binaries: &Path) -> Result<()> {
+        self.kubectl(binaries, "delete --filename snapshots")
+    }
+
     fn kubectl(&self, binaries: &Path, words: &str) -> Result<()> {
         let mut kubectl = Command::new(binaries.join("kubectl"));
-        kubectl.env("KUBECONFIG", &self.local.kubeconfig).args(words.split(' '));
+        kubectl.current_dir(binaries).env("KUBECONFIG", &self.local.kubeconfig).args(words.split(' '));
         anyhow::ensure!(kubectl.status()?.success(), "kubectl {words} failed");
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Reads ginkgo's JSON report: the result of each test, with the message of a failure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -54,15 +54,30 @@ pub fn read(path: &Path) -> Result<Outcomes> {
     parse(&text)
 }
 
+/// Reads the names of all tests, also of the skipped ones.
+pub fn names(path: &Path) -> Result<BTreeSet<String>> {
+    let text = std::fs::read(path).context("ginkgo's report")?;
+    Ok(specs(&text)?.map(|spec| spec.name()).collect())
+}
+
 fn parse(text: &[u8]) -> Result<Outcomes> {
+    Ok(specs(text)?.filter_map(outcome).collect())
+}
+
+fn specs(text: &[u8]) -> Result<impl Iterator<Item = Spec>> {
     let runs: Vec<Run> = serde_json::from_slice(text).context("ginkgo's report")?;
-    let tests = runs.into_iter().flat_map(|run| run.spec_reports);
-    Ok(tests.filter(|spec| spec.leaf_node_type == "It").filter_map(outcome).collect())
+    Ok(runs.into_iter().flat_map(|run| run.spec_reports).filter(|spec| spec.leaf_node_type == "It"))
+}
+
+impl Spec {
+    fn name(&self) -> String {
+        let parts = self.container_hierarchy_texts.iter().flatten().chain([&self.leaf_node_text]);
+        Vec::from_iter(parts.map(String::as_str)).join(" ")
+    }
 }
 
 fn outcome(spec: Spec) -> Option<(String, (Outcome, Duration))> {
-    let mut name = spec.container_hierarchy_texts.unwrap_or_default();
-    name.push(spec.leaf_node_text);
+    let name = spec.name();
     let outcome = match spec.state.as_str() {
         "skipped" | "pending" => return None,
         "passed" => Outcome::Passed,
@@ -72,7 +87,7 @@ fn outcome(spec: Spec) -> Option<(String, (Outcome, Duration))> {
             Outcome::Failed(format!("{state}: {short}"))
         }
     };
-    Some((name.join(" "), (outcome, Duration::from_nanos(spec.run_time))))
+    Some((name, (outcome, Duration::from_nanos(spec.run_time))))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Starts the suite: ginkgo runs e2e.test, first the parallel tests and then, one at a time, the serial ones.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -10,7 +11,9 @@ use crate::list::Row;
 use crate::report::{self, Outcomes};
 
 /// The longest duration of a run, in ginkgo's format. After it, the suite reports the interrupted tests.
-const TIMEOUT: &str = "90m";
+const TIMEOUT: &str = "6h";
+/// Number of names in one argument, whose length the kernel limits.
+const NAMES_PER_FOCUS: usize = 200;
 /// The output of ginkgo, in the folder of a run.
 pub const LOG: &str = "e2e.log";
 /// Options for every cluster: the suite collects no logs from nodes and does not wait for system pods.
@@ -41,13 +44,12 @@ impl Suite<'_> {
         let _ = std::fs::remove_dir_all(&folder);
         std::fs::create_dir_all(&folder)?;
         let log = File::create(folder.join(LOG))?;
-        let names: Vec<String> = rows.iter().map(|row| regex::escape(&row.name)).collect();
         let mut ginkgo = self.ginkgo();
         ginkgo
             .args([format!("--procs={}", self.procs), format!("--timeout={TIMEOUT}")])
             .args(["--keep-going", "-v", "--no-color", "--silence-skips", "--json-report=report.json"])
             .arg(format!("--output-dir={}", folder.display()))
-            .arg(format!("--focus={}", names.join("|")))
+            .args(rows.chunks(NAMES_PER_FOCUS).map(focus))
             .arg(self.binaries.join("e2e.test"))
             .arg("--")
             .args(OPTIONS)
@@ -62,6 +64,16 @@ impl Suite<'_> {
             .with_context(|| format!("the suite's output is in {}", folder.display()))
     }
 
+    /// The names of all tests of the suite.
+    pub fn names(&self) -> Result<BTreeSet<String>> {
+        let folder = tempfile::tempdir()?;
+        let report = folder.path().join("report.json");
+        let mut list = Command::new(self.binaries.join("e2e.test"));
+        list.args(OPTIONS).arg("--ginkgo.dry-run").arg(format!("--ginkgo.json-report={}", report.display()));
+        list.stdout(Stdio::null()).stderr(Stdio::null()).status().context("e2e.test starts")?;
+        report::names(&report)
+    }
+
     fn ginkgo(&self) -> Command {
         let program = self.binaries.join("ginkgo");
         let Some(network) = &self.network else { return Command::new(program) };
@@ -69,4 +81,10 @@ impl Suite<'_> {
         enter.arg(format!("--net={}", network.display())).arg(program);
         enter
     }
+}
+
+/// The option that selects these tests. Ginkgo puts the name of the suite in front of theirs.
+fn focus(rows: &[&Row]) -> String {
+    let names: Vec<String> = rows.iter().map(|row| regex::escape(&row.name)).collect();
+    format!("--focus=^Kubernetes e2e suite (?:{})$", names.join("|"))
 }
