@@ -24,18 +24,14 @@ fn ledger_rows_name_a_test_or_a_reason() {
 fn finds_ledger_rows_without_evidence() {
     let row = |state, evidence| check(&format!("A behaviour.\t{state}\t{evidence}")).is_ok();
     assert!(row("present", "tests/tidy/ledger.rs finds_ledger_rows_without_evidence"));
-    assert!(row("untested", "tests/tidy/ledger.rs") && row("different", "A reason."));
-    assert!(!row("present", "tests/tidy/ledger.rs gone") && !row("untested", "tests/tidy/gone.rs"));
+    assert!(row("different", "A reason."));
+    assert!(!row("present", "tests/tidy/ledger.rs gone") && !row("untested", "tests/tidy/ledger.rs"));
     assert!(!row("missing", "") && !row("fixed", "A reason."));
 }
 
 fn check(row: &str) -> Result<(), String> {
     match *Vec::from_iter(row.split('\t')) {
         [_, "present", tests] => tests.split("; ").try_for_each(exists),
-        [_, "untested", sources] => match sources.split("; ").find(|source| !root().join(source).is_file()) {
-            Some(source) => Err(format!("names a file that does not exist: {source}")),
-            None => Ok(()),
-        },
         [_, "different" | "inapplicable" | "missing", reason] if !reason.is_empty() => Ok(()),
         _ => Err("needs three columns, a known state, and a test or a reason".to_owned()),
     }
