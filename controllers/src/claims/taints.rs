@@ -3,7 +3,6 @@
 //! Upstream: `pkg/controller/devicetainteviction`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use api_objects::tree::{list_at, str_at};
 use jiff::Timestamp;
@@ -83,8 +82,9 @@ impl Reconcile for Taints {
         let Some(at) = results.filter_map(|result| self.evict_at(result)).min() else {
             return Ok(Next::Change);
         };
-        if let Ok(pause) = Duration::try_from(at.duration_since(runtime::clock::now())) {
-            return Ok(Next::After(pause));
+        let left = at.duration_since(runtime::clock::now());
+        if left.is_positive() {
+            return Ok(Next::After(left.unsigned_abs()));
         }
         // A pod that cannot be deleted does not keep the others on the device.
         let mut evicted = Ok(());
