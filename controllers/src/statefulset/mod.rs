@@ -111,9 +111,8 @@ impl Reconcile for StatefulSets {
             self.set_written.forget(key);
             return Ok(Next::Change);
         };
-        // The garbage collector may have deleted the revisions of a set that is being deleted.
         let selector = set.spec.selector.as_ref().filter(|selector| !selector.is_empty());
-        let Some(selector) = selector.filter(|_| !set.metadata().deleting()) else { return Ok(Next::Change) };
+        let Some(selector) = selector else { return Ok(Next::Change) };
         let fresh = self.set_written.satisfied(key, &self.sets, now)
             && self.control.fresh(key, &self.pods, now)
             && self.history.fresh(key, now);
@@ -125,50 +124,76 @@ impl Reconcile for StatefulSets {
         let client = &self.control.client;
         let claimed = claim_members(client, kind, set.metadata(), selector, &self.pods, is_member).await?;
         let Some((owned, unclaimed)) = claimed else { return Ok(Next::Change) };
-        let tree = set.tree();
         let collisions = set.status.collision_count.unwrap_or(0);
+        if set.metadata().deleting() {
+            // The garbage collector may have deleted the revisions, and reading the history would create them again.
+            let names = (set.status.current_revision.as_str(), set.status.update_revision.as_str());
+            let plan = self.plan(&set, &owned, names, collisions, now);
+            self.report(&set, &plan).await?;
+            return Ok(next(&plan, now));
+        }
+        let tree = set.tree();
         let revisions = self.history.of(&tree, set.metadata(), selector, collisions).await?;
-        let plan = self.plan(&set, &owned, &revisions, now);
+        let update = revisions.newest();
+        let current = revisions.named(&set.status.current_revision).unwrap_or(update);
+        let names = (current.metadata.name.as_str(), update.metadata.name.as_str());
+        let plan = self.plan(&set, &owned, names, revisions.collisions, now);
         for (reason, text) in &plan.warnings {
             self.control.event(set.metadata(), Severity::Warning, reason, text.clone());
         }
         let failed = self.execute(&set, &tree, &revisions, &plan).await.err();
-        if set.status != plan.status {
-            let written = write_status(client, kind, tree, json!(plan.status)).await?;
-            if let Some(position) = written {
-                self.set_written.wrote(key, position, runtime::clock::now());
-            }
-        }
+        self.report(&set, &plan).await?;
         self.truncate_history(&set, &owned, &revisions, &plan).await?;
         if let Some(error) = failed.or(unclaimed) {
             return Err(error);
         }
-        Ok(match plan.wake_at {
-            _ if plan.waits_for_claim => Next::Retry,
-            Some(at) => Next::After(Duration::try_from(at.duration_since(now)).unwrap_or_default()),
-            None => Next::Change,
-        })
+        Ok(next(&plan, now))
+    }
+}
+
+fn next(plan: &Plan, now: Timestamp) -> Next {
+    match plan.wake_at {
+        _ if plan.waits_for_claim => Next::Retry,
+        Some(at) => Next::After(Duration::try_from(at.duration_since(now)).unwrap_or_default()),
+        None => Next::Change,
     }
 }
 
 impl StatefulSets {
-    fn plan(&self, set: &Set, owned: &[Arc<Pod>], revisions: &Revisions, now: Timestamp) -> Plan {
+    fn plan(
+        &self,
+        set: &Set,
+        owned: &[Arc<Pod>],
+        (current, update): (&str, &str),
+        collisions: i32,
+        now: Timestamp,
+    ) -> Plan {
         let namespace = &set.metadata().namespace;
         let claim = |name: &str| {
             let claim = self.claims.get(&Key::new(namespace.clone(), name))?;
             Some(claim.metadata().clone())
         };
-        let update = revisions.newest();
-        let current = revisions.named(&set.status.current_revision).unwrap_or(update);
         plan::plan(&View {
             set,
             pods: owned.iter().map(Arc::as_ref).collect(),
             claim: &claim,
-            current: &current.metadata.name,
-            update: &update.metadata.name,
-            collisions: revisions.collisions,
+            current,
+            update,
+            collisions,
             now,
         })
+    }
+
+    /// Writes the planned status if it differs.
+    async fn report(&self, set: &Set, plan: &Plan) -> Result<(), kube::Error> {
+        if set.status == plan.status {
+            return Ok(());
+        }
+        let (client, kind) = (&self.control.client, &resources::STATEFUL_SETS);
+        if let Some(position) = write_status(client, kind, set.tree(), json!(plan.status)).await? {
+            self.set_written.wrote(&set.metadata().key(), position, runtime::clock::now());
+        }
+        Ok(())
     }
 
     /// A failure delays only the later actions for the same ordinal, and the deletion of pods that still run.

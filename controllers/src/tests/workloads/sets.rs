@@ -33,6 +33,22 @@ async fn a_stateful_set_keeps_its_pods_and_reports_them_while_a_creation_fails()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_deleted_stateful_set_reports_its_pods_and_creates_nothing() {
+    let cluster = Cluster::start(Controller::StatefulSet, &[]);
+    cluster.put("statefulsets", "db", parallel_set(2));
+    pass(5).await;
+    assert_eq!(cluster.api.get("statefulsets", "db")["status"]["replicas"], 2);
+    cluster.put("statefulsets", "db", json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }));
+    pass(5).await;
+    cluster.api.delete(REVISIONS, &cluster.names(REVISIONS));
+    cluster.api.delete("pods", "db-0");
+    pass(5).await;
+    assert_eq!(cluster.api.get("statefulsets", "db")["status"]["replicas"], 1);
+    assert_eq!(cluster.names("pods"), "db-1");
+    assert_eq!(cluster.names(REVISIONS), "");
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_orphaned_revision_is_adopted_and_a_foreign_one_is_a_collision() {
     let cluster = Cluster::start(Controller::StatefulSet, &[]);
     cluster.put("statefulsets", "db", workload(0));
