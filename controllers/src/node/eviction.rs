@@ -11,6 +11,9 @@ use crate::views::Pod;
 use crate::views::node::Taint;
 use crate::views::pod::Toleration;
 
+/// The reason in the condition `DisruptionTarget` of an evicted pod.
+pub(crate) const REASON: &str = "DeletionByTaintManager";
+
 /// The planned evictions from one node, by uid of the pod.
 ///
 /// The time begins when this process sees the pod and the taint, as upstream. `timeAdded` of the taint is not used, because
@@ -24,6 +27,8 @@ struct Timer {
     limit: Duration,
     /// The generation of the pod from whose tolerations the limit is.
     generation: i64,
+    /// Whether the pod has been evicted. It may take long to end, and is marked only once.
+    is_done: bool,
 }
 
 impl Timer {
@@ -47,11 +52,13 @@ impl TolerationTimers {
     ) -> Option<Instant> {
         let evicting = taints.iter().filter(|taint| taint.effect == "NoExecute");
         let limit = evicting.filter_map(|taint| limit(taint, &pod.spec.tolerations)).min()?;
-        let new = Timer { start: now, limit, generation: pod.metadata.generation };
+        let new = Timer { start: now, limit, generation: pod.metadata.generation, is_done: false };
         let end = new.end()?;
         let timer = match before.0.get(&pod.metadata.uid) {
             // A toleration can be edited.
-            Some(old) if old.generation != new.generation => Timer { start: old.start, ..new },
+            Some(old) if old.generation != new.generation => {
+                Timer { start: old.start, is_done: old.is_done, ..new }
+            }
             Some(old) if old.end().is_some_and(|planned| planned <= end) => *old,
             _ => new,
         };
@@ -62,6 +69,20 @@ impl TolerationTimers {
     /// Lets the timers begin again that began before an outage ended.
     pub(crate) fn begin_after(&mut self, outage_ended: Instant) {
         self.0.values_mut().for_each(|timer| timer.start = outage_ended.max(timer.start));
+    }
+
+    /// Notes that the pod has been evicted.
+    pub(crate) fn finish(&mut self, pod: &Pod) {
+        if let Some(timer) = self.0.get_mut(&pod.metadata.uid) {
+            timer.is_done = true;
+        }
+    }
+
+    /// Whether the pod has been evicted and is being deleted. Its condition tells so after a change of the leader.
+    pub(crate) fn is_finished(&self, pod: &Pod) -> bool {
+        let is_marked = pod.condition("DisruptionTarget").is_some_and(|condition| condition.reason == REASON);
+        pod.metadata.deleting()
+            && (is_marked || self.0.get(&pod.metadata.uid).is_some_and(|timer| timer.is_done))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

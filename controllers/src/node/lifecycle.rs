@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use values::time;
 
-use super::eviction::TolerationTimers;
+use super::eviction::{self, TolerationTimers};
 use super::health::{self, Plan, Readiness, View};
 use super::ipam::Ipam;
 use super::zones::{self, NodeCount, Pace, Zones};
@@ -397,6 +397,8 @@ impl Lifecycle {
     }
 
     /// Evicts the pods whose tolerations have expired. Returns the time until the next one expires.
+    ///
+    /// A pod that is already being deleted also gets the condition, by which the failure policy of a Job excuses it.
     async fn evict(&self, node: &str, taints: &[Taint]) -> Result<Option<Duration>, kube::Error> {
         let mut before =
             self.waits.lock().unwrap_or_else(PoisonError::into_inner).remove(node).unwrap_or_default();
@@ -407,10 +409,11 @@ impl Lifecycle {
         let (pods, now) = (self.pods.group(&on_node(node)), Instant::now());
         let mut waits = TolerationTimers::default();
         let mut ends: Vec<(&Arc<Pod>, Instant)> = Vec::new();
-        for pod in pods.iter().filter(|pod| !pod.metadata.deleting()) {
+        for pod in &pods {
             match waits.evict_at(&before, taints, pod, now) {
+                Some(_) if waits.is_finished(pod) => {}
                 Some(at) => ends.push((pod, at)),
-                None if before.contains(pod) => {
+                None if before.contains(pod) && !pod.metadata.deleting() => {
                     self.taint_event(pod, format!("Cancelling deletion of Pod {}", pod.metadata.key()));
                 }
                 None => {}
@@ -419,11 +422,11 @@ impl Lifecycle {
         if waits.is_empty() && ends.is_empty() {
             return Ok(None);
         }
-        self.waits.lock().unwrap_or_else(PoisonError::into_inner).insert(node.to_owned(), waits);
         let mut outcome = Ok(());
         for (pod, due) in ends.iter().filter(|(_, at)| *at <= now) {
-            outcome = outcome.and(self.evict_one(pod, *due).await);
+            outcome = outcome.and(self.evict_one(pod, *due).await.map(|()| waits.finish(pod)));
         }
+        self.waits.lock().unwrap_or_else(PoisonError::into_inner).insert(node.to_owned(), waits);
         outcome?;
         Ok(ends.into_iter().filter(|(_, at)| *at > now).map(|(_, at)| at - now).min())
     }
@@ -435,11 +438,14 @@ impl Lifecycle {
             "type": "DisruptionTarget",
             "status": "True",
             "observedGeneration": pod.metadata.generation,
-            "reason": "DeletionByTaintManager",
+            "reason": eviction::REASON,
             "message": "Taint manager: deleting due to NoExecute taint",
             "lastTransitionTime": time::format(runtime::clock::now()),
         });
         self.patch_pod(pod, json!({ "uid": pod.metadata.uid }), condition).await?;
+        if pod.metadata.deleting() {
+            return Ok(());
+        }
         let options = DeleteOptions::of(&pod.metadata.uid);
         match self.client.delete(&resources::PODS, &key.namespace, &key.name, &options).await {
             Err(error) if failure::is_not_found(&error) => return Ok(()),

@@ -130,6 +130,22 @@ async fn a_pod_that_is_bound_to_a_tainted_node_is_evicted_and_counted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_terminating_pod_on_a_tainted_node_is_marked_once() {
+    let api = Api::new();
+    add_node(&api, "n");
+    api.merge("nodes", "n", json!({ "spec": { "taints": [{ "key": "own", "effect": "NoExecute" }] } }));
+    api.merge("pods", "p", json!({ "metadata": { "deletionTimestamp": PAST }, "spec": { "nodeName": "n" } }));
+    let _spy = Spy::lead(&api, only(&[NodeLifecycle]));
+    pass(5).await;
+    let reason = || api.get("pods", "p")["status"]["conditions"][0]["reason"].clone();
+    assert_eq!(reason(), "DeletionByTaintManager");
+    let condition = json!({ "type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet" });
+    api.merge("pods", "p", json!({ "status": { "conditions": [condition] } }));
+    pass(5).await;
+    assert_eq!(reason(), "TerminationByKubelet");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_health_of_zones_and_the_removal_of_a_node_are_reported() {
     let api = Api::new();
     report(&api, "good", "True", PAST);
