@@ -249,6 +249,15 @@ pub(crate) fn validate_field_manager(manager: &str, path: &Path) -> Errors {
 
 /// Drops owner references that repeat an earlier one, and returns the warning for the client.
 pub fn dedup_owners(obj: &mut Value) -> Option<String> {
+    without_repeated_owners(obj, "")
+}
+
+/// Like [`dedup_owners`], for the result of a patch or of mutating admission.
+pub fn dedup_admitted_owners(obj: &mut Value) -> Option<String> {
+    without_repeated_owners(obj, " after mutating admission happens")
+}
+
+fn without_repeated_owners(obj: &mut Value, when: &str) -> Option<String> {
     let owners = list_at(obj, "metadata.ownerReferences");
     if owners.len() < 2 {
         return None;
@@ -266,7 +275,7 @@ pub fn dedup_owners(obj: &mut Value) -> Option<String> {
         return None;
     }
     let warning = format!(
-        ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
+        ".metadata.ownerReferences contains duplicate entries{when}; API server dedups owner references in 1.20+, and may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
         repeated.join(", ")
     );
     set(obj, "metadata.ownerReferences", Value::Array(kept));

@@ -3,7 +3,7 @@
 
 use super::body::{ExpectedKind, json_type};
 use super::update::{self, UpdatedObject};
-use super::{WriteOutcome, create, owners};
+use super::{WriteOutcome, create};
 use crate::handlers::registry::propose::ATTEMPTS_MAX;
 use crate::resources::catalog::Kind;
 use crate::resources::clock;
@@ -35,7 +35,6 @@ pub(super) async fn apply(
             let mut tree = config.apply(context, kind, sub, options, old)?;
             create::check_namespace(context, kind, &mut tree)?;
             update::check_name(context, &tree)?;
-            owners::deduplicate(context, &mut tree);
             Ok(UpdatedObject { has_managers: true, ..UpdatedObject::from_patch(tree, old) })
         })
         .await;
@@ -132,7 +131,6 @@ impl Config {
         create::check_namespace(context, kind, &mut tree)?;
         update::check_name(context, &tree)?;
         tree::remove(&mut tree, "metadata.resourceVersion");
-        owners::deduplicate(context, &mut tree);
         Ok(tree)
     }
 

@@ -147,6 +147,7 @@ async fn attempt(
     let mut review = Review::new(context, kind, sub, operation, &view, dry_run, &mut effects);
     require_definition(&mut review, &tree)?;
     admission::mutate(&mut review, &mut tree, None)?;
+    owners::deduplicate_admitted(context, &mut tree);
     identity.give(context, &mut tree);
     write::prepare_create(&*kind.strategy, context.catalog.gates, &mut tree);
     if !context.empties.had_labels() {

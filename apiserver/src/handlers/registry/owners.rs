@@ -8,3 +8,8 @@ use schema::Tree;
 pub(super) fn deduplicate(context: &Context, object: &mut Tree) {
     meta::dedup_owners(object).into_iter().for_each(|text| context.warnings.add(text));
 }
+
+/// Removes the duplicates that a patch or mutating admission has added.
+pub(super) fn deduplicate_admitted(context: &Context, object: &mut Tree) {
+    meta::dedup_admitted_owners(object).into_iter().for_each(|text| context.warnings.add(text));
+}

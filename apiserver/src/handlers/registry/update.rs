@@ -69,6 +69,10 @@ async fn create_on_update(
     if !uid.is_empty() {
         return Err(other_uid(context, kind, &uid, ""));
     }
+    let revision = tree::str_at(&wanted, "metadata.resourceVersion");
+    if !revision.is_empty() {
+        parse_uint(revision).map_err(ApiError::Plain)?;
+    }
     tree::remove(&mut wanted, "metadata.resourceVersion");
     check_may_create(context, kind, "")?;
     create::create_tree(context, kind, wanted, options).await
@@ -271,6 +275,7 @@ impl Update<'_> {
         let (operation, dry_run) = (Operation::Update, self.options.dry_run);
         let mut review = Review::new(context, kind, self.sub, operation, view, dry_run, effects);
         admission::mutate(&mut review, &mut wanted, Some(&self.old))?;
+        owners::deduplicate_admitted(context, &mut wanted);
         write::prepare_update(&*kind.strategy, context.catalog.gates, self.sub, &mut wanted, &self.old);
         let now = clock::seconds(context.now);
         kind.strategy.stamp(self.sub, &mut wanted, Some(&self.old), &now);
