@@ -7,8 +7,10 @@ use serde_json::json;
 
 use crate::{Object, Tree};
 
-/// The definition of a patch body. It is not in the tables, because it does not belong to an object.
-pub(super) const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
+/// The package of the definitions that all groups share.
+pub(super) const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
+/// The definition of the response of `/version`.
+pub(super) const VERSION_INFO: &str = "io.k8s.apimachinery.pkg.version.Info";
 
 /// Returns the schemas of the definitions in `wanted` and of all definitions that they refer to.
 pub(super) fn closure(wanted: Vec<String>) -> Object {
@@ -20,8 +22,7 @@ pub(super) fn closure(wanted: Vec<String>) -> Object {
         if !seen.insert(name.clone()) {
             continue;
         }
-        let schema =
-            if name == PATCH { json!({"type": "object"}) } else { schema(&name, &descriptions, &mut open) };
+        let schema = schema(&name, &descriptions, &mut open);
         schemas.insert(name, schema);
     }
     schemas
@@ -29,7 +30,7 @@ pub(super) fn closure(wanted: Vec<String>) -> Object {
 
 fn schema(name: &str, descriptions: &Descriptions, reached: &mut Vec<String>) -> Tree {
     let mut rows = tables::definition(name);
-    let Some(own) = rows.next() else { return json!({"type": "object"}) };
+    let Some(own) = rows.next() else { return of_root_path(name, reached) };
     let mut schema = typed(own.ty, reached);
     let mut properties = Object::new();
     let mut required = Vec::new();
@@ -37,10 +38,10 @@ fn schema(name: &str, descriptions: &Descriptions, reached: &mut Vec<String>) ->
         if row.required {
             required.push(Tree::from(row.name));
         }
-        let description = descriptions.of(name, row.name);
+        let description = of_list(name, row.name).or_else(|| descriptions.of(name, row.name));
         properties.insert(row.name.to_owned(), property(row, description, reached));
     }
-    if let Some(description) = descriptions.of(name, own.name) {
+    if let Some(description) = of_list(name, own.name).or_else(|| descriptions.of(name, own.name)) {
         schema.insert("description".to_owned(), description.into());
     }
     if !properties.is_empty() {
@@ -51,6 +52,53 @@ fn schema(name: &str, descriptions: &Descriptions, reached: &mut Vec<String>) ->
     }
     extend(&mut schema, own.extensions);
     Tree::Object(schema)
+}
+
+/// Describes the list of a resource, or its items, with the names of the resource.
+fn of_list(definition: &str, field: &str) -> Option<String> {
+    let kind = definition.rsplit_once('.')?.1.strip_suffix("List")?;
+    let resource = tables::resources().iter().find(|resource| resource.kind == kind)?;
+    match field {
+        "-" => Some(format!("A list of {kind} objects.")),
+        "items" => Some(format!("List of {}.", resource.plural)),
+        _ => None,
+    }
+}
+
+/// The schemas of the responses of `/version`, `/api` and `/apis`. The tables have only the definitions that groups use.
+fn of_root_path(name: &str, reached: &mut Vec<String>) -> Tree {
+    let short = name.strip_prefix(META).unwrap_or(name);
+    let addresses = format!("[]{META}.ServerAddressByClientCIDR");
+    let groups = format!("[]{META}.APIGroup");
+    let (description, required, optional): (_, Vec<(&str, &str)>, _) = match short {
+        ".APIGroupList" => ("The groups of the API.", vec![("groups", &groups)], "apiVersion kind"),
+        ".APIVersions" => (
+            "The versions of the core group.",
+            vec![("versions", "[]string"), ("serverAddressByClientCIDRs", &addresses)],
+            "apiVersion kind",
+        ),
+        VERSION_INFO => (
+            "The version of the server, and how it was built.",
+            texts("major minor gitVersion gitCommit gitTreeState buildDate goVersion compiler platform")
+                .collect(),
+            "emulationMajor emulationMinor minCompatibilityMajor minCompatibilityMinor",
+        ),
+        _ => return json!({"type": "object"}),
+    };
+    let names: Vec<&str> = required.iter().map(|(field, _)| *field).collect();
+    let mut schema = json!({"type": "object", "description": description, "required": names});
+    for (field, ty) in required.into_iter().chain(texts(optional)) {
+        schema["properties"][field] = Tree::Object(typed(ty, reached));
+    }
+    if let Some(own) = short.strip_prefix('.') {
+        schema["x-kubernetes-group-version-kind"] = json!([kind(&format!("v1/{own}"))]);
+    }
+    schema
+}
+
+/// Fields of the type string.
+fn texts(names: &str) -> impl Iterator<Item = (&str, &str)> {
+    names.split(' ').map(|name| (name, "string"))
 }
 
 fn property(row: FieldRow, description: Option<String>, reached: &mut Vec<String>) -> Tree {

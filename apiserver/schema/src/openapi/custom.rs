@@ -7,14 +7,12 @@ use std::sync::LazyLock;
 use k8s::tables::Descriptions;
 use serde_json::json;
 
-use super::components::{self, reference};
-use super::operations::{self, COLLECTION, ITEM, Subject};
+use super::components::{self, META, reference};
+use super::operations::Subject;
 use super::v2;
 use crate::{Object, Tree};
 
-const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 const SCALE: &str = "io.k8s.api.autoscaling.v1.Scale";
-const VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
 /// The descriptions of the fields that every object has.
 static TEXTS: LazyLock<MetaDescriptions> = LazyLock::new(|| {
@@ -110,32 +108,27 @@ fn gvk(resource: &CustomResource<'_>, kind: &str) -> Tree {
 }
 
 fn paths(resource: &CustomResource<'_>, one: &str, list: &str, paths: &mut Object, wanted: &mut Vec<String>) {
-    let base = format!("/apis/{}/{}", resource.group, resource.version);
-    let place = if resource.namespaced { format!("{base}/namespaces/{{namespace}}") } else { base.clone() };
-    let collection = format!("{place}/{}", resource.plural);
-    let item = format!("{collection}/{{name}}");
-    let subject = |definition, suffix: String| Subject {
-        place: (resource.group, resource.version),
-        kind: (resource.group, resource.version, resource.kind),
-        definition: Some(definition),
+    let CustomResource { group, version, plural, kind, .. } = *resource;
+    let subject = Subject {
+        group,
+        version,
+        plural,
+        kind,
+        is_namespaced: resource.namespaced,
+        subresource: "",
+        verbs: &["create", "delete", "deletecollection", "get", "list", "patch", "update"],
+        body_kind: (group, version, kind),
+        definition: Some(one),
         list: Some(list),
-        suffix,
         is_custom: true,
     };
-    let object = subject(one, resource.kind.to_owned());
-    operations::insert(paths, collection, &COLLECTION, &VERBS, &object, wanted);
-    operations::insert(paths, item.clone(), &ITEM, &VERBS, &object, wanted);
-    if resource.namespaced {
-        let everywhere = format!("{base}/{}", resource.plural);
-        operations::insert(paths, everywhere, &COLLECTION[..1], &VERBS, &object, wanted);
-    }
+    subject.add_to(paths, wanted);
+    let verbs = &["get", "patch", "update"];
     if resource.status {
-        let status = subject(one, format!("{}Status", resource.kind));
-        operations::insert(paths, format!("{item}/status"), &ITEM[..3], &VERBS, &status, wanted);
+        Subject { subresource: "status", verbs, ..subject }.add_to(paths, wanted);
     }
     if resource.scale {
-        let scale = subject(SCALE, format!("{}Scale", resource.kind));
-        operations::insert(paths, format!("{item}/scale"), &ITEM[..3], &VERBS, &scale, wanted);
+        Subject { subresource: "scale", verbs, definition: Some(SCALE), ..subject }.add_to(paths, wanted);
     }
 }
 
@@ -257,7 +250,7 @@ mod tests {
 
     #[test]
     fn version_3_has_the_schema_of_the_definition() {
-        let mut document = super::super::document(&[]);
+        let mut document = super::super::document(&[], &[]);
         add(&mut document, std::iter::once(widget()));
         let schemas = &document["components"]["schemas"];
         let spec = &schemas["com.example.v1.Widget"]["properties"]["spec"]["properties"];
@@ -301,7 +294,7 @@ mod tests {
     /// `kubectl explain` shows them.
     #[test]
     fn common_fields_have_the_descriptions_of_built_in_kinds() {
-        let mut document = super::super::document(&[]);
+        let mut document = super::super::document(&[], &[]);
         add(&mut document, std::iter::once(widget()));
         let schemas = &document["components"]["schemas"];
         let starts = |kind: &str, field: &str, start: &str| {

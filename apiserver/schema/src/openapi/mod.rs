@@ -11,6 +11,8 @@ mod components;
 pub mod custom;
 pub mod gnostic;
 mod operations;
+mod parameters;
+mod plain;
 pub mod v2;
 
 use std::fmt::Write as _;
@@ -19,46 +21,32 @@ use k8s::tables::Resource;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use crate::{Object, Tree};
+use crate::Tree;
 
-/// Returns the OpenAPI v3 document of a group version with these resources.
-pub fn document(resources: &[&Resource]) -> Tree {
-    let mut paths = Object::new();
+/// Returns the OpenAPI v3 document with these resources, and with the paths in `plain`, which belong to no resource and end
+/// with a slash.
+pub fn document(resources: &[&Resource], plain: &[&str]) -> Tree {
     let mut wanted = Vec::new();
+    let mut paths = plain::paths(plain, &mut wanted);
     for resource in resources {
         operations::paths(resource, &mut paths, &mut wanted);
     }
-    json!({
-        "openapi": "3.0.0",
-        "info": {"title": "Kubernetes", "version": "unversioned"},
-        "paths": paths,
-        "components": {
-            "schemas": components::closure(wanted),
-            "securitySchemes": {
-                "BearerToken": {
-                    "type": "apiKey", "name": "authorization", "in": "header", "description": "Bearer Token authentication",
-                },
-            },
-        },
-    })
+    let mut document =
+        json!({"openapi": "3.0.0", "info": info(), "components": {"securitySchemes": security()}});
+    // The macro would copy these large parts.
+    document["paths"] = Tree::Object(paths);
+    document["components"]["schemas"] = Tree::Object(components::closure(wanted));
+    document
 }
 
-/// Returns the document for paths without a resource, such as `/version` and discovery. Each of them supports GET.
-pub fn plain_document(paths: &[&str]) -> Tree {
-    json!({
-        "openapi": "3.0.0",
-        "info": {"title": "Kubernetes", "version": "unversioned"},
-        "paths": plain_paths(paths),
-        "components": {},
-    })
+fn info() -> Tree {
+    json!({"title": "Kubernetes", "version": format!("{}.{}", k8s::version::MAJOR, k8s::version::MINOR)})
 }
 
-fn plain_paths(paths: &[&str]) -> Object {
-    let written = |path: &&str| {
-        let get = json!({"get": {"responses": {"200": {"description": "OK"}, "401": {"description": "Unauthorized"}}}});
-        ((*path).to_owned(), get)
-    };
-    values::object(paths.iter().map(written))
+fn security() -> Tree {
+    json!({"BearerToken": {
+        "type": "apiKey", "name": "authorization", "in": "header", "description": "Bearer Token authentication",
+    }})
 }
 
 /// Returns the hash that identifies a document in the index. It changes with the program, with the served resources and with
@@ -85,7 +73,7 @@ mod tests {
     use k8s::tables::resource;
 
     fn apps() -> Tree {
-        document(&[resource("apps", "v1", "deployments").expect("served")])
+        document(&[resource("apps", "v1", "deployments").expect("served")], &["/apis/apps/v1/"])
     }
 
     #[test]

@@ -1,294 +1,333 @@
-//! The paths of a resource, with their operations, parameters and bodies.
+//! The paths of a resource, with their operations, parameters and bodies. Generators of clients take the name, the
+//! arguments and the result of each method from them, so these are upstream's, in upstream's order.
 //!
 //! Upstream: `k8s.io/apiserver/pkg/endpoints`.
 
-use k8s::tables::{self, Resource, Subresource};
+use std::collections::BTreeSet;
+
+use k8s::tables::{self, Resource};
 use serde_json::json;
 
-use super::components::{PATCH, reference};
+use super::components::{META, reference};
+use super::parameters::Parameter;
 use crate::{Object, Tree};
 
-/// An operation of the API. It exists if the resource supports its verb.
-pub(super) struct Operation {
-    method: &'static str,
-    /// The verb in the operation's id.
-    word: &'static str,
-    /// The value of `x-kubernetes-action`.
-    action: &'static str,
-    verb: &'static str,
-    parameters: &'static [(&'static str, &'static str)],
-    body: Body,
-}
-
+/// An operation of the API.
 #[derive(Clone, Copy, PartialEq)]
-enum Body {
-    None,
-    Object,
+enum Operation {
+    List,
+    Create,
+    DeleteCollection,
+    Get,
+    Update,
     Patch,
-    Options,
+    Delete,
+    /// A watch of a collection at its deprecated path.
+    WatchList,
+    /// A watch of one object at its deprecated path.
+    Watch,
+    Log,
+    /// A request with this method that the server passes on.
+    Connect(&'static str),
 }
 
-const WRITE: &[(&str, &str)] =
-    &[("dryRun", "string"), ("fieldManager", "string"), ("fieldValidation", "string")];
-const PATCHING: &[(&str, &str)] =
-    &[("dryRun", "string"), ("fieldManager", "string"), ("fieldValidation", "string"), ("force", "boolean")];
-const DELETING: &[(&str, &str)] = &[
-    ("dryRun", "string"),
-    ("gracePeriodSeconds", "integer"),
-    ("ignoreStoreReadErrorWithClusterBreakingPotential", "boolean"),
-    ("orphanDependents", "boolean"),
-    ("propagationPolicy", "string"),
+use Operation::{Connect, Create, Delete, DeleteCollection, Get, List, Log, Patch, Update, Watch, WatchList};
+
+const WRITING: &str = "dryRun fieldManager fieldValidation";
+const DELETING: &str = "dryRun gracePeriodSeconds ignoreStoreReadErrorWithClusterBreakingPotential orphanDependents propagationPolicy";
+const SELECTING: &str = "continue fieldSelector labelSelector limit resourceVersion resourceVersionMatch \
+    sendInitialEvents shardSelector timeoutSeconds";
+const WATCHING: &str = "allowWatchBookmarks watch";
+const LOGGING: &str = "container follow insecureSkipTLSVerifyBackend limitBytes previous sinceSeconds stream tailLines timestamps";
+const ATTACHING: &str = "container stderr stdin stdout tty";
+const PROXIED: [&str; 7] = ["get", "put", "post", "delete", "options", "head", "patch"];
+
+/// The media types of responses. A generated client prefers the first one that an operation has.
+pub(super) const MEDIA_TYPES: [&str; 6] = [
+    "text/plain",
+    "application/json",
+    "application/yaml",
+    "application/vnd.kubernetes.protobuf",
+    "application/json;stream=watch",
+    "application/vnd.kubernetes.protobuf;stream=watch",
 ];
-const LISTING: &[(&str, &str)] = &[
-    ("allowWatchBookmarks", "boolean"),
-    ("continue", "string"),
-    ("fieldSelector", "string"),
-    ("labelSelector", "string"),
-    ("limit", "integer"),
-    ("resourceVersion", "string"),
-    ("resourceVersionMatch", "string"),
-    ("sendInitialEvents", "boolean"),
-    ("timeoutSeconds", "integer"),
-    ("watch", "boolean"),
-];
-const PATCH_TYPES: [&str; 4] = [
-    "application/apply-patch+yaml",
+/// The media types of patches, in the order of that preference.
+pub(super) const PATCH_TYPES: [&str; 4] = [
     "application/json-patch+json",
     "application/merge-patch+json",
     "application/strategic-merge-patch+json",
+    "application/apply-patch+yaml",
 ];
-const MEDIA_TYPES: [&str; 3] =
-    ["application/json", "application/vnd.kubernetes.protobuf", "application/yaml"];
-const CUSTOM_MEDIA_TYPES: [&str; 2] = ["application/json", "application/yaml"];
-const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
-const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
+const CUSTOM_PATCH_TYPES: [&str; 3] = [PATCH_TYPES[0], PATCH_TYPES[1], PATCH_TYPES[3]];
 
-pub(super) const COLLECTION: [Operation; 3] = [
-    Operation {
-        method: "get",
-        word: "list",
-        action: "list",
-        verb: "list",
-        parameters: LISTING,
-        body: Body::None,
-    },
-    Operation {
-        method: "post",
-        word: "create",
-        action: "post",
-        verb: "create",
-        parameters: WRITE,
-        body: Body::Object,
-    },
-    Operation {
-        method: "delete",
-        word: "delete",
-        action: "deletecollection",
-        verb: "deletecollection",
-        parameters: DELETING,
-        body: Body::Options,
-    },
-];
-pub(super) const ITEM: [Operation; 4] = [
-    Operation { method: "get", word: "read", action: "get", verb: "get", parameters: &[], body: Body::None },
-    Operation {
-        method: "put",
-        word: "replace",
-        action: "put",
-        verb: "update",
-        parameters: WRITE,
-        body: Body::Object,
-    },
-    Operation {
-        method: "patch",
-        word: "patch",
-        action: "patch",
-        verb: "patch",
-        parameters: PATCHING,
-        body: Body::Patch,
-    },
-    Operation {
-        method: "delete",
-        word: "delete",
-        action: "delete",
-        verb: "delete",
-        parameters: DELETING,
-        body: Body::Options,
-    },
-];
-/// The operation of a subresource that supports only POST (binding, eviction, token).
-const POSTED: Operation = Operation {
-    method: "post",
-    word: "create",
-    action: "post",
-    verb: "create",
-    parameters: WRITE,
-    body: Body::Object,
-};
+/// The built-in resources whose deletion is described as returning the object instead of a Status.
+const RETURNED_WHEN_DELETED: &str = "csidrivers csinodes deviceclasses persistentvolumeclaims persistentvolumes pods \
+    podtemplates resourceclaims resourceclaimtemplates resourcequotas resourceslices serviceaccounts services \
+    storageclasses volumeattachments volumeattributesclasses";
 
-/// The object of an operation.
+/// A resource or one of its subresources.
+#[derive(Clone, Copy)]
 pub(super) struct Subject<'a> {
-    /// The group and the version of the resource.
-    pub(super) place: (&'a str, &'a str),
+    pub(super) group: &'a str,
+    pub(super) version: &'a str,
+    pub(super) plural: &'a str,
+    pub(super) kind: &'a str,
+    pub(super) is_namespaced: bool,
+    /// Empty for the resource itself.
+    pub(super) subresource: &'a str,
+    pub(super) verbs: &'a [&'a str],
     /// The group, the version and the kind of the object in the body.
-    pub(super) kind: (&'a str, &'a str, &'a str),
+    pub(super) body_kind: (&'a str, &'a str, &'a str),
     pub(super) definition: Option<&'a str>,
     pub(super) list: Option<&'a str>,
-    /// The kind and the subresource in the operation's id: `DeploymentScale`.
-    pub(super) suffix: String,
-    /// Custom resources have neither protobuf nor strategic merge patches.
+    /// Custom resources have neither protobuf, strategic merge patches nor the deprecated paths of watches.
     pub(super) is_custom: bool,
 }
 
-/// Adds the paths of a resource and its subresources. The definitions that they use are added to `wanted`.
+/// Adds the paths of a built-in resource and its subresources. The definitions that they use are added to `wanted`.
 pub(super) fn paths(resource: &Resource, paths: &mut Object, wanted: &mut Vec<String>) {
-    let root = if resource.group.is_empty() { "/api" } else { "/apis" };
-    let base = format!("{root}/{}", resource.api_version());
-    let place = if resource.namespaced() { format!("{base}/namespaces/{{namespace}}") } else { base.clone() };
-    let collection = format!("{place}/{}", resource.plural);
-    let item = format!("{collection}/{{name}}");
+    let Resource { group, version, plural, kind, .. } = *resource;
     let subject = Subject {
-        place: (resource.group, resource.version),
-        kind: (resource.group, resource.version, resource.kind),
-        definition: tables::definition_of_kind(resource.group, resource.version, resource.kind),
-        list: tables::definition_of_kind(resource.group, resource.version, &format!("{}List", resource.kind)),
-        suffix: resource.kind.to_owned(),
+        group,
+        version,
+        plural,
+        kind,
+        is_namespaced: resource.namespaced(),
+        subresource: "",
+        verbs: &resource.verbs,
+        body_kind: (group, version, kind),
+        definition: tables::definition_of_kind(group, version, kind),
+        list: tables::definition_of_kind(group, version, &format!("{kind}List")),
         is_custom: false,
     };
-    insert(paths, collection, &COLLECTION, &resource.verbs, &subject, wanted);
-    insert(paths, item.clone(), &ITEM, &resource.verbs, &subject, wanted);
-    if resource.namespaced() {
-        insert(
-            paths,
-            format!("{base}/{}", resource.plural),
-            &COLLECTION[..1],
-            &resource.verbs,
-            &subject,
-            wanted,
-        );
-    }
-    for subresource in &resource.subresources {
-        let subject = of_subresource(resource, subresource);
-        let path = format!("{item}/{}", subresource.name);
-        insert(paths, path.clone(), &ITEM[..3], &subresource.verbs, &subject, wanted);
-        insert(paths, path, std::slice::from_ref(&POSTED), &subresource.verbs, &subject, wanted);
+    subject.add_to(paths, wanted);
+    for sub in &resource.subresources {
+        let body_kind = (sub.group, sub.version, sub.kind);
+        let definition = tables::definition_of_kind(sub.group, sub.version, sub.kind);
+        Subject { subresource: sub.name, verbs: &sub.verbs, body_kind, definition, ..subject }
+            .add_to(paths, wanted);
     }
 }
 
-fn of_subresource<'a>(resource: &'a Resource, subresource: &'a Subresource) -> Subject<'a> {
-    let mut letters = subresource.name.chars();
-    let word: String = letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect();
-    Subject {
-        place: (resource.group, resource.version),
-        kind: (subresource.group, subresource.version, subresource.kind),
-        definition: tables::definition_of_kind(subresource.group, subresource.version, subresource.kind),
-        list: None,
-        suffix: format!("{}{word}", resource.kind),
-        is_custom: false,
+impl Subject<'_> {
+    /// Adds the paths, and the definitions that they use.
+    pub(super) fn add_to(&self, paths: &mut Object, wanted: &mut Vec<String>) {
+        let root = if self.group.is_empty() { "/api".to_owned() } else { format!("/apis/{}", self.group) };
+        for (rest, mut operations) in self.routes() {
+            operations.retain(|operation| operation.verb().is_none_or(|verb| self.verbs.contains(&verb)));
+            if !operations.is_empty() {
+                let path = format!("{root}/{}/{rest}", self.version);
+                let item = self.path_item(&path, &operations, wanted);
+                paths.insert(path, item);
+            }
+        }
+    }
+
+    /// The paths below the group version, with the operations that they have if the verbs allow them.
+    fn routes(&self) -> Vec<(String, Vec<Operation>)> {
+        let (plural, subresource) = (self.plural, self.subresource);
+        let collection =
+            if self.is_namespaced { format!("namespaces/{{namespace}}/{plural}") } else { plural.to_owned() };
+        let item = format!("{collection}/{{name}}");
+        let below = format!("{item}/{subresource}");
+        match subresource {
+            "" => {}
+            "log" => return vec![(below, vec![Log])],
+            "attach" | "exec" | "portforward" => return vec![(below, vec![Connect("get"), Connect("post")])],
+            "proxy" => {
+                return [format!("{below}/{{path}}"), below]
+                    .map(|path| (path, PROXIED.map(Connect).into()))
+                    .into();
+            }
+            _ => return vec![(below, vec![Get, Update, Patch, Create])],
+        }
+        let mut routes = Vec::new();
+        if !self.is_custom {
+            routes.push((format!("watch/{collection}"), vec![WatchList]));
+            routes.push((format!("watch/{item}"), vec![Watch]));
+            routes.extend(self.is_namespaced.then(|| (format!("watch/{plural}"), vec![WatchList])));
+        }
+        routes.extend(self.is_namespaced.then(|| (plural.to_owned(), vec![List])));
+        routes.push((collection, vec![List, Create, DeleteCollection]));
+        routes.push((item, vec![Get, Update, Patch, Delete]));
+        routes
+    }
+
+    /// The parameters that all operations of a path have belong to the path.
+    fn path_item(&self, path: &str, operations: &[Operation], wanted: &mut Vec<String>) -> Tree {
+        let each: Vec<BTreeSet<Parameter<'_>>> = operations.iter().map(|one| self.query(*one)).collect();
+        let mut shared = each[0].clone();
+        shared.retain(|parameter| each.iter().all(|other| other.contains(parameter)));
+        let mut item = Object::new();
+        for (operation, query) in operations.iter().zip(&each) {
+            let mut written = self.operation(*operation, path, wanted);
+            if query.len() > shared.len() {
+                written["parameters"] = query.difference(&shared).map(|own| own.tree()).collect();
+            }
+            item.insert(operation.words()[0].to_owned(), written);
+        }
+        let names = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+        shared.extend(names.map(|name| Parameter { name, is_in_query: false }));
+        item.insert("parameters".to_owned(), shared.into_iter().map(Parameter::tree).collect());
+        Tree::Object(item)
+    }
+
+    fn query(&self, operation: Operation) -> BTreeSet<Parameter<'static>> {
+        let lists: &[&'static str] = match (operation, self.subresource) {
+            (List | WatchList | Watch, _) => &[SELECTING, WATCHING],
+            (DeleteCollection, _) if self.is_custom => &[SELECTING, WATCHING],
+            (DeleteCollection, _) => &[SELECTING, DELETING],
+            (Get, _) if self.is_custom => &["resourceVersion"],
+            (Get, _) => &[],
+            (Create | Update, _) => &[WRITING],
+            (Patch, _) => &[WRITING, "force"],
+            (Delete, _) => &[DELETING],
+            (Log, _) => &[LOGGING],
+            (Connect(_), "attach") => &[ATTACHING],
+            (Connect(_), "exec") => &[ATTACHING, "command"],
+            (Connect(_), "portforward") => &["ports"],
+            (Connect(_), _) => &["path"],
+        };
+        let pretty = (!matches!(operation, Connect(_))).then_some("pretty");
+        let names = lists.iter().flat_map(|list| list.split(' ')).chain(pretty);
+        names.map(|name| Parameter { name, is_in_query: true }).collect()
+    }
+
+    fn operation(&self, operation: Operation, path: &str, wanted: &mut Vec<String>) -> Tree {
+        let (group, version, kind) = self.body_kind;
+        let mut written = json!({
+            "description": self.description(operation),
+            "operationId": self.operation_id(operation, path),
+            "responses": self.responses(operation, wanted),
+            "tags": [tag(self.group, self.version)],
+            "x-kubernetes-action": operation.words()[2],
+            "x-kubernetes-group-version-kind": {"group": group, "version": version, "kind": kind},
+        });
+        let types: &[&str] = if self.is_custom { &MEDIA_TYPES[1..3] } else { &["*/*"] };
+        let patches: &[&str] = if self.is_custom { &CUSTOM_PATCH_TYPES } else { &PATCH_TYPES };
+        written["requestBody"] = match operation {
+            Create | Update => json!({"content": content(types, self.definition, wanted), "required": true}),
+            Patch => {
+                json!({"content": content(patches, Some(&format!("{META}.Patch")), wanted), "required": true})
+            }
+            DeleteCollection if self.is_custom => return written,
+            Delete | DeleteCollection => {
+                json!({"content": content(types, Some(&format!("{META}.DeleteOptions")), wanted)})
+            }
+            _ => return written,
+        };
+        written
+    }
+
+    fn responses(&self, operation: Operation, wanted: &mut Vec<String>) -> Tree {
+        let (status, event) = (format!("{META}.Status"), format!("{META}.WatchEvent"));
+        let is_returned = || RETURNED_WHEN_DELETED.split(' ').any(|plural| plural == self.plural);
+        let definition = match operation {
+            List => self.list.or(self.definition),
+            Delete if !self.is_custom && is_returned() => self.definition,
+            Delete | DeleteCollection => Some(status.as_str()),
+            WatchList | Watch => Some(event.as_str()),
+            Log | Connect(_) => None,
+            Create | Get | Update | Patch => self.definition,
+        };
+        let types: &[&str] = match operation {
+            _ if self.is_custom => &MEDIA_TYPES[1..3],
+            List | WatchList | Watch => &MEDIA_TYPES[1..],
+            Log => &MEDIA_TYPES[..4],
+            Connect(_) => &["*/*"],
+            _ => &MEDIA_TYPES[1..4],
+        };
+        let (created, accepted) = (("201", "Created"), ("202", "Accepted"));
+        let further: &[(&str, &str)] = match operation {
+            Create => &[created, accepted],
+            Update => &[created],
+            Patch if !self.is_custom => &[created],
+            Delete => &[accepted],
+            _ => &[],
+        };
+        let mut responses = json!({"401": {"description": "Unauthorized"}});
+        for (code, text) in further.iter().chain(&[("200", "OK")]) {
+            responses[*code] = json!({"description": text, "content": content(types, definition, wanted)});
+        }
+        responses
+    }
+
+    /// The id from which generated clients take the name of a method: `deleteAppsV1CollectionNamespacedDeployment`.
+    fn operation_id(&self, operation: Operation, path: &str) -> String {
+        let detail = match operation {
+            Connect(method) => identifier(method, true),
+            DeleteCollection => "Collection".to_owned(),
+            _ => String::new(),
+        };
+        let (scope, everywhere) = match (self.is_namespaced, path.contains("{namespace}")) {
+            (true, true) => ("Namespaced", ""),
+            (true, false) => ("", "ForAllNamespaces"),
+            (false, _) => ("", ""),
+        };
+        let list = if operation == WatchList { "List" } else { "" };
+        let with_path = if path.ends_with("{path}") { "WithPath" } else { "" };
+        let (word, kind, subresource) = (operation.words()[1], self.kind, identifier(self.subresource, true));
+        let api = api_name(self.group, self.version);
+        format!("{word}{api}{detail}{scope}{kind}{subresource}{list}{everywhere}{with_path}")
+    }
+
+    fn description(&self, operation: Operation) -> String {
+        let kind = self.kind;
+        let object = match self.subresource {
+            "" => format!("the {kind}"),
+            name => format!("the subresource {name} of the {kind}"),
+        };
+        let instead = "Deprecated: use a list with the parameter watch.";
+        match operation {
+            List => format!("Lists or watches {kind} objects."),
+            Create => format!("Creates {object}."),
+            DeleteCollection => format!("Deletes all selected {kind} objects."),
+            Get | Log => format!("Returns {object}."),
+            Update => format!("Replaces {object}."),
+            Patch => format!("Changes a part of {object}."),
+            Delete => format!("Deletes {object}."),
+            WatchList => format!("Watches {kind} objects. {instead}"),
+            Watch => format!("Watches {object}. {instead}"),
+            Connect(method) => format!("Sends a {} request to {object}.", method.to_uppercase()),
+        }
     }
 }
 
-pub(super) fn insert(
-    paths: &mut Object,
-    path: String,
-    operations: &[Operation],
-    verbs: &[&str],
-    subject: &Subject<'_>,
-    wanted: &mut Vec<String>,
-) {
-    let named = path.contains("{name}");
-    let namespaced = path.contains("{namespace}");
-    let mut item = Object::new();
-    for operation in operations.iter().filter(|operation| verbs.contains(&operation.verb)) {
-        let id = operation_id(operation, subject, &path, paths);
-        item.insert(operation.method.to_owned(), write(operation, subject, &id, wanted));
+impl Operation {
+    /// The method, the verb in the operation's id, and the value of `x-kubernetes-action`.
+    fn words(self) -> [&'static str; 3] {
+        match self {
+            List => ["get", "list", "list"],
+            Create => ["post", "create", "post"],
+            DeleteCollection => ["delete", "delete", "deletecollection"],
+            Get | Log => ["get", "read", "get"],
+            Update => ["put", "replace", "put"],
+            Patch => ["patch", "patch", "patch"],
+            Delete => ["delete", "delete", "delete"],
+            WatchList => ["get", "watch", "watchlist"],
+            Watch => ["get", "watch", "watch"],
+            Connect(method) => [method, "connect", "connect"],
+        }
     }
-    if item.is_empty() {
-        return;
-    }
-    let mut parameters = Vec::new();
-    if named {
-        parameters.push(path_parameter("name"));
-    }
-    if namespaced {
-        parameters.push(path_parameter("namespace"));
-    }
-    parameters.push(query_parameter("pretty", "string"));
-    let entry = paths.entry(path).or_insert_with(|| Tree::Object(Object::new()));
-    if let Tree::Object(entry) = entry {
-        entry.extend(item);
-        entry.insert("parameters".to_owned(), Tree::Array(parameters));
+
+    /// The verb that discovery lists if a resource has the operation.
+    fn verb(self) -> Option<&'static str> {
+        Some(match self {
+            List => "list",
+            Create => "create",
+            DeleteCollection => "deletecollection",
+            Get | Log => "get",
+            Update => "update",
+            Patch => "patch",
+            Delete => "delete",
+            WatchList | Watch => "watch",
+            Connect(_) => return None,
+        })
     }
 }
 
-/// Returns the id from which generated clients take the name of a method: `deleteAppsV1CollectionNamespacedDeployment`.
-/// `known` has the namespaced paths of the resource, if there are any.
-fn operation_id(operation: &Operation, subject: &Subject<'_>, path: &str, known: &Object) -> String {
-    let (base, last) = path.rsplit_once('/').unwrap_or_default();
-    let connects = base.ends_with("{name}") && matches!(last, "attach" | "exec" | "portforward" | "proxy");
-    let (verb, detail) = match operation.verb {
-        _ if connects => ("connect", identifier(operation.method, true)),
-        "deletecollection" => (operation.word, "Collection".to_owned()),
-        _ => (operation.word, String::new()),
-    };
-    let scope = if path.contains("{namespace}") { "Namespaced" } else { "" };
-    let is_everywhere = known.contains_key(&format!("{base}/namespaces/{{namespace}}/{last}"));
-    let end = if is_everywhere { "ForAllNamespaces" } else { "" };
-    let (group, version) = subject.place;
-    let place = identifier(&format!("{}.{version}", short_group(group)), true);
-    format!("{verb}{place}{detail}{scope}{}{end}", subject.suffix)
-}
-
-fn description(operation: &Operation, kind: &str) -> String {
-    match operation.verb {
-        "list" => format!("Lists or watches {kind} objects."),
-        "create" => format!("Creates one {kind}."),
-        "deletecollection" => format!("Deletes all selected {kind} objects."),
-        "get" => format!("Returns the {kind}."),
-        "update" => format!("Replaces the {kind}."),
-        "patch" => format!("Changes a part of the {kind}."),
-        _ => format!("Deletes the {kind}."),
-    }
-}
-
-fn write(operation: &Operation, subject: &Subject<'_>, id: &str, wanted: &mut Vec<String>) -> Tree {
-    let (group, version, kind) = subject.kind;
-    let parameters: Vec<Tree> =
-        operation.parameters.iter().map(|(name, ty)| query_parameter(name, ty)).collect();
-    let answer = match operation.action {
-        "list" => subject.list.or(subject.definition),
-        "deletecollection" => Some(STATUS),
-        _ => subject.definition,
-    };
-    let media: &[&str] = if subject.is_custom { &CUSTOM_MEDIA_TYPES } else { &MEDIA_TYPES };
-    let patches: &[&str] = if subject.is_custom { &PATCH_TYPES[..3] } else { &PATCH_TYPES };
-    let mut written = json!({
-        "description": description(operation, kind),
-        "operationId": id,
-        "responses": {
-            "200": {"description": "OK", "content": content(media, answer, wanted)},
-            "401": {"description": "Unauthorized"},
-        },
-        "tags": [tag(subject.place)],
-        "x-kubernetes-action": operation.action,
-        "x-kubernetes-group-version-kind": {"group": group, "version": version, "kind": kind},
-    });
-    if !parameters.is_empty() {
-        written["parameters"] = Tree::Array(parameters);
-    }
-    let body = match operation.body {
-        Body::None => None,
-        Body::Object => Some(content(&["*/*"], subject.definition, wanted)),
-        Body::Patch => Some(content(patches, Some(PATCH), wanted)),
-        Body::Options => Some(content(&["*/*"], Some(DELETE_OPTIONS), wanted)),
-    };
-    if let Some(content) = body {
-        written["requestBody"] = json!({ "content": content });
-    }
-    written
-}
-
-fn content(types: &[&str], definition: Option<&str>, wanted: &mut Vec<String>) -> Tree {
+/// The content of a body. Without a definition, it is a text.
+pub(super) fn content(types: &[&str], definition: Option<&str>, wanted: &mut Vec<String>) -> Tree {
     let schema = match definition {
         Some(definition) => {
             wanted.push(definition.to_owned());
@@ -300,12 +339,15 @@ fn content(types: &[&str], definition: Option<&str>, wanted: &mut Vec<String>) -
     Tree::Object(values::object(fields))
 }
 
-fn path_parameter(name: &str) -> Tree {
-    json!({"name": name, "in": "path", "required": true, "schema": {"type": "string", "uniqueItems": true}})
+/// A group version in the id of an operation: `RbacAuthorizationV1`. The version may be empty.
+pub(super) fn api_name(group: &str, version: &str) -> String {
+    identifier(&format!("{}.{version}", short_group(group)), true)
 }
 
-fn query_parameter(name: &str, ty: &str) -> Tree {
-    json!({"name": name, "in": "query", "schema": {"type": ty, "uniqueItems": true}})
+/// The tag from which generated clients take the name of a class: `rbacAuthorization_v1`. The version may be empty.
+pub(super) fn tag(group: &str, version: &str) -> String {
+    let group = identifier(short_group(group), false);
+    if version.is_empty() { group } else { format!("{group}_{}", identifier(version, false)) }
 }
 
 fn short_group(group: &str) -> &str {
@@ -326,31 +368,63 @@ fn identifier(name: &str, begins_upper: bool) -> String {
     joined
 }
 
-fn tag((group, version): (&str, &str)) -> String {
-    format!("{}_{}", identifier(short_group(group), false), identifier(version, false))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn operations_are_named_as_generated_clients_expect() {
+    const PODS: &str = "/api/v1/namespaces/{namespace}/pods";
+
+    fn all() -> Object {
         let mut all = Object::new();
         tables::resources().iter().for_each(|resource| paths(resource, &mut all, &mut Vec::new()));
-        let pods = "/api/v1/namespaces/{namespace}/pods";
+        all
+    }
+
+    #[test]
+    fn operations_are_named_as_generated_clients_expect() {
+        let all = all();
         let roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
         for (path, rest, method, id) in [
-            (pods, "", "get", "listCoreV1NamespacedPod"),
-            (pods, "", "delete", "deleteCoreV1CollectionNamespacedPod"),
-            (pods, "/{name}/status", "put", "replaceCoreV1NamespacedPodStatus"),
-            (pods, "/{name}/exec", "post", "connectCoreV1PostNamespacedPodExec"),
+            (PODS, "", "get", "listCoreV1NamespacedPod"),
+            (PODS, "", "delete", "deleteCoreV1CollectionNamespacedPod"),
+            (PODS, "/{name}/status", "put", "replaceCoreV1NamespacedPodStatus"),
+            (PODS, "/{name}/exec", "post", "connectCoreV1PostNamespacedPodExec"),
+            (PODS, "/{name}/proxy/{path}", "head", "connectCoreV1HeadNamespacedPodProxyWithPath"),
             ("/api/v1/pods", "", "get", "listCoreV1PodForAllNamespaces"),
+            ("/api/v1/watch/pods", "", "get", "watchCoreV1PodListForAllNamespaces"),
+            ("/api/v1/watch/nodes", "/{name}", "get", "watchCoreV1Node"),
             (roles, "", "get", "listRbacAuthorizationV1ClusterRole"),
         ] {
             assert_eq!(all[&format!("{path}{rest}")][method]["operationId"], id);
         }
         assert_eq!(all[roles]["get"]["tags"], json!(["rbacAuthorization_v1"]));
         assert_eq!(identifier("cert-manager.io.v1", true), "CertManagerIoV1");
+        let operations = all.values().filter_map(Tree::as_object).flat_map(Object::values);
+        let ids: Vec<&str> = operations.filter_map(|operation| operation["operationId"].as_str()).collect();
+        assert_eq!(ids.len(), ids.iter().collect::<BTreeSet<_>>().len(), "an id is used twice");
+    }
+
+    #[test]
+    fn generated_methods_have_their_arguments_and_results() {
+        let all = all();
+        let names = |owner: &Tree| {
+            let parameters = owner["parameters"].as_array().into_iter().flatten();
+            parameters.filter_map(|parameter| parameter["name"].as_str()).collect::<Vec<_>>().join(" ")
+        };
+        // Without the selectors, a generated client could only delete all objects.
+        assert!(names(&all[PODS]["delete"]).starts_with("continue dryRun fieldSelector gracePeriodSeconds"));
+        assert_eq!(names(&all[PODS]), "namespace pretty");
+        let (exec, log) = (&all[&format!("{PODS}/{{name}}/exec")], &all[&format!("{PODS}/{{name}}/log")]);
+        assert_eq!(names(exec), "command container name namespace stderr stdin stdout tty");
+        assert!(names(&exec["post"]).is_empty() && exec["post"]["requestBody"].is_null());
+        let result = |operation: &Tree, code: &str| {
+            operation["responses"][code]["content"]["application/json"]["schema"].to_string()
+        };
+        assert_eq!(result(&log["get"], "200"), r#"{"type":"string"}"#);
+        assert!(result(&all[PODS]["post"], "201").contains("core.v1.Pod"));
+        let delete = &all["/api/v1/nodes/{name}"]["delete"];
+        assert!(
+            result(delete, "202").contains("meta.v1.Status") && delete["requestBody"]["required"].is_null()
+        );
     }
 }

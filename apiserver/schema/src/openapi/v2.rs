@@ -9,28 +9,25 @@
 use k8s::tables::Resource;
 use serde_json::json;
 
-use super::{components, operations, plain_paths};
+use super::operations::{MEDIA_TYPES, PATCH_TYPES};
+use super::{components, info, operations, plain, security};
 use crate::{Object, Tree};
 
 /// Returns the document with all served resources, and with the paths in `plain`, which belong to no resource.
 pub fn document(resources: &[&Resource], plain: &[&str]) -> Tree {
-    let mut paths = plain_paths(plain);
     let mut wanted = Vec::new();
+    let mut paths = each(plain::paths(plain, &mut wanted), path_item);
     for resource in resources {
-        operations::paths(resource, &mut paths, &mut wanted);
+        // A path needs less memory in this version, so those of each resource are converted at once.
+        let mut own = Object::new();
+        operations::paths(resource, &mut own, &mut wanted);
+        paths.extend(each(own, path_item));
     }
-    json!({
-        "swagger": "2.0",
-        "info": {"title": "Kubernetes", "version": "unversioned"},
-        "paths": each(paths, path_item),
-        "definitions": each(components::closure(wanted), schema),
-        "securityDefinitions": {
-            "BearerToken": {
-                "type": "apiKey", "name": "authorization", "in": "header", "description": "Bearer Token authentication",
-            },
-        },
-        "security": [{"BearerToken": []}],
-    })
+    let mut document = json!({"swagger": "2.0", "info": info(), "securityDefinitions": security(), "security": [{"BearerToken": []}]});
+    // The macro would copy these large parts.
+    document["paths"] = Tree::Object(paths);
+    document["definitions"] = Tree::Object(each(components::closure(wanted), schema));
+    document
 }
 
 pub(super) fn each(object: Object, convert: fn(Tree) -> Tree) -> Object {
@@ -52,7 +49,10 @@ fn operation(tree: Tree) -> Tree {
     if let Some(body) = operation.remove("requestBody") {
         let (types, schema) = content(&body["content"]);
         operation.insert("consumes".to_owned(), types);
-        list.push(json!({"name": "body", "in": "body", "required": true, "schema": schema}));
+        list.push(json!({"name": "body", "in": "body", "schema": schema}));
+        if let Some(required) = body.get("required") {
+            list[0]["required"] = required.clone();
+        }
     } else {
         operation.insert("consumes".to_owned(), json!(["*/*"]));
     }
@@ -77,10 +77,12 @@ fn response(response: &mut Tree) -> Option<Tree> {
     Some(types)
 }
 
-/// Returns the media types of a content and their common schema.
+/// Returns the media types of a content, with the preferred one first, and their common schema.
 fn content(content: &Tree) -> (Tree, Tree) {
     let content = content.as_object();
-    let types = content.into_iter().flat_map(Object::keys).map(|name| Tree::from(name.as_str())).collect();
+    let mut types: Vec<Tree> =
+        content.into_iter().flat_map(Object::keys).map(|name| name.as_str().into()).collect();
+    types.sort_by_key(|name| MEDIA_TYPES.iter().chain(&PATCH_TYPES).position(|known| name == known));
     let shared = content.and_then(|content| content.values().next()).map(|media| media["schema"].clone());
     (Tree::Array(types), shared.map_or_else(|| json!({}), schema))
 }
@@ -129,7 +131,7 @@ mod tests {
     use k8s::tables;
 
     fn all() -> Tree {
-        document(&tables::resources().iter().collect::<Vec<_>>(), &["/version/"])
+        document(&tables::resources().iter().collect::<Vec<_>>(), &["/version/", "/api/", "/apis/"])
     }
 
     #[test]
@@ -141,7 +143,7 @@ mod tests {
             let name = reference.split('"').next().expect("a closing quote");
             assert!(document["definitions"][name].is_object(), "{name}");
             let known = tables::definition(name).next().is_some();
-            assert!(known || name == components::PATCH, "{name}");
+            assert!(known || document["definitions"][name]["properties"].is_object(), "{name}");
         }
     }
 
@@ -166,6 +168,16 @@ mod tests {
         );
     }
 
+    /// Upstream's suite for kubectl searches for these words.
+    #[test]
+    fn parameters_and_lists_have_descriptions() {
+        let text = all().to_string();
+        for words in ["list of returned", "List of services", "Watch for changes to the described resources"]
+        {
+            assert!(text.contains(words), "{words}");
+        }
+    }
+
     #[test]
     fn int_or_string_is_a_string() {
         let definitions = &all()["definitions"];
@@ -186,6 +198,10 @@ mod tests {
             .collect();
         assert_eq!(names, ["body", "dryRun", "fieldManager", "fieldValidation", "force"]);
         assert_eq!(patch["parameters"][4]["type"], "boolean");
+        assert_eq!(
+            (&patch["parameters"][0]["required"], &patch["consumes"]),
+            (&json!(true), &json!(PATCH_TYPES))
+        );
         assert_eq!(
             patch["responses"]["200"]["schema"],
             json!({"$ref": "#/definitions/io.k8s.api.apps.v1.Deployment"})

@@ -270,13 +270,12 @@ fn hash(catalog: &Catalog, path: &str) -> String {
 /// A document of version 3, generated on first use.
 fn document(catalog: &Catalog, path: &str, encoding: Encoding) -> CompressedDocument {
     let make = || {
-        let tree = if group_version(path).is_some() {
-            let mut document = schema::openapi::document(&resources(catalog, path));
-            custom::add(&mut document, custom(catalog, path).into_iter().map(described));
-            document
-        } else {
-            schema::openapi::plain_document(&[&format!("/{path}")])
-        };
+        let (built_in, own) = (resources(catalog, path), format!("/{path}/"));
+        // As in upstream, the document of custom resources does not describe their discovery.
+        let is_custom = built_in.is_empty() && group_version(path).is_some();
+        let plain: &[&str] = if is_custom { &[] } else { &[&own] };
+        let mut tree = schema::openapi::document(&built_in, plain);
+        custom::add(&mut tree, custom(catalog, path).into_iter().map(described));
         match encoding {
             Encoding::Json => CompressedDocument::new(tree.to_string().as_bytes()).0,
             Encoding::Protobuf => CompressedDocument::new(&gnostic::v3(&tree)).0,
@@ -300,6 +299,26 @@ mod tests {
         check("application/com.github.proto-openapi.spec.v2.v1.0+protobuf", valid);
         check("application/json;q=0.5, application/com.github.proto-openapi.spec.v2.v1.0+protobuf", valid);
         check("application/com.github.proto-openapi.spec.v3.v1.0+protobuf", None);
+    }
+
+    /// Upstream describes a Status for namespaces, and returns the object.
+    #[test]
+    fn a_deletion_is_described_with_what_it_returns() {
+        let catalog = Catalog::built_in();
+        let document = built_in(&catalog);
+        let items = document["paths"].as_object().expect("paths").values().map(|item| &item["delete"]);
+        let deletions: Vec<_> = items.filter(|delete| delete["x-kubernetes-action"] == "delete").collect();
+        assert!(deletions.len() > 50, "{}", deletions.len());
+        for delete in deletions {
+            let named = &delete["x-kubernetes-group-version-kind"];
+            let mut kinds = catalog.kinds().iter();
+            let kind = kinds
+                .find(|kind| named["group"] == kind.resource.group && named["kind"] == kind.resource.kind);
+            let is_returned =
+                kind.expect("served").strategy.returns_deleted_object() && named["kind"] != "Namespace";
+            let definition = delete["responses"]["200"]["schema"]["$ref"].as_str().expect("a reference");
+            assert_eq!(!definition.ends_with(".Status"), is_returned, "{named}");
+        }
     }
 
     #[test]

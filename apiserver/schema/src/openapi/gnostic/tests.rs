@@ -103,7 +103,7 @@ fn patch_operations_have_the_dry_run_parameter() {
 #[test]
 fn version_3_distinguishes_references_and_schemas() {
     let resource = tables::resource("apps", "v1", "deployments").expect("served");
-    let bytes = v3(&openapi::document(&[resource]));
+    let bytes = v3(&openapi::document(&[resource], &[]));
     assert_eq!(at(&bytes, &[1]).map(text), Some("3.0.0"));
     let schemas = at(&bytes, &[5, 1]).expect("schemas");
     let deployment = at(named(schemas, 1, "io.k8s.api.apps.v1.Deployment"), &[1]).expect("a schema");

@@ -24,7 +24,6 @@ struct BuiltIn {
     /// The start of the document up to its paths, its definitions, and the end.
     json: [Bytes; 3],
     protobuf: Bytes,
-    paths: HashSet<String>,
     definitions: HashSet<String>,
 }
 
@@ -35,10 +34,8 @@ impl BuiltIn {
     }
 
     fn new(document: Tree) -> Self {
-        let names = |section: &str| {
-            document[section].as_object().into_iter().flatten().map(|(name, _)| name.clone()).collect()
-        };
-        let (paths, definitions) = (names("paths"), names("definitions"));
+        let definitions =
+            document["definitions"].as_object().into_iter().flat_map(Map::keys).cloned().collect();
         let protobuf = pack(&gnostic::v2(&document));
         let Tree::Object(mut rest) = document else { unreachable!("a document is an object") };
         let [own_paths, own_definitions] =
@@ -50,7 +47,7 @@ impl BuiltIn {
             // The other fields, without the bracket at the beginning.
             format!("}},{}", &rest[1..]),
         ];
-        Self { json: json.map(|text| pack(text.as_bytes())), protobuf, paths, definitions }
+        Self { json: json.map(|text| pack(text.as_bytes())), protobuf, definitions }
     }
 }
 
@@ -124,14 +121,7 @@ fn custom_paths(catalog: &Catalog) -> Vec<String> {
 /// What the definitions of a group version add to the document.
 fn part(catalog: &Catalog, path: &str) -> Tree {
     let known = BuiltIn::of(catalog);
-    let (group, version) = group_version(path).unwrap_or_default();
-    let mut plain = vec![format!("/{path}/")];
-    // The first version of a group has the path of the group.
-    if catalog.groups().iter().find(|(other, _)| other == group).is_some_and(|(_, first)| first == version) {
-        plain.push(format!("/apis/{group}/"));
-    }
-    plain.retain(|path| !known.paths.contains(path));
-    let mut document = v2::document(&[], &plain.iter().map(String::as_str).collect::<Vec<_>>());
+    let mut document = v2::document(&[], &[]);
     add_to_v2(&mut document, custom(catalog, path).into_iter().map(described));
     let definitions = document["definitions"].take();
     let Tree::Object(mut definitions) = definitions else { unreachable!("definitions are an object") };
