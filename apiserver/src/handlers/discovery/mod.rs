@@ -8,6 +8,7 @@ mod health;
 mod merge;
 mod metrics;
 mod openapi;
+mod ordered;
 mod pieces;
 
 use crate::resources::catalog::Catalog;
@@ -200,7 +201,7 @@ async fn version(Extension(context): Extension<Context>) -> PageResult {
         "gitVersion": context.server.config.version, "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": "rust", "compiler": "rustc", "platform": format!("linux/{}", if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }),
     });
-    Ok(reply::tree(200, Accepted { pretty: context.wants_pretty(), ..PLAIN }, &version))
+    Ok(ordered::reply(Accepted { pretty: context.wants_pretty(), ..PLAIN }, &version))
 }
 
 /// `/api` and `/apis`: the aggregated format if the client accepts it, otherwise the older one.
@@ -221,7 +222,7 @@ fn root(
     if accepted.format == Format::Protobuf {
         return protobuf(&document);
     }
-    Ok(reply::tree(200, Accepted { pretty: context.wants_pretty(), ..accepted }, &document))
+    Ok(ordered::reply(Accepted { pretty: context.wants_pretty(), ..accepted }, &document))
 }
 
 /// The encoding in which a client accepts aggregated discovery.
@@ -281,7 +282,7 @@ fn plain(context: &Context, document: &Tree) -> ApiResult<Reply> {
     if accepted.format == Format::Protobuf {
         return protobuf(document);
     }
-    Ok(reply::tree(200, Accepted { pretty: context.wants_pretty(), ..accepted }, document))
+    Ok(ordered::reply(Accepted { pretty: context.wants_pretty(), ..accepted }, document))
 }
 
 /// Removes parameters for Table and similar forms, which discovery documents do not have.
