@@ -374,10 +374,7 @@ pub(super) fn has_failed(job: &Job, pod: &Pod) -> bool {
     match pod.status.phase.as_str() {
         "Failed" => true,
         "Succeeded" => false,
-        phase => {
-            let waits = job.spec.pod_replacement_policy == "Failed";
-            pod.metadata.deleting() && (!waits || phase == "Pending")
-        }
+        _ => pod.metadata.deleting() && job.spec.pod_replacement_policy != "Failed",
     }
 }
 

@@ -13,8 +13,9 @@ use crate::views::batch::{Job, JobStatus};
 
 const NOW: &str = "2026-01-01T01:00:00Z";
 
-/// A pod from its name with marks: `+` succeeded, `-` failed (otherwise it is running), `~` being deleted,
-/// `.` without the finalizer, `#N` its index, `=N` its exit code, `^N` failures of the index before it.
+/// A pod from its name with marks: `+` succeeded, `-` failed, `?` pending (otherwise it is running),
+/// `~` being deleted, `.` without the finalizer, `#N` its index, `=N` its exit code,
+/// `^N` failures of the index before it.
 fn pod(word: &str) -> Pod {
     let name: String = word.chars().take_while(char::is_ascii_alphabetic).collect();
     let after = |mark: char| -> Option<String> {
@@ -25,6 +26,8 @@ fn pod(word: &str) -> Pod {
         "Succeeded"
     } else if has('-') {
         "Failed"
+    } else if has('?') {
+        "Pending"
     } else {
         "Running"
     };
@@ -38,7 +41,7 @@ fn pod(word: &str) -> Pod {
         "metadata": {"name": name, "uid": name, "namespace": "n", "annotations": annotations,
             "finalizers": if has('.') { json!([]) } else { json!([FINALIZER]) },
             "deletionTimestamp": has('~').then_some("2026-01-01T00:59:00Z")},
-        "status": {"phase": phase, "containerStatuses": [{"name": "c", "state": if phase == "Running" { json!({}) } else { end }}]},
+        "status": {"phase": phase, "containerStatuses": [{"name": "c", "state": if has('+') || has('-') { end } else { json!({}) }}]},
     }))
     .expect("a pod")
 }
@@ -205,6 +208,8 @@ fn policies_decide_about_failure_and_success() {
 fn the_replacement_policy_decides_when_a_deleted_pod_is_replaced() {
     check(json!({}), "a~", "+1 !a");
     check(json!({"podReplacementPolicy": "Failed"}), "a~", "");
+    // Its node may have started it meanwhile, and it may still succeed.
+    check(json!({"podReplacementPolicy": "Failed", "backoffLimit": 0}), "a~?", "");
 }
 
 /// Otherwise the finalizer keeps a pod without an owner, and its namespace, for ever.
