@@ -165,6 +165,10 @@ impl PodGc {
     async fn collect(&self, pod: &Pod, reason: &str, disruption: Option<&str>) -> Result<(), kube::Error> {
         let (outcome, labels) =
             (self.delete(pod, disruption).await, [pod.metadata.namespace.as_str(), reason]);
+        // The cache may still have a pod that an earlier pass has deleted.
+        if outcome.as_ref().is_err_and(failure::is_not_found) {
+            return Ok(());
+        }
         self.metrics.count(&GC_DELETIONS, &labels, 1);
         self.metrics.count(&GC_ERRORS, &labels, usize::from(outcome.is_err()));
         outcome
@@ -188,17 +192,10 @@ impl PodGc {
                 }]);
             }
             let path = (namespace, name, "status");
-            match self.client.patch(&resources::PODS, path, PatchKind::Strategic, &patch).await {
-                Err(error) if failure::is_not_found(&error) => return Ok(()),
-                Err(error) => return Err(error),
-                Ok(_) => {}
-            }
+            self.client.patch(&resources::PODS, path, PatchKind::Strategic, &patch).await?;
         }
         let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::of(&metadata.uid) };
-        match self.client.delete(&resources::PODS, namespace, name, &options).await {
-            Err(error) if !failure::is_not_found(&error) => Err(error),
-            _ => Ok(()),
-        }
+        self.client.delete(&resources::PODS, namespace, name, &options).await
     }
 }
 
