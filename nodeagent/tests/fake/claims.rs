@@ -132,7 +132,7 @@ fn a_pod_that_was_replaced_while_no_agent_ran_ends_before_its_successor_starts()
         bench.api.put(PODS, pod("db-0", "Always", &["new"]));
         let agent = bench.start();
         bench.until("db-0", "it runs", is_ready).await;
-        let ended = ["stop old within 30s", "stop sandbox", "remove sandbox"];
+        let ended = ["stop old within 7s", "stop sandbox", "remove sandbox"];
         assert_eq!(bench.runtime.take_calls(), [ended, ["run sandbox", "create new", "start new"]].concat());
         agent.stop().await;
     });
