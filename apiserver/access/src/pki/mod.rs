@@ -1,6 +1,6 @@
 //! The certificate authority of the cluster and the certificates that it issues.
 //!
-//! All keys are ECDSA P-256. All certificates contain key usages and the identifiers of subject and authority keys,
+//! New keys are ECDSA P-256. All certificates contain key usages and the identifiers of subject and authority keys,
 //! which strict verifiers require. An authority is valid for ten years and its certificates for one year. As with
 //! kubeadm, both are valid from five minutes before they are issued, to allow for clocks that are behind. The time is
 //! an argument; only the keys depend on the system's random generator.

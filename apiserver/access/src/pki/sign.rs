@@ -7,9 +7,8 @@
 
 use std::net::IpAddr;
 
-use aws_lc_rs::rand::SystemRandom;
-use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
 use jiff::{SignedDuration, Timestamp};
+use rcgen::{KeyPair, SignatureAlgorithm, SigningKey as _};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
@@ -58,7 +57,15 @@ const EXTENDED_USAGES: [(&str, &[u8]); 13] = [
     ("netscape sgc", &[0x60, 0x86, 0x48, 1, 0x86, 0xf8, 0x42, 4, 1]),
 ];
 
-const ECDSA_WITH_SHA256: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2];
+/// The algorithm for each kind of key that an authority can have, with its object identifier and its parameters.
+static ALGORITHMS: [(&SignatureAlgorithm, &[u8], &[u8]); 5] = [
+    (&rcgen::PKCS_ECDSA_P256_SHA256, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2], &[]),
+    (&rcgen::PKCS_ECDSA_P384_SHA384, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 3], &[]),
+    (&rcgen::PKCS_ECDSA_P521_SHA512, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 4], &[]),
+    (&rcgen::PKCS_ED25519, &[0x2b, 0x65, 0x70], &[]),
+    (&rcgen::PKCS_RSA_SHA256, &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 11], NULL),
+];
+
 const KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x0f];
 const ALTERNATIVE_NAMES: &[u8] = &[0x55, 0x1d, 0x11];
 const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x13];
@@ -66,6 +73,7 @@ const AUTHORITY_KEY: &[u8] = &[0x55, 0x1d, 0x23];
 const EXTENDED_USAGE: &[u8] = &[0x55, 0x1d, 0x25];
 
 const VERSION_3: &[u8] = &[0xa0, 3, INTEGER, 1, 2];
+const NULL: &[u8] = &[0x05, 0];
 const SEQUENCE: u8 = 0x30;
 const INTEGER: u8 = 0x02;
 const BIT_STRING: u8 = 0x03;
@@ -94,7 +102,10 @@ impl Authority {
             return Err(PkiError::Request);
         }
         let info = &request.certification_request_info;
-        let algorithm = tagged(SEQUENCE, &[&tagged(OBJECT_ID, &[ECDSA_WITH_SHA256])]);
+        let key = KeyPair::try_from(&self.issued().key())?;
+        let known = ALGORITHMS.iter().find(|(known, ..)| *known == key.algorithm());
+        let (_, id, parameters) = known.ok_or(rcgen::Error::UnsupportedSignatureAlgorithm)?;
+        let algorithm = tagged(SEQUENCE, &[&tagged(OBJECT_ID, &[id]), parameters]);
         let extensions = extensions(&request, usages, subject_key(&own)).concat();
         let parts: [&[u8]; 8] = [
             VERSION_3,
@@ -107,11 +118,8 @@ impl Authority {
             &tagged(0xa3, &[&tagged(SEQUENCE, &[&extensions])]),
         ];
         let body = tagged(SEQUENCE, &parts);
-        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, self.issued().key().secret_der())
-            .map_err(|_| PkiError::Request)?;
-        let signature = key.sign(&SystemRandom::new(), &body).map_err(|_| PkiError::Request)?;
-        let certificate =
-            tagged(SEQUENCE, &[&body, &algorithm, &tagged(BIT_STRING, &[&[0], signature.as_ref()])]);
+        let signature = key.sign(&body)?;
+        let certificate = tagged(SEQUENCE, &[&body, &algorithm, &tagged(BIT_STRING, &[&[0], &signature])]);
         Ok(pem("CERTIFICATE", &certificate))
     }
 }
@@ -236,7 +244,8 @@ fn subject_key(certificate: &x509_parser::certificate::X509Certificate<'_>) -> O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
+    use crate::pki::IssuedCertificate;
+    use rcgen::{CertificateParams, DistinguishedName, DnType, SanType};
     use rustls_pki_types::CertificateDer;
     use rustls_pki_types::pem::PemObject;
 
@@ -279,6 +288,27 @@ mod tests {
         let validity = certificate.validity();
         assert_eq!(validity.not_after.timestamp(), now().as_second() + 3600);
         assert_eq!(validity.not_before.timestamp(), now().as_second() - 300);
+    }
+
+    /// The authority of a cluster from kubeadm has an RSA key.
+    #[test]
+    fn an_authority_signs_with_any_kind_of_key() {
+        for (algorithm, ..) in ALGORITHMS {
+            let key = KeyPair::generate_for(algorithm).expect("a key");
+            let own = CertificateParams::default().self_signed(&key).expect("a certificate");
+            let issued = IssuedCertificate::from_pem(own.pem().as_bytes(), key.serialize_pem().as_bytes());
+            let authority = Authority::from_issued(issued.expect("PEM")).expect("an authority");
+            let pem =
+                authority.sign_request(&request(), &["client auth"], None, now()).expect("a certificate");
+            let der = CertificateDer::from_pem_slice(pem.as_bytes()).expect("PEM");
+            let (_, signed) = x509_parser::parse_x509_certificate(&der).expect("a certificate");
+            let (_, own) = x509_parser::parse_x509_certificate(own.der()).expect("its own");
+            assert_eq!(signed.signature_algorithm, own.signature_algorithm, "{algorithm:?}");
+            // The parser cannot verify this curve.
+            if algorithm != &rcgen::PKCS_ECDSA_P521_SHA512 {
+                signed.verify_signature(Some(own.public_key())).expect("the authority's signature");
+            }
+        }
     }
 
     #[test]
