@@ -17,7 +17,8 @@ const DEFINITION: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinition
 const V1: &str = "/apis/example.com/v1/namespaces/default/letters";
 const V2: &str = "/apis/example.com/v2/namespaces/default/letters";
 
-/// Converts `spec.text` "a b" of v1 to `spec.words` ["a", "b"] of v2, and back. The path `/fail` refuses.
+/// Converts `spec.text` "a b" of v1 to `spec.words` ["a", "b"] of v2, and back. The path `/fail` refuses. Like a webhook of
+/// controller-runtime, it also refuses an object that already has the version.
 fn convert(parts: &http::request::Parts, review: &Value) -> (u16, Value) {
     let request = &review["request"];
     let wanted = request["desiredAPIVersion"].as_str().expect("a version");
@@ -30,7 +31,10 @@ fn convert(parts: &http::request::Parts, review: &Value) -> (u16, Value) {
         object["apiVersion"] = json!(wanted);
         object
     });
+    let is_needless =
+        request["objects"].as_array().into_iter().flatten().any(|one| one["apiVersion"] == wanted);
     let result = match parts.uri.path() {
+        _ if is_needless => json!({"status": "Failure", "message": "the versions are the same"}),
         "/fail" => json!({"status": "Failure", "message": "out of ink"}),
         _ => json!({"status": "Success"}),
     };

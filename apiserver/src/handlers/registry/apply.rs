@@ -221,6 +221,10 @@ fn in_version<'a>(
         object["apiVersion"] = Tree::String(to.api_version.clone());
         return Some((&to.schema, object));
     }
+    // A conversion webhook of controller-runtime refuses an object that already has the version.
+    if from.api_version == to.api_version {
+        return Some((&to.schema, object.clone()));
+    }
     Some((&to.schema, context.translated.in_version(from, to, object)?))
 }
 
