@@ -20,14 +20,16 @@ START_MAX_SECONDS = 120
 SERVICE_RANGE = '10.96.0.0/16'
 # The endpoint of the Service `kubernetes`, which must not be a loopback address. Nothing connects to it.
 ADVERTISED_ADDRESS = '192.0.2.1'
-# The programs beside etcd and the API server, with their additional flags.
-API_ONLY = {}
+# The programs beside etcd, with their additional flags. The API server always runs.
+API_ONLY = {'kube-apiserver': ['--enable-priority-and-fairness=false']}
 WITH_CONTROLLERS = {'kube-controller-manager': []}
 # For many scenarios at once: no client is throttled, periods are short, and nodes have Kontiki's grace period.
 UNTHROTTLED = ['--kube-api-qps=1000', '--kube-api-burst=1000']
 WITH_SCHEDULER = {
+    # The random scenarios do not compare events, and storing them costs time.
+    'kube-apiserver': [*API_ONLY['kube-apiserver'], '--runtime-config=/v1/events=false,events.k8s.io/v1=false'],
     'kube-controller-manager': [*UNTHROTTLED, '--node-monitor-period=1s', '--node-monitor-grace-period=40s',
-                                '--pvclaimbinder-sync-period=3s'],
+                                '--pvclaimbinder-sync-period=3s', '--resource-quota-sync-period=5s'],
     'kube-scheduler': UNTHROTTLED,
 }
 
@@ -75,7 +77,8 @@ def control_plane(parts=WITH_CONTROLLERS):
             f'--service-cluster-ip-range={SERVICE_RANGE}', '--allow-privileged=true',
             '--enable-admission-plugins=NodeRestriction',
             '--service-account-issuer=https://kubernetes.default.svc.cluster.local',
-            '--service-account-key-file=tls.key', '--service-account-signing-key-file=tls.key'))
+            '--service-account-key-file=tls.key', '--service-account-signing-key-file=tls.key',
+            *parts.get('kube-apiserver', [])))
         wait_for(kubeconfig, '/readyz', programs)
         client = [f'--kubeconfig={kubeconfig}', '--leader-elect=false', '--secure-port=0']
         if 'kube-scheduler' in parts:

@@ -51,7 +51,8 @@ def rolling(**bounds: Json) -> Json:
     return {'type': 'RollingUpdate', 'rollingUpdate': bounds}
 
 
-RETENTION = [{'whenScaled': one, 'whenDeleted': other} for one in ('Retain', 'Delete') for other in ('Retain', 'Delete')]
+POLICIES = ('Retain', 'Delete')
+RETENTION = [{'whenScaled': one, 'whenDeleted': other} for one in POLICIES for other in POLICIES]
 # The fields that a workload may have from the start, and that edits change.
 EDITABLE: dict[str, dict[str, list[Json]]] = {
     'Deployment': {
@@ -138,13 +139,17 @@ def storage(random: Random, count: int) -> list[Json]:
         'capacity': {'storage': '1Gi'},
         'hostPath': {'path': '/data'},
     }
-    volume = {'kind': 'PersistentVolume', 'metadata': {'generateName': '${ns}-'}, 'spec': spec}
+    metadata = {'generateName': '${ns}-', 'labels': {'play': '${ns}'}}
+    volume = {'kind': 'PersistentVolume', 'metadata': metadata, 'spec': spec}
     return [{'kind': 'StorageClass', 'metadata': {'name': '${ns}'}, **provisioner}, *[volume] * count]
 
 
 SERVICE: dict[str, list[Json]] = {
     'publishNotReadyAddresses': [True, False],
-    'ports': [[{'port': 80, 'targetPort': 'web'}], [{'name': 'a', 'port': 80}, {'name': 'b', 'port': 81, 'targetPort': 'none'}]],
+    'ports': [
+        [{'port': 80, 'targetPort': 'web'}],
+        [{'name': 'a', 'port': 80}, {'name': 'b', 'port': 81, 'targetPort': 'none'}],
+    ],
     'trafficDistribution': ['PreferSameZone', 'PreferSameNode', None],
 }
 

@@ -12,8 +12,6 @@ from lockstep import Json, Step
 
 DISTURBANCES = 8
 KINDS = {'Deployment': 6, 'StatefulSet': 6, 'Job': 5, 'DaemonSet': 3, 'ReplicaSet': 2, 'ReplicationController': 1}
-# The seconds until the controllers have reacted to a node that is not ready, that is silent, or that is gone.
-NOT_READY_SECONDS, SILENT_SECONDS, GONE_SECONDS = 12, 48, 65
 
 
 def generate(seed: int) -> list[Step]:
@@ -25,11 +23,13 @@ class Generator:
         self.random = random
         self.steps: list[Step] = []
         kinds = random.choices(list(KINDS), list(KINDS.values()), k=2 if random.random() < 0.15 else 1)
-        self.workloads = {app: objects.workload(random, kind, app) for app, kind in zip(('web', 'db'), kinds, strict=False)}
+        named = zip(('web', 'db'), kinds, strict=False)
+        self.workloads = {app: objects.workload(random, kind, app) for app, kind in named}
         self.app, self.kind = 'web', kinds[0]
         self.beside = {name for name in ('Service', 'PodDisruptionBudget', 'ResourceQuota') if random.random() < 0.4}
         # If two controllers wait for room in a quota, the first to try again gets it.
-        self.tight = 'ResourceQuota' in self.beside and kinds in (['ReplicaSet'], ['ReplicationController'], ['StatefulSet'])
+        is_alone = kinds in (['ReplicaSet'], ['ReplicationController'], ['StatefulSet'])
+        self.tight = 'ResourceQuota' in self.beside and is_alone
         self.troubled: dict[str, Step] = {}
         self.made = 0
 
@@ -46,6 +46,7 @@ class Generator:
                 self.end_pod: 8 if self.kind == 'Job' else 2,
                 self.disturb_pod: 4,
                 self.disturb_node: 3,
+                self.flap_node: 0.5,
                 self.delete_owner: 1.2,
                 self.add_stray: 0.7,
                 self.edit_neighbour: len(self.beside) * 0.6,
@@ -143,20 +144,29 @@ class Generator:
         def pool(label: str) -> Step:
             return patch({'metadata': {'labels': {'pool': label}}})
 
-        wake = {'wake': name, 'wait': 3}
+        wake = {'wake': name}
         troubles: list[tuple[float, Step, Step]] = [
             (2, {'cordon': name}, {'uncordon': name}),
             (2, taint('NoExecute'), patch({'spec': {'taints': taints}})),
             (1, taint('NoSchedule'), patch({'spec': {'taints': taints}})),
             (1, pool('other'), pool('main')),
-            (3, {'down': name, 'wait': NOT_READY_SECONDS}, wake),
-            (0.5, {'silence': name, 'wait': SILENT_SECONDS}, wake),
+            (3, {'down': name}, wake),
+            (0.5, {'silence': name}, wake),
         ]
         # A Job pauses by the clock after a pod that has failed without its kubelet.
         if all(made['kind'] != 'Job' for made in self.workloads.values()):
-            troubles.append((0.8, {'remove': name, 'wait': GONE_SECONDS}, {'nodes': {name: objects.node(name)}}))
+            troubles.append((0.8, {'remove': name}, {'nodes': {name: objects.node(name)}}))
         _, trouble, self.troubled[name] = self.random.choices(troubles, [weight for weight, _, _ in troubles])[0]
         self.add(trouble)
+
+    def flap_node(self) -> None:
+        """The node fails, recovers or falls silent, and then reports a failure again."""
+        name = NODES[0]
+        if name in self.troubled:
+            self.add(self.troubled.pop(name))
+        for verb in ('down', self.random.choice(['wake', 'wake', 'wake', 'silence']), 'down'):
+            self.add({verb: name})
+        self.troubled[name] = {'wake': name}
 
     def delete_owner(self) -> None:
         policy = self.random.choice(['Orphan', 'Orphan', 'Foreground', 'Background'])

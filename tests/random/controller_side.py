@@ -11,24 +11,28 @@ import collections
 import json
 import re
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
+from controller_objects import HOLD
 from lockstep import Json, Step
 from names import Names
 from play import Play
-from shared_world import KINDS, Scope, SharedWorld
+from shared_world import KINDS, RESYNC, Scope, SharedWorld
 from stepped_kubelets import SteppedKubelets
 from trees import tidy
 from world import Api
 
 PICK = re.compile(r'Pod/@(\w+)/(\d+)(/deleting)?')
+WORKLOADS = ('Deployment', 'ReplicaSet', 'ReplicationController', 'StatefulSet', 'DaemonSet', 'Job')
 # The order in which a finished play loses the objects that would keep the controllers busy.
 REMOVED = (
-    *('Deployment', 'ReplicaSet', 'ReplicationController', 'StatefulSet', 'DaemonSet', 'Job'),
-    *('Pod', 'Node', 'PersistentVolumeClaim'),
+    *WORKLOADS,
+    *('ResourceQuota', 'PodDisruptionBudget', 'Pod', 'Node', 'PersistentVolumeClaim', 'PersistentVolume'),
 )
 # Nodes are not ready after 40 seconds without a lease.
 LEASE_SECONDS = 16
+MERGE = 'application/merge-patch+json'
 
 
 class ControllerPlane:
@@ -95,7 +99,14 @@ class ControllerSide(Play):
         return f'Pod/{pods[int(match[2]) % len(pods)]}' if pods else match[0]
 
     def quiet_seconds(self) -> float:
-        return self.plane.world.quiet_seconds(self.scope)
+        return self.plane.world.quiet_seconds(self.scope) if self.kubelets.are_noticed() else 0
+
+    def resync(self) -> None:
+        with self.scope.lock:
+            keys = [key for key in self.scope.live if key[0] in (*WORKLOADS, 'PodDisruptionBudget')]
+        for key in keys:
+            self.api('PATCH', self.api.path(*key), {'metadata': {'labels': {RESYNC: str(time.time_ns())}}}, MERGE)
+        self.scope.touch()
 
     def result(self) -> Json:
         result: Json = {}
@@ -104,7 +115,8 @@ class ControllerSide(Play):
             for at, (text, count) in enumerate(counts.items()):
                 result[title + f' #{at + 1}' * (at > 0)] = json.loads(text) | ({'number': count} if count > 1 else {})
         if self.answers:
-            result['answers'] = [self.rename()(answer.replace(': ', ' ')).replace(self.name, '${ns}') for answer in self.answers]
+            answers = self.rename()([answer.replace(': ', ' ') for answer in self.answers])
+            result['answers'] = [answer.replace(self.name, '${ns}') for answer in answers]
         return result
 
     def rename(self) -> Names:
@@ -121,18 +133,25 @@ class ControllerSide(Play):
         groups = collections.defaultdict(list)
         for found in live:
             name = found['metadata']['name']
-            text = json.dumps(tidy(rename(self.view(found))), sort_keys=True).replace(self.name, '${ns}')
+            renamed = rename(json.dumps(self.view(found))).replace(self.name, '${ns}')
+            text = json.dumps(tidy(json.loads(renamed)), sort_keys=True)
             # The scheduler counts the nodes of the other plays.
             text = re.sub(r'(False Unschedulable)(\\.|[^"\\])*', r'\1', text)
             groups[f'{found["kind"]} {rename(name)}'.replace(self.name, '${ns}')].append((text, name))
-        self.described = version, {title: sorted(group, key=lambda entry: entry[0]) for title, group in groups.items()}
+        for group in groups.values():
+            group.sort(key=lambda entry: entry[0])
+        self.described = version, dict(groups)
         return self.described[1]
 
     def close(self) -> None:
-        with self.scope.lock:
-            kinds = {kind for kind, _, _ in self.scope.live}
-        for kind in filter(kinds.__contains__, REMOVED):
-            path = self.api.path(kind, self.name) + f'?labelSelector=play%3D{self.name}' * (kind == 'Node')
-            self.api('DELETE', path, {'gracePeriodSeconds': 0, 'propagationPolicy': 'Background'})
         self.plane.plays.discard(self)
+        with self.scope.lock:
+            live = dict(self.scope.live)
+        for kind in filter({kind for kind, _, _ in live}.__contains__, REMOVED):
+            selector = f'?labelSelector=play%3D{self.name}' * (kind in ('Node', 'PersistentVolume'))
+            options = {'gracePeriodSeconds': 0, 'propagationPolicy': 'Background'}
+            self.api('DELETE', self.api.path(kind, self.name) + selector, options)
+        for key, found in live.items():
+            if HOLD in found['metadata'].get('finalizers', []):
+                self.api('PATCH', self.api.path(*key), {'metadata': {'finalizers': None}}, MERGE)
         self.plane.world.forget(self.name)

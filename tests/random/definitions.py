@@ -21,7 +21,13 @@ def rule(text: str) -> Json:
 # For each field of the spec: the schemas between which a definition changes, and the values that objects have.
 FIELDS: dict[str, tuple[list[Json], list[Json]]] = {
     'replicas': (
-        [INTEGER, {**INTEGER, 'default': 1}, {**INTEGER, 'maximum': 3}, {**INTEGER, 'maximum': 6}, {**INTEGER, **rule('self >= oldSelf')}],
+        [
+            INTEGER,
+            {**INTEGER, 'default': 1},
+            {**INTEGER, 'maximum': 3},
+            {**INTEGER, 'maximum': 6},
+            {**INTEGER, **rule('self >= oldSelf')},
+        ],
         [0, 1, 2, 3, 5],
     ),
     'colour': (
@@ -86,7 +92,8 @@ class Definition:
     """The state of the definition of Widgets. Each change is valid, so that the generator knows what is served.
 
     Versions stop being served, but are not removed: upstream then forgets all managers of the objects that have one
-    of that version, and refuses to apply to them. It does the same if only one version has a field, so all have the same.
+    of that version, and refuses to apply to them. It does the same if only one version has a field, so all have
+    the same.
     """
 
     def __init__(self, random: Random) -> None:

@@ -17,10 +17,12 @@ Json = Any
 Step = dict[str, Json]
 Facts = dict[str, str]
 
-# Upstream's Job controller collects changes for a second. Also, objects of different steps get different creation times.
+# Upstream's Job controller collects changes for a second. Also, each step gets its own creation time.
 QUIET_SECONDS = 1.6
 # A side that never comes to rest differs from one that does.
-STEP_MAX_SECONDS = 180
+STEP_MAX_SECONDS = 300
+# Upstream's controllers miss some changes. They get a resync when a difference lasts so long; Kontiki's never do.
+RESYNC_SECONDS = 3
 ABSENT = '(absent)'
 
 
@@ -31,6 +33,10 @@ class Side(Protocol):
 
     def quiet_seconds(self) -> float:
         """How long the result has not changed. It is infinite if the result cannot change."""
+        ...
+
+    def resync(self) -> None:
+        """Makes the controllers look at their objects again, as they do by themselves after some hours."""
         ...
 
     def result(self) -> Json: ...
@@ -49,6 +55,9 @@ class Recording:
 
     def quiet_seconds(self) -> float:
         return float('inf')
+
+    def resync(self) -> None:
+        pass
 
     def result(self) -> Json:
         return self.results[self.index]
@@ -72,6 +81,8 @@ class Accepted:
     """A row of accepted.tsv."""
 
     pattern: re.Pattern[str]
+    # Searched in the text of `situation`.
+    condition: re.Pattern[str]
     reason: str
     # The sides are in different states afterwards, so the rest of the scenario cannot be compared.
     ends: bool
@@ -87,7 +98,9 @@ class Outcome:
     accepted: set[Accepted] = field(default_factory=set)
 
 
-def play(steps: Sequence[Step], upstream: Side, kontiki: Side, accepted: Sequence[Accepted], patience: float) -> Outcome:
+def play(
+    steps: Sequence[Step], upstream: Side, kontiki: Side, accepted: Sequence[Accepted], patience: float
+) -> Outcome:
     """Results differ if they are still unequal after `patience` seconds without a change on either side."""
     outcome = Outcome()
     try:
@@ -108,35 +121,49 @@ def wait_and_compare(
     step: Step, upstream: Side, kontiki: Side, accepted: Sequence[Accepted], patience: float, outcome: Outcome
 ) -> None:
     deadline = time.monotonic() + STEP_MAX_SECONDS
+    is_resynced = False
     while True:
         quiet = min(upstream.quiet_seconds(), kontiki.quiet_seconds())
         late = time.monotonic() > deadline
         if quiet >= QUIET_SECONDS or late:
             want, got = (None, None) if step.get('unseen') else (upstream.result(), kontiki.result())
-            rows = {found: row_for(found, accepted) for found in differences(want, got)}
+            rows = rows_for(step, want, got, accepted)
             left = [found for found, row in rows.items() if not row]
             # A difference that ends the scenario must last, like one that fails it.
             ending = {row for row in rows.values() if row and row.ends}
             if quiet < QUIET_SECONDS:
-                left.append(Difference('at rest', *(str(s.quiet_seconds() >= QUIET_SECONDS) for s in (upstream, kontiki))))
+                resting = (str(side.quiet_seconds() >= QUIET_SECONDS) for side in (upstream, kontiki))
+                left.append(Difference('at rest', *resting))
             if not (left or ending) or quiet >= patience or late:
                 outcome.upstream.append(want)
                 outcome.kontiki.append(got)
                 outcome.differences = [] if ending else left
                 outcome.accepted.update(filter(None, rows.values()))
                 return
+            if quiet >= RESYNC_SECONDS and not is_resynced:
+                upstream.resync()
+                is_resynced = True
         time.sleep(max(0.2, QUIET_SECONDS - quiet) if quiet < QUIET_SECONDS else 1)
 
 
-def row_for(difference: Difference, accepted: Sequence[Accepted]) -> Accepted | None:
-    return next((row for row in accepted if row.pattern.search(str(difference))), None)
+def rows_for(step: Step, want: Json, got: Json, accepted: Sequence[Accepted]) -> dict[Difference, Accepted | None]:
+    """Every difference, with the row that accepts it."""
+    if want == got:
+        return {}
+    text = situation(step, want)
+    rows = [row for row in accepted if row.condition.search(text)]
+    return {one: next((row for row in rows if row.pattern.search(str(one))), None) for one in differences(want, got)}
+
+
+def situation(step: Step, upstream: Json) -> str:
+    """A line with the step, and a line `PATH: VALUE` for each fact of upstream's result."""
+    return '\n'.join([json.dumps(step), *(f'{path}: {value}' for path, value in facts(upstream).items())])
 
 
 def differences(upstream: Json, kontiki: Json) -> list[Difference]:
-    if upstream == kontiki:
-        return []
     want, got = facts(upstream), facts(kontiki)
-    pairs = (Difference(path, want.get(path, ABSENT), got.get(path, ABSENT)) for path in sorted(want.keys() | got.keys()))
+    paths = sorted(want.keys() | got.keys())
+    pairs = (Difference(path, want.get(path, ABSENT), got.get(path, ABSENT)) for path in paths)
     return [pair for pair in pairs if pair.upstream != pair.kontiki]
 
 

@@ -2,7 +2,7 @@
 
 import contextlib
 import itertools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 
 import cluster
@@ -22,25 +22,25 @@ GENERATORS: dict[str, Callable[[int], list[Step]]] = {
     'controllers': controller_scenarios.generate,
 }
 # Longer than the pauses before upstream's controllers try again after a few conflicts.
-PATIENCE_SECONDS = 15
+PATIENCE_SECONDS = 12
 NUMBERS = itertools.count()
 
 
 @contextlib.contextmanager
-def start_kontiki(family: str) -> Iterator[Plane]:
+def start_kontiki(family: str) -> Generator[Plane]:
     with cluster.dev(*['--no-controllers'] * (family == 'requests')) as kubeconfig, plane(family, kubeconfig) as opened:
         yield opened
 
 
 @contextlib.contextmanager
-def start_upstream(family: str) -> Iterator[Plane]:
+def start_upstream(family: str) -> Generator[Plane]:
     parts = upstream.API_ONLY if family == 'requests' else upstream.WITH_SCHEDULER
     with upstream.control_plane(parts) as kubeconfig, plane(family, kubeconfig) as opened:
         yield opened
 
 
 @contextlib.contextmanager
-def plane(family: str, kubeconfig: str) -> Iterator[Plane]:
+def plane(family: str, kubeconfig: str) -> Generator[Plane]:
     if family == 'requests':
         yield lambda name: RequestSide(kubeconfig, name)
     else:
@@ -66,3 +66,9 @@ class Pair:
         """Plays on upstream alone, beside the results that Kontiki had."""
         sides = self.upstream(new_name()), Recording(earlier.kontiki)
         return lockstep.play(steps, *sides, self.accepted, PATIENCE_SECONDS)
+
+
+@contextlib.contextmanager
+def start_pair(family: str, accepted: Sequence[Accepted]) -> Generator[Pair]:
+    with start_upstream(family) as upstream_plane, start_kontiki(family) as kontiki_plane:
+        yield Pair(upstream_plane, kontiki_plane, accepted)

@@ -4,12 +4,12 @@ The first line of a record is {family, about}. Each further line is {step, upstr
 """
 
 import contextlib
+import dataclasses
 import json
 import os
 import re
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 
 import lockstep
 import planes
@@ -17,11 +17,12 @@ from lockstep import Accepted, Json, Outcome, Recording, Step
 
 # A replay waits for the recorded state, so only a failing one takes this long.
 PATIENCE_SECONDS = 60
+PLAYS_AT_ONCE = 64
 DIFFERENCES_SHOWN = 8
 LINE_SHOWN = 600
 
 
-@dataclass(frozen=True)
+@dataclasses.dataclass(frozen=True)
 class Record:
     family: str
     about: str
@@ -30,7 +31,7 @@ class Record:
 
 
 def write(path: str, record: Record) -> None:
-    lines = [{'family': record.family, 'about': record.about}]
+    lines: list[Json] = [{'family': record.family, 'about': record.about}]
     lines += [{'step': step, 'upstream': result} for step, result in zip(record.steps, record.upstream, strict=True)]
     os.makedirs(os.path.dirname(path), exist_ok=True)
     with open(path, 'w', encoding='utf8') as file:
@@ -40,34 +41,63 @@ def write(path: str, record: Record) -> None:
 def read(path: str) -> Record:
     with open(path, encoding='utf8') as file:
         head, *lines = map(json.loads, file)
-    return Record(head['family'], head['about'], [line['step'] for line in lines], [line['upstream'] for line in lines])
+    steps, results = ([line.get(key) for line in lines] for key in ('step', 'upstream'))
+    return Record(head['family'], head['about'], steps, results)
 
 
 def read_accepted(path: str) -> list[Accepted]:
     with open(path, encoding='utf8') as file:
         rows = [line.rstrip('\n').split('\t') for line in file if line.strip() and not line.startswith('#')]
-    return [Accepted(re.compile(pattern), reason, {'ends': True, 'continues': False}[then]) for pattern, then, reason in rows]
+    ends = {'ends': True, 'continues': False}
+    return [
+        Accepted(re.compile(pattern), re.compile(condition, re.MULTILINE), reason, ends[then])
+        for pattern, condition, then, reason in rows
+    ]
 
 
 def replay(paths: Sequence[str], accepted: Sequence[Accepted]) -> list[bool]:
     """Plays all records at the same time. Returns for each whether Kontiki has upstream's results."""
     found = {path: read(path) for path in paths}
-    # A record is replayed to its end.
-    lasting = [row for row in accepted if not row.ends]
     with contextlib.ExitStack() as running:
         families = sorted({record.family for record in found.values()})
         servers = {family: running.enter_context(planes.start_kontiki(family)) for family in families}
 
         def check(path: str) -> bool:
             record = found[path]
-            kontiki = servers[record.family](planes.new_name())
-            outcome = lockstep.play(record.steps, Recording(record.upstream), kontiki, lasting, PATIENCE_SECONDS)
-            if outcome.differences:
-                print(describe(f'{path}: {record.about}', record.steps, outcome), flush=True)
-            return not outcome.differences
+            sides = Recording(record.upstream), servers[record.family](planes.new_name())
+            return report(path, record, lockstep.play(record.steps, *sides, lasting(accepted), PATIENCE_SECONDS))
 
-        with ThreadPoolExecutor(64) as pool:
+        with ThreadPoolExecutor(PLAYS_AT_ONCE) as pool:
             return list(pool.map(check, paths))
+
+
+def record_again(paths: Sequence[str], accepted: Sequence[Accepted]) -> list[bool]:
+    """Plays the steps of records on both sides, and saves upstream's results. Returns for each whether both agree."""
+    found = {path: read(path) for path in paths}
+    with contextlib.ExitStack() as running:
+        families = sorted({record.family for record in found.values()})
+        pairs = {family: running.enter_context(planes.start_pair(family, lasting(accepted))) for family in families}
+
+        def check(path: str) -> bool:
+            record = found[path]
+            outcome = pairs[record.family].play(record.steps)
+            if len(outcome.upstream) == len(record.steps):
+                write(path, dataclasses.replace(record, upstream=outcome.upstream))
+            return report(path, record, outcome)
+
+        with ThreadPoolExecutor(PLAYS_AT_ONCE) as pool:
+            return list(pool.map(check, paths))
+
+
+def lasting(accepted: Sequence[Accepted]) -> list[Accepted]:
+    """A record is played to its end, so no difference may end it."""
+    return [row for row in accepted if not row.ends]
+
+
+def report(path: str, record: Record, outcome: Outcome) -> bool:
+    if outcome.differences:
+        print(describe(f'{path}: {record.about}', record.steps, outcome), flush=True)
+    return not outcome.differences
 
 
 def describe(title: str, steps: Sequence[Step], outcome: Outcome) -> str:

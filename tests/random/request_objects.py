@@ -69,7 +69,11 @@ KINDS = [
         'ConfigMap',
         'configmaps',
         {},
-        {'data': [{'a': '1'}, {'a': '2', 'b': '1'}, {}], 'binaryData': [{'c': 'eA=='}, {'b': ''}], 'immutable': [False, True]},
+        {
+            'data': [{'a': '1'}, {'a': '2', 'b': '1'}, {}],
+            'binaryData': [{'c': 'eA=='}, {'b': ''}],
+            'immutable': [False, True],
+        },
     ),
     Kind(
         'v1',

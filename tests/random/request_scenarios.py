@@ -97,7 +97,8 @@ class Generator:
         return tree
 
     def head(self, **metadata: str) -> Json:
-        return {'apiVersion': self.kind.api_version, 'kind': self.kind.name, 'metadata': {'name': self.name, **metadata}}
+        named = {'name': self.name, **metadata}
+        return {'apiVersion': self.kind.api_version, 'kind': self.kind.name, 'metadata': named}
 
     def create(self) -> Step:
         return {'m': 'POST', 'p': self.collection() + self.query(), 'b': self.content(self.head() | self.kind.base)}

@@ -46,6 +46,9 @@ class RequestSide:
     def quiet_seconds(self) -> float:
         return float('inf')
 
+    def resync(self) -> None:
+        pass
+
     def result(self) -> Json:
         return self.answer
 

@@ -3,6 +3,7 @@
 import collections
 import os
 import threading
+import traceback
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,8 +12,8 @@ from planes import GENERATORS, Pair
 from shrink import Shrinker, signature
 from verdict import upstream_varies
 
-ENDED = '; the later steps were not compared'
-VARIES = "upstream gave Kontiki's result in another play" + ENDED
+ENDED = ' The later steps were not compared.'
+VARIES = "Upstream gave Kontiki's result in another play." + ENDED
 
 
 class Search:
@@ -26,7 +27,7 @@ class Search:
     def run(self, seeds: Sequence[int], parallel: int) -> list[bool]:
         """Returns for each seed whether it has no unexplained difference."""
         with ThreadPoolExecutor(parallel) as pool:
-            passed = list(pool.map(self.check, seeds))
+            passed = list(pool.map(self.check_or_report, seeds))
         explained = {seed for group in self.explained.values() for seed in group}
         equal = sum(ok and seed not in explained for seed, ok in zip(seeds, passed, strict=True))
         print(
@@ -37,14 +38,24 @@ class Search:
             print(f'  {len(group)}: {reason} (seeds {" ".join(map(str, sorted(group)))})', flush=True)
         return passed
 
+    def check_or_report(self, seed: int) -> bool:
+        """A seed that cannot be played fails, and the others go on."""
+        try:
+            return self.check(seed)
+        except Exception:
+            print(f'{self.family} {seed}: not played\n{traceback.format_exc()}', flush=True)
+            return False
+
     def check(self, seed: int) -> bool:
         steps = GENERATORS[self.family](seed)
         outcome = self.pair.play(steps)
         steps = steps[: len(outcome.upstream)]
-        varies = bool(outcome.differences) and self.shrinks and upstream_varies(steps, outcome, self.pair.play_upstream)
+        is_examined = bool(outcome.differences) and self.shrinks
+        varies = is_examined and upstream_varies(steps, outcome, self.pair.play_upstream)
+        reasons = {row.reason + ENDED * row.ends for row in outcome.accepted} | ({VARIES} if varies else set())
         with self.lock:
             self.steps += len(steps)
-            for reason in {row.reason + ENDED * row.ends for row in outcome.accepted} | ({VARIES} if varies else set()):
+            for reason in reasons:
                 self.explained[reason].append(seed)
             if varies:
                 print(records.describe(f'{self.family} {seed}: upstream varies', steps, outcome), flush=True)
@@ -57,5 +68,7 @@ class Search:
             steps, outcome = Shrinker(steps, outcome, self.pair.play).run()
         path = os.path.join(self.out, f'{self.family}-{seed}.jsonl')
         records.write(path, records.Record(self.family, f'seed {seed}', steps, outcome.upstream))
+        with open(path.removesuffix('.jsonl') + '.txt', 'w', encoding='utf8') as file:
+            file.writelines(f'{found}\n' for found in outcome.differences)
         print(records.describe(f'{self.family} {seed}: different, see {path}', steps, outcome), flush=True)
         return False

@@ -1,12 +1,13 @@
 """One watch for each kind, whose objects are distributed to the plays, and a probe for the delay of the controllers."""
 
-import collections
+import bisect
+import json
 import re
 import threading
 import time
 
 from lockstep import Json
-from trees import dig, stable
+from trees import TIMES, dig
 from world import Api, World
 
 KINDS = (
@@ -17,9 +18,14 @@ KINDS = (
 PLAY = re.compile(r'play\d+')
 # Whether endpoints have this annotation depends on how many changes one write of the controller covers.
 TRIGGER_TIME = 'endpoints.kubernetes.io/last-change-trigger-time'
-PROBE_PAUSE_SECONDS = 0.4
-# A play is at rest only if this many probes began and ended after its last change.
-PROBES_AT_REST = 2
+# This annotation of a node depends on the number of nodes in all plays.
+NODE_TTL = 'node.alpha.kubernetes.io/ttl'
+# A label that only makes a controller look at its object again.
+RESYNC = 'resync'
+VOLATILE = re.compile(f'"(?:{"|".join(TIMES)})": [^,}}]*')
+PROBE_PAUSE_SECONDS = 0.5
+# Each probe that began and ended after the last change of a play counts for at most this much quiet time.
+PROBE_WORTH_SECONDS = 0.8
 
 
 class Scope(World):
@@ -30,20 +36,26 @@ class Scope(World):
         self.version = 0
         # For the uid of each object that has existed: its first resourceVersion and its last state.
         self.history: dict[str, tuple[int, Json]] = {}
+        # For each uid: the last state without its times, as text.
+        self.texts: dict[str, str] = {}
 
     def see(self, kind: str, what: str, o: Json) -> None:
         o['kind'] = kind
         o['metadata'].pop('managedFields', None)
-        o['metadata'].get('annotations', {}).pop(TRIGGER_TIME, None)
+        for part, name in (('annotations', TRIGGER_TIME), ('annotations', NODE_TTL), ('labels', RESYNC)):
+            if o['metadata'].get(part, {}).pop(name, None) is not None and not o['metadata'][part]:
+                del o['metadata'][part]
+        text = VOLATILE.sub('', json.dumps(o))
         with self.lock:
             key, uid = self.key(kind, o), o['metadata']['uid']
             self.history[uid] = self.history.get(uid, (int(o['metadata']['resourceVersion']),))[0], o
-            before = self.live.pop(key, None)
+            self.live.pop(key, None)
             if what != 'DELETED':
                 self.live[key] = o
             self.version += 1
-            if what != 'MODIFIED' or stable(before) != stable(o):
+            if what != 'MODIFIED' or self.texts.get(uid) != text:
                 self.touch()
+            self.texts[uid] = text
 
     def touch(self) -> None:
         self.changed = time.monotonic()
@@ -63,7 +75,8 @@ class SharedWorld(World):
         super().__init__(api)
         self.scopes: dict[str, Scope] = {}
         self.observed, self.progress, self.closed = 0, threading.Condition(), False
-        self.probes: collections.deque[float] = collections.deque([0.0], PROBES_AT_REST)
+        # When each completed probe began.
+        self.probes: list[float] = []
         for kind in KINDS:
             self.watch(kind)
         self.probing = threading.Thread(target=self.probe)
@@ -86,7 +99,9 @@ class SharedWorld(World):
             scope.see(kind, what, o)
 
     def quiet_seconds(self, scope: Scope) -> float:
-        return time.monotonic() - scope.changed if self.probes[0] > scope.changed else 0
+        changed = scope.changed
+        since = len(self.probes) - bisect.bisect(self.probes, changed)
+        return min(time.monotonic() - changed, since * PROBE_WORTH_SECONDS)
 
     def probe(self) -> None:
         labels = {'app': 'probe'}
@@ -96,7 +111,8 @@ class SharedWorld(World):
         self.api('POST', path, {'metadata': {'name': 'probe'}, 'spec': spec})
         while not self.closed:
             began, patch = time.monotonic(), {'spec': {'minReadySeconds': self.observed + 1}}
-            generation = dig(self.api('PATCH', f'{path}/probe', patch, 'application/merge-patch+json')[1], 'metadata.generation')
+            _, written = self.api('PATCH', f'{path}/probe', patch, 'application/merge-patch+json')
+            generation = dig(written, 'metadata.generation')
             with self.progress:
                 while generation and self.observed < generation and not self.closed:
                     self.progress.wait()

@@ -1,6 +1,6 @@
 """Shrinks a scenario while its difference remains: first by whole steps, then by the fields of their objects."""
 
-import copy
+import json
 import re
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -10,11 +10,12 @@ from lockstep import Json, Outcome, Step
 Path = tuple[str | int, ...]
 
 # A play costs about a second of CPU time, and a run may have many differences.
-PLAYS_MAX = 80
+PLAYS_MAX = 120
 # The keys of steps that contain objects.
 BODIES = ('b', 'create', 'patch')
-# Without these fields, a request is refused or a pod leaves the nodes of its scenario.
+# Without these fields, a request is refused, a version is not served, or a pod leaves the nodes of its scenario.
 NEEDED = {'apiVersion', 'kind', 'name', 'op', 'path', 'value', 'type', 'selector', 'containers', 'image', 'labels'}
+NEEDED |= {'group', 'scope', 'names', 'served', 'storage'}
 ISOLATING = {'nodeSelector', 'affinity', 'tolerations', 'terminationGracePeriodSeconds', 'additionalPrinterColumns'}
 
 
@@ -29,7 +30,11 @@ class Shrinker:
         self.wanted, self.plays = signature(outcome), 0
 
     def run(self) -> tuple[list[Step], Outcome]:
-        self.remove([(at,) for at, step in enumerate(self.steps[:-1]) if not step.get('setup')])
+        # A step may become dispensable when another is gone.
+        count = None
+        while count != len(self.steps) and self.plays < PLAYS_MAX:
+            count = len(self.steps)
+            self.remove([(at,) for at, step in enumerate(self.steps[:-1]) if not step.get('setup')])
         self.remove(
             [path for at, step in enumerate(self.steps) for key in BODIES for path in fields(step.get(key), (at, key))]
         )
@@ -40,18 +45,22 @@ class Shrinker:
         whole, removed, size = self.steps, [], len(parts)
         while parts and size > 0:
             size = (size + 3) // 4
-            groups = [parts[at : at + size] for at in range(0, len(parts), size)][: PLAYS_MAX - self.plays]
+            groups = [parts[at : at + size] for at in range(0, len(parts), size)][: max(0, PLAYS_MAX - self.plays)]
             trials = self.try_all([without(whole, removed + group) for group in groups])
-            spare = [(group, trial) for group, trial in zip(groups, trials, strict=True) if trial]
+            spare = [group for group, trial in zip(groups, trials, strict=True) if trial]
             # Groups that can be removed one by one cannot always be removed together.
-            together = [[part for group, _ in spare[:count] for part in group] for count in range(len(spare), 1, -1)][:3]
-            joined = self.try_all([without(whole, removed + group) for group in together])
-            for group, trial in [*zip(together, joined, strict=True), *spare]:
-                if trial:
-                    removed += group
-                    parts = [part for part in parts if part not in group]
-                    self.steps, self.outcome = without(whole, removed)[: len(trial.upstream)], trial
-                    break
+            while spare and self.plays < PLAYS_MAX:
+                counts = sorted({len(spare), (len(spare) + 1) // 2, (len(spare) + 3) // 4, 1}, reverse=True)
+                together = [removed + [part for group in spare[:count] for part in group] for count in counts]
+                trials = self.try_all([without(whole, group) for group in together])
+                done = 1
+                for count, group, trial in zip(counts, together, trials, strict=True):
+                    if trial:
+                        done, removed = count, group
+                        self.steps, self.outcome = without(whole, removed)[: len(trial.upstream)], trial
+                        break
+                spare = spare[done:]
+            parts = [part for part in parts if part not in removed]
             if size == 1 or self.plays >= PLAYS_MAX:
                 return
 
@@ -80,7 +89,8 @@ def fields(tree: Json, path: Path) -> Iterator[Path]:
 
 
 def without(steps: list[Step], parts: list[Path]) -> list[Step]:
-    steps = copy.deepcopy(steps)
+    # Unlike a deep copy, this separates the parts that the generator has shared between objects.
+    steps = json.loads(json.dumps(steps))
     for path in sorted(parts, key=lambda path: path[0], reverse=True):
         parent: Json = steps
         for key in path[:-1]:

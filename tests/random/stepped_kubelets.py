@@ -1,7 +1,8 @@
 """Simulated kubelets that act only when a step says so. A scenario can thus stop a rollout in any state.
 
   nodes: {NAME: {capacity, labels, taints}}    creates nodes, as in settle.py
-  kubelets: [start, stop]    start: pods run and become ready, unless their image ends with `broken`; stop: deleted pods end
+  kubelets: [start, stop]    start: pods run and become ready, unless their image ends with `broken`;
+                             stop: deleted pods end
   exit: {Pod/name: CODE}     the pod ends; if it would be restarted, it is evicted instead
   unready: Pod/name          the pod is not ready until the next start
   down, silence, wake: NAME  the node reports that it is not ready, reports nothing, or is well again
@@ -19,6 +20,8 @@ from trees import contains, now
 
 LONG_AGO = '2020-01-01T00:00:00Z'
 RUNNING = {'running': {'startedAt': LONG_AGO}}
+ENDED = ('Succeeded', 'Failed')
+HEALTH_TAINTS = ('node.kubernetes.io/not-ready', 'node.kubernetes.io/unreachable')
 
 
 class SteppedKubelets(Kubelets):
@@ -49,8 +52,10 @@ class SteppedKubelets(Kubelets):
                     self.report(pod, 'Running', RUNNING)
             case {'down': name}:
                 self.down.add(name)
-                condition = {'type': 'Ready', 'status': 'False', 'reason': 'KubeletNotReady', 'lastTransitionTime': now()}
-                patch = {'status': {'conditions': [{**condition, 'lastHeartbeatTime': now()}]}}
+                self.silent.discard(name)
+                times = {'lastTransitionTime': now(), 'lastHeartbeatTime': now()}
+                condition = {'type': 'Ready', 'status': 'False', 'reason': 'KubeletNotReady', 'message': '', **times}
+                patch = {'status': {'conditions': [condition]}}
                 self.api('PATCH', f'/api/v1/nodes/{name}/status', patch, 'application/strategic-merge-patch+json')
             case {'silence': name}:
                 self.silent.add(name)
@@ -63,6 +68,27 @@ class SteppedKubelets(Kubelets):
             case _:
                 return None
         return True
+
+    def are_noticed(self) -> bool:
+        """Whether the controllers have reacted to the health of the nodes, which they do after timers of their own."""
+        with self.world.lock:
+            live = dict(self.world.live)
+        for name in list(self.nodes):
+            trouble = 'unreachable' if name in self.silent else 'not-ready' if name in self.down else None
+            wanted = [f'node.kubernetes.io/{trouble}'] * 2 if trouble else []
+            node = live.get(('Node', '', name))
+            if not node or [t['key'] for t in node['spec'].get('taints', []) if t['key'] in HEALTH_TAINTS] != wanted:
+                return False
+        return all(
+            o['status']['phase'] in ENDED and o['metadata'].get('deletionGracePeriodSeconds') == 0
+            for o in live.values()
+            if o['kind'] == 'Pod' and self.has_no_kubelet(o)
+        )
+
+    def has_no_kubelet(self, pod: Json) -> bool:
+        """Whether only the collector of pods can end the pod."""
+        node = pod['spec'].get('nodeName')
+        return node not in self.nodes if node else 'deletionTimestamp' in pod['metadata']
 
     def pods(self, ref: str = '', phase: str = '') -> list[Json]:
         """Copies of the pods on the nodes that work."""
@@ -79,7 +105,7 @@ class SteppedKubelets(Kubelets):
 
     def advance(self, pod: Json, actions: list[str]) -> bool:
         metadata, status = pod['metadata'], pod['status']
-        over = status['phase'] in ('Succeeded', 'Failed')
+        over = status['phase'] in ENDED
         if 'deletionTimestamp' in metadata:
             if 'stop' not in actions or (over and metadata['deletionGracePeriodSeconds'] == 0):
                 return False

@@ -9,7 +9,9 @@ from lockstep import ABSENT, Outcome, Step, facts
 PLAYS_PER_ROUND = (2, 4, 6)
 
 
-def upstream_varies(steps: Sequence[Step], outcome: Outcome, again: Callable[[Sequence[Step], Outcome], Outcome]) -> bool:
+def upstream_varies(
+    steps: Sequence[Step], outcome: Outcome, again: Callable[[Sequence[Step], Outcome], Outcome]
+) -> bool:
     """Whether upstream, in further plays of the same steps, gives each differing fact the value that Kontiki gave it.
 
     It is no explanation that upstream has several other values, or that Kontiki is equal in another play.
