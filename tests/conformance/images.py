@@ -3,9 +3,9 @@
 
   images.py OUT.tar --agnhost FILE --rootfs DIR
 
-FILE is the suite's test program, which is part of the folder UPSTREAM. Each image of the table OPTIONAL is packed if this
-folder also contains its programs. DIR is a small Debian with the tools that tests call; it is created with debootstrap if
-it does not exist, which needs root. The package bash-static must be installed.
+FILE is the suite's test program, which is part of the folder UPSTREAM. Each image of the table OPTIONAL is packed if
+this folder also contains its programs. DIR is a small Debian with the tools that tests call; it is created with
+debootstrap if it does not exist, which needs root. The package bash-static must be installed.
 Load the archive with `kontiki local image load OUT.tar`.
 """
 
