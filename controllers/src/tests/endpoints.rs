@@ -97,7 +97,9 @@ async fn a_failed_write_causes_an_event_unless_the_namespace_terminates() {
         spy.answer(move |call| call.path.contains("/a/endpoints").then(|| (code, status.clone())));
         pass(1).await;
         for reason in ["FailedToUpdateEndpointSlices", "FailedToCreateEndpoint"] {
-            assert_eq!(spy.events(reason).len(), expect, "{cause} {reason}");
+            // While time stands still, two events get one name, and the second is sent again.
+            let stored = api.all("events").into_iter().filter(|event| event["reason"] == reason);
+            assert_eq!(stored.count(), expect, "{cause} {reason}");
         }
     }
 }
