@@ -79,6 +79,8 @@ pub struct Memory {
     pub resize_error: Option<(String, Timestamp)>,
     /// Containers that are stopped because a resize demands new ones, by id.
     pub replaced: std::collections::BTreeSet<String>,
+    /// Containers for whose exit the restart of all containers has begun, by id.
+    pub resets: std::collections::BTreeSet<String>,
     /// Containers whose preStop hook has started, by id, with the time of the start.
     pub stopping: BTreeMap<String, Timestamp>,
     pub volumes: Volumes,
@@ -130,6 +132,7 @@ impl Memory {
         self.stopping.retain(|id, _| is_known(id));
         self.sizes.retain(|id, _| is_known(id));
         self.replaced.retain(|id| is_known(id));
+        self.resets.retain(|id| is_known(id));
     }
 }
 

@@ -27,6 +27,8 @@ pub struct PhaseInputs<'a> {
     pub ending: bool,
     /// A main container has started in the current sandbox.
     pub initialized: bool,
+    /// All containers are about to be restarted, whatever their policies say.
+    pub resetting: bool,
     /// Names of the containers that are being started, whatever their policies say.
     pub starting: Option<&'a BTreeSet<String>>,
 }
@@ -34,7 +36,8 @@ pub struct PhaseInputs<'a> {
 impl PhaseInputs<'_> {
     /// Whether a container that has ended restarts.
     fn restarts(&self, pod: &Pod, role: Role, container: &Container, end: &ContainerStateTerminated) -> bool {
-        end.reason.as_deref() == Some(reset::REASON)
+        self.resetting
+            || end.reason.as_deref() == Some(reset::REASON)
             || self.starting.is_some_and(|names| names.contains(&container.name))
             || spec::restarts(pod, role, container, end.exit_code)
     }

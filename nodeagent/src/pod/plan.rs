@@ -91,7 +91,7 @@ fn plan_run(view: &View<'_>) -> Plan {
         return Plan { actions: reset::actions(view.pod, view.observed), ..plan };
     }
     sources.iter().for_each(|source| hold_back(view, source, &mut plan));
-    if has_finished(view) {
+    if has_finished(view.pod, view.observed, view.memory) {
         // The status becomes final when no container runs, and then the goal becomes Stop.
         plan.actions.extend(kill_all(view));
         return plan;
@@ -127,17 +127,17 @@ fn volume_step(view: &View<'_>) -> Step {
 
 /// Whether the work of the pod is done: all main containers have ended, or an init container has failed, and none of them
 /// restarts. Sidecars then end as well.
-fn has_finished(view: &View<'_>) -> bool {
+pub(super) fn has_finished(pod: &Pod, observed: &Observed, memory: &Memory) -> bool {
     let exit_code = |role, container: &Spec| {
-        let latest = view.observed.latest(&container.name)?;
+        let latest = observed.latest(&container.name)?;
         let is_final = latest.state == State::Exited
-            && !view.memory.starting.contains(&container.name)
-            && !spec::restarts(view.pod, role, container, latest.exit_code);
+            && !memory.starting.contains(&container.name)
+            && !spec::restarts(pod, role, container, latest.exit_code);
         is_final.then_some(latest.exit_code)
     };
-    let inits = spec::init_containers(view.pod).iter().filter(|container| !spec::is_sidecar(container));
+    let inits = spec::init_containers(pod).iter().filter(|container| !spec::is_sidecar(container));
     let has_failed = |container: &Spec| exit_code(Role::Init, container).is_some_and(|code| code != 0);
-    spec::main_containers(view.pod).iter().all(|container| exit_code(Role::Main, container).is_some())
+    spec::main_containers(pod).iter().all(|container| exit_code(Role::Main, container).is_some())
         || inits.into_iter().any(has_failed)
 }
 
@@ -371,7 +371,9 @@ fn start(view: &View<'_>, sandbox: &Sandbox, role: Role, container: &Spec) -> Ac
 
 /// Returns the back-off of an exited container and its end, if the container has to wait for it.
 fn back_off(view: &View<'_>, exited: &Container) -> Option<(Timestamp, Backoff)> {
+    // The back-off that a reset records when it begins is meant for the next one.
     let backoff = view.memory.restarts.get(&exited.name).copied();
+    let backoff = backoff.filter(|_| !view.memory.resets.contains(&exited.id));
     Backoff::until(backoff, exited.ended(), view.now).zip(backoff)
 }
 

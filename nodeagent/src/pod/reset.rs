@@ -11,8 +11,9 @@ use k8s_openapi::api::core::v1::{
 
 use super::action::Action;
 use super::kill::{Cause, Kill};
+use super::memory::Memory;
 use super::observed::{Container, Observed, State};
-use super::spec;
+use super::{plan, spec};
 
 /// Type of the condition that tells whether the containers are being removed.
 pub const CONDITION: &str = "AllContainersRestarting";
@@ -61,18 +62,15 @@ pub fn actions(pod: &Pod, observed: &Observed) -> Vec<Action> {
     (!kills.is_empty()).then_some(Action::Kill(kills)).into_iter().chain(removals).collect()
 }
 
-/// Whether containers are being removed, or were removed since the status `old`.
-pub fn is_in_progress(pod: &Pod, observed: &Observed, old: &PodStatus) -> bool {
+/// Whether containers are about to be removed, or were removed since the status `old`. The exit of a sidecar begins no
+/// reset after the work of the pod is done, because the node then stops the sidecars itself.
+pub fn is_in_progress(pod: &Pod, observed: &Observed, memory: &Memory, old: &PodStatus) -> bool {
     let reported = || {
         let mut conditions = old.conditions.iter().flatten();
         conditions.any(|condition| condition.type_ == CONDITION && condition.status == "True")
     };
-    is_possible(pod) && (reported() || !sources(pod, observed).is_empty())
-}
-
-/// Whether none of the containers that a reset removes exists.
-pub fn is_done(pod: &Pod, observed: &Observed) -> bool {
-    spec::containers(pod).all(|(_, container)| observed.latest(&container.name).is_none())
+    let begins = || !sources(pod, observed).is_empty() && !plan::has_finished(pod, observed, memory);
+    is_possible(pod) && (reported() || begins())
 }
 
 /// Returns the status of a container that was removed, given its status before; `None` if it did not run before.

@@ -97,11 +97,7 @@ fn from_containers(view: &View<'_>) -> PodStatus {
         view.pod,
         &all,
         &phase.name,
-        ConditionInputs {
-            has_sandbox: sandbox.is_some(),
-            resetting: reset::is_in_progress(view.pod, view.observed, view.old)
-                && !reset::is_done(view.pod, view.observed),
-        },
+        ConditionInputs { has_sandbox: sandbox.is_some(), resetting: awaits_removal(view) },
         old_conditions,
         view.now,
     ));
@@ -195,6 +191,7 @@ fn decide_phase(view: &View<'_>, statuses: &[ContainerStatus]) -> Phase {
     let inputs = PhaseInputs {
         ending: view.ending,
         initialized: has_started_main(view),
+        resetting: awaits_removal(view),
         starting: Some(&view.memory.starting),
     };
     let computed = match phase::phase(view.pod, statuses, inputs) {
@@ -208,6 +205,16 @@ fn decide_phase(view: &View<'_>, statuses: &[ContainerStatus]) -> Phase {
         return kept(old);
     }
     Phase { name: computed.to_owned(), reason: None, message: None }
+}
+
+/// Whether all containers are being restarted. A pod that ends restarts none, whatever their exit codes are.
+fn is_resetting(view: &View<'_>) -> bool {
+    !view.ending && reset::is_in_progress(view.pod, view.observed, view.memory, view.old)
+}
+
+/// Whether a reset still has containers to remove. The one that caused it is the last.
+fn awaits_removal(view: &View<'_>) -> bool {
+    is_resetting(view) && !reset::sources(view.pod, view.observed).is_empty()
 }
 
 fn has_running_container(view: &View<'_>) -> bool {
@@ -393,7 +400,7 @@ fn unobserved_status(
     old: Option<&ContainerStatus>,
     has_init: bool,
 ) -> ContainerStatus {
-    let is_resetting = reset::is_in_progress(view.pod, view.observed, view.old);
+    let is_resetting = is_resetting(view);
     if let Some(old) = old.filter(|_| role != Role::Ephemeral)
         && is_resetting
         && let Some(removed) = reset::removed(old)

@@ -108,7 +108,7 @@ fn phases_follow_the_policies_of_containers() {
 
 #[test]
 fn no_container_restarts_while_the_pod_ends() {
-    let ending = PhaseInputs { ending: true, initialized: true, starting: None };
+    let ending = PhaseInputs { ending: true, initialized: true, ..PhaseInputs::default() };
     let of = |all: &str| phase::phase(&pod("Always a b"), &statuses(all), ending);
     assert_eq!(of("a exit 0, b exit 0"), "Succeeded");
     assert_eq!(of("a exit 137, b exit 0"), "Failed");
@@ -247,6 +247,38 @@ fn a_restart_of_all_containers_counts_once_and_leaves_a_last_state() {
         status = next(&status, &format!("Never init:x a! b | ready | {observed}"), held, false);
     }
     assert_eq!(containers(&status), "a#1 running after 137, b#1 running after 137, x#1 exit 0 after 137");
+}
+
+#[test]
+fn a_pod_does_not_end_while_a_sidecar_restarts_all_containers() {
+    let mut status = PodStatus::default();
+    for observed in [
+        "s#0 running, a#0 running",
+        "s#0 exit 42 1, a#0 running",
+        "s#0 exit 42 1, a#0 exit 137 0",
+        "s#0 exit 42 1",
+        "",
+        "s#1 running, a#1 running",
+    ] {
+        status = next(&status, &format!("Never side:s! a | ready | {observed}"), None, false);
+        assert_eq!(status.phase.as_deref(), Some("Running"), "{observed}");
+    }
+    assert_eq!(containers(&status), "a#1 running after 137, s#1 running after 137");
+}
+
+#[test]
+fn a_sidecar_that_the_node_stops_restarts_nothing() {
+    let mut status = PodStatus::default();
+    for observed in ["s#0 running, a#0 running", "s#0 running, a#0 exit 0 2", "s#0 exit 42 1, a#0 exit 0 2"] {
+        status = next(&status, &format!("Never side:s! a | ready | {observed}"), None, false);
+    }
+    assert_eq!(status.phase.as_deref(), Some("Succeeded"));
+    // The status of a pod that is deleted during a reset comes to rest.
+    let text = "Never side:s! a | dead | s#0 exit 42 1";
+    let running =
+        next(&PodStatus::default(), "Never side:s! a | ready | s#0 exit 42 1, a#0 running", None, false);
+    let ended = next(&running, text, None, true);
+    assert_eq!(next(&ended, text, None, true), ended);
 }
 
 #[test]

@@ -445,8 +445,11 @@ impl Worker {
                 }
                 Action::Remove { id } => {
                     let sources = reset::sources(pod, &observed);
-                    let source = sources.into_iter().find(|source| source.id == *id);
-                    source.into_iter().for_each(|source| self.note_restart(pod, source, now));
+                    if let Some(source) = sources.into_iter().find(|source| source.id == *id)
+                        && self.memory.resets.insert(id.clone())
+                    {
+                        self.note_restart(pod, source, now);
+                    }
                 }
                 _ => {}
             }

@@ -351,6 +351,28 @@ fn a_rule_restarts_all_containers() {
     });
 }
 
+/// The main container has ended for good by its own policy, and yet the pod goes on.
+#[test]
+fn a_rule_of_a_sidecar_restarts_all_containers() {
+    single_threaded().block_on(async {
+        let bench = Bench::new();
+        let agent = bench.start();
+        let mut group = pod("group", "Never", &["a"]);
+        let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "NotIn", "values": [0]}}]);
+        group["spec"]["initContainers"] =
+            json!([{"name": "side", "image": "box:1", "restartPolicy": "Always", "restartPolicyRules": rules}]);
+        bench.api.put(PODS, group);
+        bench.until("group", "the pod is ready", is_ready).await;
+        bench.runtime.exit("side", 42);
+        let is_back = |pod: &Value| pod["status"]["containerStatuses"][0]["restartCount"] == 1 && is_ready(pod);
+        bench.until("group", "all containers were restarted", is_back).await;
+        // The node stops the sidecar, whose exit code then matches the rule again.
+        bench.runtime.exit("a", 0);
+        bench.until("group", "the pod has succeeded", |pod| pod["status"]["phase"] == "Succeeded").await;
+        agent.stop().await;
+    });
+}
+
 #[test]
 fn the_status_explains_why_a_container_cannot_start() {
     single_threaded().block_on(async {
