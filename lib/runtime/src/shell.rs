@@ -12,6 +12,10 @@ use crate::failure;
 use crate::metadata::Key;
 use crate::queue::Queue;
 
+/// The shortest pause before a key is reconciled again. At its deadline, a controller computes a pause of zero, and would
+/// not let the clock or other tasks advance.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+
 /// When to reconcile a key again. A change that queues the key causes a reconcile in any case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
@@ -106,7 +110,7 @@ async fn work(controller: &dyn Controller, queue: &Queue) {
             Ok(Next::Change) => queue.forget(&key),
             Ok(Next::After(pause)) => {
                 queue.forget(&key);
-                queue.add_after(key.clone(), pause);
+                queue.add_after(key.clone(), pause.max(PAUSE_MIN));
             }
             Ok(Next::Retry) => queue.add_failed(key.clone()),
             Err(error) => {

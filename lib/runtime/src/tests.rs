@@ -251,6 +251,28 @@ async fn a_key_that_panics_is_retried_and_stops_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pause_of_zero_lets_the_time_pass() {
+    struct Deadline(tokio::time::Instant, Mutex<usize>);
+    impl Reconcile for Deadline {
+        fn name(&self) -> &'static str {
+            "deadline"
+        }
+
+        async fn reconcile(&self, _: &Key) -> Result<Next, kube::Error> {
+            let mut calls = self.1.lock().expect("no panic");
+            *calls += 1;
+            let waits = self.0.elapsed().is_zero() && *calls < 100;
+            Ok(if waits { Next::After(Duration::ZERO) } else { Next::Change })
+        }
+    }
+    let (deadline, queue) = (Arc::new(Deadline(tokio::time::Instant::now(), Mutex::default())), Queue::new());
+    queue.add(Key::new("", "a"));
+    let working = crate::shell::run(Arc::clone(&deadline), queue, 1, Vec::new(), CancellationToken::new());
+    assert!(tokio::time::timeout(Duration::from_secs(1), working).await.is_err());
+    assert_eq!(*deadline.1.lock().expect("no panic"), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn failed_requests_are_repeated() {
     let (requests, changes, _) = follow(&["fail", "fail", "list 3 x@2", "watch"]).await;
     assert_eq!(requests, ["list", "list", "list", "watch 3", "watch 3"]);
