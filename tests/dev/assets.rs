@@ -177,6 +177,44 @@ async fn the_exact_mode_is_an_api_server_alone() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_manager_of_a_removed_version_stops_an_apply() -> Result<()> {
+    let assets = Assets::new()?;
+    let (_server, mut api, _) = assets.start("").await?;
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let version =
+        |name, served| json!({"name": name, "served": served, "storage": name == "v3", "schema": schema});
+    let definition = json!({"metadata": {"name": "letters.example.com"}, "spec": {
+        "group": "example.com", "scope": "Cluster", "names": {"plural": "letters", "kind": "Letter"},
+        "versions": [version("v1", true), version("v2", true), version("v3", true)]}});
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    create(&mut api, definitions, definition).await?;
+    let letters = |version| format!("/apis/example.com/{version}/letters");
+    let letter = |version, name| json!({"apiVersion": format!("example.com/{version}"), "kind": "Letter", "metadata": {"name": name}, "to": "a"});
+    let first = letters("v1");
+    until("v1 is served", async || Ok(api.fetch(Method::GET, &first, None).await?.0 == 200)).await?;
+    for version in ["v1", "v2"] {
+        create(&mut api, &letters(version), letter(version, version)).await?;
+    }
+    let path = format!("{definitions}/letters.example.com");
+    let change = json!({"spec": {"versions": [version("v2", false), version("v3", true)]}});
+    let patch = http::Request::patch(path).header("content-type", "application/merge-patch+json");
+    assert_eq!(api.exchange(patch.body(change.to_string().into())?).await?.status(), 200);
+    until("v1 is gone", async || Ok(api.fetch(Method::GET, &first, None).await?.0 == 404)).await?;
+    for (version, code) in [("v1", 500), ("v2", 200)] {
+        let (letters, letter) = (letters("v3"), letter("v3", version));
+        let apply = http::Request::patch(format!("{letters}/{version}?fieldManager=b"))
+            .header("content-type", "application/apply-patch+yaml");
+        let answer = api.exchange(apply.body(letter.to_string().into())?).await?;
+        let body: Value = serde_json::from_slice(answer.body())?;
+        assert_eq!(answer.status(), code, "{body}");
+        if code == 500 {
+            assert_refused(&body, "request to convert CR to an invalid group/version: example.com/v1");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn admission_plugins_are_switched_on_and_off() -> Result<()> {
     let flags = "--disable-admission-plugins=ServiceAccount,NamespaceLifecycle,Priority,ValidatingAdmissionWebhook \
         --enable-admission-plugins=AlwaysPullImages,DenyServiceExternalIPs,ExtendedResourceToleration \

@@ -16,6 +16,7 @@ from lockstep import Json, Step
 # Long enough for a machine under load. The wait ends as soon as its condition holds.
 UNTIL_MAX_SECONDS = 60
 CLUSTER_IP = re.compile(r'10\.96\.\d+\.\d+')
+TOKEN_VOLUME = re.compile(r'kube-api-access-[a-z0-9]{5}')
 # The refusal of a patch quotes the patched object, with its resourceVersion and its managers in the order of the clock.
 QUOTED_OBJECT = re.compile(r'(?<=Invalid value: \\")\{.*?\}(?=\\": strict decoding error)')
 MERGE = 'application/merge-patch+json'
@@ -38,6 +39,7 @@ class RequestSide:
             self.definitions.add(f'{step["p"]}/{step["b"]["metadata"]["name"]}')
         del answer['id']
         text = QUOTED_OBJECT.sub('<object>', CLUSTER_IP.sub('<ip>', json.dumps(answer)))
+        text = TOKEN_VOLUME.sub('kube-api-access-<id>', text)
         self.answer = ordered(json.loads(text.replace(self.name, '${ns}')))
 
     def send(self, step: Step) -> Json:

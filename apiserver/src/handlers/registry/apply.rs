@@ -43,10 +43,10 @@ pub(super) async fn apply(
                 if name == context.info.path_name && resource == kind.group_resource => {}
             outcome => return outcome,
         }
-        let tree = config.create(context, kind, sub, options)?;
         if !creates {
             return Err(ApiError::not_found(&kind.group_resource, &context.info.path_name));
         }
+        let tree = config.create(context, kind, sub, options)?;
         update::check_may_create(context, kind, sub.as_str())?;
         let make = super::first_then(tree, || config.create(context, kind, sub, options));
         match create::create_with_managers(context, kind, make, options).await {
@@ -96,6 +96,9 @@ impl Config {
         options: &WriteOptions,
         old: &Tree,
     ) -> ApiResult<Tree> {
+        if context.server.config.switches.is_standalone() {
+            refuse_removed_versions(kind, old)?;
+        }
         let target = ApplyType {
             expected: ExpectedKind::of(kind),
             sub,
@@ -195,6 +198,24 @@ struct ApplyType<'a> {
     sub: Subresource,
     reset: Set,
     convert: apply::Convert<'a, 'a>,
+}
+
+/// Upstream cannot apply to a custom resource with a manager whose version was removed from the definition. A cluster drops
+/// such managers, but the tests of an operator must see the failure that its users would get from upstream.
+fn refuse_removed_versions(kind: &Kind, old: &Tree) -> ApiResult<()> {
+    let Some(custom) = &kind.custom else { return Ok(()) };
+    for manager in tree::list_at(old, "metadata.managedFields") {
+        let api_version = tree::str_at(manager, "apiVersion");
+        let is_defined = api_version.split_once('/').is_some_and(|(group, name)| {
+            group == kind.resource.group
+                && custom.definition.versions.iter().any(|version| version.name == name)
+        });
+        if !is_defined {
+            let text = format!("request to convert CR to an invalid group/version: {api_version}");
+            return Err(ApiError::Plain(text));
+        }
+    }
+    Ok(())
 }
 
 /// Converts an object to another version of the same stored kind.
