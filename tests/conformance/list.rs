@@ -70,6 +70,10 @@ pub fn update(table: &str, rows: &mut [Row], outcomes: &Outcomes) -> Result<()> 
             Some(Outcome::Failed(_)) if row.verdict == Verdict::Passes => {
                 row.verdict = Verdict::Fails(NO_REASON.to_owned());
             }
+            Some(Outcome::Skipped(why)) if row.verdict == Verdict::Passes => {
+                let words = Vec::from_iter(why.split_whitespace());
+                row.verdict = Verdict::Fails(format!("skips itself: {}", words.join(" ")));
+            }
             _ => {}
         }
     }

@@ -164,7 +164,7 @@ fn run(
         return repeated(options, &suite, (kubeconfig, &[]), chosen, None, wrong);
     }
     if options.needs.as_deref() != Some("api") {
-        let node = Node::create(binaries, options.hosts(), options.network.as_deref())?;
+        let node = Node::create(binaries, options.hosts(), options.network.as_deref(), options.rest)?;
         if options.beyond {
             node.add_zones(binaries)?;
         }
@@ -252,6 +252,8 @@ fn compare(chosen: &[&Row], outcomes: &Outcomes) -> usize {
             (Some(Outcome::Passed), Verdict::Fails(_)) => ("passes now".to_owned(), true),
             (Some(Outcome::Failed(why)), Verdict::Passes) => (format!("FAILED {why}"), true),
             (Some(Outcome::Failed(why)), Verdict::Fails(_)) => (format!("failed {why}"), false),
+            (Some(Outcome::Skipped(why)), Verdict::Passes) => (format!("SKIPPED {why}"), true),
+            (Some(Outcome::Skipped(_)), Verdict::Fails(_)) => continue,
             (None, Verdict::Passes) => ("did not run".to_owned(), true),
             (None, Verdict::Fails(_)) => ("did not run".to_owned(), false),
         };

@@ -39,10 +39,17 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates the images if the folder does not have them, and the cluster.
-    pub fn create(binaries: &Path, (servers, agents): (u8, u8), family: Option<&str>) -> Result<Self> {
+    /// Creates the images if the folder does not have them, and the cluster. A test of rest.tsv needs a cluster that
+    /// `keeps_few_pods` after they have ended.
+    pub fn create(
+        binaries: &Path,
+        (servers, agents): (u8, u8),
+        family: Option<&str>,
+        keeps_few_pods: bool,
+    ) -> Result<Self> {
         let images = images(binaries)?;
-        let environment = Vec::from_iter(family.map(|family| ("KONTIKI_IP_FAMILY", family.to_owned())));
+        let mut environment = Vec::from_iter(family.map(|family| ("KONTIKI_IP_FAMILY", family.to_owned())));
+        environment.extend(keeps_few_pods.then(|| ("KONTIKI_TERMINATED_POD_GC_THRESHOLD", "100".to_owned())));
         let local = Local::create_hosts_with("conformance", (servers, agents), environment)?;
         local.load(&images)?;
         let kubeconfig = local.folder().join("kubeconfig-inside");

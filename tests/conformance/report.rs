@@ -19,6 +19,8 @@ pub enum Outcome {
     Passed,
     /// With the message of the suite.
     Failed(String),
+    /// The test began and found that it does not apply, with its message.
+    Skipped(String),
 }
 
 #[derive(Deserialize)]
@@ -79,7 +81,9 @@ impl Spec {
 fn outcome(spec: Spec) -> Option<(String, (Outcome, Duration))> {
     let name = spec.name();
     let outcome = match spec.state.as_str() {
-        "skipped" | "pending" => return None,
+        "pending" => return None,
+        // A test that was not selected has no message.
+        "skipped" => Outcome::Skipped(spec.failure?.message),
         "passed" => Outcome::Passed,
         state => {
             let message = spec.failure.map(|failure| failure.message).unwrap_or_default();
@@ -95,13 +99,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_skipped_test_has_no_outcome() {
+    fn a_test_that_was_not_selected_has_no_outcome() {
         let text = br#"[{"SpecReports": [
             {"ContainerHierarchyTexts": ["[sig-a] A"], "LeafNodeType": "It", "LeafNodeText": "works", "State": "passed",
              "RunTime": 2000000000},
             {"ContainerHierarchyTexts": ["[sig-a] A"], "LeafNodeType": "It", "LeafNodeText": "waits", "State": "skipped"},
             {"ContainerHierarchyTexts": ["[sig-a] A"], "LeafNodeType": "It", "LeafNodeText": "breaks", "State": "failed",
              "Failure": {"Message": "expected 1"}},
+            {"ContainerHierarchyTexts": ["[sig-a] A"], "LeafNodeType": "It", "LeafNodeText": "leaves", "State": "skipped",
+             "Failure": {"Message": "no cloud"}},
             {"ContainerHierarchyTexts": null, "LeafNodeType": "BeforeSuite", "LeafNodeText": "", "State": "passed"}]}]"#;
         let outcomes = parse(text).expect("a report");
         let expected = [
@@ -109,6 +115,7 @@ mod tests {
                 "[sig-a] A breaks".to_owned(),
                 (Outcome::Failed("failed: expected 1".to_owned()), Duration::ZERO),
             ),
+            ("[sig-a] A leaves".to_owned(), (Outcome::Skipped("no cloud".to_owned()), Duration::ZERO)),
             ("[sig-a] A works".to_owned(), (Outcome::Passed, Duration::from_secs(2))),
         ];
         assert_eq!(outcomes.into_iter().collect::<Vec<_>>(), expected);
