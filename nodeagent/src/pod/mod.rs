@@ -15,6 +15,7 @@ pub mod ending;
 pub mod env_files;
 pub mod execute;
 pub mod failure;
+mod finished;
 pub mod features;
 pub mod image_volumes;
 pub mod isolation;

@@ -10,10 +10,11 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::action::Action;
+use super::finished::has_finished;
 use super::kill::{Cause, Kill};
 use super::memory::Memory;
 use super::observed::{Container, Observed, State};
-use super::{plan, spec};
+use super::spec;
 
 /// Type of the condition that tells whether the containers are being removed.
 pub const CONDITION: &str = "AllContainersRestarting";
@@ -69,7 +70,7 @@ pub fn is_in_progress(pod: &Pod, observed: &Observed, memory: &Memory, old: &Pod
         let mut conditions = old.conditions.iter().flatten();
         conditions.any(|condition| condition.type_ == CONDITION && condition.status == "True")
     };
-    let begins = || !sources(pod, observed).is_empty() && !plan::has_finished(pod, observed, memory);
+    let begins = || !sources(pod, observed).is_empty() && !has_finished(pod, observed, memory);
     is_possible(pod) && (reported() || begins())
 }
 
