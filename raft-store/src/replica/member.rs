@@ -1,6 +1,7 @@
 //! One running openraft engine: starts it with the data of a medium, writes through it and reports its leadership.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -41,6 +42,9 @@ use proto::peer as wire;
 const HEARTBEAT_MS: u64 = 100;
 const ELECTION_MIN_MS: u64 = 300;
 const ELECTION_MAX_MS: u64 = 600;
+
+/// Interval at which a leader records its contact with a quorum.
+const KEEP_CONTACT_EVERY: Duration = Duration::from_millis(500);
 
 /// How long a newly elected leader may wait for its first quorum before it reports that it does not lead.
 const LEASE_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -245,6 +249,15 @@ impl Member {
         *heard = (*heard).max(acked.and_then(|since| Instant::now().checked_sub(since)));
     }
 
+    /// The engine forgets the answers of its quorum when it loses the lead, which can happen at any time.
+    async fn keep_contact_while_leading(&self) -> Infallible {
+        while !self.is_sole() && self.leads().is_some() {
+            tokio::time::sleep(KEEP_CONTACT_EVERY).await;
+            self.keep_contact();
+        }
+        std::future::pending().await
+    }
+
     /// Whether this member has had contact with the leader within that time; for the leader, with a quorum.
     pub(super) fn in_contact(&self, within: Duration) -> bool {
         if self.is_sole() {
@@ -322,7 +335,11 @@ impl Member {
                 return error;
             }
             if is_current && has_part {
-                has_part = part.changed().await.is_ok();
+                has_part = tokio::select! {
+                    biased;
+                    changed = part.changed() => changed.is_ok(),
+                    never = self.keep_contact_while_leading() => match never {},
+                };
             } else if metrics.changed().await.is_err() {
                 return Fatal::Stopped;
             }

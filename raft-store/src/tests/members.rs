@@ -77,6 +77,25 @@ async fn after_the_loss_of_the_leader_the_others_continue_and_it_catches_up_late
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_deposed_leader_remembers_its_last_contact_with_a_quorum() {
+    let trio = Trio::new().await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let old = trio.leader(&[0, 1, 2]).await;
+    let others: Vec<usize> = (0..3).filter(|index| *index != old).collect();
+    trio.wires.cut(MemberId(old as u64 + 1));
+    let new = trio.leader(&others).await;
+
+    // It learns of the election from the third member, and has heard nothing from the new leader.
+    trio.wires.cut(MemberId(new as u64 + 1));
+    trio.wires.mend(MemberId(old as u64 + 1));
+    while trio.stores[old].term().is_some() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    assert!(trio.stores[old].in_contact(Duration::from_secs(5)));
+    assert!(!trio.stores[old].in_contact(Duration::from_millis(500)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_minority_acknowledges_nothing() {
     let trio = Trio::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
