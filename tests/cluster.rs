@@ -215,7 +215,7 @@ async fn leader_is_cut_off(cluster: &Cluster, load: &Load) -> Result<()> {
     let mut alone = cluster.api(leader).await?;
     let path = format!("{CONFIGMAPS}/everywhere-0");
     let (status, answer) = alone.send(Method::GET, &path, None).await?;
-    if status != StatusCode::SERVICE_UNAVAILABLE {
+    if status != StatusCode::SERVICE_UNAVAILABLE || answer["details"]["retryAfterSeconds"] != 1 {
         bail!("a read without a leader: {status} {answer}");
     }
     let (status, answer) = alone.send(Method::GET, &format!("{path}?resourceVersion=0"), None).await?;

@@ -207,6 +207,9 @@ pub enum ApiError {
     /// This server cannot answer now; another one may.
     #[error("{0}")]
     Unavailable(String),
+    /// This server has lost the leader, and has not executed the request. Clients repeat it.
+    #[error("no contact with the cluster leader")]
+    NoLeader,
     /// The objects would exceed the memory limit of the cluster.
     #[error("{0}")]
     NoRoom(String),
@@ -323,7 +326,7 @@ impl ApiError {
             Self::Refused(status) => {
                 status["code"].as_u64().and_then(|code| u16::try_from(code).ok()).unwrap_or(400)
             }
-            Self::Unavailable(_) => 503,
+            Self::Unavailable(_) | Self::NoLeader => 503,
             Self::Timeout(_) | Self::RevisionTooLarge { .. } => 504,
             Self::NoRoom(_) => 507,
         }
@@ -351,7 +354,7 @@ impl ApiError {
             Self::Unreadable { .. } => "StorageReadError",
             Self::Plain(_) | Self::Refused(_) => "",
             Self::TooManyRequests { .. } => "TooManyRequests",
-            Self::Unavailable(_) => "ServiceUnavailable",
+            Self::Unavailable(_) | Self::NoLeader => "ServiceUnavailable",
             Self::NoRoom(_) => "InsufficientStorage",
             Self::Timeout(_) | Self::RevisionTooLarge { .. } => "Timeout",
         }
@@ -360,7 +363,7 @@ impl ApiError {
     /// The value of the `Retry-After` header, if any.
     pub fn retry_after(&self) -> Option<u32> {
         match self {
-            Self::RevisionTooLarge { .. } => Some(1),
+            Self::RevisionTooLarge { .. } | Self::NoLeader => Some(1),
             Self::TooManyRequests { retry_after, .. } if *retry_after > 0 => Some(*retry_after),
             _ => None,
         }
@@ -397,6 +400,7 @@ impl ApiError {
                 retry_after: 1,
                 ..Details::default()
             }),
+            Self::NoLeader => Some(Details { retry_after: 1, ..Details::default() }),
             Self::TooManyRequests { causes, retry_after, .. } => {
                 Some(Details { causes: causes.clone(), retry_after: *retry_after, ..Details::default() })
             }

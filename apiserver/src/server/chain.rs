@@ -325,7 +325,7 @@ fn may_answer(server: &State, info: &RequestInfo, query: &Query) -> ApiResult<()
     // A sign-in to the web page changes nothing, and the page is needed most during an outage.
     let is_sign_in = || matches!(&*info.path, "/kontiki/v1/sign-in" | "/kontiki/v1/session");
     if !may_be_old(info, query) && !server.in_contact() && !is_sign_in() {
-        return Err(ApiError::Unavailable("no contact with the cluster leader".into()));
+        return Err(ApiError::NoLeader);
     }
     Ok(())
 }
