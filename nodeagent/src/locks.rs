@@ -1,6 +1,8 @@
 //! Locks by name, which order the operations on a resource that several pods share, such as a volume.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::task::Poll;
 
 use tokio::sync::watch;
 
@@ -9,22 +11,45 @@ use tokio::sync::watch;
 pub struct KeyedLocks(watch::Sender<BTreeSet<String>>);
 
 /// Releases its lock when it is dropped.
-pub struct KeyedGuard<'a>(&'a KeyedLocks, String);
+pub struct KeyedGuard(Arc<Held>);
+
+struct Held(watch::Sender<BTreeSet<String>>, String);
 
 impl KeyedLocks {
     /// Waits until no other task holds the lock of `name`, and takes it.
-    pub async fn lock(&self, name: &str) -> KeyedGuard<'_> {
+    pub async fn lock(&self, name: &str) -> KeyedGuard {
         let mut changes = self.0.subscribe();
         while !self.0.send_if_modified(|busy| busy.insert(name.to_owned())) {
             // The sender lives as long as `self`.
             let _ = changes.changed().await;
         }
-        KeyedGuard(self, name.to_owned())
+        KeyedGuard(Arc::new(Held(self.0.clone(), name.to_owned())))
     }
 }
 
-impl Drop for KeyedGuard<'_> {
+impl KeyedGuard {
+    /// Runs `work` to its end and keeps the lock until then, also if the caller is cancelled. A driver goes on with a call
+    /// that is abandoned, and the call that undoes it must not overtake it. The work begins before the first wait.
+    pub async fn run_to_end<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
+        let held = Arc::clone(&self.0);
+        let mut work = Box::pin(async move {
+            let _held = held;
+            work.await
+        });
+        if let Poll::Ready(result) = futures::poll!(&mut work) {
+            return result;
+        }
+        match tokio::spawn(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+            Ok(result) => result,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is ending, and drops the caller too.
+            Err(Err(_)) => std::future::pending().await,
+        }
+    }
+}
+
+impl Drop for Held {
     fn drop(&mut self) {
-        self.0.0.send_if_modified(|busy| busy.remove(&self.1));
+        self.0.send_if_modified(|busy| busy.remove(&self.1));
     }
 }

@@ -170,7 +170,7 @@ pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), String> {
             .iter()
             .map(|one| str_at(one, "driver"))
             .collect();
-        let _guard = shared.locks.lock(uid).await;
+        let guard = shared.locks.lock(uid).await;
         let known = shared.state.all::<ClaimRecord>("")?;
         known.iter().try_for_each(|(_, record)| record.check_replaced(namespace, name, uid))?;
         for driver in drivers {
@@ -187,7 +187,9 @@ pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), String> {
             if !known.iter().any(|(other, _)| *other == key) {
                 shared.state.put(&key, Some(&record)).await?;
             }
-            let outcome = socket.call::<Prepared>(method, &record.request()).await?.claims.remove(uid);
+            let request = record.request();
+            let preparing = async move { socket.call::<Prepared>(method, &request).await };
+            let outcome = guard.run_to_end(preparing).await?.claims.remove(uid);
             record.check(outcome.as_ref().map(|outcome| outcome.error.as_str()))?;
             let devices = outcome.unwrap_or_default().devices.into_iter();
             let mut names = NamesRecord::default();

@@ -311,7 +311,7 @@ fn is_generated(volume: &Spec) -> bool {
 }
 
 /// Orders the set-up, the updates and the release of the volumes of a pod.
-async fn lock<'a>(shared: &'a Shared, pod_uid: &str) -> KeyedGuard<'a> {
+async fn lock(shared: &Shared, pod_uid: &str) -> KeyedGuard {
     shared.locks.lock(&format!("volumes/{pod_uid}")).await
 }
 

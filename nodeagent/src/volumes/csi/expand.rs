@@ -52,6 +52,7 @@ async fn call(shared: &Shared, pod: &Pod, source: &Source, bytes: i64) -> Result
         usage: Some(source.usage(pod, &abilities)),
         secrets: secrets(shared, pod, source, "nodeExpandSecretRef").await?,
     };
-    let _guard = shared.locks.lock(&values::csi::unique_name(&source.driver, &source.handle)).await;
-    socket.call("/csi.v1.Node/NodeExpandVolume", &request).await.map_err(CsiError::Expand)
+    let guard = shared.locks.lock(&values::csi::unique_name(&source.driver, &source.handle)).await;
+    let expanding = async move { socket.call("/csi.v1.Node/NodeExpandVolume", &request).await };
+    guard.run_to_end(expanding).await.map_err(CsiError::Expand)
 }

@@ -19,9 +19,10 @@ use super::error::CsiError;
 use super::record::{MountRecord, Step, driver, report};
 use crate::objects::TokenKey;
 use crate::plugins::csi_node;
-use crate::plugins::registry::CallError;
+use crate::plugins::registry::{CallError, Socket};
 use crate::pod::spec;
 use crate::shared::Shared;
+use crate::state::State;
 use crate::volumes::{VolumeError, ownership};
 
 /// Time after which a pod reports that its volume is not attached, as upstream.
@@ -54,10 +55,10 @@ pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Resul
         step: known.map_or(Step::Released, |known| known.step),
     };
     if mounted.is_attached {
-        begin(shared, &key, &mut mounted, Step::Attaching).await?;
+        begin(&shared.state, &key, &mut mounted, Step::Attaching).await?;
         request.attachment = attachment(shared, &mounted, &settings).await?;
     }
-    let _guard = shared.locks.lock(&mounted.unique_name()).await;
+    let guard = shared.locks.lock(&mounted.unique_name()).await;
     if !is_ready && !mounted.staging.is_empty() && !mounted.others(shared)?.iter().any(MountRecord::is_ready)
     {
         let Publish { handle, attachment, staging, usage, .. } = request.clone();
@@ -65,26 +66,39 @@ pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Resul
             secrets(shared, pod, source, "nodeStageSecretRef").await?,
             texts(&source.spec, "csi.volumeAttributes"),
         );
-        let before = mounted.clone();
-        begin(shared, &key, &mut mounted, Step::Staging).await?;
-        directory(Path::new(&staging))?;
         let request = Stage { handle, attachment, staging, usage, secrets, attributes };
-        if let Err(error) = socket.call::<()>("/csi.v1.Node/NodeStageVolume", &request).await {
-            if is_refusal(&error) {
-                shared.state.put(&key, Some(&before)).await?;
-            }
-            return Err(CsiError::Call(error).into());
-        }
+        let staging = stage(shared.state.clone(), socket.clone(), (key.clone(), mounted), request);
+        mounted = guard.run_to_end(staging).await?;
     }
-    begin(shared, &key, &mut mounted, Step::Publishing).await?;
+    begin(&shared.state, &key, &mut mounted, Step::Publishing).await?;
     // From here on, the record of this pod stands for the staged volume.
     shared.state.put::<MountRecord>(&mounted.left_key(), None).await?;
     source.target.parent().map_or(Ok(()), directory)?;
-    socket.call::<()>("/csi.v1.Node/NodePublishVolume", &request).await.map_err(CsiError::Call)?;
+    let publishing = async move { socket.call::<()>("/csi.v1.Node/NodePublishVolume", &request).await };
+    guard.run_to_end(publishing).await.map_err(CsiError::Call)?;
     if !is_ready && source.changes_group(&settings, &abilities) {
         ownership::give_to_pod(&shared.recorder, &source.target, pod).await.map_err(CsiError::ChangeGroup)?;
     }
-    begin(shared, &key, &mut mounted, Step::Ready).await
+    begin(&shared.state, &key, &mut mounted, Step::Ready).await
+}
+
+/// Stages a volume, and returns its new record.
+async fn stage(
+    state: State,
+    socket: Socket,
+    (key, before): (String, MountRecord),
+    request: Stage,
+) -> Result<MountRecord, VolumeError> {
+    let mut mounted = before.clone();
+    begin(&state, &key, &mut mounted, Step::Staging).await?;
+    directory(Path::new(&request.staging))?;
+    let Err(error) = socket.call::<()>("/csi.v1.Node/NodeStageVolume", &request).await else {
+        return Ok(mounted);
+    };
+    if is_refusal(&error) {
+        state.put(&key, Some(&before)).await?;
+    }
+    Err(CsiError::Call(error).into())
 }
 
 /// Whether the driver has certainly not executed a call. A connection that breaks shows as Unknown or Internal.
@@ -101,10 +115,10 @@ fn is_refusal(error: &CallError) -> bool {
     matches!(error, CallError::Rpc(error) if REFUSALS.contains(&error.code))
 }
 
-async fn begin(shared: &Shared, key: &str, mounted: &mut MountRecord, step: Step) -> Result<(), VolumeError> {
+async fn begin(state: &State, key: &str, mounted: &mut MountRecord, step: Step) -> Result<(), VolumeError> {
     if step > mounted.step {
         mounted.step = step;
-        shared.state.put(key, Some(&*mounted)).await?;
+        state.put(key, Some(&*mounted)).await?;
     }
     Ok(())
 }

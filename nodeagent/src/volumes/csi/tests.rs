@@ -31,6 +31,8 @@ struct State {
     answers: BTreeMap<String, (Code, Vec<u8>)>,
     /// The calls that change a volume: the method without `Node` and `Volume`, and the request.
     calls: Vec<(String, Bytes)>,
+    /// A method whose answer waits until this changes.
+    delayed: String,
 }
 
 impl Driver {
@@ -92,10 +94,11 @@ impl Driver {
     ) -> Result<http::Response<axum::body::Body>, Infallible> {
         let method = request.uri().path().rsplit('/').next().expect("a method").to_owned();
         let body = request.into_body().collect().await.expect("a body").to_bytes();
-        let mut state = self.0.lock().expect("lock");
         if let Some(verb) = method.strip_prefix("Node").and_then(|rest| rest.strip_suffix("Volume")) {
-            state.calls.push((verb.to_owned(), body.slice(5..)));
+            self.0.lock().expect("lock").calls.push((verb.to_owned(), body.slice(5..)));
         }
+        until("the driver answers", || self.0.lock().expect("lock").delayed != method).await;
+        let state = self.0.lock().expect("lock");
         let (code, message) = state.answers.get(&method).cloned().unwrap_or((Code::Ok, Vec::new()));
         let length = u32::try_from(message.len()).expect("a short message").to_be_bytes();
         let status = [(http::HeaderName::from_static("grpc-status"), http::HeaderValue::from(code as i32))];
@@ -187,6 +190,31 @@ async fn a_call_is_undone_unless_the_driver_has_refused_to_stage() {
         release(&bench.shared, "u").await.expect("released");
         assert_eq!(driver.take_calls(), expected, "{code}");
         driver.ends_with(verb, Code::Ok);
+    }
+}
+
+#[tokio::test]
+async fn the_end_of_a_pod_waits_for_the_answer_to_a_call_in_progress() {
+    let (bench, objects) = (Bench::new().await, of_driver());
+    let driver = Driver::start(&bench, "d", &[1], json!({})).await;
+    for (verb, code, afterwards) in [
+        ("Stage", Code::InvalidArgument, ""),
+        ("Stage", Code::Ok, "Unstage"),
+        ("Publish", Code::Ok, "Unpublish Unstage"),
+    ] {
+        driver.ends_with(verb, code);
+        driver.0.lock().expect("lock").delayed = format!("Node{verb}Volume");
+        let has_arrived = || driver.0.lock().expect("lock").calls.iter().any(|(called, _)| called == verb);
+        tokio::select! {
+            result = bench.set_up(&objects) => panic!("the driver has not answered: {result:?}"),
+            () = until("the call arrives", has_arrived) => driver.take_calls(),
+        };
+        let mut releasing = std::pin::pin!(release(&bench.shared, "u"));
+        let early = tokio::time::timeout(Duration::from_millis(200), &mut releasing).await;
+        assert!(early.is_err() && driver.take_calls().is_empty(), "{verb} was overtaken");
+        driver.0.lock().expect("lock").delayed.clear();
+        releasing.await.expect("released");
+        assert_eq!(driver.take_calls(), afterwards, "{verb} {code}");
     }
 }
 

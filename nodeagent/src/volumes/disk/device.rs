@@ -11,6 +11,7 @@ use rustix::io::Errno;
 
 use super::blank::{self, Content};
 use super::error::DiskError;
+use crate::locks::KeyedGuard;
 use crate::volumes::program;
 
 /// How often the links are read, once in 100 ms, until udev has created one.
@@ -79,7 +80,9 @@ struct Use {
 }
 
 /// Mounts a device. A writable one is formatted first if it has no signature of any kind, and checked otherwise.
+/// `guard` is the lock of the device.
 pub(super) async fn mount(
+    guard: &KeyedGuard,
     device: &Path,
     system: &str,
     options: &[&str],
@@ -92,14 +95,8 @@ pub(super) async fn mount(
     let content = blank::probe(&blank::BLKID, device).await?;
     let state = Use { is_read_only: options.contains(&"ro"), is_busy: is_busy(device) };
     let (preparation, device) = (preparation(device, content, state)?, &*device.to_string_lossy());
-    match preparation {
-        Preparation::Format => {
-            let flags: &[&str] = if system.starts_with("ext") { &["-F", "-m0"] } else { &[] };
-            program::run(&format!("mkfs.{system}"), &[flags, &[device]].concat(), &[]).await?;
-        }
-        Preparation::Check => check(device).await?,
-        Preparation::Nothing => {}
-    }
+    // A disk that is formatted in part is neither blank nor usable, so the end of the pod does not interrupt this.
+    guard.run_to_end(prepare(preparation, device.to_owned(), system.to_owned())).await?;
     let (all, target) = ([&["defaults"], &options[..]].concat().join(","), &*path.to_string_lossy());
     let mut arguments = vec!["-t", system, "-o", &all, device, target];
     // Without this flag, mount falls back to a read-only mount if another pod has one.
@@ -112,6 +109,18 @@ pub(super) async fn mount(
         return Ok(());
     }
     Ok(mounted.map(drop)?)
+}
+
+async fn prepare(preparation: Preparation, device: String, system: String) -> Result<(), DiskError> {
+    match preparation {
+        Preparation::Format => {
+            let flags: &[&str] = if system.starts_with("ext") { &["-F", "-m0"] } else { &[] };
+            program::run(&format!("mkfs.{system}"), &[flags, &[&device]].concat(), &[]).await?;
+            Ok(())
+        }
+        Preparation::Check => check(&device).await,
+        Preparation::Nothing => Ok(()),
+    }
 }
 
 fn preparation(device: &Path, content: Content, state: Use) -> Result<Preparation, DiskError> {

@@ -127,8 +127,8 @@ pub(super) async fn mount_device(
     options.extend(is_read_only.then_some("ro"));
     empty_dir::directory(path)?;
     // Two pods must not both find the disk empty.
-    let _guard = request.context.shared.locks.lock(&device.to_string_lossy()).await;
-    device::mount(device, file_system(source), &options, path).await?;
+    let guard = request.context.shared.locks.lock(&device.to_string_lossy()).await;
+    device::mount(&guard, device, file_system(source), &options, path).await?;
     if is_read_only || options.iter().flat_map(|option| option.split(',')).any(|option| option == "ro") {
         return mounts::restrict(path, &["ro"]);
     }
