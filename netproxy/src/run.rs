@@ -271,13 +271,14 @@ impl<P: Plane> Proxy<P> {
                 () = self.plane.wait_for_work(), if self.is_applied => self.plane.maintain().await,
             };
             if let Err(error) = result {
-                self.recover(error).await;
+                self.recover(error, &mut watched).await;
             }
         }
     }
 
-    /// Applies everything again until the kernel accepts it.
-    async fn recover(&mut self, mut error: io::Error) {
+    /// Applies everything again until the kernel accepts it. Each attempt has the newest objects, so that the deletion of a
+    /// Service that the kernel rejects ends the failure.
+    async fn recover(&mut self, mut error: io::Error, watched: &mut Changes) {
         loop {
             tracing::warn!(%error, "failed to apply service rules, retrying");
             self.is_applied = false;
@@ -289,6 +290,7 @@ impl<P: Plane> Proxy<P> {
             self.applied = Applied::default();
             self.inputs.mark_all_changed();
             tokio::time::sleep(RETRY).await;
+            watched.apply_waiting(&mut self.inputs);
             match self.apply_changes().await {
                 Ok(()) => return,
                 Err(next) => error = next,
@@ -375,4 +377,56 @@ fn dns_frontends(options: &Options) -> Vec<Frontend> {
         external_local: false,
     };
     vec![frontend(Protocol::Udp), frontend(Protocol::Tcp)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::diff::Change;
+
+    /// A kernel that accepts nothing.
+    struct Rejecting;
+
+    impl Plane for Rejecting {
+        fn reset(&mut self, _: &[Frontend], _: &[Change]) -> impl Future<Output = io::Result<()>> + Send {
+            self.probe()
+        }
+
+        fn change(&mut self, _: &[Change]) -> impl Future<Output = io::Result<()>> + Send {
+            self.probe()
+        }
+
+        fn probe(&mut self) -> impl Future<Output = io::Result<()>> + Send {
+            std::future::ready(Err(io::Error::other("rejected")))
+        }
+
+        fn sent_bytes(&self) -> u64 {
+            0
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn changes_are_read_while_the_kernel_rejects_the_rules() {
+        let options = Options {
+            node: "a".into(),
+            addresses: vec![[10, 0, 0, 1].into()],
+            openings: Openings::default(),
+            dns_listen: ([127, 0, 0, 1], 0).into(),
+            dns_address: None,
+            has_services: true,
+            domain: "cluster.local".into(),
+            pod_cidrs: Vec::new(),
+            foreign_pods: None,
+            mode: ProxyMode::Nftables,
+            upstreams: Vec::new(),
+            metrics: Metrics::default(),
+            verdict: None,
+        };
+        let resolver = Arc::new(Resolver::new(empty_zone(&options), Vec::new()));
+        let mut proxy = Proxy::new(&options, resolver, Rejecting, (None, Exposures::default()));
+        let mut watched = Changes::with_one(|inputs| inputs.is_leaving = true);
+        let recovering = proxy.recover(io::Error::other("rejected"), &mut watched);
+        tokio::time::timeout(RETRY * 2, recovering).await.expect_err("nothing is accepted");
+        assert!(proxy.inputs.is_leaving);
+    }
 }

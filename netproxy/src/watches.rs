@@ -83,6 +83,13 @@ impl Changes {
         Self { receiver, unlisted }
     }
 
+    #[cfg(test)]
+    pub fn with_one(update: fn(&mut Inputs)) -> Self {
+        let (sender, receiver) = mpsc::channel(1);
+        assert!(sender.try_send(Change::Object(Box::new(update))).is_ok());
+        Self { receiver, unlisted: 0 }
+    }
+
     /// Waits for the next change and applies it to `inputs`. Returns `false` if all watches have ended.
     pub async fn apply_next(&mut self, inputs: &mut Inputs) -> bool {
         let change = self.receiver.recv().await;
