@@ -211,9 +211,14 @@ pub fn amounts(pod: &Pod, own: Option<&ResourceRequirements>) -> Amounts {
     Amounts {
         cpu_request: request("cpu"),
         cpu_limit: limit("cpu"),
-        memory_request: request("memory") / 1000,
-        memory_limit: limit("memory") / 1000,
+        memory_request: bytes(request("memory")),
+        memory_limit: bytes(limit("memory")),
     }
+}
+
+/// Rounds thousandths up, so that a limit such as `400m` does not become zero, which means no limit.
+fn bytes(thousandths: i128) -> i128 {
+    thousandths.saturating_add(999) / 1000
 }
 
 /// Returns the OOM score. When memory runs out, the kernel first kills containers that requested little.
@@ -293,6 +298,16 @@ fn of_containers(pod: &Pod, kind: ListKind, resource: &str) -> i128 {
 
 /// Returns the needs of the containers, or those that the pod itself declares, and the overhead of its runtime class.
 pub fn totals(pod: &Pod) -> Totals {
+    let exact = totals_in_thousandths(pod);
+    Totals {
+        memory_request: bytes(exact.memory_request),
+        memory_limit: exact.memory_limit.map(bytes),
+        ..exact
+    }
+}
+
+/// Like [`totals`], with memory in thousandths of a byte.
+fn totals_in_thousandths(pod: &Pod) -> Totals {
     const NAMES: &[&str] = &["cpu", "memory"];
     let pod_level = spec::spec(pod).resources.as_ref();
     let overhead = spec::spec(pod).overhead.iter().flatten();
@@ -316,9 +331,9 @@ pub fn totals(pod: &Pod) -> Totals {
     };
     Totals {
         cpu_request: request("cpu"),
-        memory_request: request("memory") / 1000,
+        memory_request: request("memory"),
         cpu_limit: limit("cpu"),
-        memory_limit: limit("memory").map(|limit| limit / 1000),
+        memory_limit: limit("memory"),
     }
 }
 
@@ -328,12 +343,12 @@ pub fn summary(pod: &Pod) -> ResourceRequirements {
     let all: Vec<_> = std::iter::once(pod_level)
         .chain(spec::containers(pod).map(|(_, container)| container.resources.as_ref()))
         .collect();
-    let totals = totals(pod);
+    let totals = totals_in_thousandths(pod);
     let total = |kind, name: &str| match (name, kind) {
         ("cpu", ListKind::Requests) => Some(totals.cpu_request),
         ("cpu", ListKind::Limits) => totals.cpu_limit,
-        ("memory", ListKind::Requests) => Some(totals.memory_request * 1000),
-        ("memory", ListKind::Limits) => totals.memory_limit.map(|limit| limit * 1000),
+        ("memory", ListKind::Requests) => Some(totals.memory_request),
+        ("memory", ListKind::Limits) => totals.memory_limit,
         _ => Some(amount(pod_level, kind, name).unwrap_or_else(|| of_containers(pod, kind, name))),
     };
     let sums = |kind| {

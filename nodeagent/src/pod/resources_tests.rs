@@ -116,3 +116,13 @@ fn the_status_has_the_sums() {
     let expected = json!({"requests": {"cpu": "500m", "memory": "64Mi"}, "limits": {"memory": "128Mi"}});
     assert_eq!(serde_json::to_value(summary).expect("JSON"), expected);
 }
+
+#[test]
+fn a_fraction_of_a_byte_is_a_limit_and_is_reported_as_written() {
+    let pod = pod(&Value::Null, &[json!({"limits": {"memory": "400m"}, "requests": {"memory": "10m"}})]);
+    let container = &spec::main_containers(&pod)[0];
+    assert_eq!(container_resources(&pod, container, &host()).memory_limit_in_bytes, 1);
+    assert_eq!(totals(&pod).memory_limit, Some(1));
+    let expected = json!({"limits": {"memory": "400m"}, "requests": {"memory": "10m"}});
+    assert_eq!(json!(resources::summary(&pod)), expected);
+}

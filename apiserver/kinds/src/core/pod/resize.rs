@@ -122,6 +122,9 @@ fn pod_level(new: &Value, old: &Value, masked: &mut Value) -> Errors {
         }
     }
     mask(masked, "resources", of_old.unwrap_or(&Value::Null));
+    if of_old.is_none() && map_at(masked, "resources").is_some_and(Map::is_empty) {
+        remove(masked, "resources");
+    }
     if !same(at(masked, "resources"), of_old) {
         let text = "only cpu and memory resources are mutable at pod-level";
         errors.push(field::forbidden(&path, text));
