@@ -33,7 +33,7 @@ const NOT_SOURCES: [&str; 3] = ["nodeAffinity", "claimRef", "capacity"];
 
 /// The directory of a pod with the links to the hostPaths of its claims.
 const HOST_PATHS: &str = "host-paths";
-/// The directory of a pod with the links to the local devices that it has mounted.
+/// The directory of a pod with the links to the local devices and directories that it has mounted.
 const DEVICES: &str = "local-devices";
 /// Annotation of a persistent volume: a group that the containers of its pods become members of.
 const GROUP: &str = "pv.beta.kubernetes.io/gid";
@@ -154,7 +154,8 @@ async fn expand_local(request: Request<'_>, claim: &Value, volume: &Value) -> Re
         return Ok(());
     }
     let grow = |_| async move {
-        let Ok(device) = device_link(&request).read_link() else { return Ok(()) };
+        let device = device_link(&request).read_link().ok().filter(|source| !source.is_dir());
+        let Some(device) = device else { return Ok(()) };
         let grown = disk::grow(&device, source, request.path).await;
         grown.map_err(|error| ExpansionError::Failed { kind: FailureKind::Final, message: error.to_string() })
     };
@@ -189,8 +190,8 @@ async fn of_node(request: Request<'_>, spec: &Value) -> Result<(), VolumeError> 
     if is_raw {
         return link(&from, request.path);
     }
+    link(&from, &device_link(&request))?;
     if has_file_system {
-        link(&from, &device_link(&request))?;
         return disk::mount_device(request, &from, (spec, &spec["local"]), is_read_only).await;
     }
     if !is_read_only {
@@ -341,7 +342,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::volumes::testing::{Bench, objects};
+    use crate::volumes::testing::{Bench, CLAIMS, objects};
 
     /// A term with only `matchFields` selected every node.
     #[test]
@@ -352,6 +353,21 @@ mod tests {
             assert_eq!([selects(&term("a"), &node), selects(&term("b"), &node)], [true, false], "{kind}");
         }
         assert!(!selects(&json!({}), &node));
+    }
+
+    #[tokio::test]
+    async fn the_claim_of_a_local_directory_grows_while_it_is_mounted() {
+        let bench = Bench::new().await;
+        let (source, pod_dir) = (bench.folder.path(), bench.shared.options.pod_dir("u"));
+        // The first link stands for the mount.
+        for links in [HOST_PATHS, DEVICES] {
+            link(source, &pod_dir.join(links).join("v")).expect("a link");
+        }
+        let mut objects = objects(json!({ "local": { "path": source } }));
+        objects["volume"]["spec"]["capacity"]["storage"] = "2".into();
+        assert_eq!(bench.update(&objects).await, Ok(()));
+        let claim = bench.api.get(&format!("{CLAIMS}/web-v")).expect("the claim");
+        assert_eq!(claim["status"]["capacity"]["storage"], "2");
     }
 
     #[test]
