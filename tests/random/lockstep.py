@@ -96,6 +96,8 @@ class Outcome:
     kontiki: list[Json] = field(default_factory=list)
     differences: list[Difference] = field(default_factory=list)
     accepted: set[Accepted] = field(default_factory=set)
+    # The last step that wrote a CustomResourceDefinition.
+    definition: Step | None = None
 
 
 def play(
@@ -105,6 +107,8 @@ def play(
     outcome = Outcome()
     try:
         for step in steps:
+            if '/customresourcedefinitions' in step.get('p', ''):
+                outcome.definition = step
             upstream.take(step)
             kontiki.take(step)
             time.sleep(step.get('wait', 0))
@@ -127,7 +131,7 @@ def wait_and_compare(
         late = time.monotonic() > deadline
         if quiet >= QUIET_SECONDS or late:
             want, got = (None, None) if step.get('unseen') else (upstream.result(), kontiki.result())
-            rows = rows_for(step, want, got, accepted)
+            rows = rows_for(step, outcome.definition, want, got, accepted)
             left = [found for found, row in rows.items() if not row]
             # A difference that ends the scenario must last, like one that fails it.
             ending = {row for row in rows.values() if row and row.ends}
@@ -146,11 +150,13 @@ def wait_and_compare(
         time.sleep(max(0.2, QUIET_SECONDS - quiet) if quiet < QUIET_SECONDS else 1)
 
 
-def rows_for(step: Step, want: Json, got: Json, accepted: Sequence[Accepted]) -> dict[Difference, Accepted | None]:
+def rows_for(
+    step: Step, definition: Step | None, want: Json, got: Json, accepted: Sequence[Accepted]
+) -> dict[Difference, Accepted | None]:
     """Every difference, with the row that accepts it."""
     if want == got:
         return {}
-    text = situation(step, want)
+    text = situation(step, want) + (f'\ndefinition: {json.dumps(definition)}' if definition else '')
     rows = [row for row in accepted if row.condition.search(text)]
     return {one: next((row for row in rows if row.pattern.search(str(one))), None) for one in differences(want, got)}
 

@@ -309,6 +309,11 @@ impl CustomStrategy {
         self.structural().fit(obj);
     }
 
+    /// Like [`Self::fit`], but keeps nulls.
+    pub fn remove_unknown(&self, obj: &mut Value) {
+        self.structural().remove_unknown(obj);
+    }
+
     /// The value of a selectable field of an object, for objects whose index lacks it.
     pub fn field(&self, name: &str, obj: &Value) -> String {
         let field = self.definition.selectable.iter().find(|field| field.name == name);

@@ -172,6 +172,11 @@ impl Structural {
         self.prune(tree);
     }
 
+    /// Like [`Self::fit`], but keeps nulls.
+    pub fn remove_unknown(&self, tree: &mut Tree) {
+        prune::root(self, tree);
+    }
+
     /// Removes unknown fields and nulls without a meaning. Returns the paths of the unknown fields.
     pub(crate) fn prune(&self, tree: &mut Tree) -> Vec<String> {
         let unknown = prune::root(self, tree);

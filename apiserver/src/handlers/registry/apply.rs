@@ -235,10 +235,11 @@ fn in_version<'a>(
         }
     };
     let (from, to) = (find(from)?, find(to)?);
-    if to.custom.is_some() && to.translation.is_none() {
+    if let (Some(custom), None) = (&to.custom, &to.translation) {
         // Without defaults: a default would bring back a field that the manager has dropped, with its old value.
+        // With nulls: a null is a change that conflicts, and a missing field is not.
         let mut object = object.clone();
-        to.fit(&mut object);
+        custom.remove_unknown(&mut object);
         object["apiVersion"] = Tree::String(to.api_version.clone());
         return Some((&to.schema, object));
     }

@@ -209,7 +209,8 @@ async fn store(
     OBJECT.check(&tree).map_err(ApiError::too_large)?;
     if options.dry_run {
         let settled = empties::settled(&kind.schema, Cow::Owned(tree)).into_owned();
-        return Ok(Attempt::Done(WriteOutcome::Only(settled, true)));
+        let read = Box::pin(conversion::as_if_stored(&context.server, kind, key, settled));
+        return Ok(Attempt::Done(WriteOutcome::Only(read.await?, true)));
     }
     effects.preconditions[0] = Precondition::Absent(key.clone());
     let name = key.name.to_string();

@@ -358,7 +358,9 @@ impl Update<'_> {
     async fn store(&self, key: &Key, wanted: Tree, effects: Effects) -> ApiResult<Outcome> {
         self.check_size(&wanted)?;
         if self.options.dry_run {
-            return Ok(Outcome::Written(WriteOutcome::Only(wanted, false)));
+            let read =
+                Box::pin(conversion::as_if_stored(&self.context.server, self.kind, key.clone(), wanted));
+            return Ok(Outcome::Written(WriteOutcome::Only(read.await?, false)));
         }
         if self.finishes(&wanted) {
             return self.finish(key, wanted, effects).await;

@@ -71,7 +71,8 @@ fn members(schema: &Schema, tree: &Tree, path: &str, findings: &mut Vec<Finding>
             Shape::Map(map) => value(&map.value, member, &path, findings),
             Shape::Struct(inner) => match inner.field(key) {
                 Some(field) => value(&field.child, member, &path, findings),
-                None if inner.preserve_unknown => {}
+                // An object without properties has a free form. Its content is pruned later.
+                None if inner.preserve_unknown || inner.fields.is_empty() => {}
                 None => {
                     findings.push((path, "field not declared in schema".to_owned()));
                     return;

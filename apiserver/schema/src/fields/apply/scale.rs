@@ -3,7 +3,7 @@
 //! A scale contains one field of the object, which is `spec.replicas` for built-in kinds. The owners of this field in the object own it in the
 //! scale, with the API version of the scale. Changes of the ownership in the scale are transferred to the object.
 
-use super::super::managers::{Manager, decode_managers, encode_managers};
+use super::super::managers::{Manager, Operation, decode_managers, encode_managers};
 use super::super::set::Set;
 use crate::Tree;
 
@@ -50,7 +50,11 @@ pub fn to_parent(
             managers.push(manager);
             continue;
         };
-        match scales.iter().position(|scale| is_seen_as(&manager, scale)) {
+        // An earlier update of the scale is replaced by one in the version of this request.
+        let is_replaced = manager.operation == Operation::Update
+            && manager.subresource == "scale"
+            && manager.api_version != request.api_version;
+        match scales.iter().position(|scale| !is_replaced && is_seen_as(&manager, scale)) {
             Some(at) => {
                 scales.remove(at);
                 managers.push(manager);

@@ -191,3 +191,19 @@ pub(crate) async fn object(server: &State, kind: &Kind, key: Key, object: &Tree)
     storage.fit(&mut stored);
     server.codec.object(storage, key, &stored)
 }
+
+/// The result of a dry run: the object as it would be read after it was stored. The version in which a custom resource is
+/// stored may lack fields, and may have defaults.
+pub(crate) async fn as_if_stored(server: &State, kind: &Kind, key: Key, wanted: Tree) -> ApiResult<Tree> {
+    if kind.custom.is_none() || *kind.api_version == *kind.stored.api_version {
+        return Ok(wanted);
+    }
+    let revision = mvcc::Revision(0);
+    let stored = Arc::new(Entry::new(object(server, kind, key, &wanted).await?, revision, revision));
+    let mut read = server.codec.tree(kind, &*entry(server, kind, &stored).await?, revision)?;
+    match tree::at(&wanted, "metadata.resourceVersion") {
+        Some(version) => tree::set(&mut read, "metadata.resourceVersion", version.clone()),
+        None => drop(tree::remove(&mut read, "metadata.resourceVersion")),
+    }
+    Ok(read)
+}
