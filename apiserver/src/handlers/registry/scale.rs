@@ -165,6 +165,10 @@ fn into_parent(
     prepare(&mut parent);
     let field = kind.replicas_path();
     scale::apply(wanted, &mut parent, field);
+    if kind.custom.is_some() {
+        // The object around the replicas may be new, and have defaults.
+        schema::default::apply(&kind.schema, &mut parent)?;
+    }
     let managers = |tree: &Tree| tree::at(tree, "metadata.managedFields").cloned();
     let managers = managers_of::to_parent(
         managers(old).as_ref(),
