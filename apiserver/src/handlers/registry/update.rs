@@ -355,6 +355,22 @@ impl Update<'_> {
             .map_err(ApiError::too_large)
     }
 
+    /// Whether a custom resource is stored in another version, or with other defaults and fields, than its definition now
+    /// demands. Clients migrate objects with updates that change nothing.
+    fn is_outdated(&self, key: &Key) -> ApiResult<bool> {
+        let (kind, stored, codec) = (self.kind, &self.entry.object, &self.context.server.codec);
+        if kind.custom.is_none() {
+            return Ok(false);
+        }
+        if stored.version != kind.stored.api_version {
+            return Ok(true);
+        }
+        if !kind.converts || kind.translation.is_some() {
+            return Ok(false);
+        }
+        Ok(codec.stored_tree(&codec.object(kind, key.clone(), &self.old)?)? != codec.stored_tree(stored)?)
+    }
+
     async fn store(&self, key: &Key, wanted: Tree, effects: Effects) -> ApiResult<Outcome> {
         self.check_size(&wanted)?;
         if self.options.dry_run {
@@ -365,10 +381,7 @@ impl Update<'_> {
         if self.finishes(&wanted) {
             return self.finish(key, wanted, effects).await;
         }
-        // Clients migrate objects to a new storage version with updates that change nothing.
-        let is_outdated =
-            self.kind.custom.is_some() && self.entry.object.version != self.kind.stored.api_version;
-        if wanted == self.old && !is_outdated {
+        if wanted == self.old && !self.is_outdated(key)? {
             return Ok(Outcome::Written(WriteOutcome::Updated(self.entry.clone())));
         }
         let object = conversion::object(&self.context.server, self.kind, key.clone(), &wanted).await?;
