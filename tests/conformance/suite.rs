@@ -83,8 +83,9 @@ impl Suite<'_> {
     }
 }
 
-/// The option that selects these tests. Ginkgo puts the name of the suite in front of theirs.
+/// The option that selects these tests. Ginkgo puts the name of the suite in front of theirs, and leaves out the space of a
+/// container without a name.
 fn focus(rows: &[&Row]) -> String {
-    let names: Vec<String> = rows.iter().map(|row| regex::escape(&row.name)).collect();
+    let names: Vec<String> = rows.iter().map(|row| regex::escape(&row.name).replace("  ", " +")).collect();
     format!("--focus=^Kubernetes e2e suite (?:{})$", names.join("|"))
 }
