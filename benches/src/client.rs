@@ -111,6 +111,11 @@ impl Target {
         })
     }
 
+    /// The same server with another token.
+    pub fn with_token(&self, token: &str) -> anyhow::Result<Self> {
+        Ok(Self { token: Some(HeaderValue::try_from(format!("Bearer {token}"))?), ..self.clone() })
+    }
+
     pub async fn connect(&self) -> anyhow::Result<Connection> {
         let tcp = TcpStream::connect(&self.address)
             .await
@@ -147,6 +152,24 @@ impl Connection {
             bail!("{} {}: {status}: {}", call.method, call.path, String::from_utf8_lossy(&answer.head));
         }
         Ok(answer)
+    }
+
+    /// Sends a request and returns the status and the whole body.
+    pub async fn fetch(&mut self, call: &Call) -> anyhow::Result<(u16, Bytes)> {
+        let response = self.open(call).await?;
+        Ok((response.status().as_u16(), response.into_body().collect().await?.to_bytes()))
+    }
+
+    /// Repeats a write while the server is busy or has no leader. An object that exists or is gone counts as success, because an
+    /// earlier attempt may have had an effect.
+    pub async fn settle(&mut self, call: &Call) -> anyhow::Result<()> {
+        loop {
+            match self.fetch(call).await? {
+                (200..300 | 404 | 409, _) => return Ok(()),
+                (429 | 503 | 504, _) => tokio::time::sleep(std::time::Duration::from_secs(1)).await,
+                (status, body) => bail!("{} {}: {status}: {}", call.method, call.path, String::from_utf8_lossy(&body)),
+            }
+        }
     }
 
     /// Sends a request and returns the answer before its body is read.

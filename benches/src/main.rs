@@ -12,6 +12,7 @@ mod load;
 mod objects;
 mod process;
 mod reference;
+mod scale;
 mod table;
 mod turn;
 
@@ -24,7 +25,7 @@ use clap::Parser;
 #[command(about = "Measures the cost of operations and compares it with upstream")]
 pub(crate) struct Options {
     /// Run only the cases whose name contains one of these words, and the earlier cases whose objects they use.
-    /// `kinds:pods` selects one resource of the case `kinds`.
+    /// `kinds:pods` selects one resource of the case `kinds`. `scale` runs the scale test instead of the cases.
     #[arg(value_delimiter = ',')]
     filter: Vec<String>,
     /// Run a tenth of the load with short waits, to see that every case works. The results are not comparable.
@@ -49,6 +50,8 @@ pub(crate) struct Options {
     /// Number of runs of both builds.
     #[arg(long, requires = "old", default_value = "5")]
     runs: NonZeroUsize,
+    #[command(flatten)]
+    size: scale::Size,
     #[arg(skip)]
     turn: turn::Turn,
 }
@@ -76,6 +79,13 @@ impl Options {
 
 fn main() -> anyhow::Result<()> {
     let options = Options::parse();
+    if options.filter == ["scale"] {
+        anyhow::ensure!(
+            options.kubeconfig.is_none() && options.old.is_none() && !options.quick,
+            "the scale test does not take --kubeconfig, --old or --quick; select a program with --kontiki, and a size with --nodes"
+        );
+        return scale::run(&options.size, &options.kontiki, options.upstream.as_deref());
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     if options.kubeconfig.is_none() {
         options.old.iter().chain([&options.kontiki]).try_for_each(|program| process::uncache(program))?;

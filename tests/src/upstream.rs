@@ -14,6 +14,7 @@ use base64::Engine as _;
 
 /// The longest time until a component must answer.
 const START_MAX: Duration = Duration::from_secs(60);
+const UNTHROTTLED: [&str; 2] = ["--kube-api-qps=5000", "--kube-api-burst=5000"];
 /// The token of the administrator. The servers listen on a loopback address and end with the test.
 pub const TOKEN: &str = "upstream-peer-admin";
 
@@ -36,18 +37,24 @@ pub fn folder() -> Option<PathBuf> {
 impl Upstream {
     /// Starts all components and waits until the API is ready.
     pub fn start(binaries: &Path) -> Result<Self> {
-        Self::start_with(binaries, &[], &[])
+        Self::start_with(binaries, "", &[], &[])
     }
 
     /// As in upstream's benchmark of its scheduler: only the controllers that pods need, and no limit for the rate of requests.
     pub fn for_scheduling(binaries: &Path) -> Result<Self> {
-        let [rate, burst] = ["--kube-api-qps=5000", "--kube-api-burst=5000"];
+        let [rate, burst] = UNTHROTTLED;
         let controllers = "--controllers=serviceaccount-controller,resourceclaim-controller";
-        Self::start_with(binaries, &[rate, burst, controllers], &[rate, burst])
+        Self::start_with(binaries, "", &[rate, burst, controllers], &[rate, burst])
     }
 
-    fn start_with(binaries: &Path, of_manager: &[&str], of_scheduler: &[&str]) -> Result<Self> {
-        let mut upstream = Self::serve(binaries)?;
+    /// For a large cluster: all controllers, no limit for the rate of requests, and these further lines of the token file.
+    pub fn for_scale(binaries: &Path, tokens: &str) -> Result<Self> {
+        let ranges = ["--allocate-node-cidrs=true", "--cluster-cidr=10.128.0.0/10"];
+        Self::start_with(binaries, tokens, &[UNTHROTTLED, ranges].concat(), &UNTHROTTLED)
+    }
+
+    fn start_with(binaries: &Path, tokens: &str, of_manager: &[&str], of_scheduler: &[&str]) -> Result<Self> {
+        let mut upstream = Self::serve_with(binaries, tokens)?;
         upstream.start_clients(binaries, of_manager, of_scheduler)?;
         // Pods are refused until a controller has created the service account of their namespace.
         upstream.wait_for(upstream.api, "/api/v1/namespaces/default/serviceaccounts/default", b"\"kind\"")?;
@@ -56,12 +63,16 @@ impl Upstream {
 
     /// Starts etcd and the API server, without controllers and scheduler, and waits until the API is ready.
     pub fn serve(binaries: &Path) -> Result<Self> {
+        Self::serve_with(binaries, "")
+    }
+
+    fn serve_with(binaries: &Path, tokens: &str) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let kubeconfig = folder.path().join("kubeconfig");
         let [etcd, peer, api] = free_ports()?;
         let mut upstream = Self { parts: Vec::new(), folder, kubeconfig, ready_after: Duration::ZERO, api };
         upstream.start_etcd(binaries, etcd, peer)?;
-        upstream.write_keys()?;
+        upstream.write_keys(tokens)?;
         let began = Instant::now();
         upstream.start_api(binaries, etcd, api)?;
         upstream.wait_for(api, "/readyz", b"ok")?;
@@ -112,7 +123,7 @@ impl Upstream {
         self.spawn(binaries, "etcd", &arguments)
     }
 
-    fn write_keys(&self) -> Result<()> {
+    fn write_keys(&self, tokens: &str) -> Result<()> {
         let key = Command::new("openssl")
             .args(["genrsa", "2048"])
             .output()
@@ -136,7 +147,7 @@ impl Upstream {
         if !signer.status.success() {
             bail!("openssl: {}", String::from_utf8_lossy(&signer.stderr));
         }
-        fs::write(self.path("tokens"), format!("{TOKEN},kubernetes-admin,admin,system:masters\n"))?;
+        fs::write(self.path("tokens"), format!("{TOKEN},kubernetes-admin,admin,system:masters\n{tokens}"))?;
         Ok(())
     }
 

@@ -1,0 +1,164 @@
+//! A control plane with simulated nodes, and the steps of the load. It works with any API server.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use http_body_util::BodyExt as _;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use super::node::{Node, Tally};
+use super::workload::{self, Application, PODS_A_NODE, post};
+use crate::client::{Call, Target};
+use crate::objects;
+
+const CLIENTS: usize = 16;
+/// Nodes that register at the same time.
+const JOINING_MAX: usize = 100;
+const WATCHES_A_NODE: usize = 2;
+/// Time without progress after which the test fails.
+const STALL_MAX: Duration = Duration::from_secs(300);
+const POLL_EVERY: Duration = Duration::from_millis(20);
+
+pub(super) struct Cluster {
+    /// A server that runs, with the administrator's credentials.
+    pub(super) admin: Target,
+    pub(super) tally: Arc<Tally>,
+    nodes: JoinSet<()>,
+    applications: Vec<Application>,
+}
+
+impl Cluster {
+    /// Starts the nodes, which share the `servers`, and creates the namespaces.
+    pub(super) async fn start(admin: Target, servers: Arc<[Target]>, nodes: usize) -> Result<Self> {
+        let applications = workload::applications(nodes * PODS_A_NODE);
+        let mut cluster = Self { admin, tally: Arc::default(), nodes: JoinSet::new(), applications };
+        for number in 0..nodes {
+            cluster.nodes.spawn(Node::new(number, cluster.tally.clone()).run(servers.clone()));
+            if (nodes - 1 - number).is_multiple_of(JOINING_MAX) {
+                cluster.watches_open().await?;
+            }
+        }
+        for name in cluster.applications.iter().map(|one| &one.namespace).collect::<BTreeSet<_>>() {
+            retry(&cluster.admin, &post("/api/v1/namespaces", &json!({ "metadata": { "name": name } }))).await?;
+            retry(&cluster.admin, &Call::get(objects::collection(name, "serviceaccounts/default"))).await?;
+        }
+        Ok(cluster)
+    }
+
+    pub(super) fn pods(&self) -> usize {
+        self.nodes.len() * PODS_A_NODE
+    }
+
+    pub(super) async fn watches_open(&self) -> Result<()> {
+        until("open watches", self.nodes.len() * WATCHES_A_NODE, || self.tally.watching.load(Relaxed)).await
+    }
+
+    /// Creates all Deployments and Services at once, and waits until their pods run.
+    pub(super) async fn deploy(&self) -> Result<()> {
+        self.send(self.applications.iter().flat_map(Application::create).collect()).await?;
+        until("running pods", [self.pods(), 0], || self.running()).await
+    }
+
+    /// Replaces all pods.
+    pub(super) async fn roll_out(&self) -> Result<()> {
+        self.send(self.applications.iter().map(Application::roll_out).collect()).await?;
+        until("old and new pods", [0, self.pods()], || self.running()).await
+    }
+
+    /// Creates a Deployment of one pod, and waits until it runs.
+    pub(super) async fn add_pod(&self, name: &str) -> Result<()> {
+        let [old, new] = self.running();
+        self.send(Application::single(name).create()).await?;
+        until("pods", [old + 1, new], || self.running()).await
+    }
+
+    /// Waits until the controllers have reported all pods: for a second, neither a status nor endpoints are written.
+    pub(super) async fn settle(&self) -> Result<()> {
+        let mut connection = self.admin.connect().await?;
+        for resource in ["apis/apps/v1/deployments", "apis/discovery.k8s.io/v1/endpointslices", "api/v1/endpoints"] {
+            let from_now = "watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan";
+            let mut changes = connection.open(&Call::get(format!("/{resource}?{from_now}"))).await?.into_body();
+            while let Ok(Some(frame)) = tokio::time::timeout(Duration::from_secs(1), changes.frame()).await {
+                frame?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the status and the endpoints of the first Deployment, which is one of the largest, show all its pods.
+    pub(super) async fn verify(&self) -> Result<()> {
+        let (first, began) = (&self.applications[0], Instant::now());
+        let endpoints = objects::collection(&first.namespace, "endpoints");
+        loop {
+            let status = get(&self.admin, &format!("{}/{}", first.collection(), first.name)).await?["status"].take();
+            let subsets = get(&self.admin, &format!("{endpoints}/{}", first.name)).await?["subsets"].take();
+            let counts = ["replicas", "updatedReplicas", "availableReplicas"];
+            if counts.iter().all(|count| status[count] == first.replicas)
+                && subsets[0]["addresses"].as_array().map(Vec::len) == Some(first.replicas)
+            {
+                return Ok(());
+            }
+            ensure!(began.elapsed() < STALL_MAX, "{} is incomplete: {status} {subsets}", first.name);
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// The number of writes so far.
+    pub(super) async fn revision(&self) -> Result<f64> {
+        let list = get(&self.admin, "/api/v1/namespaces?limit=1").await?;
+        Ok(list["metadata"]["resourceVersion"].as_str().unwrap_or_default().parse()?)
+    }
+
+    fn running(&self) -> [usize; 2] {
+        self.tally.running.each_ref().map(|count| count.load(Relaxed))
+    }
+
+    async fn send(&self, calls: Vec<Call>) -> Result<()> {
+        let mut clients = JoinSet::new();
+        for first in 0..CLIENTS.min(calls.len()) {
+            let share: Vec<Call> = calls.iter().skip(first).step_by(CLIENTS).cloned().collect();
+            let mut connection = self.admin.connect().await?;
+            clients.spawn(async move {
+                for call in &share {
+                    connection.settle(call).await?;
+                }
+                anyhow::Ok(())
+            });
+        }
+        clients.join_all().await.into_iter().collect()
+    }
+}
+
+pub(super) async fn get(server: &Target, path: &str) -> Result<Value> {
+    Ok(serde_json::from_slice(&retry(server, &Call::get(path)).await?)?)
+}
+
+/// Repeats a request until it succeeds, and returns the body of the answer.
+pub(super) async fn retry(server: &Target, call: &Call) -> Result<bytes::Bytes> {
+    let began = Instant::now();
+    loop {
+        match async { server.connect().await?.fetch(call).await }.await {
+            Ok((200..300, body)) => return Ok(body),
+            answer => ensure!(began.elapsed() < STALL_MAX, "{} {}: {answer:?}", call.method, call.path),
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+}
+
+/// Waits for a value for as long as it changes.
+pub(super) async fn until<T: PartialEq + std::fmt::Debug>(what: &str, wanted: T, read: impl Fn() -> T) -> Result<()> {
+    let (mut last, mut changed) = (read(), Instant::now());
+    while last != wanted {
+        ensure!(changed.elapsed() < STALL_MAX, "{what}: {last:?} instead of {wanted:?}");
+        tokio::time::sleep(POLL_EVERY).await;
+        let now = read();
+        if now != last {
+            (last, changed) = (now, Instant::now());
+        }
+    }
+    Ok(())
+}

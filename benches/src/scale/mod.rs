@@ -1,0 +1,250 @@
+//! The scale test: a whole cluster with simulated nodes and 30 pods on each. It deploys all pods, replaces them in a rollout, and
+//! kills the leader.
+
+mod cluster;
+mod node;
+mod servers;
+mod watch;
+mod workload;
+
+use std::io::Write as _;
+use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, bail};
+use serde_json::json;
+use tests::hosts::Hosts;
+use tests::meter::{Meter, rss_mb};
+use tests::upstream::Upstream;
+
+use self::cluster::{Cluster, get, retry, until};
+use self::servers::Servers;
+use crate::client::{Call, Target};
+use crate::kubeconfig::{self, Access};
+use crate::objects;
+
+const STORE: &str = "/kontiki/v1/store";
+const CONTROLLER_METRICS: &str = "/metrics?component=kube-controller-manager";
+
+#[derive(Debug, Clone, clap::Args)]
+#[command(next_help_heading = "Options of the case `scale`")]
+pub(crate) struct Size {
+    /// Numbers of nodes. Each gets a new cluster, and upstream runs with the first.
+    #[arg(long, value_delimiter = ',', default_value = "500", value_parser = clap::value_parser!(u16).range(1..=16_000))]
+    nodes: Vec<u16>,
+    /// Number of servers. With three, a fourth joins during the rollout.
+    #[arg(long, default_value = "1", value_parser = ["1", "3"])]
+    servers: String,
+}
+
+/// The results of one cluster, in the order of their measurement.
+#[derive(Default)]
+struct Figures(Vec<(String, f64)>);
+
+impl Figures {
+    fn add(&mut self, name: &str, value: f64) {
+        eprintln!("{value:>10.1}  {name}");
+        self.0.push((name.to_owned(), value));
+    }
+
+    fn get(&self, name: &str) -> Option<f64> {
+        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| *value)
+    }
+}
+
+/// Prints a table with a column for each size, and one for upstream.
+pub(crate) fn run(size: &Size, program: &Path, upstream: Option<&Path>) -> Result<()> {
+    if let Some(reason) = Hosts::unfit() {
+        bail!("cannot run the scale test: {reason}");
+    }
+    let files = nix::sys::resource::Resource::RLIMIT_NOFILE;
+    let (_, files_max) = nix::sys::resource::getrlimit(files)?;
+    nix::sys::resource::setrlimit(files, files_max, files_max)?;
+    let mut columns = Vec::new();
+    for nodes in &size.nodes {
+        columns.push((format!("{nodes} nodes"), of_kontiki(program, size.servers.parse()?, usize::from(*nodes))?));
+    }
+    if let (Some(binaries), Some(nodes)) = (upstream, size.nodes.first()) {
+        columns.push((format!("Upstream, {nodes} nodes"), of_upstream(binaries, usize::from(*nodes))?));
+    }
+    let (titles, figures): (Vec<String>, Vec<Figures>) = columns.into_iter().unzip();
+    let mut out = std::io::stdout();
+    writeln!(out, "| | {} |\n|---|{}", titles.join(" | "), "--:|".repeat(titles.len()))?;
+    for (name, _) in &figures[0].0 {
+        let cell = |column: &Figures| column.get(name).map(|value| format!("{value:.1}")).unwrap_or_default();
+        writeln!(out, "| {name} | {} |", figures.iter().map(cell).collect::<Vec<_>>().join(" | "))?;
+    }
+    Ok(())
+}
+
+fn of_upstream(binaries: &Path, nodes: usize) -> Result<Figures> {
+    let upstream = Upstream::for_scale(binaries, &node::token_file(nodes))?;
+    let (admin, anonymous) = targets(kubeconfig::read(&upstream.kubeconfig)?)?;
+    runtime()?.block_on(async {
+        let (cluster, mut figures) = (Cluster::start(admin, [anonymous].into(), nodes).await?, Figures::default());
+        measure(&cluster, &upstream.processes(), "deployment", cluster.deploy(), &mut figures).await?;
+        measure(&cluster, &upstream.processes(), "rollout", cluster.roll_out(), &mut figures).await?;
+        add_tally(&cluster, &mut figures);
+        Ok(figures)
+    })
+}
+
+fn of_kontiki(program: &Path, count: usize, nodes: usize) -> Result<Figures> {
+    let mut servers = Servers::new(program, count + 1, &node::token_file(nodes))?;
+    // A thread of its own, because it stays in the network of the clients.
+    let played = std::thread::scope(|scope| {
+        scope.spawn(|| servers.enter().and_then(|()| runtime()?.block_on(play(&mut servers, count, nodes)))).join()
+    });
+    played.unwrap_or_else(|panic| std::panic::resume_unwind(panic)).with_context(|| {
+        let logs = servers.logs();
+        let lines: Vec<&str> = logs.lines().collect();
+        format!("the log ends with:\n{}", lines[lines.len().saturating_sub(20)..].join("\n"))
+    })
+}
+
+async fn play(servers: &mut Servers, count: usize, nodes: usize) -> Result<Figures> {
+    let (mut anonymous, mut figures) = (Vec::new(), Figures::default());
+    for host in 0..count {
+        start(servers, host).await?;
+        anonymous.push(servers.targets(host)?.1);
+    }
+    let mut cluster = Cluster::start(servers.targets(0)?.0, anonymous.into(), nodes).await?;
+    let (pids, stored) = (servers.pids(), stored_kb(&cluster).await?);
+    measure(&cluster, &pids, "deployment", cluster.deploy(), &mut figures).await?;
+    figures.add("deployment: stored kB per pod", (stored_kb(&cluster).await? - stored) / real(cluster.pods()));
+    let joining = async {
+        let began = Instant::now();
+        if count > 1 { start(servers, count).await.map(|()| Some(began.elapsed())) } else { Ok(None) }
+    };
+    let rollout = measure(&cluster, &pids, "rollout", cluster.roll_out(), &mut figures);
+    if let ((), Some(took)) = tokio::try_join!(rollout, joining)? {
+        figures.add("rollout: seconds until a new server is ready", took.as_secs_f64());
+    }
+    figures.add("disk of a server, MB", servers.disk_mb()?);
+    let leader = leader(servers).await?;
+    cluster.admin = servers.targets(leader)?.0;
+    add_one_pod(&cluster, &mut figures).await?;
+    cluster.admin = servers.targets((leader + 1) % count)?.0;
+    kill(servers, leader, &cluster, &mut figures).await?;
+    add_tally(&cluster, &mut figures);
+    figures.add("lines in the logs", real(servers.logs().lines().count()));
+    Ok(figures)
+}
+
+async fn start(servers: &mut Servers, host: usize) -> Result<()> {
+    servers.start(host)?;
+    until("the kubeconfig exists", true, || servers.targets(host).is_ok()).await?;
+    retry(&servers.targets(host)?.0, &Call::get("/readyz")).await.map(drop)
+}
+
+async fn measure(
+    cluster: &Cluster,
+    pids: &[u32],
+    name: &str,
+    load: impl Future<Output = Result<()>>,
+    figures: &mut Figures,
+) -> Result<()> {
+    let (revision, meter, pods) = (cluster.revision().await?, Meter::start(pids)?, real(cluster.pods()));
+    load.await?;
+    figures.add(&format!("{name}: seconds"), meter.read()?.wall.as_secs_f64());
+    cluster.settle().await?;
+    cluster.verify().await?;
+    figures.add(&format!("{name}: CPU-ms per pod"), meter.read()?.cpu_ms / pods);
+    figures.add(&format!("{name}: writes per pod"), (cluster.revision().await? - revision) / pods);
+    figures.add(&format!("{name}: memory, MB"), rss_mb(pids)?);
+    Ok(())
+}
+
+async fn stored_kb(cluster: &Cluster) -> Result<f64> {
+    Ok(get(&cluster.admin, STORE).await?["bytes"].as_f64().context("the size of the store")? / 1e3)
+}
+
+async fn leader(servers: &Servers) -> Result<usize> {
+    for host in 0..servers.pids().len() {
+        if get(&servers.targets(host)?.0, STORE).await?["isLeader"] == true {
+            return Ok(host);
+        }
+    }
+    bail!("no server is the leader")
+}
+
+/// Measures a single change in the full cluster.
+async fn add_one_pod(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
+    let visited = async || {
+        let page = retry(&cluster.admin, &Call::get(CONTROLLER_METRICS)).await?;
+        let sample = |line: &str| line.strip_prefix("kontiki_cache_visited_objects_total ")?.parse::<f64>().ok();
+        anyhow::Ok(std::str::from_utf8(&page)?.lines().find_map(sample))
+    };
+    let (before, began) = (visited().await?, Instant::now());
+    cluster.add_pod("single").await?;
+    figures.add("one more pod: ms until it runs", began.elapsed().as_secs_f64() * 1e3);
+    cluster.settle().await?;
+    // Earlier releases lack the metric.
+    if let Some((before, after)) = before.zip(visited().await?) {
+        figures.add("one more pod: objects visited", after - before);
+    }
+    Ok(())
+}
+
+/// Kills the leader. A single server is started again at once.
+async fn kill(servers: &mut Servers, leader: usize, cluster: &Cluster, figures: &mut Figures) -> Result<()> {
+    let began = Instant::now();
+    servers.kill(leader)?;
+    if servers.pids().is_empty() {
+        servers.start(leader)?;
+    }
+    let object = json!({ "metadata": { "generateName": "first-" } });
+    retry(&cluster.admin, &workload::post(objects::collection("default", "configmaps"), &object)).await?;
+    figures.add("kill -9: seconds until a write", began.elapsed().as_secs_f64());
+    cluster.add_pod("after-kill").await?;
+    figures.add("kill -9: seconds until a new pod runs", began.elapsed().as_secs_f64());
+    cluster.watches_open().await?;
+    // A watch that cannot resume learns it just after it has opened.
+    cluster.settle().await
+}
+
+fn add_tally(cluster: &Cluster, figures: &mut Figures) {
+    figures.add("watches that listed again", real(cluster.tally.relists.load(Relaxed)));
+    figures.add("lease renewals refused with 429", real(cluster.tally.refused_renewals.load(Relaxed)));
+    figures.add("nodes marked as lost", real(cluster.tally.lost.load(Relaxed)));
+}
+
+/// A server with these credentials, and without any.
+fn targets(access: Access) -> Result<(Target, Target)> {
+    Ok((Target::new(&access)?, Target::new(&Access { client: None, token: None, ..access })?))
+}
+
+/// One thread, so that the other cores belong to the servers.
+fn runtime() -> Result<tokio::runtime::Runtime> {
+    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
+}
+
+fn real(count: usize) -> f64 {
+    u32::try_from(count).map_or(f64::INFINITY, f64::from)
+}
+
+/// The bounds on writes also hold if the machine is so slow that no two changes are combined.
+#[test]
+fn the_work_for_a_small_cluster_is_bounded() -> Result<()> {
+    if let Some(reason) = Hosts::unfit() {
+        skipped::report!("{reason}");
+        return Ok(());
+    }
+    let figures = of_kontiki(&tests::cluster::kontiki()?, 1, 3)?;
+    let bounds = [
+        ("deployment: writes per pod", 14.0),
+        ("deployment: stored kB per pod", 10.0),
+        ("rollout: writes per pod", 32.0),
+        // The namespace has 90 pods.
+        ("one more pod: objects visited", 89.0),
+        ("watches that listed again", 0.0),
+        ("lease renewals refused with 429", 0.0),
+        ("nodes marked as lost", 0.0),
+    ];
+    for (name, bound) in bounds {
+        let value = figures.get(name).context(name)?;
+        assert!(value <= bound, "{name}: {value}, at most {bound} are expected");
+    }
+    Ok(())
+}

@@ -1,0 +1,210 @@
+//! A simulated node with its own identity and connection. It renews its Lease, watches its Node and its pods, requests a token
+//! and reports the status for each pod, and confirms deletions.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use http::Method;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::watch::Watch;
+use super::workload::{ROUND, STRATEGIC, post};
+use crate::client::{Call, Connection, Target};
+use crate::objects;
+
+const RENEW_EVERY: Duration = Duration::from_secs(10);
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+
+/// What all nodes have counted.
+#[derive(Default)]
+pub(super) struct Tally {
+    /// Running pods before and after the rollout.
+    pub(super) running: [AtomicUsize; 2],
+    /// Watches that are open and have had their initial state.
+    pub(super) watching: AtomicUsize,
+    pub(super) relists: AtomicUsize,
+    pub(super) refused_renewals: AtomicUsize,
+    /// How often a node has found itself marked as lost.
+    pub(super) lost: AtomicUsize,
+}
+
+/// The fields of pods and nodes that a node reads.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Object {
+    metadata: Metadata,
+    status: Status,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Metadata {
+    namespace: String,
+    name: String,
+    uid: String,
+    labels: BTreeMap<String, String>,
+    deletion_timestamp: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Status {
+    conditions: Vec<Condition>,
+}
+
+#[derive(Deserialize)]
+struct Condition {
+    r#type: String,
+    status: String,
+}
+
+impl Status {
+    fn is_ready(&self) -> bool {
+        self.conditions.iter().any(|condition| condition.r#type == "Ready" && condition.status == "True")
+    }
+}
+
+pub(super) struct Node {
+    number: usize,
+    name: String,
+    tally: Arc<Tally>,
+}
+
+/// The uids of the running pods, and the number of pods that have had an address.
+type Pods = (HashSet<String>, usize);
+
+/// The lines of `--token-auth-file` for the nodes.
+pub(super) fn token_file(nodes: usize) -> String {
+    (0..nodes).map(|number| format!("token-{number},system:node:node-{number},{number},system:nodes\n")).collect()
+}
+
+impl Node {
+    pub(super) fn new(number: usize, tally: Arc<Tally>) -> Self {
+        Self { number, name: format!("node-{number}"), tally }
+    }
+
+    /// Runs until it is dropped. After a failure, the node connects to the next server.
+    pub(super) async fn run(self, servers: Arc<[Target]>) {
+        let watch = |selection| Watch::new(format!("/api/v1/{selection}%3D{}", self.name), self.tally.clone());
+        let (mut of_pods, mut of_node) =
+            (watch("pods?fieldSelector=spec.nodeName"), watch("nodes?fieldSelector=metadata.name"));
+        let (mut pods, mut is_registered) = (Pods::default(), false);
+        for server in servers.iter().cycle().skip(self.number % servers.len()) {
+            // A failure that lasts stops the progress of the test, which reports it.
+            let _: Result<_> = async {
+                let mut connection = server.with_token(&format!("token-{}", self.number))?.connect().await?;
+                if !is_registered {
+                    self.register(&mut connection).await?;
+                    is_registered = true;
+                }
+                tokio::try_join!(
+                    self.renew(connection.clone()),
+                    self.follow_node(connection.clone(), &mut of_node),
+                    self.follow_pods(connection, &mut of_pods, &mut pods),
+                )
+            }
+            .await;
+            of_pods.close();
+            of_node.close();
+            tokio::time::sleep(Duration::from_millis(800) + self.share_of(Duration::from_millis(800))).await;
+        }
+    }
+
+    /// Spreads the nodes over a period.
+    fn share_of(&self, period: Duration) -> Duration {
+        period * u32::try_from(self.number * 37 % 1000).expect("below 1000") / 1000
+    }
+
+    async fn register(&self, connection: &mut Connection) -> Result<()> {
+        let zone = format!("zone-{}", self.number % 3);
+        let labels = json!({ "kubernetes.io/hostname": self.name, "topology.kubernetes.io/zone": zone });
+        let node = json!({ "metadata": { "name": self.name, "labels": labels }, "status": node_status() });
+        connection.settle(&post("/api/v1/nodes", &node)).await?;
+        connection.settle(&post(LEASES, &self.lease(&Value::Null))).await
+    }
+
+    fn lease(&self, version: &Value) -> Value {
+        let now = format!("{:.6}", jiff::Timestamp::now());
+        json!({
+            "metadata": { "name": self.name, "resourceVersion": version },
+            "spec": { "holderIdentity": self.name, "leaseDurationSeconds": 40, "renewTime": now },
+        })
+    }
+
+    async fn renew(&self, mut connection: Connection) -> Result<()> {
+        let (path, mut version) = (format!("{LEASES}/{}", self.name), Value::Null);
+        tokio::time::sleep(self.share_of(RENEW_EVERY)).await;
+        loop {
+            let is_read = version.is_null();
+            let call = match is_read {
+                true => Call::get(&path),
+                false => Call::with_body(Method::PUT, &path, "application/json", self.lease(&version).to_string()),
+            };
+            let (status, body) = connection.fetch(&call).await?;
+            if status == 429 {
+                self.tally.refused_renewals.fetch_add(1, Relaxed);
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                continue;
+            }
+            ensure!(status == 200, "{path}: {status}");
+            version = serde_json::from_slice::<Value>(&body)?["metadata"]["resourceVersion"].take();
+            if !is_read {
+                tokio::time::sleep(RENEW_EVERY).await;
+            }
+        }
+    }
+
+    async fn follow_node(&self, mut connection: Connection, watch: &mut Watch) -> Result<()> {
+        let mut was_ready = true;
+        loop {
+            let is_ready = watch.next::<Object>(&mut connection).await?.status.is_ready();
+            if was_ready && !is_ready {
+                self.tally.lost.fetch_add(1, Relaxed);
+                let (path, patch) = (format!("/api/v1/nodes/{}/status", self.name), json!({ "status": node_status() }));
+                connection.settle(&Call::with_body(Method::PATCH, path, STRATEGIC, patch.to_string())).await?;
+            }
+            was_ready = is_ready;
+        }
+    }
+
+    async fn follow_pods(&self, mut connection: Connection, watch: &mut Watch, pods: &mut Pods) -> Result<()> {
+        let (running, addresses) = pods;
+        let report = String::from_utf8(objects::pod_status_patch(0))?;
+        loop {
+            let Object { metadata, status } = watch.next(&mut connection).await?;
+            let Metadata { namespace, name, uid, labels, deletion_timestamp } = metadata;
+            let path = format!("{}/{name}", objects::collection(&namespace, "pods"));
+            let count = &self.tally.running[usize::from(labels.get(ROUND).is_some_and(|round| round == "1"))];
+            if deletion_timestamp.is_some() {
+                let options = json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": uid } }).to_string();
+                connection.settle(&Call::with_body(Method::DELETE, path, "application/json", options)).await?;
+                count.fetch_sub(usize::from(running.remove(&uid)), Relaxed);
+                continue;
+            }
+            if !status.is_ready() {
+                let bound = json!({ "apiVersion": "v1", "kind": "Pod", "name": name, "uid": uid });
+                let tokens = objects::collection(&namespace, "serviceaccounts/default/token");
+                let request = json!({ "spec": { "expirationSeconds": 3607, "boundObjectRef": bound } });
+                connection.settle(&post(tokens, &request)).await?;
+                *addresses += 1;
+                let address = format!("10.{}.{}.{}", 128 + self.number / 256, self.number % 256, 2 + *addresses % 250);
+                let patch = report.replace("10.244.0.9", &address);
+                connection.settle(&Call::with_body(Method::PATCH, format!("{path}/status"), STRATEGIC, patch)).await?;
+            }
+            count.fetch_add(usize::from(running.insert(uid)), Relaxed);
+        }
+    }
+}
+
+fn node_status() -> Value {
+    let now = format!("{:.0}", jiff::Timestamp::now());
+    json!({
+        "capacity": { "cpu": "16", "memory": "64Gi", "pods": "110" },
+        "conditions": [{ "type": "Ready", "status": "True", "reason": "KubeletReady", "lastHeartbeatTime": now }],
+    })
+}
