@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
+use json_tree::Value;
 use netproxy::views::text;
 use nodeagent::check::{State, unready};
 use runtime::{Client, Resource, failure};
-use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use crate::failure::{Code, Failure};
@@ -123,7 +123,7 @@ async fn request<T>(what: &str, answer: impl Future<Output = Result<T, kube::Err
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

@@ -68,7 +68,7 @@ fn is_program(file: &Path) -> bool {
 }
 
 /// A string of JSON is one of TOML.
-fn quoted(path: &Path, end: &str) -> serde_json::Value {
+fn quoted(path: &Path, end: &str) -> json_tree::Value {
     format!("{}{end}", path.display()).into()
 }
 

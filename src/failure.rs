@@ -76,7 +76,7 @@ impl Failure {
 
     /// The failure as a line of the log in JSON, with the fields of the other lines.
     pub fn json(&self) -> String {
-        serde_json::json!({
+        json_tree::json!({
             "timestamp": jiff::Timestamp::now().to_string(),
             "level": "ERROR",
             "message": self.what,

@@ -18,11 +18,11 @@ use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Bytes, Incoming};
+use json_tree::{Value, json};
 use kube::client::middleware::{AuthLayer, ExtraHeadersLayer};
 use kube::client::{AuthError, Body, ConfigExt as _};
 use kube::config::{AuthInfo, Cluster, ExecInteractiveMode, Kubeconfig};
 use rustls::client::Resumption;
-use serde_json::{Value, json};
 use tower::{BoxError, ServiceBuilder, ServiceExt as _};
 
 use crate::failure::{Code, Failure, with_causes};
@@ -93,7 +93,7 @@ impl Remote {
             "current-context": "own", "contexts": [{"name": "own", "context": {"cluster": "own", "user": "own"}}],
             "clusters": [{"name": "own", "cluster": cluster}], "users": [{"name": "own", "user": user}],
         });
-        Self::of(serde_json::from_value(file).map_err(|error| error.to_string())?, Overrides::default())
+        Self::of(json_tree::from_value(file).map_err(|error| error.to_string())?, Overrides::default())
     }
 
     fn of(mut file: Kubeconfig, overrides: Overrides<'_>) -> Result<Self, String> {

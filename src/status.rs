@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use crate::backup::request::Report;
 use crate::certificates;
@@ -345,7 +345,7 @@ mod tests {
         let member = |(reachable, number): (&bool, u8)| json!({"id": number.to_string(), "name": format!("s{number}"), "address": format!("h{number}:1"), "role": "voter", "reachable": reachable});
         let members: Value = reachable.iter().zip(1..).map(member).collect();
         let facts = Facts {
-            servers: Membership { members: serde_json::from_value(members).expect("valid") },
+            servers: Membership { members: json_tree::from_value(members).expect("valid") },
             workers: has_leader.then(Workers::default),
             store: Some(json!({"hasQuorum": has_leader})),
             ..Facts::default()

@@ -44,9 +44,9 @@ mod tests {
 
     #[test]
     fn json_keeps_its_meaning() {
-        let value = serde_json::json!({"name\u{9b}": "\x1b\x7f\u{85}\\\u{9b}\n"});
+        let value = json_tree::json!({"name\u{9b}": "\x1b\x7f\u{85}\\\u{9b}\n"});
         let printed = lines(&format!("{value:#}")).into_owned();
         assert!(printed.is_ascii() && !printed.contains('\x7f'), "{printed}");
-        assert_eq!(serde_json::from_str::<serde_json::Value>(&printed).expect("JSON"), value);
+        assert_eq!(serde_json::from_str::<json_tree::Value>(&printed).expect("JSON"), value);
     }
 }

@@ -196,8 +196,8 @@ mod tests {
 
     fn facts() -> Facts {
         let server = |address: &str, role| {
-            serde_json::from_value(
-                serde_json::json!({"id": "1", "address": address, "role": role, "reachable": true}),
+            json_tree::from_value(
+                json_tree::json!({"id": "1", "address": address, "role": role, "reachable": true}),
             )
             .unwrap()
         };

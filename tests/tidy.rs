@@ -35,25 +35,27 @@ const FUNCTION_LINES_MAX: usize = 70;
 
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log.
-const EDGES: [(&str, &[&str]); 29] = [
+const EDGES: [(&str, &[&str]); 30] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
-    ("lib/api-objects", &["values"]),
+    ("lib/api-objects", &["json-tree", "values"]),
     ("lib/cron", &["values"]),
+    ("lib/json-tree", &[]),
     ("proto/k8s", &[]),
     ("lib/panics", &["values"]),
     ("lib/listener", &[]),
-    ("lib/values", &[]),
+    ("lib/values", &["json-tree"]),
     ("raft-store/base2histogram", &[]),
     ("raft-store/mvcc", &["proto"]),
     ("raft-store", &["listener", "proto", "mvcc", "values"]),
-    ("apiserver/schema", &["k8s", "values"]),
-    ("apiserver/cel", &["values"]),
-    ("apiserver/kinds", &["api-objects", "cel-k8s", "cron", "k8s", "schema", "values"]),
-    ("apiserver/access", &["cel-k8s", "k8s", "values"]),
+    ("apiserver/schema", &["json-tree", "k8s", "values"]),
+    ("apiserver/cel", &["json-tree", "values"]),
+    ("apiserver/kinds", &["json-tree", "api-objects", "cel-k8s", "cron", "k8s", "schema", "values"]),
+    ("apiserver/access", &["json-tree", "cel-k8s", "k8s", "values"]),
     (
         "apiserver",
         &[
+            "json-tree",
             "api-objects",
             "cel-k8s",
             "k8s",
@@ -67,11 +69,11 @@ const EDGES: [(&str, &[&str]); 29] = [
             "values",
         ],
     ),
-    ("lib/runtime", &["api-objects", "k8s", "panics", "values"]),
-    ("controllers", &["api-objects", "cron", "k8s", "runtime", "kinds", "values"]),
-    ("nodeagent", &["api-objects", "k8s", "listener", "proto", "runtime", "schema", "values"]),
-    ("netproxy", &["listener", "runtime", "values"]),
-    ("netproxy/ingress", &["listener", "netproxy", "runtime", "values"]),
+    ("lib/runtime", &["json-tree", "api-objects", "k8s", "panics", "values"]),
+    ("controllers", &["json-tree", "api-objects", "cron", "k8s", "runtime", "kinds", "values"]),
+    ("nodeagent", &["json-tree", "api-objects", "k8s", "listener", "proto", "runtime", "schema", "values"]),
+    ("netproxy", &["json-tree", "listener", "runtime", "values"]),
+    ("netproxy/ingress", &["json-tree", "listener", "netproxy", "runtime", "values"]),
     (
         "chaos",
         &[
@@ -90,10 +92,11 @@ const EDGES: [(&str, &[&str]); 29] = [
     ("chaos/suite", &["tests"]),
     ("tests", &[]),
     ("tests/skipped", &[]),
-    ("tests/fields", &["access", "apiserver", "k8s", "kinds", "raft-store", "schema", "tests"]),
+    ("tests/fields", &["json-tree", "access", "apiserver", "k8s", "kinds", "raft-store", "schema", "tests"]),
     (
         "tests/fuzz",
         &[
+            "json-tree",
             "cel-k8s",
             "proto",
             "k8s",
@@ -113,6 +116,7 @@ const EDGES: [(&str, &[&str]); 29] = [
     (
         ".",
         &[
+            "json-tree",
             "access",
             "allocator",
             "api-objects",

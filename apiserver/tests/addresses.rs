@@ -7,8 +7,8 @@ use apiserver::{ApiServer, Config, Local};
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt;
+use json_tree::{Value, json};
 use raft_store::{Options, Seams, Store};
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tower::ServiceExt;
 

@@ -10,8 +10,8 @@ use apiserver::{ApiServer, Config};
 use axum::body::Body;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
+use json_tree::Value;
 use raft_store::{Options, Seams, Store};
-use serde_json::Value;
 use tower::Service as _;
 
 struct Step<'a> {

@@ -9,8 +9,8 @@ use apiserver::{ApiServer, Config, Fence, Local};
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt;
+use json_tree::{Value, json};
 use raft_store::{Options, Seams, Store};
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tower::ServiceExt;
@@ -115,7 +115,7 @@ async fn concurrent_patches_without_a_revision_all_succeed() {
         write.await.expect("no panic");
     }
     let stored = cluster.must("GET", &format!("{CONFIGMAPS}/a"), Value::Null).await;
-    assert_eq!(stored["data"].as_object().map(serde_json::Map::len), Some(12));
+    assert_eq!(stored["data"].as_object().map(json_tree::Map::len), Some(12));
 }
 
 #[tokio::test]

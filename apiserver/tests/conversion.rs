@@ -7,8 +7,8 @@ use apiserver::Local;
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
+use json_tree::{Value, json};
 use loopback::{Loopback, client, must, send};
-use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tower::ServiceExt as _;
@@ -43,7 +43,7 @@ fn convert(parts: &http::request::Parts, review: &Value) -> (u16, Value) {
     (200, json!({"kind": review["kind"], "apiVersion": review["apiVersion"], "response": response}))
 }
 
-fn convert_spec(spec: &mut serde_json::Map<String, Value>) {
+fn convert_spec(spec: &mut json_tree::Map) {
     if let Some(words) = spec.remove("words") {
         let words: Vec<&str> = words.as_array().expect("words").iter().filter_map(Value::as_str).collect();
         spec.insert("text".to_owned(), json!(words.join(" ")));

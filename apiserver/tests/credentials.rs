@@ -10,8 +10,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt as _;
+use json_tree::{Value, json};
 use raft_store::{Options, Seams, Store};
-use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";

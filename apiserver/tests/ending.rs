@@ -11,10 +11,10 @@ use http::Request;
 use http_body_util::BodyExt as _;
 use hyper::client::conn::http2::SendRequest;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use json_tree::json;
 use raft_store::{Options, Seams, Store};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
-use serde_json::json;
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
@@ -118,7 +118,7 @@ async fn a_stopping_server_finishes_requests_in_flight() {
     assert_eq!(health("/livez").await, (200, "ok".to_owned()));
 
     let frames = watch.into_body().collect().await.expect("the watch ends regularly").to_bytes();
-    let frames: Vec<serde_json::Value> = frames
+    let frames: Vec<json_tree::Value> = frames
         .split(|byte| *byte == b'\n')
         .filter(|line| !line.is_empty())
         .map(|line| serde_json::from_slice(line).expect("whole events only"))

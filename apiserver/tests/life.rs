@@ -10,10 +10,10 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::BodyExt;
+use json_tree::{Value, json};
 use kinds::{Resource, Strategy};
 use raft_store::{Options, Seams, Store};
 use schema::Schema;
-use serde_json::{Value, json};
 use tests::recorded::{self, Collection, Created};
 use tower::ServiceExt;
 
@@ -344,7 +344,7 @@ fn bare(tree: &Value) -> Value {
         Value::Array(items) => items.iter().map(bare).collect(),
         Value::Object(fields) => {
             let kept = fields.iter().map(|(key, value)| (key.clone(), bare(value)));
-            kept.filter(|(_, value)| !is_empty(value)).collect::<serde_json::Map<_, _>>().into()
+            kept.filter(|(_, value)| !is_empty(value)).collect::<json_tree::Map>().into()
         }
         other => other.clone(),
     }
@@ -362,7 +362,7 @@ async fn live(
     let mut last = "no recorded request creates one".to_owned();
     for Created { namespace, body } in bodies.iter().take(TRIES_MAX) {
         let collection = collection.path(if resource.namespaced { namespace } else { "" });
-        let mut body = body.clone();
+        let mut body = Value::of(body);
         body["apiVersion"] = resource.api_version().into();
         body["kind"] = resource.kind.as_str().into();
         let name = body["metadata"]["name"].as_str().unwrap_or_default().to_owned();

@@ -8,8 +8,8 @@ use flate2::read::GzDecoder;
 use http::Request;
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
 use http_body_util::BodyExt as _;
+use json_tree::{Value, json};
 use raft_store::{Limits, Options, Seams, Store};
-use serde_json::{Value, json};
 use std::io::Read as _;
 use tower::ServiceExt as _;
 

@@ -7,8 +7,8 @@ use apiserver::{ApiServer, Config};
 use axum::body::Body;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
+use json_tree::{Value, json};
 use raft_store::{Options, Seams, Store};
-use serde_json::{Value, json};
 use tower::Service as _;
 
 /// Number of concurrent writers.

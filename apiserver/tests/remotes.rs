@@ -16,10 +16,10 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
+use json_tree::{Value, json};
 use raft_store::{Options, Seams, Store};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -339,7 +339,7 @@ async fn the_answer_of_a_webhook_is_cached() {
 #[tokio::test(flavor = "multi_thread")]
 async fn anonymous_requests_reach_only_the_configured_paths() {
     let anonymous: Anonymous =
-        serde_json::from_value(json!({"enabled": true, "conditions": [{"path": "/livez"}]}))
+        json_tree::from_value(json!({"enabled": true, "conditions": [{"path": "/livez"}]}))
             .expect("its shape");
     let server = Server::start(Remotes::default(), anonymous).await;
     assert_eq!(server.get("/livez", "").await, 200);

@@ -6,8 +6,8 @@ use apiserver::{ApiServer, Audit, AuditLimits, Config, Local};
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
+use json_tree::{Value, json};
 use raft_store::{Options, Seams, Store};
-use serde_json::{Value, json};
 use std::path::PathBuf;
 use tower::ServiceExt as _;
 

@@ -12,9 +12,9 @@ use base64::engine::general_purpose::STANDARD;
 use http::request::Parts;
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt as _;
+use json_tree::{Value, json};
 use loopback::{Loopback, client, client_of, must};
 use raft_store::{Options, Seams, Store};
-use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 use tower::ServiceExt as _;
 

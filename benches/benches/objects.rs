@@ -3,8 +3,8 @@
 use std::hint::black_box;
 
 use criterion::{BatchSize, Criterion};
+use json_tree::json;
 use schema::Tree;
-use serde_json::json;
 
 /// A pod of about 3 KiB: two containers with the usual fields.
 fn pod() -> Vec<u8> {

@@ -167,7 +167,9 @@ impl Connection {
             match self.fetch(call).await? {
                 (200..300 | 404 | 409, _) => return Ok(()),
                 (429 | 503 | 504, _) => tokio::time::sleep(std::time::Duration::from_secs(1)).await,
-                (status, body) => bail!("{} {}: {status}: {}", call.method, call.path, String::from_utf8_lossy(&body)),
+                (status, body) => {
+                    bail!("{} {}: {status}: {}", call.method, call.path, String::from_utf8_lossy(&body))
+                }
             }
         }
     }

@@ -7,9 +7,9 @@
 
 use std::sync::Arc;
 
+use json_tree::{Value, json};
 use runtime::{Cache, Client, Key, LabelSelector, Metadata, Next, Queue, Reconcile, Source, View};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use crate::{Starter, resources};
 
@@ -127,7 +127,7 @@ mod tests {
         if let Some(selectors) = selectors {
             tree["aggregationRule"] = json!({ "clusterRoleSelectors": selectors });
         }
-        Arc::new(serde_json::from_value(tree).expect("a role"))
+        Arc::new(json_tree::from_value(tree).expect("a role"))
     }
 
     /// The plan as one line `NAME: VERB VERB` for each changed role.

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use json_tree::{Value, json};
 use runtime::{Client, failure};
-use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::lease::{self, DURATION_SECONDS, NAMESPACE};

@@ -4,11 +4,11 @@
 
 use std::sync::Arc;
 
+use json_tree::{Value, json};
 use runtime::{
     Cache, Client, Key, Metadata, Next, OwnerReference, Queue, Reconcile, Recorder, Regarding, Severity,
     failure,
 };
-use serde_json::{Value, json};
 
 use crate::views::pod::ClaimVolume;
 use crate::views::{Named, Pod, WithTree};
@@ -175,7 +175,7 @@ mod tests {
                 "spec": { "accessModes": ["ReadWriteOnce"] },
             })
         );
-        let made: Named = serde_json::from_value(made).unwrap();
+        let made: Named = json_tree::from_value(made).unwrap();
         assert_eq!(check_owner(&pod, &made.metadata), Ok(()));
         let newer = Metadata { uid: "v".to_owned(), ..pod };
         assert_eq!(claim(&tree, &newer, "data"), None);

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use json_tree::Value;
 
 /// Upstream's letters and digits, which cannot form offensive words.
 const SAFE: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
@@ -67,7 +67,7 @@ impl Fnv {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

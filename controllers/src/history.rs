@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use runtime::{
     Cache, Client, DeleteOptions, Expectations, Key, LabelSelector, Metadata, OwnerReference, PatchKind,
     Queue, Resource, View, failure,
 };
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use crate::hash::template_hash;
 use crate::ownership::{Claim, Claimer, claim};

@@ -8,9 +8,9 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use kinds::coordination::until_renewal;
 use runtime::{Client, failure};
-use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use values::time;
 

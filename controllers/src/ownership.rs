@@ -7,12 +7,12 @@
 use std::sync::Arc;
 
 use api_objects::tree::{list_at, str_at};
+use json_tree::{Value, json};
 use runtime::client::PartialObject;
 use runtime::resource::push_segment;
 use runtime::{
     Cache, Change, Client, Key, LabelSelector, Metadata, OwnerReference, PatchKind, Resource, View, failure,
 };
-use serde_json::{Value, json};
 
 use crate::resources;
 use crate::views::Pod;
@@ -305,16 +305,16 @@ mod tests {
     #[test]
     fn controllers_claim_selected_objects_without_a_controller() {
         let selector: LabelSelector =
-            serde_json::from_value(json!({ "matchLabels": { "app": "web" } })).unwrap();
+            json_tree::from_value(json!({ "matchLabels": { "app": "web" } })).unwrap();
         // Arguments: whether the controller is being deleted; the object's labels, the uid of its controller,
         // and whether it is being deleted; the expected claim.
         let check = |controller_deleting: bool,
-                     labels: serde_json::Value,
+                     labels: json_tree::Value,
                      owner: &str,
                      deleting: bool,
                      expect: Claim| {
             let time = "2026-01-01T00:00:00Z";
-            let controller: Metadata = serde_json::from_value(if controller_deleting {
+            let controller: Metadata = json_tree::from_value(if controller_deleting {
                 json!({ "uid": "me", "deletionTimestamp": time })
             } else {
                 json!({ "uid": "me" })
@@ -327,7 +327,7 @@ mod tests {
             if deleting {
                 object["deletionTimestamp"] = time.into();
             }
-            let object: Metadata = serde_json::from_value(object).unwrap();
+            let object: Metadata = json_tree::from_value(object).unwrap();
             assert_eq!(claim(&controller, &selector, &object), expect);
         };
         let (web, other) = (json!({ "app": "web" }), json!({ "app": "db" }));

@@ -7,11 +7,11 @@ use std::borrow::Borrow;
 
 use futures::future::{BoxFuture, FutureExt as _, join_all};
 use jiff::Timestamp;
+use json_tree::Value;
 use runtime::{
     Cache, Client, DeleteOptions, Expectations, Key, Metadata, Recorder, Regarding, Resource, Severity,
     failure,
 };
-use serde_json::Value;
 
 use crate::resources;
 use crate::views::Pod;

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use json_tree::{Value, json};
 use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Source, View as _, failure};
-use serde_json::{Value, json};
 
 use crate::views::{ConfigMap, Namespace, WithTree};
 use crate::{Starter, resources};
@@ -104,12 +104,12 @@ mod tests {
     use super::*;
 
     fn namespace(phase: &str) -> Namespace {
-        serde_json::from_value(json!({ "metadata": { "name": "a" }, "status": { "phase": phase } })).unwrap()
+        json_tree::from_value(json!({ "metadata": { "name": "a" }, "status": { "phase": phase } })).unwrap()
     }
 
     fn published(data: Value, annotations: Value) -> WithTree<ConfigMap> {
         let tree = json!({ "metadata": { "name": NAME, "namespace": "a", "annotations": annotations }, "data": data });
-        serde_json::from_value(tree).unwrap()
+        json_tree::from_value(tree).unwrap()
     }
 
     #[test]

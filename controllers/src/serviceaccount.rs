@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
+use json_tree::json;
 use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Source, View as _, failure};
-use serde_json::json;
 
 use crate::views::{Named, Namespace};
 use crate::{Starter, resources};

@@ -444,7 +444,7 @@ impl Routes {
         if published.published == wanted {
             return Ok(());
         }
-        let patch = serde_json::json!({ "metadata": { "annotations": wanted } });
+        let patch = json_tree::json!({ "metadata": { "annotations": wanted } });
         let client = runtime::Client::new(own.client.clone());
         let patched =
             client.patch(&Resource::of::<Node>(), ("", &own.name, ""), PatchKind::Merge, &patch).await;

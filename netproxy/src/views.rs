@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use json_tree::Value;
 use runtime::{Cache, Change, Client, Metadata, Resource, Source, View};
 use serde::Deserialize;
-use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -111,7 +111,7 @@ pub fn condition(
     let status = if is_true { "True" } else { "False" };
     let same = items(old).iter().find(|old| old["type"] == kind && old["status"] == status);
     let since = same.map_or_else(|| format!("{now:.0}").into(), |same| same["lastTransitionTime"].clone());
-    serde_json::json!({"type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": since})
+    json_tree::json!({"type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": since})
 }
 
 #[derive(Debug, Default, Deserialize)]

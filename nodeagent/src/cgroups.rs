@@ -255,7 +255,7 @@ impl Cgroups {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use json_tree::{Value, json};
 
     use super::*;
     use crate::Options;
@@ -277,7 +277,7 @@ mod tests {
         let cgroups = Cgroups::below(mount.path(), facts.cgroup_config(&options), Driver::Cgroupfs);
         for (name, spec) in pods {
             let uid = name.trim_start_matches('-');
-            let pod = serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec}));
+            let pod = json_tree::from_value(json!({"metadata": {"uid": uid}, "spec": spec}));
             let pod: Pod = pod.expect("a valid pod");
             match name.starts_with('-') {
                 true => cgroups.remove(&pod).await,
@@ -353,7 +353,7 @@ mod tests {
         let cgroups =
             Cgroups::below(mount.path(), HostFacts::default().cgroup_config(&options), Driver::Cgroupfs);
         let pod = json!({"metadata": {"uid": "a"}, "spec": pod(&json!({}))});
-        let pod: Pod = serde_json::from_value(pod).expect("a valid pod");
+        let pod: Pod = json_tree::from_value(pod).expect("a valid pod");
         cgroups.set(&pod).await.expect("created");
         cgroups.remove(&pod).await;
         assert!(pods.exists());

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use ::runtime::{Client, PatchKind, Resource};
 use jiff::Timestamp;
+use json_tree::json;
 use k8s_openapi::api::core::v1::{Event, Node, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use serde_json::json;
 use tokio::sync::{broadcast, mpsc};
 
 use crate::pod::spec;

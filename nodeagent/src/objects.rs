@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use ::runtime::failure::is_not_found;
 use ::runtime::{Cache, Client, Key, Resource, Source, Typed};
 use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount};
-use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 

@@ -11,9 +11,9 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use jiff::SignedDuration;
+use json_tree::{Map, Value, json};
 use k8s_openapi::api::core::v1::Taint;
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
 
 use self::values::{Amount, Bytes, Cpus, NodeMemory, Reservation, Time};
 pub(crate) use self::values::{CpuPolicy, MemoryPolicy, Signal, TopologyPolicy, TopologyScope};
@@ -69,7 +69,7 @@ pub struct Kubelet {
     pub without_effect: Vec<String>,
     /// The other fields as the file has them.
     #[serde(skip)]
-    pub(crate) written: Map<String, Value>,
+    pub(crate) written: Map,
 }
 
 /// The reason why a file with settings cannot be used.
@@ -183,7 +183,7 @@ impl Kubelet {
         let fields::ClassifiedFields { acting: written, without_effect } = fields::sort(&tree)?;
         // Each field is read alone first, because the message for a wrong value does not name its field.
         let error_of = |(name, value): (&String, &Value)| {
-            serde_json::from_value::<Kubelet>(json!({ name: value }))
+            json_tree::from_value::<Kubelet>(json!({ name: value }))
                 .err()
                 .map(|error| format!("{name}: {error}"))
         };
@@ -192,7 +192,7 @@ impl Kubelet {
             return Err(errors.join("; "));
         }
         let mut settings: Kubelet =
-            serde_json::from_value(written.clone().into()).map_err(|error| error.to_string())?;
+            json_tree::from_value(written.clone().into()).map_err(|error| error.to_string())?;
         if !written.contains_key("shutdownGracePeriodCriticalPods") {
             settings.shutdown_grace_period_critical_pods = Time(settings.shutdown_grace_period.0 / 3);
         }

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use access::seal::{AssociatedData, Keyring};
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use raft_store::{Key, Object, Store, View};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::batches::{self, WrittenKeys};
 use super::folder::{self, Backup, LoadedState};

@@ -62,7 +62,7 @@ impl Schedule {
     /// Reads the schedule of a cluster.
     pub fn of(view: &View) -> Result<Option<Self>, Failure> {
         let Some(entry) = view.find("configmaps", "kube-system", CONFIG_MAP) else { return Ok(None) };
-        let read = serde_json::from_slice::<serde_json::Value>(&entry.object.bytes)
+        let read = serde_json::from_slice::<json_tree::Value>(&entry.object.bytes)
             .and_then(|object| Self::deserialize(&object["data"]));
         let valid = read.ok().filter(|read| {
             (read.directory.is_absolute() || is_url(&read.directory))

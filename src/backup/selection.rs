@@ -7,9 +7,9 @@ mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use json_tree::Value;
 use raft_store::{Entry, Interest, Key, Object, Operation, Precondition, Transaction, View};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::failure::{Code, Failure};
 

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use http::{Method, Request, header};
+use json_tree::Value;
 use netproxy::views::{items, text};
-use serde_json::Value;
 
 use super::table::safe;
 use crate::compose::run;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
+use json_tree::{Value, json};
 use runtime::{DeleteOptions, Resource};
-use serde_json::{Value, json};
 
 use super::keys::Keys;
 use super::member::{Connection, Output};

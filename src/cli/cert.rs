@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use jiff::{Timestamp, tz::TimeZone};
+use json_tree::{Value, json};
 use netproxy::views::{items, text};
-use serde_json::{Value, json};
 
 use super::answer;
 use super::member::{Connection, Output};

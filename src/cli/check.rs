@@ -5,7 +5,7 @@ mod cluster;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use serde_json::json;
+use json_tree::json;
 
 use super::answer;
 use super::api::Api;

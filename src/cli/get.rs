@@ -1,8 +1,8 @@
 //! `kontiki get`: objects as they were at a time or a revision.
 
 use clap::{Args, ValueEnum};
+use json_tree::Value;
 use netproxy::views::items;
-use serde_json::Value;
 
 use super::answer;
 use super::api::{ApiFlags, JSON, ObjectArgs, parse};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use json_tree::{Value, json};
 use netproxy::views::items;
-use serde_json::{Value, json};
 
 use super::api::{Api, ApiFlags, ObjectArgs};
 use super::member::Output;

@@ -38,13 +38,13 @@ impl Keys {
         }
         files.insert(
             cluster::FILE,
-            serde_json::json!(ClusterSettings::read(dir)?.unwrap_or_default()).to_string(),
+            json_tree::json!(ClusterSettings::read(dir)?.unwrap_or_default()).to_string(),
         );
         match std::fs::read_to_string(dir.join(SUCCESSION)) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             read => drop(files.insert(SUCCESSION, read.step(&format!("cannot read {SUCCESSION}"))?)),
         }
-        let text = format!("{:#}\n", serde_json::json!(files));
+        let text = format!("{:#}\n", json_tree::json!(files));
         if to.exists() && std::fs::read(to).ok().as_deref() != Some(text.as_bytes()) {
             return Err(Failure::new(Code::Conflict, format!("{} exists", to.display()))
                 .why("other backups may need its keys")

@@ -56,7 +56,7 @@ pub(super) enum Output {
 
 impl Output {
     /// Prints one of the two forms of a result.
-    pub(super) fn print(self, json: &serde_json::Value, text: &str) -> Result<(), Failure> {
+    pub(super) fn print(self, json: &json_tree::Value, text: &str) -> Result<(), Failure> {
         if self.is_json() { answer(&format!("{json:#}")) } else { answer(text) }
     }
 

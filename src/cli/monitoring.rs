@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use serde_json::json;
+use json_tree::json;
 
 use super::member::Output;
 use crate::failure::{Failure, Step};

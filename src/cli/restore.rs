@@ -4,7 +4,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
-use serde_json::json;
+use json_tree::json;
 
 use super::backup::{CommandOutput, directory};
 use super::keys::Keys;

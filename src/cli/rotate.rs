@@ -2,7 +2,7 @@
 
 use access::pki::Phase;
 use clap::Args;
-use serde_json::json;
+use json_tree::json;
 
 use super::member::{Connection, Output};
 use super::table::{safe, table};

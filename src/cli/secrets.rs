@@ -1,7 +1,7 @@
 //! `kontiki secrets`: the keys that encrypt Secrets and other chosen resources at rest.
 
 use clap::{Args, Subcommand};
-use serde_json::json;
+use json_tree::json;
 
 use super::member::{Connection, Output};
 use super::table::table;

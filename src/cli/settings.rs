@@ -2,7 +2,7 @@
 
 use apiserver::{SETTINGS, SETTINGS_NAME};
 use clap::Args;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::api::{Api, ApiFlags};
 use super::apply::TRANSACTIONS;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use clap::Args;
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use netproxy::views::{items, text};
 use serde::Deserialize as _;
-use serde_json::{Value, json};
 
 use super::member::{self, Connection, Output};
 use super::table;

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use serde_json::Value;
+use json_tree::Value;
 
 pub(super) use crate::terminal::line as safe;
 

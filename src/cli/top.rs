@@ -1,8 +1,8 @@
 //! `kontiki top`: what uses the store and the server.
 
 use clap::{Args, ValueEnum};
+use json_tree::Value;
 use netproxy::views::items;
-use serde_json::Value;
 
 use super::api::ApiFlags;
 use super::member::Output;

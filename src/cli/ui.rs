@@ -1,7 +1,7 @@
 //! `kontiki ui`: the link that opens the web page as the user of the kubeconfig.
 
 use clap::Args;
-use serde_json::json;
+use json_tree::json;
 
 use super::api::ApiFlags;
 use super::member::Output;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::Node;
 use runtime::failure::is_not_found;
 use runtime::{Event, PatchKind, Resource, Source, Watch};
-use serde_json::json;
 
 /// Pause between two writes. Two hosts that have one name would otherwise write without end.
 const PAUSE: Duration = Duration::from_secs(5);

@@ -13,7 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use controllers::{Certificates, RequestFacts, Tokens};
 use jiff::Timestamp;
-use serde_json::Value;
+use json_tree::Value;
 
 /// Reads and signs CertificateSigningRequests with the cluster's authority.
 pub(super) struct Signer(pub(super) Arc<Authority>);

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use apiserver::{AdmissionFile, ApiServer, FileError, WebhookCredentials};
+use json_tree::{Value, json};
 use raft_store::Store;
-use serde_json::{Value, json};
 
 use crate::failure::{Code, Failure, Step, with_causes};
 use crate::private_file::write_private;

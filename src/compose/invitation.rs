@@ -15,9 +15,9 @@ use access::pki::{JoinToken, Succession};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::Secret;
 use runtime::{Client, Metadata, PatchKind, Resource};
-use serde_json::{Value, json};
 
 use super::joining::counted::{lease, write_lease};
 

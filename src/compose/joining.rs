@@ -14,10 +14,10 @@ use access::pki::{AgentToken, Authority, JoinToken, serving_names};
 use apiserver::signing;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use json_tree::{Value, json};
 use k8s::k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s::k8s_openapi::api::core::v1::Node;
 use runtime::{Event, Resource, Source, Watch};
-use serde_json::{Value, json};
 
 use super::agent::SERVING_SIGNER;
 use crate::config::cluster::{self, ClusterSettings};
@@ -151,7 +151,7 @@ pub fn token_secret(token: &str, description: &str, limits: Limits) -> Value {
     ];
     fields.extend(limits.expiration.map(|at| ("expiration", at)));
     fields.extend(limits.uses.map(|uses| (counted::USES, uses.to_string())));
-    let data: serde_json::Map<String, Value> =
+    let data: json_tree::Map =
         fields.into_iter().map(|(key, value)| (key.to_owned(), STANDARD.encode(value).into())).collect();
     json!({
         "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
@@ -228,7 +228,7 @@ async fn approve_one(
     request: &CertificateSigningRequest,
     (cluster, reserved): (&ClusterSettings, &[String]),
 ) -> Result<Option<String>, kube::Error> {
-    let tree = serde_json::to_value(request).map_err(kube::Error::SerdeError)?;
+    let tree = json_tree::to_value(request).map_err(kube::Error::SerdeError)?;
     let asked = match signing::read(&tree) {
         Ok(asked) => asked,
         Err(why) => return Ok(Some(why)),

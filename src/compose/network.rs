@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
+use json_tree::{Value, json};
 use netproxy::model::Family;
 use netproxy::policy::{self, POLICIES};
 use netproxy::views::{Caches, Object};
 use runtime::panics::restarting;
 use runtime::{Client, Resource, Source};
-use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::address::Host;

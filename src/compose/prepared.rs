@@ -189,13 +189,13 @@ async fn check_node_name(
 }
 
 /// The settings with which an installed cluster is founded. They are stricter than the defaults; older clusters keep their behaviour.
-fn first_settings(config: &ServerConfig, store: &Store) -> Option<serde_json::Value> {
+fn first_settings(config: &ServerConfig, store: &Store) -> Option<json_tree::Value> {
     let is_founded =
         config.administrator == Administrator::ByRole && store.revision().0 == 0 && store.term().is_some();
-    let metadata = serde_json::json!({"namespace": "kube-system", "name": apiserver::SETTINGS_NAME});
-    let data = serde_json::json!({"bind-node-names": "true", "extend-token-expiration": "false"});
+    let metadata = json_tree::json!({"namespace": "kube-system", "name": apiserver::SETTINGS_NAME});
+    let data = json_tree::json!({"bind-node-names": "true", "extend-token-expiration": "false"});
     is_founded.then(
-        || serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}),
+        || json_tree::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}),
     )
 }
 
@@ -205,7 +205,7 @@ fn for_nodes(
     has_peers: bool,
     material: &Material,
     cluster: &ClusterSettings,
-) -> Result<Vec<serde_json::Value>, Failure> {
+) -> Result<Vec<json_tree::Value>, Failure> {
     match &config.data_dir {
         Some(dir) if has_peers || config.node.is_some() => {
             joining::prepare(dir, &material.authority, cluster)

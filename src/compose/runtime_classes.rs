@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::Node;
 use nodeagent::runtime::report::{HANDLERS, handler_label};
 use runtime::failure::is_already_exists;
 use runtime::{Client, Event, Resource, Source, Watch};
-use serde_json::json;
 
 static CLASSES: Resource = Resource::cluster("node.k8s.io", "v1", "runtimeclasses", "RuntimeClass");
 /// A policy of the cluster may refuse a class for good.

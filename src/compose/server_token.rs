@@ -11,9 +11,9 @@ use access::pki::{AgentToken, JoinToken};
 use access::seal::{AssociatedData, Keyring, SystemRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::Secret;
 use runtime::{DeleteOptions, Event, PatchKind, Resource, Source, Watch};
-use serde_json::{Value, json};
 
 use super::invitation::{Issuer, Redemption};
 use super::joining;

@@ -12,10 +12,10 @@ use apiserver::signing::{SERVERS, ServerNames};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
+use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Secret};
 use runtime::{DeleteOptions, Metadata, PatchKind, Resource};
 use serde::Serialize;
-use serde_json::json;
 
 use super::administration::read_key;
 use super::invitation::{self, Invitation, Issuer};

@@ -253,8 +253,8 @@ fn domain(text: &str) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    fn wanted(json: serde_json::Value) -> ClusterFlags {
-        serde_json::from_value(json).expect("valid settings")
+    fn wanted(json: json_tree::Value) -> ClusterFlags {
+        json_tree::from_value(json).expect("valid settings")
     }
 
     #[test]
@@ -280,17 +280,17 @@ mod tests {
     #[test]
     fn invalid_settings_are_refused() {
         for (given, part) in [
-            (serde_json::json!({"cluster-cidr": "10.1.0.0/25"}), "/24"),
-            (serde_json::json!({"service-cidr": "10.1.0.0/29"}), "/28"),
-            (serde_json::json!({"service-cidr": "fd00::/64"}), "/108"),
+            (json_tree::json!({"cluster-cidr": "10.1.0.0/25"}), "/24"),
+            (json_tree::json!({"service-cidr": "10.1.0.0/29"}), "/28"),
+            (json_tree::json!({"service-cidr": "fd00::/64"}), "/108"),
             (
-                serde_json::json!({"service-cidr": "fd00::/112", "cluster-cidr": "10.1.0.0/16"}),
+                json_tree::json!({"service-cidr": "fd00::/112", "cluster-cidr": "10.1.0.0/16"}),
                 "same address families",
             ),
-            (serde_json::json!({"service-cidr": "10.244.128.0/20"}), "overlap"),
-            (serde_json::json!({"cluster-dns": "10.1.0.10"}), "cluster-dns"),
-            (serde_json::json!({"cluster-dns": "10.96.0.1"}), "cluster-dns"),
-            (serde_json::json!({"cluster-domain": "Corp.example"}), "lower case"),
+            (json_tree::json!({"service-cidr": "10.244.128.0/20"}), "overlap"),
+            (json_tree::json!({"cluster-dns": "10.1.0.10"}), "cluster-dns"),
+            (json_tree::json!({"cluster-dns": "10.96.0.1"}), "cluster-dns"),
+            (json_tree::json!({"cluster-domain": "Corp.example"}), "lower case"),
         ] {
             let wishes = RequestedSettings { file: wanted(given.clone()), ..RequestedSettings::default() };
             let refused = ClusterSettings::new(&wishes).expect_err("invalid").to_string();
@@ -302,8 +302,8 @@ mod tests {
     fn settings_are_fixed_at_the_first_start() {
         let dir = std::env::temp_dir().join(format!("kontiki-cluster-{}", std::process::id()));
         let file =
-            wanted(serde_json::json!({"service-cidr": "10.20.0.0/16", "cluster-domain": "corp.example"}));
-        let flags = wanted(serde_json::json!({"service-cidr": "10.30.0.0/16"}));
+            wanted(json_tree::json!({"service-cidr": "10.20.0.0/16", "cluster-domain": "corp.example"}));
+        let flags = wanted(json_tree::json!({"service-cidr": "10.30.0.0/16"}));
         let first = ClusterSettings::establish(Some(&dir), &RequestedSettings { flags, file: file.clone() });
         let first = first.expect("valid settings");
         assert_eq!(first.cluster_dns, IpAddr::from([10, 30, 0, 10]), "flags precede the file");

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use serde_json::Value;
+use json_tree::Value;
 
 use super::cluster::ClusterFlags;
 use crate::failure::{Code, Failure, Step, with_causes};
@@ -85,7 +85,7 @@ impl Settings {
                     keys.retain(|key, _| CLUSTER_KEYS.split(' ').any(|known| known == key));
                 }
                 let wanted: ClusterFlags =
-                    serde_json::from_value(value).map_err(|error| refused(format!("{CLUSTER}: {error}")))?;
+                    json_tree::from_value(value).map_err(|error| refused(format!("{CLUSTER}: {error}")))?;
                 self.cluster = wanted.over(std::mem::take(&mut self.cluster));
                 continue;
             }

@@ -7,10 +7,10 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
 use netproxy::views::{items, text};
 use nodeagent::check::{Kind, PORT, State, Step, answering, asking, steps_to};
 use runtime::{Client, DeleteOptions, Resource, failure};
-use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::{Limits, Results, interrupted, request};

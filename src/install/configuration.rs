@@ -7,7 +7,7 @@ use access::text_file;
 use clap::builder::ValueParser;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use serde_json::Value;
+use json_tree::Value;
 
 use super::{Role, TOKEN};
 use crate::config::files::{is_of_cluster, is_setting};

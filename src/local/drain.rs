@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
+use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::{Node, Pod};
 use runtime::client::PartialObject;
 use runtime::{Client, DeleteOptions, Metadata, PatchKind, Resource, failure};
-use serde_json::json;
 use tokio::time::Instant;
 
 use super::hosts;

@@ -1,9 +1,9 @@
 //! Asks the API which nodes are not Ready, which pods are pending and which keep failing, and why.
 
+use json_tree::Value;
 use netproxy::views::{NODES, Object, items, text};
 use runtime::{Client, Resource};
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::{UnhealthyObject, Workers};
 
@@ -111,7 +111,7 @@ fn troubled(Object { metadata, status, .. }: &Object, kind: &str) -> UnhealthyOb
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

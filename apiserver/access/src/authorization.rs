@@ -144,7 +144,7 @@ fn name_error<'a>(name: &'a str, path: &str, seen: &mut BTreeSet<&'a str>) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     /// Reads a file with the authorizers `TYPE=NAME …`.
     fn check(list: &str, want: Result<&[Mode], &str>) {

@@ -43,7 +43,7 @@ impl Programs {
             Variables::new().with(kind.variable(), Value::json(escaped.as_ref().unwrap_or(input)));
         let result = program.evaluate(&variables, limits::EXPRESSION).result.and_then(|value| match value {
             Value::Null | Value::Bool(_) | Value::String(_) | Value::List(_) => value.to_json(),
-            _ => Ok(Tree::Object(serde_json::Map::new())),
+            _ => Ok(Tree::Object(json_tree::Map::new())),
         });
         result.map_err(|error| format!("expression '{source}' resulted in error: {error}"))
     }

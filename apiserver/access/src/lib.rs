@@ -29,4 +29,4 @@ pub use chain::{Authorizer, GrantScope, Mode, Webhooks};
 pub use user::{UserInfo, groups, users};
 
 /// One Kubernetes object as a JSON tree.
-pub type Tree = serde_json::Value;
+pub type Tree = json_tree::Value;

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use json_tree::{Value, json};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 /// Groups with a fixed meaning.
 pub mod groups {
@@ -125,7 +125,7 @@ impl UserInfo {
 
     /// Returns the user as the `userInfo` of a review.
     pub fn to_tree(&self) -> Value {
-        serde_json::to_value(self).unwrap_or_else(|_| json!({}))
+        json_tree::to_value(self).unwrap_or_else(|_| json!({}))
     }
 }
 

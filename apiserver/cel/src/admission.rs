@@ -4,7 +4,7 @@
 
 use std::sync::LazyLock;
 
-use serde_json::{Value as Tree, json};
+use json_tree::{Value as Tree, json};
 
 use crate::types::Type;
 use crate::types::schema::Schema;

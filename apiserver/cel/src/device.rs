@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use serde_json::{Value as Tree, json};
+use json_tree::{Value as Tree, json};
 use values::quantity::Quantity;
 
 use crate::environment::Environment;

@@ -9,7 +9,7 @@
 //! use std::sync::Arc;
 //!
 //! use cel_k8s::{Environment, Schema, Value, Variables, limits};
-//! use serde_json::json;
+//! use json_tree::json;
 //!
 //! // A rule of a custom resource.
 //! let schema = json!({"type": "object", "properties": {"replicas": {"type": "integer"}}});

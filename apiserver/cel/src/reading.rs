@@ -58,7 +58,7 @@ pub(crate) fn text(bytes: usize) -> Result<(), Error> {
 }
 
 /// Counts a JSON value with everything in it.
-pub(crate) fn tree(tree: &serde_json::Value) -> Result<(), Error> {
+pub(crate) fn tree(tree: &json_tree::Value) -> Result<(), Error> {
     let size = Size::of(tree);
     values(size.values + size.bytes / BYTES_PER_VALUE)
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value as Tree;
+use json_tree::Value as Tree;
 use values::budget::{Budget, GROWTH};
 
 use crate::error::Error;

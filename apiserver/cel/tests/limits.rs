@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cel_k8s::{
     CompileError, Environment, Error, Fields, Map, Program, Schema, Type, Value, Variables, limits,
 };
-use serde_json::json;
+use json_tree::json;
 
 /// Threads of the server have a stack of this size.
 const STACK: usize = 2 << 20;
@@ -148,7 +148,7 @@ fn programs_are_shared_between_threads() {
 /// In upstream's units, each of these steps has a constant cost.
 #[test]
 fn reading_a_large_value_again_and_again_has_a_cost() {
-    let keys: serde_json::Map<_, _> = (0..5_000).map(|key| (key.to_string(), json!(1))).collect();
+    let keys: json_tree::Map = (0..5_000).map(|key| (key.to_string(), json!(1))).collect();
     let object = json!({"list": vec![json!([]); 5_000], "map": keys, "text": "a".repeat(1 << 20)});
     let variables = Variables::new().with("any", Value::json(&object));
     for step in [

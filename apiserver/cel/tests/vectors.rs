@@ -8,7 +8,7 @@ use std::sync::Arc;
 use cel_k8s::{
     Authorizer, Check, CompileError, Decision, Environment, Map, Schema, Type, Value, Variables, limits,
 };
-use serde_json::{Value as Tree, json};
+use json_tree::{Value as Tree, json};
 
 const VECTORS: &str = include_str!("vectors.jsonl");
 const ACCEPTED: &str = include_str!("accepted.tsv");

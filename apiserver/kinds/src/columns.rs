@@ -3,7 +3,7 @@
 //! Upstream: `pkg/printers/internalversion`.
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::tree::{at, entries_at, list_at, map_at, str_at, strings_at};
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::{self, Errors, Path};
 use crate::meta::validate_label_name;
@@ -75,7 +75,7 @@ fn reason_errors(reason: &str, path: &Path) -> Errors {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

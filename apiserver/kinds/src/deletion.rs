@@ -7,7 +7,7 @@
 //! Upstream: `k8s.io/apiserver/pkg/registry/rest`, `k8s.io/apiserver/pkg/registry/generic/registry`.
 
 use jiff::{SignedDuration, Timestamp};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::meta::{FOREGROUND, ORPHAN};
 use crate::tree::{at, int_at, set, str_at, strings_at};

@@ -9,8 +9,8 @@ mod errors;
 use std::collections::BTreeSet;
 use std::fmt;
 
+use json_tree::Value;
 use schema::budget::{self, Size};
-use serde_json::Value;
 
 pub use errors::Errors;
 pub(crate) use schema::go::is_printable;
@@ -346,7 +346,7 @@ fn at_most(max: usize, unit: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

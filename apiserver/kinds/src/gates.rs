@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/features`.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::Resource;
 use crate::tree::{at, at_mut, remove, set_default};
@@ -96,7 +96,7 @@ fn scheduling_group(names: (&str, &str)) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn lists_are_checked() {

@@ -55,7 +55,7 @@ pub use gates::Gates;
 pub use resource::{Resource, Subresource};
 
 /// An object as a JSON tree, which is its form from decoding to encoding.
-pub type Tree = serde_json::Value;
+pub type Tree = json_tree::Value;
 
 /// The rules of one kind.
 ///

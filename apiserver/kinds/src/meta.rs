@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::names::{NameRule, label_rule, label_value, qualified_name};
@@ -441,7 +441,7 @@ pub fn next(generation: i64) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
     use crate::names::subdomain_rule;

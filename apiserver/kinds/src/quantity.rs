@@ -1,7 +1,7 @@
 //! Reads and rounds quantities in decoded objects. [`schema::quantity`] defines their syntax and output
 //! format.
 
-use serde_json::Value;
+use json_tree::Value;
 
 pub(crate) use schema::quantity::Quantity;
 
@@ -35,7 +35,7 @@ pub(crate) fn rounded_to_milli(quantity: &Quantity) -> Quantity {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

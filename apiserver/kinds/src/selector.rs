@@ -2,8 +2,8 @@
 //!
 //! Upstream: `k8s.io/apimachinery/pkg/apis/meta/v1/validation`.
 
+use json_tree::Value;
 pub use schema::selectors::labels::Selector;
-use serde_json::Value;
 
 use crate::field::{self, Error, Errors, Path};
 use crate::meta::{validate_label_name, validate_labels};
@@ -79,7 +79,7 @@ fn validate_operator(requirement: &Value, leniency: Leniency, path: &Path) -> Op
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

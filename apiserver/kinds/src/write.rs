@@ -6,7 +6,7 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/registry/rest`.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::Errors;
 use crate::names::path_segment_rule;

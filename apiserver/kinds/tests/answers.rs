@@ -4,9 +4,9 @@
 //! the stored object. The expected result is `errors`, the accepted object in `answer`, or a Table `row`.
 //! `<any>` matches every value, because the recording masks the original.
 
+use json_tree::{Value, json};
 use kinds::core::service::allocation::{self, Family};
 use kinds::{Strategy, Subresource, Tree, meta, tree, write};
-use serde_json::{Value, json};
 
 const NOW: &str = "2020-01-01T00:05:00Z";
 

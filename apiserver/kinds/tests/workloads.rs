@@ -9,10 +9,10 @@
 
 use std::collections::HashMap;
 
+use json_tree::{Value, json};
 use kinds::core::pod::admission;
 use kinds::field::{self, Error};
 use kinds::{Strategy, Subresource, tree, write};
-use serde_json::{Value, json};
 
 /// The time of every write. The recorded times are masked.
 const NOW: &str = "2026-01-01T00:00:00Z";

@@ -62,7 +62,7 @@ fn structure(inner: &Struct, object: &mut Object) {
     }
     for field in &inner.fields {
         if let Some(default) = meaningful(field)
-            && !object.contains_key(&*field.name)
+            && !object.contains_key(&field.name)
         {
             object.insert(String::from(&*field.name), default.clone());
         }
@@ -84,7 +84,7 @@ fn meaningful(field: &Field) -> Option<&Tree> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn missing_fields_get_their_constants() {

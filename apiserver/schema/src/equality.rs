@@ -40,7 +40,7 @@ fn is_nothing(tree: &Tree) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn missing_null_and_empty_lists_are_equal() {

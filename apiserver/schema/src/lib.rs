@@ -26,7 +26,7 @@ pub use node::{Child, Field, List, Map, PatchStrategy, Schema, Shape, Struct, de
 pub use values::{budget, compilation, go, quantity, time};
 
 /// An object or a part of one.
-pub type Tree = serde_json::Value;
+pub type Tree = json_tree::Value;
 
 /// The fields of an object.
-pub type Object = serde_json::Map<String, Tree>;
+pub type Object = json_tree::Map;

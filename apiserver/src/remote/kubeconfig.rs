@@ -229,7 +229,7 @@ fn text<'a>(tree: &'a Tree, name: &str) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     /// What is said about a kubeconfig with these fields of cluster and user.
     fn check(cluster: &Tree, user: &Tree, want: &str) {

@@ -129,7 +129,7 @@ fn number_of(owner: &Tree, port_name: &str) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     fn shown(ready: Vec<Endpoint>) -> Vec<String> {
         ready.into_iter().map(|endpoint| format!("{}:{}", endpoint.host, endpoint.port)).collect()

@@ -71,7 +71,7 @@ mod tests {
     fn a_file_has_documents_and_lists() {
         let text = "# head\r\n---\r\na: |\r\n  ---\r\n--- # next\r\n{kind: List, items: [{b: 1}, {c: 2}]}\r\n---\r\n";
         assert_eq!(
-            serde_json::json!(documents(text).unwrap()).to_string(),
+            json_tree::json!(documents(text).unwrap()).to_string(),
             r#"[{"a":"---\n"},{"b":1},{"c":2}]"#
         );
         assert_eq!(

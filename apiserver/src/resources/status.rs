@@ -4,11 +4,11 @@
 //!
 //! Upstream: `k8s.io/apimachinery/pkg/api/errors`.
 
+use json_tree::{Map, json};
 use schema::Tree;
 use schema::budget::Excess;
 use schema::default::DefaultsError;
 use schema::go::quote;
-use serde_json::{Map, json};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 

@@ -8,8 +8,8 @@ use axum::body::Body;
 use http::header::CONTENT_TYPE;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt as _;
+use json_tree::json;
 use schema::Tree;
-use serde_json::json;
 use tower::ServiceExt as _;
 
 const MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";

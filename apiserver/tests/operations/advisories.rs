@@ -4,7 +4,7 @@ use super::loopback::{Loopback, must, send};
 use super::{MAPS, NONE, assert_says, object, server, until};
 use access::{UserInfo, groups};
 use apiserver::Local;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";

@@ -2,7 +2,7 @@
 
 use super::loopback::{must, send};
 use super::{NONE, assert_says, server, until};
-use serde_json::json;
+use json_tree::json;
 
 const SETTINGS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const GROUPS: &str = "/apis/scheduling.k8s.io/v1alpha2/namespaces/default/workloads";

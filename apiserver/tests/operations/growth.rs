@@ -7,9 +7,9 @@ use access::tokens::Signer;
 use access::{UserInfo, groups};
 use apiserver::{ApiServer, Config, Local};
 use http_body_util::{BodyExt as _, Full};
+use json_tree::{Value, json};
 use mvcc::{Key, Operation, Transaction};
 use raft_store::{Options, Seams, Store};
-use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";

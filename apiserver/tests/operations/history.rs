@@ -3,7 +3,7 @@
 use super::loopback::must;
 use super::{MAPS, NONE, assert_says, column, limited, map, revision, server};
 use apiserver::Local;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 const ONE: &str = "/api/v1/namespaces/default/configmaps/one";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";

@@ -3,7 +3,7 @@
 use super::loopback::{must, send};
 use super::{MAPS, NONE, assert_says, column, map, server, until};
 use apiserver::{Local, SETTINGS_NAME};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 const EVENTS: &str = "/api/v1/namespaces/default/events";
 

@@ -19,9 +19,9 @@ mod transactions;
 use access::tokens::Signer;
 use access::{UserInfo, groups};
 use apiserver::{ApiServer, Config, Local};
+use json_tree::{Value, json};
 use loopback::{must, send};
 use raft_store::{Options, Seams, Store};
-use serde_json::{Value, json};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const TRANSACTIONS: &str = "/kontiki/v1/transactions";

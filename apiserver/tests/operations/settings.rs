@@ -6,8 +6,8 @@ use access::UserInfo;
 use access::tokens::{DEFAULT_ISSUER, Signer};
 use apiserver::{ApiServer, Config, Host, Local};
 use futures::future::BoxFuture;
+use json_tree::{Value, json};
 use raft_store::{Options, Seams, Store};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";

@@ -7,7 +7,7 @@ use apiserver::Config;
 use axum::body::Body;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
-use serde_json::Value;
+use json_tree::Value;
 use tower::ServiceExt as _;
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
@@ -52,7 +52,7 @@ async fn only_a_request_that_asks_for_it_is_traced() {
         "replicate",
         "answer",
     ];
-    assert_eq!(column(spans, "/name"), serde_json::json!(steps));
+    assert_eq!(column(spans, "/name"), json_tree::json!(steps));
     assert!(
         tokio::time::timeout(std::time::Duration::ZERO, listener.accept()).await.is_err(),
         "a second trace"

@@ -3,7 +3,7 @@
 use super::loopback::{must, send};
 use super::{MAPS, NONE, TRANSACTIONS, assert_says, column, limited, map, object, revision, server};
 use http_body_util::BodyExt as _;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 use tower::ServiceExt as _;
 
 fn within(namespace: &str, mut object: Value) -> Value {

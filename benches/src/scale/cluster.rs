@@ -43,7 +43,8 @@ impl Cluster {
             }
         }
         for name in cluster.applications.iter().map(|one| &one.namespace).collect::<BTreeSet<_>>() {
-            retry(&cluster.admin, &post("/api/v1/namespaces", &json!({ "metadata": { "name": name } }))).await?;
+            retry(&cluster.admin, &post("/api/v1/namespaces", &json!({ "metadata": { "name": name } })))
+                .await?;
             retry(&cluster.admin, &Call::get(objects::collection(name, "serviceaccounts/default"))).await?;
         }
         Ok(cluster)
@@ -79,9 +80,12 @@ impl Cluster {
     /// Waits until the controllers have reported all pods: for a second, neither a status nor endpoints are written.
     pub(super) async fn settle(&self) -> Result<()> {
         let mut connection = self.admin.connect().await?;
-        for resource in ["apis/apps/v1/deployments", "apis/discovery.k8s.io/v1/endpointslices", "api/v1/endpoints"] {
+        for resource in
+            ["apis/apps/v1/deployments", "apis/discovery.k8s.io/v1/endpointslices", "api/v1/endpoints"]
+        {
             let from_now = "watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan";
-            let mut changes = connection.open(&Call::get(format!("/{resource}?{from_now}"))).await?.into_body();
+            let mut changes =
+                connection.open(&Call::get(format!("/{resource}?{from_now}"))).await?.into_body();
             while let Ok(Some(frame)) = tokio::time::timeout(Duration::from_secs(1), changes.frame()).await {
                 frame?;
             }
@@ -94,7 +98,8 @@ impl Cluster {
         let (first, began) = (&self.applications[0], Instant::now());
         let endpoints = objects::collection(&first.namespace, "endpoints");
         loop {
-            let status = get(&self.admin, &format!("{}/{}", first.collection(), first.name)).await?["status"].take();
+            let status =
+                get(&self.admin, &format!("{}/{}", first.collection(), first.name)).await?["status"].take();
             let subsets = get(&self.admin, &format!("{endpoints}/{}", first.name)).await?["subsets"].take();
             let counts = ["replicas", "updatedReplicas", "availableReplicas"];
             if counts.iter().all(|count| status[count] == first.replicas)
@@ -150,7 +155,11 @@ pub(super) async fn retry(server: &Target, call: &Call) -> Result<bytes::Bytes> 
 }
 
 /// Waits for a value for as long as it changes.
-pub(super) async fn until<T: PartialEq + std::fmt::Debug>(what: &str, wanted: T, read: impl Fn() -> T) -> Result<()> {
+pub(super) async fn until<T: PartialEq + std::fmt::Debug>(
+    what: &str,
+    wanted: T,
+    read: impl Fn() -> T,
+) -> Result<()> {
     let (mut last, mut changed) = (read(), Instant::now());
     while last != wanted {
         ensure!(changed.elapsed() < STALL_MAX, "{what}: {last:?} instead of {wanted:?}");

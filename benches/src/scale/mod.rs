@@ -63,7 +63,10 @@ pub(crate) fn run(size: &Size, program: &Path, upstream: Option<&Path>) -> Resul
     nix::sys::resource::setrlimit(files, files_max, files_max)?;
     let mut columns = Vec::new();
     for nodes in &size.nodes {
-        columns.push((format!("{nodes} nodes"), of_kontiki(program, size.servers.parse()?, usize::from(*nodes))?));
+        columns.push((
+            format!("{nodes} nodes"),
+            of_kontiki(program, size.servers.parse()?, usize::from(*nodes))?,
+        ));
     }
     if let (Some(binaries), Some(nodes)) = (upstream, size.nodes.first()) {
         columns.push((format!("Upstream, {nodes} nodes"), of_upstream(binaries, usize::from(*nodes))?));
@@ -82,7 +85,8 @@ fn of_upstream(binaries: &Path, nodes: usize) -> Result<Figures> {
     let upstream = Upstream::for_scale(binaries, &node::token_file(nodes))?;
     let (admin, anonymous) = targets(kubeconfig::read(&upstream.kubeconfig)?)?;
     runtime()?.block_on(async {
-        let (cluster, mut figures) = (Cluster::start(admin, [anonymous].into(), nodes).await?, Figures::default());
+        let (cluster, mut figures) =
+            (Cluster::start(admin, [anonymous].into(), nodes).await?, Figures::default());
         measure(&cluster, &upstream.processes(), "deployment", cluster.deploy(), &mut figures).await?;
         measure(&cluster, &upstream.processes(), "rollout", cluster.roll_out(), &mut figures).await?;
         add_tally(&cluster, &mut figures);
@@ -94,7 +98,9 @@ fn of_kontiki(program: &Path, count: usize, nodes: usize) -> Result<Figures> {
     let mut servers = Servers::new(program, count + 1, &node::token_file(nodes))?;
     // A thread of its own, because it stays in the network of the clients.
     let played = std::thread::scope(|scope| {
-        scope.spawn(|| servers.enter().and_then(|()| runtime()?.block_on(play(&mut servers, count, nodes)))).join()
+        scope
+            .spawn(|| servers.enter().and_then(|()| runtime()?.block_on(play(&mut servers, count, nodes))))
+            .join()
     });
     played.unwrap_or_else(|panic| std::panic::resume_unwind(panic)).with_context(|| {
         let logs = servers.logs();
@@ -112,7 +118,8 @@ async fn play(servers: &mut Servers, count: usize, nodes: usize) -> Result<Figur
     let mut cluster = Cluster::start(servers.targets(0)?.0, anonymous.into(), nodes).await?;
     let (pids, stored) = (servers.pids(), stored_kb(&cluster).await?);
     measure(&cluster, &pids, "deployment", cluster.deploy(), &mut figures).await?;
-    figures.add("deployment: stored kB per pod", (stored_kb(&cluster).await? - stored) / real(cluster.pods()));
+    figures
+        .add("deployment: stored kB per pod", (stored_kb(&cluster).await? - stored) / real(cluster.pods()));
     let joining = async {
         let began = Instant::now();
         if count > 1 { start(servers, count).await.map(|()| Some(began.elapsed())) } else { Ok(None) }
@@ -173,7 +180,8 @@ async fn leader(servers: &Servers) -> Result<usize> {
 async fn add_one_pod(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
     let visited = async || {
         let page = retry(&cluster.admin, &Call::get(CONTROLLER_METRICS)).await?;
-        let sample = |line: &str| line.strip_prefix("kontiki_cache_visited_objects_total ")?.parse::<f64>().ok();
+        let sample =
+            |line: &str| line.strip_prefix("kontiki_cache_visited_objects_total ")?.parse::<f64>().ok();
         anyhow::Ok(std::str::from_utf8(&page)?.lines().find_map(sample))
     };
     let (before, began) = (visited().await?, Instant::now());

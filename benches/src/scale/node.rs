@@ -80,7 +80,9 @@ type Pods = (HashSet<String>, usize);
 
 /// The lines of `--token-auth-file` for the nodes.
 pub(super) fn token_file(nodes: usize) -> String {
-    (0..nodes).map(|number| format!("token-{number},system:node:node-{number},{number},system:nodes\n")).collect()
+    (0..nodes)
+        .map(|number| format!("token-{number},system:node:node-{number},{number},system:nodes\n"))
+        .collect()
 }
 
 impl Node {
@@ -90,7 +92,8 @@ impl Node {
 
     /// Runs until it is dropped. After a failure, the node connects to the next server.
     pub(super) async fn run(self, servers: Arc<[Target]>) {
-        let watch = |selection| Watch::new(format!("/api/v1/{selection}%3D{}", self.name), self.tally.clone());
+        let watch =
+            |selection| Watch::new(format!("/api/v1/{selection}%3D{}", self.name), self.tally.clone());
         let (mut of_pods, mut of_node) =
             (watch("pods?fieldSelector=spec.nodeName"), watch("nodes?fieldSelector=metadata.name"));
         let (mut pods, mut is_registered) = (Pods::default(), false);
@@ -143,7 +146,9 @@ impl Node {
             let is_read = version.is_null();
             let call = match is_read {
                 true => Call::get(&path),
-                false => Call::with_body(Method::PUT, &path, "application/json", self.lease(&version).to_string()),
+                false => {
+                    Call::with_body(Method::PUT, &path, "application/json", self.lease(&version).to_string())
+                }
             };
             let (status, body) = connection.fetch(&call).await?;
             if status == 429 {
@@ -165,14 +170,22 @@ impl Node {
             let is_ready = watch.next::<Object>(&mut connection).await?.status.is_ready();
             if was_ready && !is_ready {
                 self.tally.lost.fetch_add(1, Relaxed);
-                let (path, patch) = (format!("/api/v1/nodes/{}/status", self.name), json!({ "status": node_status() }));
-                connection.settle(&Call::with_body(Method::PATCH, path, STRATEGIC, patch.to_string())).await?;
+                let (path, patch) =
+                    (format!("/api/v1/nodes/{}/status", self.name), json!({ "status": node_status() }));
+                connection
+                    .settle(&Call::with_body(Method::PATCH, path, STRATEGIC, patch.to_string()))
+                    .await?;
             }
             was_ready = is_ready;
         }
     }
 
-    async fn follow_pods(&self, mut connection: Connection, watch: &mut Watch, pods: &mut Pods) -> Result<()> {
+    async fn follow_pods(
+        &self,
+        mut connection: Connection,
+        watch: &mut Watch,
+        pods: &mut Pods,
+    ) -> Result<()> {
         let (running, addresses) = pods;
         let report = String::from_utf8(objects::pod_status_patch(0))?;
         loop {
@@ -182,7 +195,9 @@ impl Node {
             let count = &self.tally.running[usize::from(labels.get(ROUND).is_some_and(|round| round == "1"))];
             if deletion_timestamp.is_some() {
                 let options = json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": uid } }).to_string();
-                connection.settle(&Call::with_body(Method::DELETE, path, "application/json", options)).await?;
+                connection
+                    .settle(&Call::with_body(Method::DELETE, path, "application/json", options))
+                    .await?;
                 count.fetch_sub(usize::from(running.remove(&uid)), Relaxed);
                 continue;
             }
@@ -192,9 +207,12 @@ impl Node {
                 let request = json!({ "spec": { "expirationSeconds": 3607, "boundObjectRef": bound } });
                 connection.settle(&post(tokens, &request)).await?;
                 *addresses += 1;
-                let address = format!("10.{}.{}.{}", 128 + self.number / 256, self.number % 256, 2 + *addresses % 250);
+                let address =
+                    format!("10.{}.{}.{}", 128 + self.number / 256, self.number % 256, 2 + *addresses % 250);
                 let patch = report.replace("10.244.0.9", &address);
-                connection.settle(&Call::with_body(Method::PATCH, format!("{path}/status"), STRATEGIC, patch)).await?;
+                connection
+                    .settle(&Call::with_body(Method::PATCH, format!("{path}/status"), STRATEGIC, patch))
+                    .await?;
             }
             count.fetch_add(usize::from(running.insert(uid)), Relaxed);
         }

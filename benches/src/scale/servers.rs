@@ -62,18 +62,24 @@ impl Servers {
 
     /// A server with the administrator's credentials, and without any.
     pub(super) fn targets(&self, host: usize) -> Result<(Target, Target)> {
-        super::targets(kubeconfig::Access { server: url(host), ..kubeconfig::read(&self.path(0, "kubeconfig"))? })
+        super::targets(kubeconfig::Access {
+            server: url(host),
+            ..kubeconfig::read(&self.path(0, "kubeconfig"))?
+        })
     }
 
     /// The size of the first server's data directory in MB.
     pub(super) fn disk_mb(&self) -> Result<f64> {
-        let printed = std::process::Command::new("du").args(["-s", "-B1000000"]).arg(self.path(0, "data")).output()?;
+        let printed =
+            std::process::Command::new("du").args(["-s", "-B1000000"]).arg(self.path(0, "data")).output()?;
         Ok(String::from_utf8(printed.stdout)?.split_whitespace().next().unwrap_or_default().parse()?)
     }
 
     /// The logs of all servers.
     pub(super) fn logs(&self) -> String {
-        (0..self.processes.len()).filter_map(|host| std::fs::read_to_string(self.path(host, "log")).ok()).collect()
+        (0..self.processes.len())
+            .filter_map(|host| std::fs::read_to_string(self.path(host, "log")).ok())
+            .collect()
     }
 
     fn path(&self, host: usize, name: &str) -> PathBuf {

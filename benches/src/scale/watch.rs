@@ -67,7 +67,9 @@ impl Watch {
                     self.version = None;
                 }
                 "BOOKMARK" => {
-                    self.tally.watching.fetch_add(usize::from(self.version.replace(version).is_none()), Relaxed);
+                    self.tally
+                        .watching
+                        .fetch_add(usize::from(self.version.replace(version).is_none()), Relaxed);
                 }
                 "DELETED" => self.unconfirmed = Some(version),
                 _ => {
@@ -79,7 +81,9 @@ impl Watch {
     }
 
     pub(super) fn close(&mut self) {
-        self.tally.watching.fetch_sub(usize::from(self.body.take().is_some() && self.version.is_some()), Relaxed);
+        self.tally
+            .watching
+            .fetch_sub(usize::from(self.body.take().is_some() && self.version.is_some()), Relaxed);
         self.unconfirmed = None;
         self.unread.clear();
     }

@@ -63,7 +63,12 @@ impl Application {
 
     pub(super) fn roll_out(&self) -> Call {
         let patch = json!({ "spec": { "template": { "metadata": { "labels": { ROUND: "1" } } } } });
-        Call::with_body(Method::PATCH, format!("{}/{}", self.collection(), self.name), STRATEGIC, patch.to_string())
+        Call::with_body(
+            Method::PATCH,
+            format!("{}/{}", self.collection(), self.name),
+            STRATEGIC,
+            patch.to_string(),
+        )
     }
 
     pub(super) fn collection(&self) -> String {

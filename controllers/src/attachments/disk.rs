@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api_objects::tree::{int_at, str_at, strings_at};
-use serde_json::Value;
+use json_tree::Value;
 use values::csi;
 
 /// Annotation of a VolumeAttachment: the [`names`] of its disk, one in each line. The attachment may outlive its volume.

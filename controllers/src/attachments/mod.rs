@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use api_objects::tree::str_at;
+use json_tree::{Value, json};
 use runtime::{
     Cache, Client, DeleteOptions, Expectations, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding,
     Severity, Source,
 };
-use serde_json::{Value, json};
 use tokio::time::Instant;
 use values::csi;
 

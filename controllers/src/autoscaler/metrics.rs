@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use api_objects::tree::{at, list_at, str_at, strings_at};
+use json_tree::{Value, json};
 use kinds::selector::Selector;
 use runtime::resource::push_segment;
 use runtime::{Client, Resource, failure};
-use serde_json::{Value, json};
 use values::quantity::{Format, Quantity};
 
 use super::proposal::{

@@ -18,12 +18,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api_objects::tree::str_at;
+use json_tree::{Value, json};
 use kinds::selector::Selector;
 use runtime::{
     Cache, Client, Key, Next, Queue, Reconcile, Recorder, Regarding, Resource, Severity, Source, View as _,
     failure,
 };
-use serde_json::{Value, json};
 use values::quantity;
 
 use self::limits::{History, minimum};

@@ -2,7 +2,7 @@
 
 use api_objects::tree::at;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 use values::time;
 
 use super::limits::ScalingCondition;

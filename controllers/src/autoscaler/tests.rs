@@ -1,7 +1,7 @@
 //! Proposals and limits for small workloads.
 
 use jiff::{SignedDuration, Timestamp};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::limits::History;
 use super::metrics::MetricQuery;
@@ -46,7 +46,7 @@ fn check(pods: &str, percent: i64, expect: (i32, i64)) {
 }
 
 fn from<T: serde::de::DeserializeOwned>(value: Value) -> T {
-    serde_json::from_value(value).unwrap()
+    json_tree::from_value(value).unwrap()
 }
 
 #[test]

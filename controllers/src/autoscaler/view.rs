@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use json_tree::Value;
 use runtime::{Metadata, View};
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::views::pod::{self, Condition};
 

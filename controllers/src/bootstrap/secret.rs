@@ -71,7 +71,7 @@ impl TokenSecret {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     /// A Secret from the text `NAME KEY=VALUE …`.
     pub(crate) fn secret(text: &str) -> TokenSecret {
@@ -82,7 +82,7 @@ pub(super) mod tests {
             .map(|(key, value)| (key, STANDARD.encode(value)))
             .collect();
         let tree = json!({"metadata": {"name": name, "namespace": NAMESPACE, "uid": "u"}, "data": data});
-        serde_json::from_value(tree).expect("a Secret")
+        json_tree::from_value(tree).expect("a Secret")
     }
 
     pub(crate) fn now() -> Timestamp {

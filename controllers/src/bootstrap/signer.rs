@@ -8,8 +8,8 @@ use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jiff::Timestamp;
+use json_tree::json;
 use runtime::{Cache, Client, Key, Next, Queue, Reconcile, failure};
-use serde_json::json;
 
 use super::secret::{NAMESPACE, TokenSecret};
 use crate::views::{ConfigMap, WithTree};

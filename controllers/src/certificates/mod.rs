@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile, Source, View, failure};
-use serde_json::{Value, json};
 
 pub use plan::RequestFacts;
 use plan::{Action, Rule, SigningRequest, plan};

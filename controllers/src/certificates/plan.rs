@@ -148,7 +148,7 @@ fn expiry(csr: &SigningRequest) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use json_tree::{Value, json};
 
     const NOW: &str = "2026-01-02T00:00:00Z";
 
@@ -166,7 +166,7 @@ mod tests {
             })
             .collect();
         let certificate = if words.contains(&"cert") { "Zm9v" } else { "" };
-        let csr: SigningRequest = serde_json::from_value(json!({
+        let csr: SigningRequest = json_tree::from_value(json!({
             "metadata": { "name": "c", "creationTimestamp": "2026-01-01T12:00:00Z" },
             "spec": { "signerName": format!("kubernetes.io/{}", words[0]), "username": "system:node:a" },
             "status": { "conditions": conditions, "certificate": certificate },

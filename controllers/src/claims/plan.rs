@@ -2,8 +2,8 @@
 
 use api_objects::tree::{at, list_at, str_at, strings_at};
 use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
 use runtime::{Metadata, OwnerReference};
-use serde_json::{Value, json};
 
 use crate::views::pod::tolerates_device;
 use crate::views::tree::{Index, Indexed};

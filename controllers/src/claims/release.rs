@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api_objects::tree::{str_at, strings_at};
+use json_tree::{Value, json};
 use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile, failure};
-use serde_json::{Value, json};
 
 use super::plan::{self, Claim, FINALIZER, Step};
 use crate::Starter;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use api_objects::tree::{list_at, str_at};
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use runtime::{
     Cache, Client, DeleteOptions, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity,
     Source,
 };
-use serde_json::{Value, json};
 
 use super::plan::{self, Claim};
 use crate::Starter;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use json_tree::json;
 use runtime::{
     Cache, Client, Expectations, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity,
     Source, failure,
 };
-use serde_json::json;
 
 use super::plan::{self, Claim, NAME_IN_POD};
 use crate::Starter;

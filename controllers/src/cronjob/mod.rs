@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
 use runtime::{
     Cache, Client, DeleteOptions, Expectations, Key, Next, OwnerReference, Queue, Reconcile, Recorder,
     Regarding, Severity, View as _, failure,
 };
-use serde_json::{Value, json};
 
 use self::plan::{SCHEDULED, View};
 use crate::ownership::write_status;

@@ -209,7 +209,7 @@ fn too_many_missed(schedule: &Schedule, zone: &TimeZone, since: Timestamp, now: 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use json_tree::{Value, json};
 
     use super::*;
 
@@ -218,11 +218,11 @@ mod tests {
         let mut whole = json!({"schedule": "*/10 * * * *", "concurrencyPolicy": "Allow",
             "successfulJobsHistoryLimit": 1, "failedJobsHistoryLimit": 0});
         whole.as_object_mut().expect("an object").extend(spec.as_object().expect("an object").clone());
-        let cronjob: CronJob = serde_json::from_value(json!({
+        let cronjob: CronJob = json_tree::from_value(json!({
             "metadata": {"name": "c", "namespace": "n", "creationTimestamp": "2025-12-31T00:00:00Z"},
             "spec": whole, "status": {"lastScheduleTime": "2026-01-01T00:00:00Z"}}))
         .expect("a cron job");
-        let jobs: Vec<Job> = serde_json::from_value(jobs).expect("jobs");
+        let jobs: Vec<Job> = json_tree::from_value(jobs).expect("jobs");
         plan(&View {
             cronjob: &cronjob,
             jobs: jobs.iter().collect(),

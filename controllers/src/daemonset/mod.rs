@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use runtime::{
     Cache, Change, Expectations, Key, Next, PatchKind, Queue, Reconcile, Severity, Source, View as _,
 };
-use serde_json::{Value, json};
 
 use self::backoff::FailureBackoff;
 use self::placement::HASH;

@@ -1,7 +1,7 @@
 //! Decides on which nodes the pods of a DaemonSet run, and binds each pod to its node.
 
 use api_objects::node_affinity::NodeIdentity;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::ownership::pod_of;
 use crate::resources;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::placement::{self, GENERATION, HASH};
 use super::plan::{Plan, View, plan};
@@ -31,7 +31,7 @@ fn set(words: &str) -> DaemonSet {
             other => panic!("unknown word {other}"),
         }
     }
-    serde_json::from_value(
+    json_tree::from_value(
         json!({ "metadata": { "name": "agent", "uid": "set", "generation": 7 }, "spec": spec }),
     )
     .expect("a set")
@@ -42,7 +42,7 @@ fn node(word: &str) -> Arc<Node> {
     let (name, effect) = word.split_once(':').unwrap_or((word, ""));
     let taints = if effect.is_empty() { json!([]) } else { json!([{ "key": "only", "effect": effect }]) };
     let node = json!({ "metadata": { "name": name }, "spec": { "taints": taints } });
-    Arc::new(serde_json::from_value(node).expect("a node"))
+    Arc::new(json_tree::from_value(node).expect("a node"))
 }
 
 /// A pod from its name, whose first letter is that of the node, and marks: `!` ready, `'` with the current template, `?` not
@@ -76,7 +76,7 @@ fn pod(at: usize, word: &str) -> Pod {
     let ready =
         json!({ "type": "Ready", "status": status, "lastTransitionTime": time(NOW - 10).to_string() });
     let status = json!({ "phase": phase, "conditions": [ready] });
-    serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": status })).expect("a pod")
+    json_tree::from_value(json!({ "metadata": metadata, "spec": spec, "status": status })).expect("a pod")
 }
 
 /// `SET | NODES | PODS`. Failed pods on the node `w` are not replaced yet.
@@ -162,8 +162,8 @@ fn the_status_counts_nodes() {
 #[test]
 fn placement_follows_selectors_and_tolerations() {
     let check = |template: Value, node: Value, runs: bool, stays: bool| {
-        let template = serde_json::from_value(template.clone()).expect("a template");
-        let node: Node = serde_json::from_value(node.clone()).expect("a node");
+        let template = json_tree::from_value(template.clone()).expect("a template");
+        let node: Node = json_tree::from_value(node.clone()).expect("a node");
         assert_eq!(placement::fit(&template, &node), placement::Fit { runs, stays }, "{template:?} {node:?}");
     };
     let labelled = json!({ "metadata": { "name": "a", "labels": { "disk": "ssd" } } });
@@ -201,7 +201,7 @@ fn a_pod_is_bound_to_its_node() {
     assert_eq!(tolerations.len(), 6);
     assert!(tolerations.iter().all(|toleration| toleration.get("tolerationSeconds").is_none()));
     assert!(pod["spec"]["affinity"].get("podAffinity").is_some());
-    let view: Pod = serde_json::from_value(pod).expect("a pod");
+    let view: Pod = json_tree::from_value(pod).expect("a pod");
     assert_eq!(view.spec.single_node.as_deref(), Some("a"));
 }
 

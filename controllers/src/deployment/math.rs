@@ -88,12 +88,12 @@ fn fraction(spec: &DeploymentSpec, max_now: i32, status_replicas: i32, set: Shar
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 
-    fn spec(replicas: i32, surge: serde_json::Value, unavailable: serde_json::Value) -> DeploymentSpec {
-        serde_json::from_value(json!({
+    fn spec(replicas: i32, surge: json_tree::Value, unavailable: json_tree::Value) -> DeploymentSpec {
+        json_tree::from_value(json!({
             "replicas": replicas,
             "strategy": { "type": "RollingUpdate", "rollingUpdate": { "maxSurge": surge, "maxUnavailable": unavailable } },
         }))

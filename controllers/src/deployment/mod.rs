@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use json_tree::{Value, json};
 use runtime::{
     Cache, Change, Client, DeleteOptions, Expectations, Key, LabelSelector, Next, Queue, Reconcile, Recorder,
     Regarding, Severity, View as _, failure,
 };
-use serde_json::{Value, json};
 
 use self::plan::{Action, NameTaken, Plan, View};
 use self::revision::REVISION;

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use runtime::OwnerReference;
-use serde_json::{Value, json};
 
 use super::math::{Share, bounds, new_set_replicas, proportional};
 use super::revision::{

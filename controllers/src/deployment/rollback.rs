@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use json_tree::{Value, json};
 use runtime::Severity;
-use serde_json::{Value, json};
 
 use super::revision::{OWN, ROLLBACK, revision, same_template, without_hash};
 use crate::views::{Deployment, ReplicaSet, WithText};

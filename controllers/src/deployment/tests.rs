@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 use super::plan::{Action, NameTaken, Plan, View, name_taken, plan};
 use super::revision::{DESIRED, MAX, REVISION};
@@ -51,7 +51,7 @@ fn check(given: &str, expect: &str) {
         .filter(|set| !set.trim().is_empty())
         .enumerate()
         .map(|(at, set)| {
-            Arc::new(serde_json::from_value(set_of(set.trim(), at, number(0), number(1))).unwrap())
+            Arc::new(json_tree::from_value(set_of(set.trim(), at, number(0), number(1))).unwrap())
         })
         .collect();
     let pods: BTreeMap<String, usize> = sets
@@ -66,7 +66,7 @@ fn check(given: &str, expect: &str) {
         "readyReplicas": sum(&|set| set.status.ready_replicas),
         "availableReplicas": sum(&|set| set.status.available_replicas),
     });
-    let deployment: WithText<Deployment> = serde_json::from_value(tree).unwrap();
+    let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
     let now = Timestamp::from_second(5000).unwrap();
     let plan = plan(&View { deployment: &deployment, sets: &sets, pods: &pods, now });
     let mut done: Vec<String> = plan.actions.iter().map(|action| word(action, &sets)).collect();
@@ -138,11 +138,11 @@ fn recreate_waits_for_the_old_pods() {
 fn recreate_waits_for_terminating_pods_and_for_a_current_status() {
     let mut tree = deployment(3, 0, 0, "z");
     tree["spec"]["strategy"] = json!({ "type": "Recreate" });
-    let deployment: WithText<Deployment> = serde_json::from_value(tree).unwrap();
+    let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
     let writes = |generation: i64, pods: usize| {
         let mut set = set_of("a 0/0", 0, 3, 0);
         set["metadata"]["generation"] = generation.into();
-        let sets = [Arc::new(serde_json::from_value(set).unwrap())];
+        let sets = [Arc::new(json_tree::from_value(set).unwrap())];
         let pods = BTreeMap::from([("a".to_owned(), pods)]);
         plan(&View { deployment: &deployment, sets: &sets, pods: &pods, now: Timestamp::UNIX_EPOCH })
             .actions
@@ -167,9 +167,9 @@ fn sets_beyond_the_history_limit_are_deleted() {
     let sets: Vec<Arc<WithText<ReplicaSet>>> = ["a 0/0", "b 0/0", "c 0/0", "d 0/0", "z 1/1"]
         .iter()
         .enumerate()
-        .map(|(at, set)| Arc::new(serde_json::from_value(set_of(set, at, 1, 1)).unwrap()))
+        .map(|(at, set)| Arc::new(json_tree::from_value(set_of(set, at, 1, 1)).unwrap()))
         .collect();
-    let deployment: WithText<Deployment> = serde_json::from_value(tree).unwrap();
+    let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
     let now = Timestamp::from_second(5000).unwrap();
     let plan = plan(&View { deployment: &deployment, sets: &sets, pods: &BTreeMap::new(), now });
     let words: Vec<String> = plan.actions.iter().map(|action| word(action, &sets)).collect();
@@ -183,8 +183,8 @@ fn lack_of_progress_is_a_failure_after_the_deadline() {
         "type": "Progressing", "status": "True", "reason": "NewReplicaSetCreated",
         "lastUpdateTime": "1970-01-01T00:00:00Z", "lastTransitionTime": "1970-01-01T00:00:00Z",
     }] });
-    let deployment: WithText<Deployment> = serde_json::from_value(tree).unwrap();
-    let sets = [Arc::new(serde_json::from_value(set_of("z 3/0", 0, 3, 1)).unwrap())];
+    let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
+    let sets = [Arc::new(json_tree::from_value(set_of("z 3/0", 0, 3, 1)).unwrap())];
     let at = |second| {
         let now = Timestamp::from_second(second).unwrap();
         plan(&View { deployment: &deployment, sets: &sets, pods: &BTreeMap::new(), now })
@@ -201,9 +201,8 @@ fn lack_of_progress_is_a_failure_after_the_deadline() {
 }
 
 fn planned(deployment: &Value, sets: &[Value], second: i64) -> Plan {
-    let deployment: WithText<Deployment> = serde_json::from_value(deployment.clone()).unwrap();
-    let sets: Vec<_> =
-        sets.iter().map(|set| Arc::new(serde_json::from_value(set.clone()).unwrap())).collect();
+    let deployment: WithText<Deployment> = json_tree::from_value(deployment.clone()).unwrap();
+    let sets: Vec<_> = sets.iter().map(|set| Arc::new(json_tree::from_value(set.clone()).unwrap())).collect();
     let now = Timestamp::from_second(second).unwrap();
     plan(&View { deployment: &deployment, sets: &sets, pods: &BTreeMap::new(), now })
 }
@@ -243,8 +242,8 @@ fn the_new_set_has_a_valid_free_name_and_follows_min_ready_seconds() {
     let updated = written(&planned(&tree, &[set_of("z 3/3", 0, 3, 1)], 0));
     assert_eq!([&created["spec"]["minReadySeconds"], &updated["spec"]["minReadySeconds"]], [7, 7]);
 
-    let deployment: WithText<Deployment> = serde_json::from_value(tree.clone()).unwrap();
-    let taken = |set: Value| name_taken(&deployment, &serde_json::from_value(set).unwrap());
+    let deployment: WithText<Deployment> = json_tree::from_value(tree.clone()).unwrap();
+    let taken = |set: Value| name_taken(&deployment, &json_tree::from_value(set).unwrap());
     assert_eq!(taken(created.clone()), NameTaken::NewSet);
     let NameTaken::Collision(status) = taken(set_of("a 0/0", 0, 3, 1)) else { panic!("no collision") };
     assert_eq!(status.collision_count, Some(1));
@@ -302,9 +301,9 @@ impl Cluster {
 
     fn sync_deployment(&mut self) -> bool {
         self.clock += 1;
-        let deployment: WithText<Deployment> = serde_json::from_value(self.deployment.clone()).unwrap();
+        let deployment: WithText<Deployment> = json_tree::from_value(self.deployment.clone()).unwrap();
         let sets: Vec<Arc<WithText<ReplicaSet>>> =
-            self.sets.iter().map(|set| Arc::new(serde_json::from_value(set.clone()).unwrap())).collect();
+            self.sets.iter().map(|set| Arc::new(json_tree::from_value(set.clone()).unwrap())).collect();
         let pods = self.pods.iter().map(|(uid, pods)| (uid.clone(), pods.len())).collect();
         let now = Timestamp::from_second(self.clock).unwrap();
         let plan = plan(&View { deployment: &deployment, sets: &sets, pods: &pods, now });
@@ -312,7 +311,7 @@ impl Cluster {
             self.apply(action);
         }
         let changed = !plan.actions.is_empty() || plan.status != deployment.status;
-        self.deployment["status"] = serde_json::to_value(&plan.status).unwrap();
+        self.deployment["status"] = json_tree::to_value(&plan.status).unwrap();
         changed
     }
 

@@ -9,11 +9,11 @@ mod stale;
 use std::sync::Arc;
 use std::time::Duration;
 
+use json_tree::json;
 use runtime::{
     Cache, Client, Key, LabelSelector, Next, Queue, Reconcile, Recorder, Regarding, Severity, Source,
     View as _, failure,
 };
-use serde_json::json;
 
 use self::plan::{Budget, BudgetStatus, View};
 use crate::views::{Pod, WithTree};

@@ -186,7 +186,7 @@ fn conditions(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use json_tree::{Value, json};
 
     use super::*;
 
@@ -198,14 +198,14 @@ mod tests {
             .map(|word| {
                 let ready = if word.contains('!') { "True" } else { "False" };
                 let deleted = word.contains('~').then_some("2026-01-01T00:00:00Z");
-                serde_json::from_value(json!({
+                json_tree::from_value(json!({
                     "metadata": {"name": word.trim_end_matches(['!', '~']), "deletionTimestamp": deleted},
                     "status": {"conditions": [{"type": "Ready", "status": ready}]}}))
                 .expect("a pod")
             })
             .collect();
         let budget: Budget =
-            serde_json::from_value(json!({"spec": spec, "status": {"disruptedPods": evictions}}))
+            json_tree::from_value(json!({"spec": spec, "status": {"disruptedPods": evictions}}))
                 .expect("a budget");
         let now = "2026-01-01T00:01:00Z".parse().expect("a time");
         let (status, _) = plan(&View { budget: &budget, pods: pods.iter().collect(), scale, now });

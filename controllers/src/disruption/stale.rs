@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use json_tree::json;
 use runtime::{Cache, Client, Key, Next, PatchKind, Queue, Reconcile, failure};
-use serde_json::json;
 
 use crate::views::Pod;
 use crate::{Starter, resources};

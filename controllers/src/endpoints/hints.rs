@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 use values::quantity::Quantity;
 
 use super::ZONE;
@@ -158,7 +158,7 @@ mod tests {
                 "metadata": { "labels": { ZONE: zone, role: "" } },
                 "status": { "allocatable": { "cpu": cpu }, "conditions": [ready] },
             });
-            let node: Node = serde_json::from_value(node).unwrap();
+            let node: Node = json_tree::from_value(node).unwrap();
             cpus.observe("deleted", Some(&node));
             cpus.observe(&number.to_string(), Some(&node));
             assert!(!cpus.observe(&number.to_string(), Some(&node)));

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use json_tree::{Value, json};
 use runtime::OwnerReference;
-use serde_json::{Value, json};
 
 use super::TRIGGER_TIME;
 use super::slices::{Action, MANAGED_BY};
@@ -282,11 +282,11 @@ mod tests {
 
     fn endpoints(labels: Value, subsets: Value) -> Endpoints {
         let metadata = json!({ "name": "s", "namespace": "n", "uid": "e", "labels": labels });
-        serde_json::from_value(json!({ "metadata": metadata, "subsets": subsets })).expect("endpoints")
+        json_tree::from_value(json!({ "metadata": metadata, "subsets": subsets })).expect("endpoints")
     }
 
     fn service(selector: Value) -> Service {
-        serde_json::from_value(json!({ "metadata": { "name": "s" }, "spec": { "selector": selector } }))
+        json_tree::from_value(json!({ "metadata": { "name": "s" }, "spec": { "selector": selector } }))
             .expect("a service")
     }
 
@@ -299,7 +299,7 @@ mod tests {
         let mut tree = tree.clone();
         tree["metadata"]["name"] = name.into();
         tree["metadata"]["uid"] = name.into();
-        Arc::new(serde_json::from_value(tree).expect("a slice"))
+        Arc::new(json_tree::from_value(tree).expect("a slice"))
     }
 
     fn created(plan: &Plan) -> Vec<&Value> {

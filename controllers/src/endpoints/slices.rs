@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use runtime::OwnerReference;
-use serde_json::{Value, json};
 
 use super::TRIGGER_TIME;
 use super::hints::{self, ZoneShares};

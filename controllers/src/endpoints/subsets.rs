@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use json_tree::{Map, Value, json};
 
 use super::TRIGGER_TIME;
 use super::ports::{PORTS_MAX, address_of, has_hostname, is_endpoint, numbers};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{slices, subsets};
 use crate::views::{EndpointSlice, Pod, Service, WithTree};
@@ -18,7 +18,7 @@ fn service(spec: Value) -> Service {
     for (field, value) in spec.as_object().unwrap() {
         tree["spec"][field] = value.clone();
     }
-    serde_json::from_value(tree).unwrap()
+    json_tree::from_value(tree).unwrap()
 }
 
 /// A pod from its number with marks: `!` ready, `-` being deleted, `x` failed, `_` without an address, `:N`
@@ -42,7 +42,7 @@ fn pod(word: &str) -> Arc<Pod> {
         let number: u16 = name.parse().unwrap();
         tree["status"]["podIPs"] = json!([{ "ip": format!("10.1.{}.{}", number / 256, number % 256) }]);
     }
-    Arc::new(serde_json::from_value(tree).unwrap())
+    Arc::new(json_tree::from_value(tree).unwrap())
 }
 
 fn pods(words: &str) -> Vec<Arc<Pod>> {
@@ -74,7 +74,7 @@ fn apply(slices: &mut BTreeMap<String, Value>, plans: Vec<slices::FamilyPlan>) -
 fn run(service: &Service, words: &str, slices: &mut BTreeMap<String, Value>) -> usize {
     let pods = pods(words);
     let old: Vec<Arc<WithTree<EndpointSlice>>> =
-        slices.values().map(|tree| Arc::new(serde_json::from_value(tree.clone()).unwrap())).collect();
+        slices.values().map(|tree| Arc::new(json_tree::from_value(tree.clone()).unwrap())).collect();
     let view = slices::View {
         service,
         pods: &pods,
@@ -217,7 +217,7 @@ fn an_endpoint_has_the_hostname_the_port_of_a_sidecar_and_the_family_of_the_serv
             },
             "status": { "podIPs": [{ "ip": "10.1.0.1" }, { "ip": "fd00::1" }] },
         });
-        let pods: [Arc<Pod>; 1] = [Arc::new(serde_json::from_value(pod).unwrap())];
+        let pods: [Arc<Pod>; 1] = [Arc::new(json_tree::from_value(pod).unwrap())];
         let Some(subsets::Action::Create(tree)) = subsets::plan(&service, &pods, None, None) else {
             panic!("no object")
         };

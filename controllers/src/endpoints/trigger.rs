@@ -47,20 +47,20 @@ impl Triggers {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 
     #[test]
     fn only_new_changes_count() {
-        let service: Service = serde_json::from_value(json!({
+        let service: Service = json_tree::from_value(json!({
             "metadata": { "name": "s", "creationTimestamp": "2026-01-01T00:00:05Z" },
         }))
         .unwrap();
         let pod = |name: &str, at: &str| -> Arc<Pod> {
             let ready = json!({ "type": "Ready", "status": "True", "lastTransitionTime": at });
             let tree = json!({ "metadata": { "name": name }, "status": { "conditions": [ready] } });
-            Arc::new(serde_json::from_value(tree).unwrap())
+            Arc::new(json_tree::from_value(tree).unwrap())
         };
         let triggers = Triggers::default();
         let next = |pods: &[Arc<Pod>]| triggers.next(&service, pods).map(|at| at.as_second() % 60);

@@ -15,12 +15,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt};
+use json_tree::{Value, json};
 use runtime::client::{PartialObject, Preconditions};
 use runtime::{
     Client, DeleteOptions, Key, Metadata, Next, OwnerReference, PatchKind, Queue, Reconcile, Recorder,
     Regarding, Resource, Severity, failure, panics,
 };
-use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use self::graph::{Effects, FOREGROUND, Graph, GraphNode, Identity, ORPHAN, Work};

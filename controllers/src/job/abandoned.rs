@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use json_tree::json;
 use runtime::{Cache, Client, Key, Next, PatchKind, Queue, Reconcile, failure};
-use serde_json::json;
 
 use super::plan::{FINALIZER, is_external, tracked};
 use crate::views::batch::Job;

@@ -15,12 +15,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
 use runtime::client::Preconditions;
 use runtime::{
     Cache, Client, DeleteOptions, Expectations, Key, LabelSelector, Next, PatchKind, Queue, Reconcile,
     View as _, failure,
 };
-use serde_json::{Value, json};
 
 use self::plan::backoff::Backoff;
 use self::plan::index_limits::{FAILURES, IGNORED};

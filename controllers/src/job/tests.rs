@@ -1,8 +1,8 @@
 //! The steps of jobs for given specs and pods.
 
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use runtime::Cache;
-use serde_json::{Value, json};
 
 use super::abandoned::is_abandoned;
 use super::plan::backoff::Backoff;
@@ -37,7 +37,7 @@ fn pod(word: &str) -> Pod {
     if let Some(failures) = after('^') {
         annotations[FAILURES] = failures.into();
     }
-    serde_json::from_value(json!({
+    json_tree::from_value(json!({
         "metadata": {"name": name, "uid": name, "namespace": "n", "annotations": annotations,
             "finalizers": if has('.') { json!([]) } else { json!([FINALIZER]) },
             "deletionTimestamp": has('~').then_some("2026-01-01T00:59:00Z")},
@@ -52,7 +52,7 @@ fn job(spec: Value, status: Value) -> Job {
     let fields = whole.as_object_mut().expect("an object");
     fields.extend(spec.as_object().expect("an object").clone());
     fields.retain(|_, value| !value.is_null());
-    serde_json::from_value(
+    json_tree::from_value(
         json!({"metadata": {"name": "j", "namespace": "n", "uid": "j"}, "spec": whole, "status": status}),
     )
     .expect("a job")
@@ -109,7 +109,7 @@ fn a_pod_is_counted_in_three_writes_before_the_job_completes() {
     let uncounted = first.status.uncounted_terminated_pods.clone().expect("uncounted pods");
     assert_eq!((uncounted.succeeded, first.status.succeeded), (vec!["a".to_owned()], 0));
 
-    let status = |status: &JobStatus| serde_json::to_value(status).expect("plain data");
+    let status = |status: &JobStatus| json_tree::to_value(status).expect("plain data");
     let second = step(&job(json!({}), status(&first.status)), "a+.");
     assert_eq!(print(&second), "SuccessCriteriaMet Complete");
     assert_eq!((second.status.succeeded, second.status.completion_time), (1, Some(now())));
@@ -223,13 +223,13 @@ fn a_pod_that_no_job_will_count_loses_its_finalizer() {
         ("external", json!({"managedBy": "example.com/queue"}), finished),
     ] {
         let job = json!({"metadata": {"name": name, "namespace": "n", "uid": name}, "spec": spec, "status": status});
-        jobs.insert(serde_json::from_value(job).expect("a job"));
+        jobs.insert(json_tree::from_value(job).expect("a job"));
     }
     let owned = |version: &str, name: &str, uid: &str| {
         let mut pod = pod("a");
         let owners =
             json!([{"apiVersion": version, "kind": "Job", "name": name, "uid": uid, "controller": true}]);
-        pod.metadata.owner_references = serde_json::from_value(owners).expect("owners");
+        pod.metadata.owner_references = json_tree::from_value(owners).expect("owners");
         is_abandoned(&pod, &jobs)
     };
     assert!(is_abandoned(&pod("a"), &jobs) && !is_abandoned(&pod("a."), &jobs));
@@ -278,7 +278,7 @@ fn an_ignored_failure_causes_a_pause() {
 fn a_pod_has_its_index_and_one_finalizer() {
     let name = "j".repeat(60);
     let template = json!({"metadata": {"finalizers": [FINALIZER]}, "spec": {"containers": [{}]}});
-    let job = serde_json::from_value(json!({"metadata": {"name": name}, "spec": {"template": template}}))
+    let job = json_tree::from_value(json!({"metadata": {"name": name}, "spec": {"template": template}}))
         .expect("a job");
     let pod =
         super::pod(super::common_pod(&job), &job, &NewPod { index: Some(12), failures: None, ignored: None });
@@ -325,7 +325,7 @@ fn a_rule_matches_the_type_and_status_of_a_condition() {
     for (status, expected) in [("True", "+1 !a"), ("False", "!a FailureTarget:BackoffLimitExceeded")] {
         let mut pod = pod("a-");
         pod.status.conditions =
-            serde_json::from_value(json!([{"type": "DisruptionTarget", "status": status}]))
+            json_tree::from_value(json!([{"type": "DisruptionTarget", "status": status}]))
                 .expect("conditions");
         let view = View { job: &job, pods: vec![&pod], backoff: Backoff::default(), now: now() };
         assert_eq!(print(&plan(&view)), expected);

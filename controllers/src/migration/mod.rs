@@ -10,10 +10,10 @@ use std::sync::Arc;
 use api_objects::tree::str_at;
 use futures::StreamExt as _;
 use jiff::SignedDuration;
+use json_tree::{Value, json};
 use kinds::storage::migration::{is, resource_of};
 use runtime::client::PartialObject;
 use runtime::{Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Resource, View as _, clock, failure};
-use serde_json::{Value, json};
 
 use crate::catalog::Catalog;
 use crate::gated::GatedResources;

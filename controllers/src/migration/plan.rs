@@ -2,8 +2,8 @@
 
 use api_objects::tree::list_at;
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use kinds::storage::migration::is;
-use serde_json::{Value, json};
 use values::time;
 
 /// The condition of a CustomResourceDefinition whose objects are migrated.

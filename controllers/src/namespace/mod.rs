@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
 use runtime::client::{List, PartialObject};
 use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile, Resource, View as _, failure};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use self::plan::{DeletionAttempt, FINALIZER, RemainingObjects, Step};
 use crate::catalog::{Catalog, ServedResource};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use runtime::Resource;
-use serde_json::{Value, json};
 use values::time;
 
 /// The finalizer of this controller.

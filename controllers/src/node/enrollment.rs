@@ -5,8 +5,8 @@
 
 use std::ops::RangeInclusive;
 
+use json_tree::{Map, Value, json};
 use runtime::Metadata;
-use serde_json::{Map, Value, json};
 
 /// Labels with their old names.
 const LABELS: [(&str, &str); 2] =
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn a_new_node_gets_what_is_missing() {
-        let node = |tree: Value| serde_json::from_value::<Metadata>(tree).unwrap();
+        let node = |tree: Value| json_tree::from_value::<Metadata>(tree).unwrap();
         let new = node(json!({ "name": "a", "uid": "u", "labels": { "kubernetes.io/os": "linux" } }));
         let expect = json!({ "metadata": {
             "uid": "u", "labels": { "beta.kubernetes.io/os": "linux" }, "annotations": { TTL: "15" },
@@ -64,7 +64,7 @@ mod tests {
             ("soon", 1, Some("0")),
         ] {
             let node: Metadata =
-                serde_json::from_value(json!({ "name": "a", "annotations": { TTL: present } })).unwrap();
+                json_tree::from_value(json!({ "name": "a", "annotations": { TTL: present } })).unwrap();
             let written = patch(&node, nodes).unwrap_or_default();
             assert_eq!(written["metadata"]["annotations"][TTL].as_str(), expect, "{present} {nodes}");
         }

@@ -105,7 +105,7 @@ fn limit(taint: &Taint, tolerations: &[Toleration]) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     /// Taints that were added long ago.
     fn taints(keys: &[&str]) -> Vec<Taint> {
@@ -126,9 +126,9 @@ mod tests {
                 .map_or((*text, None), |(key, seconds)| (key, seconds.parse::<i64>().ok()));
             json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds})
         };
-        let tolerations: Vec<serde_json::Value> = tolerations.iter().map(toleration).collect();
+        let tolerations: Vec<json_tree::Value> = tolerations.iter().map(toleration).collect();
         let pod = json!({"metadata": {"name": "p", "uid": "u"}, "spec": {"tolerations": tolerations}});
-        serde_json::from_value(pod).unwrap()
+        json_tree::from_value(pod).unwrap()
     }
 
     #[test]

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use json_tree::json;
 use runtime::client::PartialObject;
 use runtime::{Cache, Client, DeleteOptions, Key, Next, PatchKind, Queue, Reconcile, View as _, failure};
-use serde_json::json;
 use tokio::time::Instant;
 use values::time;
 
@@ -207,7 +207,7 @@ mod tests {
     fn the_oldest_terminal_pods_are_deleted() {
         let pod = |name: &str, phase: &str, created: &str| -> Arc<Pod> {
             Arc::new(
-                serde_json::from_value(json!({
+                json_tree::from_value(json!({
                     "metadata": { "name": name, "creationTimestamp": created },
                     "status": { "phase": phase },
                 }))

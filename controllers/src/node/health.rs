@@ -3,7 +3,7 @@
 //! Upstream: `pkg/controller/nodelifecycle`.
 
 use jiff::{SignedDuration, Timestamp};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 use values::time;
 
 use crate::views::Node;
@@ -178,7 +178,7 @@ mod tests {
     fn node(ready: &str, taints: Value) -> Node {
         let conditions =
             if ready.is_empty() { json!([]) } else { json!([{ "type": "Ready", "status": ready }]) };
-        serde_json::from_value(json!({ "metadata": { "name": "n" }, "spec": { "taints": taints }, "status": { "conditions": conditions } }))
+        json_tree::from_value(json!({ "metadata": { "name": "n" }, "spec": { "taints": taints }, "status": { "conditions": conditions } }))
             .unwrap()
     }
 

@@ -10,10 +10,10 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use json_tree::{Value, json};
 use runtime::{
     Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity, View as _, failure,
 };
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::metrics::{RANGES_MAX, RANGES_USED};

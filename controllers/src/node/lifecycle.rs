@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
 use runtime::{
     Cache, Client, DeleteOptions, Key, Metadata, Next, PatchKind, Queue, Reconcile, Recorder, Regarding,
     Severity, Source, View as _, failure,
 };
-use serde_json::{Value, json};
 use tokio::time::Instant;
 use values::time;
 

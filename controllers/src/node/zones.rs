@@ -125,13 +125,13 @@ pub(super) fn zone(node: &Node) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     const NORMAL: Pace = Pace::Every(Duration::from_secs(10));
 
     fn node(ready: &str, label: &str) -> Node {
         let status = json!({ "conditions": [{ "type": "Ready", "status": ready }] });
-        serde_json::from_value(json!({ "metadata": { "labels": { label: "a" } }, "status": status })).unwrap()
+        json_tree::from_value(json!({ "metadata": { "labels": { label: "a" } }, "status": status })).unwrap()
     }
 
     /// Each group is a number of nodes, their readiness and a label. The result is for the zone of the first group.

@@ -12,9 +12,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api_objects::directories;
 use api_objects::tree::str_at;
+use json_tree::Value;
 use runtime::client::List;
 use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Resource, Source, View as _, failure};
-use serde_json::Value;
 
 use self::plan::FinalizerChange;
 use crate::gated::GatedResources;

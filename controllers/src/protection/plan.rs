@@ -1,7 +1,7 @@
 //! Decides whether a claim, a volume or a class is in use, and whether its finalizer must be added or
 //! removed.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 pub(super) const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
 pub(super) const VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";

@@ -10,11 +10,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use json_tree::Value;
 use kinds::quota::{self, CountedObjects};
 use runtime::client::{List, PartialObject};
 use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Resource, Source, View as _, failure};
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::views::{Named, Pod, WithTree};
 use crate::{Starter, resources};

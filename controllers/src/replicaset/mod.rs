@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use json_tree::json;
 use runtime::{
     Cache, Expectations, Key, LabelSelector, Next, Queue, Reconcile, Resource, View as _, failure,
 };
-use serde_json::json;
 
 use self::plan::{Action, View};
 use crate::ownership::{claim_pods, owners_of, pod_of, write_status};

@@ -131,7 +131,7 @@ fn count(number: usize) -> i32 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 
@@ -145,7 +145,7 @@ mod tests {
             Some(rest.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '-').collect())
         };
         let created = Timestamp::from_second(1000 - i64::try_from(at).unwrap()).unwrap();
-        serde_json::from_value(json!({
+        json_tree::from_value(json!({
             "metadata": {
                 "name": name,
                 "uid": name,
@@ -168,10 +168,9 @@ mod tests {
     fn check(given: &str, expect: &str) {
         let (replicas, pods) = given.split_once('|').unwrap();
         let pods: Vec<Pod> = pods.split_whitespace().enumerate().map(|(at, word)| pod(word, at)).collect();
-        let set: ReplicaSet = serde_json::from_value(
-            json!({ "spec": { "replicas": replicas.trim().parse::<i32>().unwrap() } }),
-        )
-        .unwrap();
+        let set: ReplicaSet =
+            json_tree::from_value(json!({ "spec": { "replicas": replicas.trim().parse::<i32>().unwrap() } }))
+                .unwrap();
         let mut related_on_node = BTreeMap::<String, usize>::new();
         for pod in &pods {
             *related_on_node.entry(pod.spec.node_name.clone()).or_default() += 1;
@@ -214,7 +213,7 @@ mod tests {
 
     #[test]
     fn status_counts_and_remembers_the_first_failure() {
-        let set: ReplicaSet = serde_json::from_value(json!({
+        let set: ReplicaSet = json_tree::from_value(json!({
             "metadata": { "generation": 3 },
             "spec": { "replicas": 3, "minReadySeconds": 1500 },
         }))
@@ -230,7 +229,7 @@ mod tests {
         };
         let status = status(&view, Some("no room"));
         assert_eq!(
-            serde_json::to_value(&status).unwrap(),
+            json_tree::to_value(&status).unwrap(),
             json!({
                 "replicas": 2, "fullyLabeledReplicas": 2, "readyReplicas": 1, "terminatingReplicas": 1, "observedGeneration": 3,
                 "conditions": [{
@@ -246,7 +245,7 @@ mod tests {
     fn a_successful_step_removes_the_failure() {
         let failed =
             json!({ "status": { "conditions": [{ "type": "ReplicaFailure" }, { "type": "Other" }] } });
-        let set: ReplicaSet = serde_json::from_value(failed).unwrap();
+        let set: ReplicaSet = json_tree::from_value(failed).unwrap();
         let view = View {
             set: &set,
             active: Vec::new(),
@@ -259,7 +258,7 @@ mod tests {
 
     #[test]
     fn of_init_containers_only_the_restarts_of_sidecars_count() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = json_tree::from_value(json!({
             "spec": { "initContainers": [{}, { "restartPolicy": "Always" }] },
             "status": { "initContainerStatuses": [{ "restartCount": 5 }, { "restartCount": 2 }] },
         }))

@@ -1,9 +1,9 @@
 //! Sends the bindings that become ready while earlier ones are under way as one transaction.
 
 use api_objects::tree::str_at;
+use json_tree::{Value, json};
 use runtime::Client;
 use runtime::panics::Attempts;
-use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{BINDINGS_MAX, COMPONENT};

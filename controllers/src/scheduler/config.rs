@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::SignedDuration;
+use json_tree::Value;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use super::extender::{Connect, Extender};
 use super::plugin::{Plugin, Plugins};
@@ -344,7 +344,7 @@ impl<'a> Field<'a> {
         if self.tree.is_null() {
             return Err(self.wrong("a value is required"));
         }
-        serde_json::from_value(self.tree.clone()).map_err(|error| self.wrong(&error.to_string()))
+        json_tree::from_value(self.tree.clone()).map_err(|error| self.wrong(&error.to_string()))
     }
 
     fn or<T: DeserializeOwned>(&self, default: T) -> Result<T, String> {

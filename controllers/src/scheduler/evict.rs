@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
+use json_tree::{Value, json};
 use runtime::{DeleteOptions, PatchKind, failure};
-use serde_json::{Value, json};
 use values::time;
 
 use super::Scheduler;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_objects::tree::list_at;
+use json_tree::{Value, json};
 use runtime::{Key, Regarding, Severity, failure, panics};
-use serde_json::{Value, json};
 use values::time;
 
 use super::cycle::{Assignment, Decision};

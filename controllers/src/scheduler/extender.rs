@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use api_objects::tree::str_at;
 use futures::future::BoxFuture;
+use json_tree::{Value, json};
 use runtime::{Client, failure};
-use serde_json::{Value, json};
 
 use super::cycle::{Candidates, ExtenderResults};
 use super::victims::Victims;

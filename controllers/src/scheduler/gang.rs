@@ -7,8 +7,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use api_objects::tree::list_at;
+use json_tree::json;
 use runtime::{Key, PatchKind, failure};
-use serde_json::json;
 use values::time;
 
 use super::cycle::Decision;

@@ -397,13 +397,13 @@ impl Entry {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 
     fn pod(name: &str, priority: i32) -> Arc<Pod> {
         Arc::new(
-            serde_json::from_value(json!({ "metadata": { "uid": name }, "spec": { "priority": priority } }))
+            json_tree::from_value(json!({ "metadata": { "uid": name }, "spec": { "priority": priority } }))
                 .unwrap(),
         )
     }
@@ -498,7 +498,7 @@ mod tests {
         ] {
             let mut pending = rejected_by(Plugin::DynamicResources);
             changed["metadata"]["uid"] = "a".into();
-            pending.put(serde_json::from_value(changed.clone()).unwrap(), at(110));
+            pending.put(json_tree::from_value(changed.clone()).unwrap(), at(110));
             assert_eq!(pending.next(at(110)).is_some(), expected, "{changed}");
         }
     }

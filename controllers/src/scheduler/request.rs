@@ -127,12 +127,12 @@ fn raise_to_held(requests: &mut Amounts, pod: &Pod, reported: [&Resizable; 2]) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use json_tree::{Value, json};
 
     use super::*;
 
     fn check(spec: Value, cpu: i64) {
-        let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
+        let pod: Pod = json_tree::from_value(json!({ "spec": spec })).unwrap();
         assert_eq!(Request::of(&pod).exact.get("cpu"), cpu, "{spec}");
     }
 
@@ -167,7 +167,7 @@ mod tests {
                 json!({ "spec": spec, "status": status }),
             ] {
                 pod["status"]["conditions"] = json!([{ "type": "PodResizePending", "reason": reason }]);
-                let request = Request::of(&serde_json::from_value(pod.clone()).unwrap());
+                let request = Request::of(&json_tree::from_value(pod.clone()).unwrap());
                 assert_eq!(
                     (request.exact.get("cpu"), request.nonzero.get("cpu")),
                     (expected, expected),

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use api_objects::tree::{list_at, str_at, strings_at};
+use json_tree::{Value, json};
 use runtime::{DeleteOptions, Key, PatchKind, failure};
-use serde_json::{Value, json};
 
 use super::Scheduler;
 use super::devices::claims::{Reservation, ReservedClaim};

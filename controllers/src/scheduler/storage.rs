@@ -11,8 +11,8 @@ use std::sync::Arc;
 use api_objects::directories::annotation;
 use api_objects::node_affinity::NodeSelector;
 use api_objects::tree::{at, list_at, str_at, strings_at};
+use json_tree::Value;
 use runtime::{Key, LabelSelector, View as _};
-use serde_json::Value;
 use values::quantity;
 
 use super::node_state::NodeState;
@@ -103,7 +103,7 @@ impl Storage {
             capacity["storageClassName"] == class.metadata.name && bytes(capacity, field) >= size
         });
         let nodes =
-            enough.filter_map(|capacity| serde_json::from_value(capacity["nodeTopology"].clone()).ok());
+            enough.filter_map(|capacity| json_tree::from_value(capacity["nodeTopology"].clone()).ok());
         (driver.tree["spec"]["storageCapacity"] == true).then(|| nodes.collect())
     }
 
@@ -179,7 +179,7 @@ impl Candidate<'_> {
     fn of(volume: &Arc<Object>) -> Candidate<'_> {
         let required = at(&volume.tree, "spec.nodeAffinity.required");
         // A selector that cannot be read allows no node.
-        let nodes = required.map(|nodes| serde_json::from_value(nodes.clone()).unwrap_or_default());
+        let nodes = required.map(|nodes| json_tree::from_value(nodes.clone()).unwrap_or_default());
         Candidate { volume, nodes }
     }
 

@@ -10,7 +10,7 @@ mod volumes;
 
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::attempt::Attempt;
 use super::cycle::{Decision, schedule};
@@ -28,7 +28,7 @@ fn node(name: &str, change: Value) -> Arc<Node> {
         "status": { "allocatable": { "cpu": "4", "memory": "8Gi", "pods": "3" } },
     });
     merge(&mut node, change);
-    Arc::new(serde_json::from_value(node).unwrap())
+    Arc::new(json_tree::from_value(node).unwrap())
 }
 
 fn pod(name: &str, spec: Value) -> Arc<Pod> {
@@ -37,7 +37,7 @@ fn pod(name: &str, spec: Value) -> Arc<Pod> {
         "spec": { "containers": [{ "image": "web" }] },
     });
     merge(&mut pod["spec"], spec);
-    Arc::new(serde_json::from_value(pod).unwrap())
+    Arc::new(json_tree::from_value(pod).unwrap())
 }
 
 fn merge(into: &mut Value, change: Value) {
@@ -261,7 +261,7 @@ fn disruption_budgets_are_respected_if_possible() {
         "spec": { "selector": { "matchLabels": { "app": "x" } } },
         "status": { "disruptionsAllowed": 0 },
     });
-    snapshot.set_budget(runtime::Key::new("a", "x"), Some(serde_json::from_value(budget).unwrap()));
+    snapshot.set_budget(runtime::Key::new("a", "x"), Some(json_tree::from_value(budget).unwrap()));
     assert_eq!(result(&ranked("w", 9, 1), &snapshot), "b1: -y");
     snapshot.remove_node("b1");
     assert_eq!(result(&ranked("w", 9, 1), &snapshot), "a1: -x");
@@ -337,7 +337,7 @@ fn claims_choose_the_node_of_their_volume() {
         "0/2 nodes are available: persistentvolumeclaim \"c\" not found. not found"
     );
     let key = |name: &str| runtime::Key::new("", name);
-    let object = |tree: Value| Arc::new(serde_json::from_value(tree).unwrap());
+    let object = |tree: Value| Arc::new(json_tree::from_value(tree).unwrap());
     let claim = |size: &str| {
         object(json!({
             "metadata": { "name": "c", "namespace": "a", "uid": "u" },

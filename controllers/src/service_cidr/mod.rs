@@ -8,11 +8,11 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
+use json_tree::json;
 use runtime::{
     Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity, Source, View,
     failure,
 };
-use serde_json::json;
 
 use crate::views::Named;
 use crate::{Starter, resources};

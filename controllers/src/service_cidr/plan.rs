@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
 use runtime::Metadata;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 /// The finalizer of a range, which is removed when none of its addresses is in use.
 pub(super) const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
@@ -179,7 +179,7 @@ mod tests {
         let deleted = words.iter().find_map(|word| word.strip_prefix("deleted@"));
         let message = if words[0] == DEFAULT { DEFAULT_READY } else { READY };
         let ready = json!([{ "type": "Ready", "status": "True", "reason": "", "message": message }]);
-        serde_json::from_value(json!({
+        json_tree::from_value(json!({
             "metadata": {
                 "name": words[0],
                 "finalizers": if has("protected") { vec![FINALIZER] } else { vec![] },

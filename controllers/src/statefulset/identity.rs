@@ -1,7 +1,7 @@
 //! The names, labels and volumes that a pod of a StatefulSet keeps when it is replaced.
 
+use json_tree::{Map, Value, json};
 use runtime::{Metadata, OwnerReference};
-use serde_json::{Map, Value, json};
 
 use crate::ownership::pod_of;
 use crate::resources;

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use runtime::{
     Cache, Expectations, Key, Metadata, Next, PatchKind, Queue, Reconcile, Severity, Source, View as _,
     failure,
 };
-use serde_json::{Value, json};
 
 use self::plan::{Action, Plan, View};
 use crate::history::{self, History, Revision, Revisions};

@@ -1,8 +1,8 @@
 //! Plans for small sets.
 
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use runtime::Metadata;
-use serde_json::{Value, json};
 
 use super::identity::{self, POD_NAME, REVISION};
 use super::plan::{Action, Plan, View, plan};
@@ -40,7 +40,7 @@ fn set(words: &str) -> StatefulSet {
         }
     }
     let metadata = json!({ "name": "web", "uid": "set", "generation": 7 });
-    serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).expect("a set")
+    json_tree::from_value(json!({ "metadata": metadata, "spec": spec })).expect("a set")
 }
 
 /// A pod from its ordinal and marks: `!` ready, `?` pending, `~` being deleted, `x` failed, `'` of the new revision.
@@ -62,7 +62,7 @@ fn pod(word: &str) -> Pod {
     if has('~') {
         metadata["deletionTimestamp"] = time(NOW).into();
     }
-    serde_json::from_value(
+    json_tree::from_value(
         json!({ "metadata": metadata, "status": { "phase": phase, "conditions": [ready] } }),
     )
     .expect("a pod")
@@ -73,7 +73,7 @@ fn planned(words: &str, pods: &str, claims: &Value) -> Plan {
     let pods: Vec<Pod> = pods.split_whitespace().map(pod).collect();
     let claim = |name: &str| {
         let metadata = claims.get(name)?.clone();
-        Some(serde_json::from_value::<Metadata>(metadata).expect("metadata"))
+        Some(json_tree::from_value::<Metadata>(metadata).expect("metadata"))
     };
     plan(&View {
         set: &set,

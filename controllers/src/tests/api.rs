@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use api_objects::tree::str_at;
 use http::{Method, Request, Response};
+use json_tree::{Value, json};
 use kube::client::Body;
-use serde_json::{Value, json};
 use tokio::sync::watch;
 
 #[derive(Clone)]

@@ -1,7 +1,7 @@
 //! A disk is on one node, and stays there for as long as it may be mounted.
 
 use api_objects::tree::str_at;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::volumes::{Faults, has_event};
 use super::{Api, add_node, lead, pass, using};

@@ -5,7 +5,7 @@ mod extenders;
 mod proxy;
 mod room;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::proxy::Proxy;

@@ -1,7 +1,7 @@
 //! How the controllers for endpoints deal with other writers, with failures and with the zones of nodes.
 
 use api_objects::tree::{list_at, str_at};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::spy::{Spy, only, refusal};
 use super::{Api, add_node, pass};

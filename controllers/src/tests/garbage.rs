@@ -1,6 +1,6 @@
 //! What the garbage collector does while a server does not serve a resource.
 
-use serde_json::json;
+use json_tree::json;
 use tokio::sync::watch;
 
 use super::nodes::{failure, lead_with};

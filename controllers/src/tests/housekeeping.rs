@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::spy::{Call, Spy, only, refusal};
 use super::{Api, pass};

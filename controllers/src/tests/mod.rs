@@ -16,7 +16,7 @@ mod workloads;
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::api::Api;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::spy::{Spy, only, refusal};
 use super::{Api, add_node, pass};

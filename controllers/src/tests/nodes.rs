@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use http::{Request, Response};
+use json_tree::{Value, json};
 use kube::client::Body;
-use serde_json::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Api, add_node, lead, pass};

@@ -1,6 +1,6 @@
 //! Which objects the garbage collector and the controller for namespaces delete, and when they must keep them.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::spy::{Call, Spy, only, refusal};
 use super::{Api, pass};

@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 
 use api_objects::tree::str_at;
 use http::{Request, Response};
+use json_tree::{Value, json};
 use kube::client::Body;
-use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 

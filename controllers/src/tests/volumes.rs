@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use api_objects::directories::{PROVISIONED_BY, PROVISIONER, USED};
 use api_objects::tree::str_at;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Api, lead, pass, using};

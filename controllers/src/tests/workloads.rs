@@ -8,8 +8,8 @@ mod sets;
 use std::sync::{Arc, Mutex};
 
 use http::{Request, Response};
+use json_tree::{Value, json};
 use kube::client::Body;
-use serde_json::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::api::Api;

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
 use runtime::client::{List, PatchKind};
 use runtime::{Client, DeleteOptions, Key, View as _, failure};
-use serde_json::{Value, json};
 
 use super::Caches;
 use super::plan::{self, CleanupAction, Secret};

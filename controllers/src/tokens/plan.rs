@@ -7,9 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::civil::Date;
 use jiff::{SignedDuration, Timestamp};
+use json_tree::Value;
 use runtime::{Metadata, View};
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::views::WithTree;
 
@@ -126,7 +126,7 @@ pub(super) fn plan(secret: &Secret, account: Option<&WithTree<Account>>, root_ca
 pub(super) fn without_token(secret: &WithTree<Secret>) -> Option<WithTree<Secret>> {
     let mut tree = secret.tree.clone();
     tree["data"][TOKEN] = "".into();
-    serde_json::from_value(tree).ok()
+    json_tree::from_value(tree).ok()
 }
 
 /// The Secret with its missing data. `None` if no token can be created yet.
@@ -220,16 +220,16 @@ pub(super) fn names_secret(spec: &Value, secret: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     fn secret(annotations: Value, data: Value) -> WithTree<Secret> {
         let metadata = json!({"name": "s", "namespace": "ns", "uid": "u", "annotations": annotations});
-        serde_json::from_value(json!({"metadata": metadata, "data": data})).expect("a Secret")
+        json_tree::from_value(json!({"metadata": metadata, "data": data})).expect("a Secret")
     }
 
     fn account(uid: &str) -> WithTree<Account> {
         let metadata = json!({"name": "a", "namespace": "ns", "uid": uid});
-        serde_json::from_value(json!({"metadata": metadata, "secrets": [{"name": "s"}]})).expect("an account")
+        json_tree::from_value(json!({"metadata": metadata, "secrets": [{"name": "s"}]})).expect("an account")
     }
 
     #[test]
@@ -240,7 +240,7 @@ mod tests {
         assert_eq!(plan(&secret(json!({}), json!({})), None, "CA"), Action::Nothing);
         let filled = filled(&bare, &account("1"), "CA", || Some("T".to_owned())).expect("a token");
         assert_eq!(filled["data"], json!({"ca.crt": "Q0E=", "namespace": "bnM=", "token": "VA=="}));
-        let done: WithTree<Secret> = serde_json::from_value(filled).expect("a Secret");
+        let done: WithTree<Secret> = json_tree::from_value(filled).expect("a Secret");
         assert_eq!(plan(&done, Some(&account("1")), "CA"), Action::Nothing);
         assert_eq!(plan(&done, Some(&account("1")), "other"), Action::Fill);
         assert_eq!(
@@ -261,7 +261,7 @@ mod tests {
                 "name": "s", "namespace": "ns", "labels": labels, "creationTimestamp": created,
                 "annotations": {ACCOUNT_NAME: "a"},
             });
-            let secret: Secret = serde_json::from_value(json!({"metadata": metadata})).expect("a Secret");
+            let secret: Secret = json_tree::from_value(json!({"metadata": metadata})).expect("a Secret");
             let account = account("1");
             let account = listed.then_some(&*account);
             assert_eq!(fate(&secret, account, mounted, now, year), want, "{labels} {created}");

@@ -49,14 +49,14 @@ pub(crate) struct NodeStatus {
     pub(crate) allocatable: Allocatable,
     pub(crate) conditions: Vec<Condition>,
     pub(crate) volumes_in_use: Vec<String>,
-    pub(crate) volumes_attached: Vec<serde_json::Value>,
+    pub(crate) volumes_attached: Vec<json_tree::Value>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Allocatable {
     /// A quantity, or null.
-    pub(crate) cpu: serde_json::Value,
+    pub(crate) cpu: json_tree::Value,
 }
 
 impl Node {

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use api_objects::node_affinity::{NAME_FIELD, NodeAffinity};
 use api_objects::tree::str_at;
 use jiff::{SignedDuration, Timestamp};
+use json_tree::Value;
 use runtime::{Metadata, View};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use json_tree::Value;
 use runtime::{Metadata, View};
 use serde::Deserialize;
-use serde_json::Value;
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use json_tree::Value;
 use runtime::{LabelSelector, Metadata, View};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::pod::{Affinity, Toleration};
 use super::workload::{IntOrPercent, Strategy};

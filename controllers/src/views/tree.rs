@@ -3,9 +3,9 @@
 use std::marker::PhantomData;
 use std::ops::Deref;
 
+use json_tree::Value;
 use runtime::{Metadata, View};
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
 
 use super::{Named, WithTree};
 

@@ -3,10 +3,10 @@
 
 use std::ops::Deref;
 
+use json_tree::Value;
 use runtime::{Metadata, View};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 /// The nesting that serde_json decodes.
@@ -81,8 +81,8 @@ impl<T: View> View for WithText<T> {
 
 #[cfg(test)]
 mod tests {
+    use json_tree::json;
     use kube::core::WatchEvent;
-    use serde_json::json;
 
     use super::*;
     use crate::views::Deployment;
@@ -111,7 +111,7 @@ mod tests {
         };
         assert_eq!((read.metadata().name.as_str(), read.spec.replicas), ("web", 3));
         assert_eq!(read.tree(), json!({"metadata": {"name": "web"}, "spec": {"replicas": 3, "x": 1.5}}));
-        let from_tree: WithText<Deployment> = serde_json::from_value(read.tree()).expect("a Deployment");
+        let from_tree: WithText<Deployment> = json_tree::from_value(read.tree()).expect("a Deployment");
         assert_eq!(from_tree.tree(), read.tree());
     }
 }

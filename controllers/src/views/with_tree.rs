@@ -3,10 +3,10 @@
 
 use std::ops::Deref;
 
+use json_tree::Value;
 use runtime::{Metadata, View};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
 
 /// A view and the tree of the object.
 #[derive(Debug, Clone)]

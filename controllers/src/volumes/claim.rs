@@ -1,7 +1,7 @@
 //! The parts of a claim that both binding and provisioning read.
 
 use api_objects::tree::{at, str_at};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 /// Annotation of a claim: the scheduler has chosen a node, so that a volume may be created.
 pub(crate) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";

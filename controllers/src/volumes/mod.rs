@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use api_objects::directories;
 use api_objects::tree::{at, str_at};
+use json_tree::Value;
 use runtime::{
     Cache, Client, DeleteOptions, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Resource,
     Severity, Source, View as _, failure,
 };
-use serde_json::Value;
 
 use self::plan::{ClaimStep, Event, Objects, VolumeStep};
 pub use self::provision::storage_class as local_storage_class;

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use api_objects::directories::{PROVISIONED_BY, annotation};
 use api_objects::tree::{at, carry_over, map_at, remove, set, str_at, strings_at};
+use json_tree::{Value, json};
 use kinds::core::claims;
 use runtime::{LabelSelector, Severity};
-use serde_json::{Value, json};
 use values::quantity;
 
 use super::claim::{SELECTED_NODE, has_source, reference};
@@ -210,7 +210,7 @@ pub(crate) fn matching<'a, V: ?Sized>(
     tree: impl Fn(&'a V) -> &'a Value,
 ) -> Vec<&'a V> {
     let selector: Option<LabelSelector> =
-        at(claim, "spec.selector").and_then(|selector| serde_json::from_value(selector.clone()).ok());
+        at(claim, "spec.selector").and_then(|selector| json_tree::from_value(selector.clone()).ok());
     let fits = |volume: &Value| {
         size(volume) >= claims::requested(claim)
             && mode(volume) == mode(claim)

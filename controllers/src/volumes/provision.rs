@@ -3,7 +3,7 @@
 pub(crate) use api_objects::directories::{HOSTNAME, PROVISIONER, hostname, is_own};
 use api_objects::directories::{PROVISIONED_BY, ROOT, annotation};
 use api_objects::tree::{at, str_at, strings_at};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::claim::{SELECTED_NODE, has_source, reference};
 

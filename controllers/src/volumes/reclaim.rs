@@ -6,7 +6,7 @@
 use api_objects::directories::{self, RECLAIMING, RELEASED, UNUSED, annotation};
 use api_objects::tree::str_at;
 use jiff::{SignedDuration, Timestamp};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 /// Time after its release for which a volume waits for a missing Node object, which a running agent creates again.
 const NODE_PATIENCE: SignedDuration = SignedDuration::from_secs(30);

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo};
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::tree::{set, str_at};
 

@@ -90,7 +90,7 @@ impl NodeSelectorTerm {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, from_value, json};
+    use json_tree::{Value, from_value, json};
 
     use super::*;
 

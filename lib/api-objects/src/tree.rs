@@ -5,11 +5,22 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Map, Value};
+use json_tree::{Map, Value};
 
 /// The value at a dotted path, or `None` when it is absent or null.
 pub fn at<'a>(tree: &'a Value, path: &str) -> Option<&'a Value> {
-    path.split('.').try_fold(tree, |value, name| value.get(name)).filter(|value| !value.is_null())
+    names(path).try_fold(tree, |value, name| value.get(name)).filter(|value| !value.is_null())
+}
+
+/// The names in a path. They are so short that a plain loop finds their ends faster than `split('.')` does.
+fn names(path: &str) -> impl Iterator<Item = &str> {
+    let mut rest = Some(path);
+    std::iter::from_fn(move || {
+        let text = rest?;
+        let end = text.bytes().position(|byte| byte == b'.');
+        rest = end.map(|end| &text[end + 1..]);
+        Some(&text[..end.unwrap_or(text.len())])
+    })
 }
 
 /// The string at a path; empty when absent.
@@ -38,7 +49,7 @@ pub fn strings_at<'a>(tree: &'a Value, path: &str) -> Vec<&'a str> {
 }
 
 /// The map at a path.
-pub fn map_at<'a>(tree: &'a Value, path: &str) -> Option<&'a Map<String, Value>> {
+pub fn map_at<'a>(tree: &'a Value, path: &str) -> Option<&'a Map> {
     at(tree, path).and_then(Value::as_object)
 }
 
@@ -74,7 +85,7 @@ pub fn remove(tree: &mut Value, path: &str) -> Option<Value> {
 
 /// A mutable reference to the value at a path.
 pub fn at_mut<'a>(tree: &'a mut Value, path: &str) -> Option<&'a mut Value> {
-    path.split('.').try_fold(tree, |value, name| value.get_mut(name)).filter(|value| !value.is_null())
+    names(path).try_fold(tree, |value, name| value.get_mut(name)).filter(|value| !value.is_null())
 }
 
 /// The list at a path as a mutable slice; empty when absent.
@@ -109,7 +120,7 @@ pub fn same(left: Option<&Value>, right: Option<&Value>) -> bool {
         (Some(only), None) | (None, Some(only)) => is_empty(only),
         (Some(Value::Object(left)), Some(Value::Object(right))) => {
             // Each key once: comparing the common keys twice would double the work at every level.
-            let only_right = right.keys().filter(|key| !left.contains_key(*key));
+            let only_right = right.keys().filter(|key| !left.contains_key(key));
             left.keys().chain(only_right).all(|key| {
                 let (left, right) = (left.get(key), right.get(key));
                 same(left, right) || (holds_quantities(key) && same_quantities(left, right))
@@ -158,7 +169,7 @@ fn is_empty(value: &Value) -> bool {
 
 fn slot<'a>(tree: &'a mut Value, path: &str) -> &'a mut Value {
     let mut slot = tree;
-    for name in path.split('.') {
+    for name in names(path) {
         if !slot.is_object() {
             *slot = Value::Object(Map::new());
         }
@@ -178,7 +189,7 @@ pub fn by_text<'a>(items: impl IntoIterator<Item = &'a Value>, path: &str) -> BT
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

@@ -7,9 +7,9 @@
 
 use futures::future::BoxFuture;
 use http::Request;
+use json_tree::Value;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::json;
 use crate::metadata::{ListMetadata, Metadata};
@@ -326,12 +326,14 @@ fn patch_request(path: &str, content_type: &'static str, patch: &Value) -> Reque
 }
 
 fn typed(options: &DeleteOptions) -> Value {
-    let mut value = serde_json::to_value(options).expect("options are plain data");
+    let mut value = json_tree::to_value(options).expect("options are plain data");
     value["apiVersion"] = "v1".into();
     value["kind"] = "DeleteOptions".into();
     value
 }
 
 fn encode(value: &Value) -> Vec<u8> {
-    serde_json::to_vec(value).expect("a tree always encodes")
+    let mut text = Vec::with_capacity(1024);
+    value.write(&mut text);
+    text
 }

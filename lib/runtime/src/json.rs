@@ -5,9 +5,10 @@
 
 use std::borrow::Cow;
 
+use json_tree::Value;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
-use serde_json::{Error, Value};
+use serde_json::Error;
 
 use crate::metadata::ListMetadata;
 

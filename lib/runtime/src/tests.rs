@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use http::{Request, Response};
 use jiff::Timestamp;
+use json_tree::json;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::client::Body;
 use serde::Deserialize;
-use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use crate::follow::Update;
@@ -39,12 +39,12 @@ impl View for Thing {
 }
 
 fn thing(word: &str) -> Arc<dyn Object> {
-    Arc::new(serde_json::from_value::<Thing>(tree(word)).expect("a thing"))
+    Arc::new(json_tree::from_value::<Thing>(tree(word)).expect("a thing"))
 }
 
 /// `NAME@VERSION` with an optional `=GROUP`. With a final `!`, the object has a field of a wrong type, and with a final
 /// `?` metadata that cannot be decoded.
-fn tree(word: &str) -> serde_json::Value {
+fn tree(word: &str) -> json_tree::Value {
     if let Some(word) = word.strip_suffix('?') {
         let mut tree = tree(word);
         tree["metadata"]["deletionTimestamp"] = "12026-01-01T00:00:00Z".into();
@@ -69,7 +69,7 @@ fn answer(script: &str) -> Response<Body> {
     let body = match words.next() {
         Some("list") => {
             let version = words.next().expect("a version");
-            let items: Vec<serde_json::Value> = words.map(tree).collect();
+            let items: Vec<json_tree::Value> = words.map(tree).collect();
             json!({ "metadata": { "resourceVersion": version }, "items": items }).to_string()
         }
         Some("watch") => words.map(|word| format!("{}\n", event(word))).collect(),
@@ -82,7 +82,7 @@ fn answer(script: &str) -> Response<Body> {
     Response::new(Body::from(body.into_bytes()))
 }
 
-fn event(word: &str) -> serde_json::Value {
+fn event(word: &str) -> json_tree::Value {
     if word == "gone" {
         return json!({ "type": "ERROR", "object": {
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "code": 410, "reason": "Expired", "message": "too old",

@@ -3,12 +3,12 @@
 //! Each step that builds a tree from a client's input spends a [`Budget`] *before* it allocates, so that a refusal is cheap.
 //! docs/reference/limits.md lists the figures for users.
 //!
-//! The figures describe memory and not text. A value takes about 64 bytes, but a map takes 640 as soon as it has a member, so
-//! it counts as [`MAP`] values. A value also counts one byte for each level above it, because YAML and pretty JSON indent it.
+//! The figures describe memory and not text. A value takes about 64 bytes, but a map with members takes several times as much,
+//! also as a set of fields, so it counts as [`MAP`] values. A value also counts one byte for each level above it, because YAML and pretty JSON indent it.
 
 use std::borrow::Cow;
 
-use serde_json::Value as Tree;
+use json_tree::Value as Tree;
 
 /// Number of values that a map with members counts as.
 pub const MAP: usize = 10;
@@ -136,7 +136,7 @@ impl Budget {
     }
 
     /// Spends a whole map.
-    pub fn members(&mut self, members: &serde_json::Map<String, Tree>, level: usize) -> Result<(), Excess> {
+    pub fn members(&mut self, members: &json_tree::Map, level: usize) -> Result<(), Excess> {
         self.container(level)?;
         members.iter().enumerate().try_for_each(|(before, (key, value))| {
             self.key(key, before)?;
@@ -165,7 +165,7 @@ pub fn path(path: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     fn nested(depth: usize) -> Tree {
         (0..depth).fold(json!(1), |inner, _| json!([inner]))

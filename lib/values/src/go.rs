@@ -4,7 +4,7 @@
 
 use std::fmt::Write;
 
-use serde_json::Value;
+use json_tree::Value;
 
 /// Formats a string like Go's `%q`: in double quotes, with Go's escapes.
 pub fn quote(text: &str) -> String {
@@ -156,6 +156,6 @@ mod tests {
 
     #[test]
     fn json_escapes_html_characters() {
-        assert_eq!(json(&serde_json::json!({"a": "<&>\u{2028}"})), r#"{"a":"\u003c\u0026\u003e\u2028"}"#);
+        assert_eq!(json(&json_tree::json!({"a": "<&>\u{2028}"})), r#"{"a":"\u003c\u0026\u003e\u2028"}"#);
     }
 }

@@ -3,7 +3,7 @@
 //! A *shape* lists the known keys, separated by blanks. The keys below a key follow it in braces, and apply to each item if
 //! its value is a list: `kind rules{level users}`. The value of a key without braces is not examined. `*` stands for any key.
 
-use serde_json::Value;
+use json_tree::Value;
 
 /// Characters of a key that are compared. The cost of a comparison grows with the product of both lengths.
 const COMPARED_MAX: usize = 100;
@@ -100,7 +100,7 @@ fn distance(one: &[char], other: &[char]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn all_unknown_keys_are_named() {

@@ -15,18 +15,11 @@ pub mod patterns;
 pub mod quantity;
 pub mod time;
 
-use serde_json::{Map, Value};
+use json_tree::{Map, Value};
 
 /// Creates a JSON object from its fields. If a name occurs twice, the last value is used.
-///
-/// The result is the same as that of `collect`, which also sorts the fields: each call of `collect` with another iterator
-/// compiles a complete sorting algorithm, which takes longer than all other code of a typical function.
-pub fn object(fields: impl IntoIterator<Item = (String, Value)>) -> Map<String, Value> {
-    let mut object = Map::new();
-    for (name, value) in fields {
-        object.insert(name, value);
-    }
-    object
+pub fn object(fields: impl IntoIterator<Item = (String, Value)>) -> Map {
+    fields.into_iter().collect()
 }
 
 #[cfg(test)]

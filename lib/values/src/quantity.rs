@@ -95,9 +95,9 @@ impl Quantity {
     }
 
     /// Reads a quantity from JSON, where it is a string or a number.
-    pub fn from_tree(tree: &serde_json::Value) -> Result<Self, QuantityError> {
+    pub fn from_tree(tree: &json_tree::Value) -> Result<Self, QuantityError> {
         match tree {
-            serde_json::Value::String(text) => Self::parse(text.trim()),
+            json_tree::Value::String(text) => Self::parse(text.trim()),
             other => Self::parse(&other.to_string()),
         }
     }

@@ -130,7 +130,7 @@ pub struct UrlChange {
     pub scheme: Option<String>,
     pub hostname: Option<String>,
     pub port: Option<u16>,
-    pub path: serde_json::Value,
+    pub path: json_tree::Value,
     pub status_code: Option<u16>,
 }
 

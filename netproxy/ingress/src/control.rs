@@ -19,13 +19,13 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
+use json_tree::{Value, json};
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{Caches, NAMESPACES, Object, SERVICES};
 use runtime::events::Style;
 use runtime::{
     Cache, Client, Key, Next, Queue, Reconcile, Recorder, Regarding, Resource, Severity, Source, failure,
 };
-use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use context::GATEWAY_GROUP;

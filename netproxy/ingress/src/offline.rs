@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use futures::FutureExt as _;
+use json_tree::Value;
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{Object, text};
 use runtime::{Key, Metadata, Queue};
-use serde_json::Value;
 
 use crate::config::{BYTES_MAX, CompiledConfig, INGRESS, KEY};
 use crate::control::{CachedObject, Kind, ObjectPlan, Planner};

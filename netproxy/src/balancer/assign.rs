@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use json_tree::{Value, json};
 use runtime::events::Style;
 use runtime::{Cache, Client, Key, PatchKind, Recorder, Regarding, Severity, Source};
-use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::plan::{self, Inputs, Outcome};

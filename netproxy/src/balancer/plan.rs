@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use json_tree::Value;
 use runtime::Key;
-use serde_json::Value;
 
 use super::pool::Pool;
 use crate::model::{BALANCER_CONDITION, Family};
@@ -172,7 +172,7 @@ impl Allocations<'_> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

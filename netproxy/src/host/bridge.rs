@@ -7,8 +7,8 @@ use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use json_tree::Value;
 use netlink_sys::protocols::NETLINK_ROUTE;
-use serde_json::Value;
 
 use super::fault::Fault;
 use crate::kernel::addresses::{self, Device, send_one};

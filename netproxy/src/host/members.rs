@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use json_tree::Value;
 use runtime::{Cache, Client, Metadata, Resource, Source, View};
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::model::{Family, Range};
 use crate::views::{Caches, NODES, items, text};

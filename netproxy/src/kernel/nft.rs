@@ -36,7 +36,7 @@ impl Nft {
         }
         let output = tool("nft").args(["-j", "list", "sets", ip]).output().await?;
         // Services work without the old entries, and `nft` can be built without JSON.
-        let listed: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let listed: json_tree::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         for set in listed["nftables"].as_array().into_iter().flatten().map(|entry| &entry["set"]) {
             let name =
                 set["name"].as_str().filter(|name| set["table"] == TABLE && objects.sets.contains_key(*name));

@@ -214,7 +214,7 @@ fn id_of(namespace: &str, name: &str) -> ServiceId {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 
@@ -231,7 +231,7 @@ mod tests {
                 "spec": { "clusterIP": "10.96.0.9", "loadBalancerSourceRanges": field },
                 "status": { "conditions": [condition] },
             });
-            let ranges = service(&serde_json::from_value(tree).unwrap()).unwrap().source_ranges;
+            let ranges = service(&json_tree::from_value(tree).unwrap()).unwrap().source_ranges;
             assert_eq!(
                 Vec::from_iter(ranges.iter().map(Range::to_string)).join(" "),
                 expect,

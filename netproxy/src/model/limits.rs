@@ -66,7 +66,7 @@ pub fn limited(slice: &EndpointSlice) -> Option<EndpointSlice> {
 mod tests {
     use std::net::Ipv4Addr;
 
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
     use crate::model::{Backends, Port, Protocol, Range, ServiceId, State, slice};
@@ -91,7 +91,7 @@ mod tests {
         let endpoints: Vec<_> = addresses(1 << 16, count).into_iter().enumerate().map(endpoint).collect();
         let metadata =
             json!({"name": "web-1", "namespace": "a", "labels": {"kubernetes.io/service-name": "web"}});
-        serde_json::from_value(
+        json_tree::from_value(
             json!({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints}),
         )
         .unwrap()

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
+use json_tree::Value;
 use runtime::{LabelSelector, Metadata, Resource, View};
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::model::{Protocol, protocol};
 use crate::views::{Object, items, port, text};

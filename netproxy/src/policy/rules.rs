@@ -11,8 +11,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use json_tree::Value;
 use runtime::LabelSelector;
-use serde_json::Value;
 
 use super::input::{Peer, Policy, Rule};
 use crate::compile::nftables::{Syntax, TableObjects, syntax};
@@ -206,7 +206,7 @@ fn ports(entry: &Value, ip: &str, set_of: &mut dyn FnMut(Group) -> Option<String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn groups_beyond_the_limit_allow_nothing() {
@@ -215,7 +215,7 @@ mod tests {
         let rules = json!([{"from": peers}, {"from": [peer(GROUPS_MAX)]}, {"ports": [{"port": "web"}]}]);
         let large =
             json!({"metadata": {"name": "p"}, "spec": {"policyTypes": ["Ingress"], "ingress": rules}});
-        let (large, mut groups) = (serde_json::from_value(large).expect("a policy"), BTreeSet::new());
+        let (large, mut groups) = (json_tree::from_value(large).expect("a policy"), BTreeSet::new());
         let objects = policy(&large, 1, Family::V4, &mut |group| {
             groups.insert(group);
             "set".to_owned()

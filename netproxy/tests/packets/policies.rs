@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
+use json_tree::{Value, json};
 use netproxy::compile::nftables::Transaction;
 use netproxy::kernel::Tables;
 use netproxy::policy::{State, TABLE, base};
 use runtime::Key;
-use serde_json::{Value, json};
 
 use crate::cases::differences;
 use crate::cost::{cpu, ms};
@@ -75,7 +75,7 @@ impl Enforced {
             "spec": {"nodeName": is_here.then_some("here"), "containers": [{"ports": [{"name": is_here.then_some("web"), "containerPort": PORT}]}]},
             "status": {"podIPs": addresses},
         });
-        let pod = Arc::new(serde_json::from_value(pod).expect("a pod"));
+        let pod = Arc::new(json_tree::from_value(pod).expect("a pod"));
         self.states.iter_mut().for_each(|state| state.set_pod(key, Some(Arc::clone(&pod))));
     }
 
@@ -84,7 +84,7 @@ impl Enforced {
         let rules: Value = serde_json::from_str(&format!("[{}]", rules.replace('\'', "\""))).expect("rules");
         let spec = json!({"podSelector": {"matchLabels": {"app": app}}, "policyTypes": [direction], (direction.to_lowercase()): rules});
         let policy =
-            serde_json::from_value(json!({"metadata": {"namespace": "x", "name": app}, "spec": spec}))
+            json_tree::from_value(json!({"metadata": {"namespace": "x", "name": app}, "spec": spec}))
                 .expect("a policy");
         let policy = (!direction.is_empty()).then(|| Arc::new(policy));
         self.states.iter_mut().for_each(|state| state.set_policy(&Key::new("x", app), policy.clone()));

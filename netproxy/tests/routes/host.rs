@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
+use json_tree::json;
 use netproxy::host::{Bridge, Host, Requirements};
 use netproxy::model::Range;
-use serde_json::json;
 
 use crate::net::{self, Net, POD_CIDRS, Underlay, local_runtime};
 use crate::start;

@@ -228,7 +228,7 @@ fn a_missing_tunnel_is_a_fault_of_the_host_only_if_it_needs_one_itself() {
 
 /// A node that is newer than the others.
 fn bad_node(range: &str, address: &str, key: &str) -> Node {
-    let node = serde_json::json!({
+    let node = json_tree::json!({
         "metadata": {
             "name": "bad", "creationTimestamp": "2026-01-01T00:00:00Z",
             "annotations": {"kontiki.local/wireguard-key": key},
@@ -236,7 +236,7 @@ fn bad_node(range: &str, address: &str, key: &str) -> Node {
         "spec": {"podCIDRs": [range]},
         "status": {"addresses": [{"type": "InternalIP", "address": address}]},
     });
-    serde_json::from_value(node).expect("a node")
+    json_tree::from_value(node).expect("a node")
 }
 
 /// Starts the routes of all nodes: first without the networks that the nodes publish, and then with them.

@@ -17,13 +17,13 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Node;
 use netproxy::routes::{Options, OwnNode, Routes};
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::socket::{getsockopt, sockopt};
 use runtime::Event;
-use serde_json::{Value, json};
 
 /// The nodes: name, number of the pods' range, and addresses. The pod of a node is `pod-NAME`.
 pub const NODES: [(&str, u8, &str, &str); 3] = [
@@ -173,7 +173,7 @@ impl Net {
             "spec": {"podCIDRs": [format!("10.244.{number}.0/24"), format!("fd00:244:0:{number}::/64")]},
             "status": {"addresses": addresses},
         });
-        serde_json::from_value(node).expect("a node")
+        json_tree::from_value(node).expect("a node")
     }
 
     /// All nodes in an event.

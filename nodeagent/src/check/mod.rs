@@ -6,8 +6,8 @@ pub(crate) mod socket;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use json_tree::{Value, json};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::pause::probe::IMAGE;
 

@@ -147,8 +147,8 @@ fn annotations(container: &Container, attempt: u32) -> HashMap<String, String> {
 fn for_stopping(pod: &Pod, container: &Container) -> Vec<(String, String)> {
     let mut all = vec![(labels::GRACE_PERIOD.to_owned(), spec::grace_seconds(pod).to_string())];
     if let Some(hook) = container.lifecycle.as_ref().and_then(|hooks| hooks.pre_stop.as_ref()) {
-        all.push((labels::PRE_STOP.to_owned(), serde_json::json!(hook).to_string()));
-        all.push((labels::PORTS.to_owned(), serde_json::json!(container.ports).to_string()));
+        all.push((labels::PRE_STOP.to_owned(), json_tree::json!(hook).to_string()));
+        all.push((labels::PORTS.to_owned(), json_tree::json!(container.ports).to_string()));
     }
     all
 }
@@ -165,14 +165,14 @@ pub fn recorded(name: String, annotations: &HashMap<String, String>) -> (Contain
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use json_tree::{Value, json};
 
     #[test]
     fn recursive_read_only_mounts_need_the_runtime() {
         let check = |fields: Value, supported: bool, expected: Result<bool, &str>| {
             let mut mount = json!({"name": "v", "mountPath": "/v", "readOnly": true});
             mount.as_object_mut().expect("a map").extend(fields.as_object().expect("a map").clone());
-            let mount: VolumeMount = serde_json::from_value(mount).expect("a mount");
+            let mount: VolumeMount = json_tree::from_value(mount).expect("a mount");
             let isolation = Isolation { recursive_read_only: supported, ..Isolation::default() };
             let expected = expected
                 .map_err(|why| format!("volume \"v\" requested recursive read-only mode, but it is {why}"));

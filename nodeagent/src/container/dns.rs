@@ -162,11 +162,11 @@ fn remove_duplicates(list: &mut Vec<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use json_tree::{Value, json};
 
     fn of(spec: Value, node: &str, cluster_dns: &[IpAddr]) -> Dns {
         let pod = json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": spec});
-        let pod: Pod = serde_json::from_value(pod).expect("a valid pod");
+        let pod: Pod = json_tree::from_value(pod).expect("a valid pod");
         dns(&pod, &ResolvConf::parse(node), cluster_dns, "cluster.local")
     }
 

@@ -112,7 +112,7 @@ fn millis(quantity: &Quantity) -> Option<i128> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{from_value, json};
+    use json_tree::{from_value, json};
 
     use super::*;
 

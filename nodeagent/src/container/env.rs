@@ -323,13 +323,13 @@ fn variable_name(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
-    fn of<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {
-        serde_json::from_value(value).expect("a valid object")
+    fn of<T: serde::de::DeserializeOwned>(value: json_tree::Value) -> T {
+        json_tree::from_value(value).expect("a valid object")
     }
 
-    fn pod(container: serde_json::Value) -> Pod {
+    fn pod(container: json_tree::Value) -> Pod {
         of(json!({
             "metadata": {"name": "web", "namespace": "shop", "uid": "u1", "labels": {"app": "web", "b": "x\"y"}},
             "spec": {"nodeName": "n1", "serviceAccountName": "robot", "containers": [container]}
@@ -351,7 +351,7 @@ mod tests {
     }
 
     /// Compares the environment without Service variables, one `NAME=value` per line, or the error.
-    fn check(container: serde_json::Value, expected: &str) {
+    fn check(container: json_tree::Value, expected: &str) {
         let pod = pod(container);
         let downward_values = DownwardValues {
             host_ips: vec!["172.30.0.1".into()],

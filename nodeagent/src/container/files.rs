@@ -74,8 +74,8 @@ mod tests {
 
     #[test]
     fn an_overridden_host_name_can_be_resolved() {
-        let spec = serde_json::json!({"containers": [], "hostname": "a", "subdomain": "b", "hostnameOverride": "c.example"});
-        let pod = serde_json::from_value(serde_json::json!({"metadata": {"name": "p"}, "spec": spec}))
+        let spec = json_tree::json!({"containers": [], "hostname": "a", "subdomain": "b", "hostnameOverride": "c.example"});
+        let pod = json_tree::from_value(json_tree::json!({"metadata": {"name": "p"}, "spec": spec}))
             .expect("a pod");
         assert_eq!(hostname(&pod, "cluster.local"), "c.example");
         let text = hosts(&pod, &["10.1.0.2".to_owned()], "cluster.local", None);

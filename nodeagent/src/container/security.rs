@@ -290,10 +290,10 @@ fn seccomp(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use json_tree::{Value, json};
 
     fn of(pod: Value, isolation: &Isolation) -> LinuxContainerSecurityContext {
-        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let pod: Pod = json_tree::from_value(pod).expect("a pod");
         let container = &spec::main_containers(&pod)[0];
         of_container(&pod, container, None, std::path::Path::new("/seccomp"), isolation).expect("a context")
     }
@@ -347,7 +347,7 @@ mod tests {
 
     fn with_image(security: Value, uid: Option<i64>) -> Result<LinuxContainerSecurityContext, String> {
         let pod = json!({"spec": {"containers": [{"name": "c", "securityContext": security}]}});
-        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let pod: Pod = json_tree::from_value(pod).expect("a pod");
         let image = Image { uid: uid.map(|value| Int64Value { value }), ..Image::default() };
         let (container, profiles) = (&spec::main_containers(&pod)[0], std::path::Path::new("/seccomp"));
         of_container(&pod, container, Some(&image), profiles, &Isolation::default())

@@ -285,7 +285,7 @@ async fn release_one(shared: &Shared, key: &str, record: &ClaimRecord) -> Result
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 
@@ -293,7 +293,7 @@ mod tests {
         let devices = json!([[["one"], ["x.io/gpu=0", "x.io/gpu=all"]], [["two/small"], []]]);
         let record =
             json!({ "driver": "x.io", "namespace": "a", "name": "c", "uid": "1", "devices": devices });
-        serde_json::from_value(record).unwrap()
+        json_tree::from_value(record).unwrap()
     }
 
     #[test]

@@ -75,8 +75,8 @@ fn of_plugin(share: &Share, stock: Option<&Stock>) -> ResourceStatus {
 
 #[cfg(test)]
 mod tests {
+    use json_tree::json;
     use proto::plugins::stock::Item;
-    use serde_json::json;
 
     use super::*;
 
@@ -88,7 +88,7 @@ mod tests {
         });
         let item = |id: &str, health: &str| Item { id: id.into(), health: health.into(), place: None };
         let stock = Stock { devices: vec![item("a", "Healthy"), item("b", "broken")] };
-        let status = of_plugin(&serde_json::from_value(share).unwrap(), Some(&stock));
+        let status = of_plugin(&json_tree::from_value(share).unwrap(), Some(&stock));
         let healths: Vec<String> =
             status.resources.into_iter().flatten().filter_map(|one| one.health).collect();
         assert_eq!(healths, ["Healthy", "Unhealthy", "Unknown"]);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use serde_json::json;
+use json_tree::json;
 
 use super::registries::{ANY, Host, Tls};
 

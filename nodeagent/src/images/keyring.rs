@@ -4,10 +4,10 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use json_tree::Value;
 use k8s_openapi::api::core::v1::Secret;
 use proto::cri::AuthConfig;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use sha2::Digest;
 
 /// The key of Docker's own registry in its configuration files.
@@ -201,11 +201,11 @@ fn hash(auth: &AuthConfig) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     fn secret(name: &str, kind: &str, key: &str, content: &Value) -> Secret {
         let data = STANDARD.encode(content.to_string());
-        serde_json::from_value(
+        json_tree::from_value(
             json!({"metadata": {"namespace": "shop", "name": name, "uid": format!("uid-{name}")},
             "type": format!("kubernetes.io/{kind}"), "data": {key: data}}),
         )
@@ -214,7 +214,7 @@ mod tests {
 
     /// A keyring with one secret, in which every key has itself as user name.
     fn keyring(keys: &[&str]) -> Keyring {
-        let auths: serde_json::Map<String, Value> =
+        let auths: json_tree::Map =
             keys.iter().map(|key| ((*key).to_owned(), json!({"username": key, "password": "p"}))).collect();
         let mut keyring = Keyring::default();
         let secret = secret("s", "dockerconfigjson", ".dockerconfigjson", &json!({"auths": auths}));

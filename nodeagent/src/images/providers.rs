@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use ::runtime::Resource;
 use jiff::Timestamp;
+use json_tree::{Map, Value, json};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use proto::cri::AuthConfig;
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
 use self::config::{CacheType, Provider};
@@ -74,7 +74,7 @@ struct Response {
 struct Account {
     id: SecretId,
     token: String,
-    annotations: Map<String, Value>,
+    annotations: Map,
 }
 
 impl Providers {

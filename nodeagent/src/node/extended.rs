@@ -1,12 +1,12 @@
 //! Extended resources that an administrator writes into the capacity of a node. The scheduler reads `allocatable`, which the node
 //! derives from it.
 
+use json_tree::Map;
 use k8s_openapi::api::core::v1::Node;
-use serde_json::{Map, Value};
 
 /// The merge patch for `status.allocatable`; empty if it is right. The resources of device plugins are left alone, because only
 /// their healthy devices are allocatable.
-pub fn allocatable_patch(node: &Node, has_plugin: impl Fn(&str) -> bool) -> Map<String, Value> {
+pub fn allocatable_patch(node: &Node, has_plugin: impl Fn(&str) -> bool) -> Map {
     let status = node.status.as_ref();
     let capacity = status.and_then(|status| status.capacity.as_ref());
     let allocatable = status.and_then(|status| status.allocatable.as_ref());
@@ -22,7 +22,7 @@ pub fn allocatable_patch(node: &Node, has_plugin: impl Fn(&str) -> bool) -> Map<
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 
@@ -32,10 +32,10 @@ mod tests {
             "capacity": {"cpu": "2", "a.example/new": "4", "a.example/same": "1", "a.example/more": "3", "a.example/gpu": "2"},
             "allocatable": {"cpu": "1", "a.example/gone": "4", "a.example/same": "1", "a.example/more": "2", "a.example/gpu": "1"},
         });
-        let node = serde_json::from_value(json!({"status": status})).expect("a node");
+        let node = json_tree::from_value(json!({"status": status})).expect("a node");
         let patch = allocatable_patch(&node, |name| name == "a.example/gpu");
         assert_eq!(
-            Value::from(patch),
+            json_tree::Value::from(patch),
             json!({"a.example/new": "4", "a.example/more": "3", "a.example/gone": null})
         );
     }

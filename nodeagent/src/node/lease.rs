@@ -7,10 +7,10 @@ use std::time::Duration;
 use ::runtime::failure::is_not_found;
 use ::runtime::{Client, Resource};
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::request;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use ::runtime::failure::{is_already_exists, is_not_found};
 use ::runtime::{PatchKind, Resource};
 use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
-use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -59,7 +59,7 @@ async fn register_once(shared: &Shared, port: Option<u16>) -> Result<Node, kube:
     // Without this list, the controllers would detach the mounted volumes of pods that were deleted in the meantime.
     let used = volumes::in_use(shared).map_err(|error| kube::Error::Service(error.into()))?;
     fresh.status.get_or_insert_default().volumes_in_use = Some(used).filter(|used| !used.is_empty());
-    let fresh = serde_json::to_value(fresh).map_err(kube::Error::SerdeError)?;
+    let fresh = json_tree::to_value(fresh).map_err(kube::Error::SerdeError)?;
     match shared.objects.client().create(&Resource::of::<Node>(), ("", "", ""), &fresh).await {
         Ok(_) => {}
         // Another agent registered this name in the meantime; its object is used.
@@ -274,7 +274,7 @@ fn pod_cidrs(shared: &Shared, node: &Node) -> Vec<String> {
 
 /// Sends the status. The API server replaces lists and merges conditions by type.
 async fn send(shared: &Shared, status: &NodeStatus) -> Result<Node, kube::Error> {
-    let mut status = serde_json::to_value(status).map_err(kube::Error::SerdeError)?;
+    let mut status = json_tree::to_value(status).map_err(kube::Error::SerdeError)?;
     if let (true, Some(status)) = (shared.options.has_cloud_provider, status.as_object_mut()) {
         status.remove("addresses");
     }
@@ -382,8 +382,8 @@ fn explained(
 
 #[cfg(test)]
 mod tests {
+    use json_tree::{Value, from_value, json};
     use proto::cri::RuntimeCondition;
-    use serde_json::{Value, from_value, json};
 
     #[test]
     fn only_the_runtime_and_its_network_decide_readiness() {

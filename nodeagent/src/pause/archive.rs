@@ -1,6 +1,6 @@
 //! Packs a program as a container image: a tar archive in OCI layout with one uncompressed layer.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 /// The user and the group of the process, as in upstream's pause image.

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use ::runtime::{Cache, Key, OwnerReference, PatchKind, Resource, Source, Typed};
 use api_objects::tree::list_at;
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode};
 use proto::plugins::StorageNode;
-use serde_json::{Value, json};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

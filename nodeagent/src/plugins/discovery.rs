@@ -11,9 +11,9 @@ use ::runtime::{DeleteOptions, Resource};
 use api_objects::tree::str_at;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use json_tree::Value;
 use k8s_openapi::api::resource::v1::ResourceSlice;
 use proto::plugins::{Identity, Verdict};
-use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use super::registry::{CLAIMS, DEVICES, Plugin, STORAGE, Socket};

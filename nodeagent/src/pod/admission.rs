@@ -42,7 +42,7 @@ pub fn admit_affinity(pod: &Pod, node: NodeIdentity<'_>) -> Result<(), PodFailur
     let spec = spec::spec(pod);
     let declared = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
     let affinity: NodeAffinity =
-        serde_json::to_value(declared).and_then(serde_json::from_value).unwrap_or_default();
+        json_tree::to_value(declared).and_then(json_tree::from_value).unwrap_or_default();
     let allows = affinity.allows(&spec.node_selector.clone().unwrap_or_default(), node);
     if allows { Ok(()) } else { Err(wrong_node()) }
 }
@@ -160,10 +160,10 @@ fn refusal(reason: Reason, message: String) -> PodFailure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     fn pod(cpu: &str) -> Pod {
-        serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": {"containers": [
+        json_tree::from_value(json!({"metadata": {"name": "p"}, "spec": {"containers": [
             {"name": "c", "resources": {"requests": {"cpu": cpu}}}]}}))
         .expect("a valid pod")
     }
@@ -183,7 +183,7 @@ mod tests {
         let mut heavy = pod("500m");
         let overhead = json!({"cpu": "1m"});
         heavy.spec.as_mut().expect("a specification").overhead =
-            serde_json::from_value(overhead).expect("a list");
+            json_tree::from_value(overhead).expect("a list");
         let refused = admit(&heavy, &others, capacity, &none).expect_err("too much with its overhead");
         assert_eq!(refused.reason.to_string(), "OutOfcpu");
         let three = [pod("0"), pod("0"), pod("0")];
@@ -197,7 +197,7 @@ mod tests {
     fn a_port_of_the_node_is_used_once() {
         let pod = |address: &str, protocol: &str, port: u16| -> Pod {
             let port = json!({"containerPort": 1, "hostPort": port, "hostIP": address, "protocol": protocol});
-            serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": {"containers": [
+            json_tree::from_value(json!({"metadata": {"name": "p"}, "spec": {"containers": [
                 {"name": "c", "ports": [port]}]}}))
             .expect("a valid pod")
         };
@@ -215,7 +215,7 @@ mod tests {
 
     fn requesting(name: &str, amount: &str) -> Pod {
         let container = json!({"name": "c", "resources": {"requests": {name: amount}}});
-        serde_json::from_value(json!({"spec": {"containers": [container]}})).expect("a valid pod")
+        json_tree::from_value(json!({"spec": {"containers": [container]}})).expect("a valid pod")
     }
 
     #[test]
@@ -250,8 +250,7 @@ mod tests {
             (json!({"key": "k", "value": "other"}), false),
             (json!({"operator": "Exists", "effect": "NoSchedule"}), false),
         ] {
-            let pod =
-                serde_json::from_value(json!({"spec": {"containers": [], "tolerations": [toleration]}}));
+            let pod = json_tree::from_value(json!({"spec": {"containers": [], "tolerations": [toleration]}}));
             let admitted = admit_taints(&pod.expect("a pod"), std::slice::from_ref(&taint));
             assert_eq!(admitted.is_ok(), is_admitted, "{toleration}");
         }

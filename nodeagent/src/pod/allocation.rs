@@ -127,14 +127,14 @@ fn with_resources(pod: &Pod, from: &Pod) -> Pod {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 
     fn pod(uid: &str, cpu: &str, priority: i32) -> Pod {
         let containers = json!([{"name": "c", "resources": {"requests": {"cpu": cpu}}}]);
         let pod = json!({"metadata": {"uid": uid}, "spec": {"priority": priority, "containers": containers}});
-        serde_json::from_value(pod).expect("a valid pod")
+        json_tree::from_value(pod).expect("a valid pod")
     }
 
     fn cpu(pod: &Pod) -> i128 {
@@ -172,7 +172,7 @@ mod tests {
         let mut resized = pod("a", "2", 0);
         let status = json!({"containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": true,
             "restartCount": 0, "allocatedResources": {"cpu": "1"}, "resources": {"requests": {"cpu": "1"}}}]});
-        resized.status = Some(serde_json::from_value(status).expect("a valid status"));
+        resized.status = Some(json_tree::from_value(status).expect("a valid status"));
         assert_eq!(cpu(&of_status(&resized)), 1000);
     }
 }

@@ -70,7 +70,7 @@ fn app_armor(pod: &Pod, is_enabled: bool) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use json_tree::{Value, json};
 
     const ALL: NodeFeatures = NodeFeatures { strict_groups: true, app_armor: true };
     const NONE: NodeFeatures = NodeFeatures { strict_groups: false, app_armor: false };
@@ -78,7 +78,7 @@ mod tests {
     fn check(supported: NodeFeatures, spec: Value, expected: &str) {
         let mut tree = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c"}]}});
         tree["spec"].as_object_mut().expect("a map").extend(spec.as_object().expect("a map").clone());
-        let pod: Pod = serde_json::from_value(tree).expect("a pod");
+        let pod: Pod = json_tree::from_value(tree).expect("a pod");
         let refused = refusal(&pod, supported).map(|forced| format!("{}: {}", forced.reason, forced.message));
         assert_eq!(refused.unwrap_or_default(), expected, "{spec}");
     }

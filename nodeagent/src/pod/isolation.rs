@@ -9,9 +9,9 @@ use std::sync::Mutex;
 
 use ::runtime::Resource;
 use ::runtime::failure::is_not_found;
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
-use serde_json::{Value, json};
 
 use super::observed::Observed;
 use super::spec;

@@ -88,7 +88,7 @@ pub fn grace(pod: &Pod, container: Option<&Spec>, cause: Cause) -> SignedDuratio
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     /// The grace period of the deletion counts most, then that of the probe, then that of the pod.
     #[test]
@@ -97,7 +97,7 @@ mod tests {
             let container = json!({"name": "a", "livenessProbe": {"terminationGracePeriodSeconds": probe}});
             let pod = json!({"metadata": {"deletionGracePeriodSeconds": deletion},
                 "spec": {"terminationGracePeriodSeconds": 60, "containers": [container]}});
-            let pod: Pod = serde_json::from_value(pod).expect("a pod");
+            let pod: Pod = json_tree::from_value(pod).expect("a pod");
             let found = grace(&pod, spec::main_containers(&pod).first(), cause);
             assert_eq!(found.as_secs(), expected, "{deletion:?} {probe:?} {cause:?}");
         };

@@ -201,7 +201,7 @@ mod tests {
         );
         std::fs::write(&file, format!("first{}", "x".repeat(4096))).expect("written");
         assert_eq!(message(falling_back, 1), "x".repeat(4096));
-        let pod = serde_json::json!({"spec": {"containers": vec![serde_json::json!({"name": "c"}); 6]}});
-        assert_eq!(message_share(&serde_json::from_value(pod).expect("a pod")), 2048);
+        let pod = json_tree::json!({"spec": {"containers": vec![json_tree::json!({"name": "c"}); 6]}});
+        assert_eq!(message_share(&json_tree::from_value(pod).expect("a pod")), 2048);
     }
 }

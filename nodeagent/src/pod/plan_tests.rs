@@ -11,8 +11,8 @@
 //! `kill a + b after a0` is one action: b gets its stop signal after the container with the id a0 has ended.
 
 use jiff::{SignedDuration, Timestamp};
+use json_tree::json;
 use k8s_openapi::api::core::v1::Pod;
-use serde_json::json;
 
 use super::action::Action;
 use super::backoff::Backoff;
@@ -76,7 +76,7 @@ fn pod_of(text: &str, unstarted: &[&str]) -> Pod {
         }
     }
     let spec = json!({"restartPolicy": policy, "initContainers": init, "containers": main, "ephemeralContainers": added});
-    serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": spec}))
+    json_tree::from_value(json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": spec}))
         .expect("a pod")
 }
 

@@ -67,7 +67,7 @@ fn distance(missing: ResourceVector, pod: &Pod) -> i128 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 
@@ -81,7 +81,7 @@ mod tests {
         };
         let priority = if kind == "c" { 2_000_000_000 } else { 0 };
         let spec = json!({"priority": priority, "containers": [{"name": "c", "resources": resources}]});
-        Arc::new(serde_json::from_value(json!({"metadata": {"uid": name}, "spec": spec})).expect("a pod"))
+        Arc::new(json_tree::from_value(json!({"metadata": {"uid": name}, "spec": spec})).expect("a pod"))
     }
 
     /// The node has one CPU, and room for four pods.

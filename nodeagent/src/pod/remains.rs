@@ -115,8 +115,8 @@ mod tests {
         }
         link(others[0].join("0.log"), "rotating");
         link(folder.path().join("elsewhere/0.log"), "foreign");
-        let pod = serde_json::json!({"metadata": {"namespace": "x", "name": "p", "uid": "u"}});
-        remove_runs(&options, &serde_json::from_value(pod).expect("a pod"), "c", 10, &[2]);
+        let pod = json_tree::json!({"metadata": {"namespace": "x", "name": "p", "uid": "u"}});
+        remove_runs(&options, &json_tree::from_value(pod).expect("a pod"), "c", 10, &[2]);
         assert_eq!(names(&logs), "10.log 10.log.1 2.log 2.log.1 9.log 9.log.1");
         assert_eq!(names(&messages), "10 2 9");
         assert_eq!(names(&links), "10 2 9 foreign rotating");

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use ::runtime::failure::is_not_found;
 use ::runtime::{Client, DeleteOptions, PatchKind, Resource};
+use json_tree::{Map, Value, json};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 
 use super::{resize, spec};
@@ -127,7 +127,7 @@ fn is_deleted<T>(result: &Result<T, kube::Error>) -> bool {
 /// Returns the strategic merge patch that turns `stored` into `wanted`; `None` if they are equal. It does not contain
 /// conditions that other clients own.
 pub fn patch(stored: &PodStatus, wanted: &PodStatus) -> Option<Value> {
-    let tree = |status: &PodStatus| match serde_json::to_value(status) {
+    let tree = |status: &PodStatus| match json_tree::to_value(status) {
         Ok(Value::Object(map)) => map,
         _ => Map::new(),
     };
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     fn check(stored: Value, wanted: Value, expected: Value) {
-        let of = |value| serde_json::from_value::<PodStatus>(value).expect("a valid status");
+        let of = |value| json_tree::from_value::<PodStatus>(value).expect("a valid status");
         assert_eq!(patch(&of(stored), &of(wanted)).unwrap_or_default(), expected);
     }
 

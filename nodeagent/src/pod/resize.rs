@@ -1,9 +1,9 @@
 //! Changes the CPU and memory of running containers to those that the node has allocated.
 
 use jiff::{SignedDuration, Timestamp};
+use json_tree::json;
 use k8s_openapi::api::core::v1::{Container as Spec, ContainerStatus, Pod, PodCondition, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use serde_json::json;
 
 use super::action::Action;
 use super::kill::{Cause, Kill};
@@ -135,7 +135,7 @@ fn fits(what: &str, used: Option<u64>, limit: Option<i128>) -> Result<(), String
 
 /// Returns the resources that the pod should have, as JSON for an event.
 pub fn summary(pod: &Pod, error: Option<&str>) -> String {
-    let list = |containers: &[Spec]| -> Vec<serde_json::Value> {
+    let list = |containers: &[Spec]| -> Vec<json_tree::Value> {
         let one = |container: &Spec| json!({"name": container.name, "resources": container.resources});
         containers.iter().map(one).collect()
     };

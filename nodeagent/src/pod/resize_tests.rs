@@ -1,8 +1,8 @@
 //! Tests of the steps of a resize and of its status. The container `c` runs with 1 CPU and 1 GiB.
 
 use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use serde_json::{Value, json};
 
 use super::action::Action;
 use super::memory::Memory;
@@ -12,7 +12,7 @@ use super::resources;
 
 fn pod(cpu: &str, policy: &str) -> Pod {
     let amounts = json!({"cpu": cpu, "memory": "1Gi"});
-    serde_json::from_value(json!({"metadata": {"uid": "u"}, "spec": {"containers": [{
+    json_tree::from_value(json!({"metadata": {"uid": "u"}, "spec": {"containers": [{
         "name": "c", "resources": {"requests": amounts, "limits": amounts},
         "resizePolicy": [{"resourceName": "cpu", "restartPolicy": policy}]}]}}))
     .expect("a valid pod")
@@ -78,12 +78,12 @@ fn status(pod: &Pod, memory: &Memory, deferred: Option<&str>) -> Value {
             "resources": {"limits": {"cpu": cpu}}})
     };
     let of = |cpu: &str| -> PodStatus {
-        serde_json::from_value(json!({"containerStatuses": [container(cpu)]})).expect("a valid status")
+        json_tree::from_value(json!({"containerStatuses": [container(cpu)]})).expect("a valid status")
     };
     let (old, mut new) = (of("1"), of("2"));
     let now = Timestamp::UNIX_EPOCH;
     resize::report(&mut new, Progress { pod, old: &old, observed: &observed(), memory, deferred, now });
-    let new = serde_json::to_value(new).expect("JSON");
+    let new = json_tree::to_value(new).expect("JSON");
     let conditions = new["conditions"].as_array().cloned().unwrap_or_default();
     let conditions = conditions.iter().map(|condition| json!([condition["type"], condition["reason"]]));
     json!([conditions.collect::<Vec<_>>(), new["containerStatuses"][0]["resources"]["limits"]["cpu"]])

@@ -1,7 +1,7 @@
 //! Tests of QoS classes and limits. A pod is described by the resources of the pod itself and of its containers.
 
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Pod;
-use serde_json::{Value, json};
 
 use super::resources::{self, Host, container_resources, pod_limits, qos, totals};
 use super::spec;
@@ -16,7 +16,7 @@ fn pod(pod_level: &Value, containers: &[Value]) -> Pod {
     if !pod_level.is_null() {
         spec["resources"] = pod_level.clone();
     }
-    serde_json::from_value(json!({"metadata": {"uid": "u"}, "spec": spec})).expect("a valid pod")
+    json_tree::from_value(json!({"metadata": {"uid": "u"}, "spec": spec})).expect("a valid pod")
 }
 
 fn host() -> Host {
@@ -42,7 +42,7 @@ fn pod_level_resources_decide_the_class() {
 #[test]
 fn the_stored_class_takes_precedence() {
     let mut pod = pod(&Value::Null, &[json!({})]);
-    pod.status = Some(serde_json::from_value(json!({"qosClass": "Guaranteed"})).expect("a valid status"));
+    pod.status = Some(json_tree::from_value(json!({"qosClass": "Guaranteed"})).expect("a valid status"));
     assert_eq!(qos(&pod).to_string(), "Guaranteed");
 }
 
@@ -114,7 +114,7 @@ fn the_status_has_the_sums() {
     let own = json!({"requests": {"cpu": "250m", "memory": "32Mi"}, "limits": {"memory": "64Mi"}});
     let summary = resources::summary(&pod(&Value::Null, &[own.clone(), own]));
     let expected = json!({"requests": {"cpu": "500m", "memory": "64Mi"}, "limits": {"memory": "128Mi"}});
-    assert_eq!(serde_json::to_value(summary).expect("JSON"), expected);
+    assert_eq!(json_tree::to_value(summary).expect("JSON"), expected);
 }
 
 #[test]

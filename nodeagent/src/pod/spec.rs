@@ -253,18 +253,18 @@ mod tests {
     #[test]
     fn restart_rules_precede_the_policies() {
         let check = |pod: &str, own: Option<&str>, rules: &[&str], role: Role, expected: &[i32]| {
-            let rules: Vec<serde_json::Value> = rules
+            let rules: Vec<json_tree::Value> = rules
                 .iter()
                 .map(|rule| {
                     let words: Vec<&str> = rule.split(' ').collect();
                     let codes: Vec<i32> = words[2..].iter().map(|code| code.parse().expect("a code")).collect();
-                    serde_json::json!({"action": words[0], "exitCodes": {"operator": words[1], "values": codes}})
+                    json_tree::json!({"action": words[0], "exitCodes": {"operator": words[1], "values": codes}})
                 })
                 .collect();
             let container =
-                serde_json::json!({"name": "a", "restartPolicy": own, "restartPolicyRules": rules});
-            let pod = serde_json::json!({"spec": {"restartPolicy": pod, "containers": [container]}});
-            let pod: Pod = serde_json::from_value(pod).expect("a pod");
+                json_tree::json!({"name": "a", "restartPolicy": own, "restartPolicyRules": rules});
+            let pod = json_tree::json!({"spec": {"restartPolicy": pod, "containers": [container]}});
+            let pod: Pod = json_tree::from_value(pod).expect("a pod");
             let container = &main_containers(&pod)[0];
             let found: Vec<i32> = (0..4).filter(|code| restarts(&pod, role, container, *code)).collect();
             assert_eq!(found, expected, "{pod:?}");

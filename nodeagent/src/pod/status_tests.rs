@@ -4,8 +4,8 @@
 //! `again CODE` (exited with the code and waits for its restart).
 
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
-use serde_json::{Value, json};
 
 use super::conditions::{self, ConditionInputs};
 use super::ending::{self, Ending};
@@ -26,7 +26,7 @@ fn pod(text: &str) -> Pod {
         }
     }
     let spec = json!({"restartPolicy": policy, "initContainers": init, "containers": main});
-    serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).expect("a pod")
+    json_tree::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).expect("a pod")
 }
 
 fn statuses(text: &str) -> Vec<ContainerStatus> {
@@ -46,7 +46,7 @@ fn status(text: &str) -> ContainerStatus {
         other => panic!("unknown state {other}"),
     };
     let started = matches!(words[1], "ready" | "running");
-    serde_json::from_value(json!({"name": words[0], "image": "", "imageID": "", "restartCount": 0,
+    json_tree::from_value(json!({"name": words[0], "image": "", "imageID": "", "restartCount": 0,
         "state": state, "lastState": last, "ready": ready, "started": started}))
     .expect("a status")
 }
@@ -99,7 +99,7 @@ fn phases_with_init_containers() {
 fn phases_follow_the_policies_of_containers() {
     let never =
         json!({"spec": {"restartPolicy": "Always", "containers": [{"name": "a", "restartPolicy": "Never"}]}});
-    let never: Pod = serde_json::from_value(never).expect("a pod");
+    let never: Pod = json_tree::from_value(never).expect("a pod");
     let of = |inputs| phase::phase(&never, &statuses("a exit 1"), inputs);
     assert_eq!(of(PhaseInputs::default()), "Failed");
     let starting = ["a".to_owned()].into();
@@ -305,8 +305,7 @@ fn a_deadline_counts_from_the_start_of_the_pod() {
 #[test]
 fn a_disruption_replaces_one_that_was_withdrawn() {
     let conditions = json!([{"type": "DisruptionTarget", "status": "False"}]);
-    let mut status: PodStatus =
-        serde_json::from_value(json!({ "conditions": conditions })).expect("a status");
+    let mut status: PodStatus = json_tree::from_value(json!({ "conditions": conditions })).expect("a status");
     Ending { why: ending::misplaced(), grace: 1, disrupted: Some(Timestamp::UNIX_EPOCH) }.mark(&mut status);
     let shown: Vec<&str> = status.conditions.iter().flatten().map(|one| one.status.as_str()).collect();
     assert_eq!(shown, ["True"]);
@@ -316,8 +315,7 @@ fn a_disruption_replaces_one_that_was_withdrawn() {
 fn mounts_report_their_recursive_mode() {
     let mount = |mode| json!({"name": "v", "mountPath": "/v", "readOnly": true, "recursiveReadOnly": mode});
     let mounts = ["Enabled", "IfPossible", "Disabled"].map(mount);
-    let container =
-        serde_json::from_value(json!({"name": "c", "volumeMounts": mounts})).expect("a container");
+    let container = json_tree::from_value(json!({"name": "c", "volumeMounts": mounts})).expect("a container");
     for (is_possible, second) in [(true, "Enabled"), (false, "Disabled")] {
         let mounts = super::status::volume_mounts(&container, is_possible).into_iter().flatten();
         let modes: Vec<String> = mounts.filter_map(|mount| mount.recursive_read_only).collect();
@@ -337,11 +335,11 @@ fn a_phase_is_final_only_when_no_container_runs() {
 fn readiness_gates_keep_a_pod_from_being_ready() {
     let mut pod = pod("Always a");
     pod.spec.as_mut().expect("a specification").readiness_gates =
-        serde_json::from_value(json!([{"conditionType": "gate"}])).expect("gates");
+        json_tree::from_value(json!([{"conditionType": "gate"}])).expect("gates");
     for (kind, state, ready) in
         [("other", "True", "False"), ("gate", "False", "False"), ("gate", "True", "True")]
     {
-        pod.status = serde_json::from_value(json!({"conditions": [{"type": kind, "status": state}]}))
+        pod.status = json_tree::from_value(json!({"conditions": [{"type": kind, "status": state}]}))
             .expect("a status");
         let (inputs, now) = (ConditionInputs::default(), Timestamp::UNIX_EPOCH);
         let all = conditions::conditions(&pod, &statuses("a ready"), "Running", inputs, &[], now);

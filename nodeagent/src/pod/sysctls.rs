@@ -58,14 +58,14 @@ pub fn forbidden(pod: &Pod, allowed: &[String]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn only_parameters_of_the_pod_are_permitted() {
         let check = |name: &str, host: &str, expected: Option<&str>| {
             let sysctls = json!([{"name": name, "value": "1"}]);
             let spec = json!({"containers": [], "securityContext": {"sysctls": sysctls}, host: true});
-            let pod: Pod = serde_json::from_value(json!({ "spec": spec })).expect("a pod");
+            let pod: Pod = json_tree::from_value(json!({ "spec": spec })).expect("a pod");
             let expected = expected.map(|problem| format!("forbidden sysctl: {problem}"));
             let allowed = ["net/core/*".to_owned(), "kernel.sem".to_owned()];
             assert_eq!(forbidden(&pod, &allowed), expected, "{name} {host}");

@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn unused_images_are_ordered_by_their_last_use() {
         let settings: Kubelet =
-            serde_json::from_value(serde_json::json!({"imageMaximumGCAge": "10m"})).unwrap();
+            json_tree::from_value(json_tree::json!({"imageMaximumGCAge": "10m"})).unwrap();
         let mut collector = Collector::default();
         let mut at = |second, needed: &[&str]| {
             let images = ["a", "b", "c", "pinned"].map(|id| Image {

@@ -193,7 +193,7 @@ impl NodePressure {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{from_value, json};
+    use json_tree::{from_value, json};
 
     use super::*;
 

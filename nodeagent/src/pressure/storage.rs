@@ -141,7 +141,7 @@ mod tests {
     use super::*;
     use crate::pod::observed::Sandbox;
     use crate::tree::tests::nest;
-    use serde_json::json;
+    use json_tree::json;
 
     const SCRATCH: &str = "pods/u/volumes/kubernetes.io~empty-dir/scratch";
 
@@ -155,7 +155,7 @@ mod tests {
         }
         let container = json!({"name": "c", "resources": {"limits": {"ephemeral-storage": "5Mi"}}});
         let spec = json!({"containers": [container], "volumes": [{"name": "scratch", "emptyDir": {}}]});
-        let pod = serde_json::from_value(json!({"metadata": {"name": "p", "uid": "u"}, "spec": spec}))
+        let pod = json_tree::from_value(json!({"metadata": {"name": "p", "uid": "u"}, "spec": spec}))
             .expect("a pod");
         let sandbox = Sandbox {
             id: "s".into(),

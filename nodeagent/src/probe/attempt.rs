@@ -312,11 +312,10 @@ mod tests {
             .expect("created");
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let ports = [
-            serde_json::json!({"name": "web", "containerPort": listener.local_addr().expect("bound").port()}),
+            json_tree::json!({"name": "web", "containerPort": listener.local_addr().expect("bound").port()}),
         ];
-        let container =
-            serde_json::json!({"name": "c", "env": [{"name": "A", "value": "b"}], "ports": ports});
-        let container = serde_json::from_value(container).expect("a container");
+        let container = json_tree::json!({"name": "c", "env": [{"name": "A", "value": "b"}], "ports": ports});
+        let container = json_tree::from_value(container).expect("a container");
         let subject = ProbedContainer { runtime: runtime.clone(), id, container, pod_ip: "127.0.0.1".into() };
         let ask = async |text: &str| subject.probe(&serde_json::from_str(text).expect("a probe")).await;
         runtime.take_calls();

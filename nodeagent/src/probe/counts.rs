@@ -100,13 +100,13 @@ impl Counts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn results_are_kept_as_long_as_their_pod_exists() {
         let pod = |uid: &str| -> Pod {
             let pod = json!({"metadata": {"name": "web", "namespace": "shop", "uid": uid}});
-            serde_json::from_value(pod).expect("a pod")
+            json_tree::from_value(pod).expect("a pod")
         };
         let counts = Counts::default();
         let first = counts.of(&pod("u"), "a", Kind::Readiness, |_| true);

@@ -16,13 +16,13 @@ pub(super) const NAMESPACE: &str = "k8s.io";
 
 /// Returns the pause image that containerd 1 reports with its status.
 pub fn pause_image_of_status(info: &HashMap<String, String>) -> Option<String> {
-    let config: serde_json::Value = serde_json::from_str(info.get("config")?).ok()?;
+    let config: json_tree::Value = serde_json::from_str(info.get("config")?).ok()?;
     config["sandboxImage"].as_str().filter(|name| !name.is_empty()).map(str::to_owned)
 }
 
 /// Returns the cgroup driver of the default runtime that containerd 1 reports with its status.
 pub fn cgroup_driver_of_status(info: &HashMap<String, String>) -> Option<Driver> {
-    let config: serde_json::Value = serde_json::from_str(info.get("config")?).ok()?;
+    let config: json_tree::Value = serde_json::from_str(info.get("config")?).ok()?;
     let containerd = &config["containerd"];
     let name = containerd["defaultRuntimeName"].as_str()?;
     // A runtime without the option uses the driver cgroupfs.

@@ -6,8 +6,8 @@ use std::fmt;
 use std::path::Path;
 
 use api_objects::tree::{str_at, strings_at};
+use json_tree::Value;
 use proto::cri::StatusResponse;
-use serde_json::Value;
 
 use super::cri::Cri;
 use super::{Runtime as _, RuntimeError};
@@ -148,7 +148,7 @@ impl fmt::Display for Problem {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

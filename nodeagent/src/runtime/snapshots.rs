@@ -23,7 +23,7 @@ const KEEP: &str = "containerd.io/gc.root";
 
 /// Returns the name of an image's files from the verbose status; `None` if the runtime is not containerd.
 pub fn chain(info: &HashMap<String, String>) -> Option<String> {
-    let info: serde_json::Value = serde_json::from_str(info.get("info")?).ok()?;
+    let info: json_tree::Value = serde_json::from_str(info.get("info")?).ok()?;
     info["chainID"].as_str().filter(|chain| !chain.is_empty()).map(str::to_owned)
 }
 

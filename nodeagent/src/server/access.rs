@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use ::runtime::{Client, Resource};
 use http::Method;
+use json_tree::{Value, json};
 use k8s_openapi::api::authentication::v1::TokenReview;
 use k8s_openapi::api::authorization::v1::SubjectAccessReview;
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::identity::Identity;

@@ -102,7 +102,7 @@ impl Protocol {
 
 /// The text that protocols before version 4 send instead of a Status; empty for success.
 pub fn status_text(status: &[u8]) -> String {
-    let tree: serde_json::Value = serde_json::from_slice(status).unwrap_or_default();
+    let tree: json_tree::Value = serde_json::from_slice(status).unwrap_or_default();
     match tree["status"].as_str() {
         Some("Failure") => tree["message"].as_str().unwrap_or_default().to_owned(),
         Some(_) => String::new(),

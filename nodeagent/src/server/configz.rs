@@ -4,7 +4,7 @@
 
 use axum::extract::State;
 use axum::response::Response;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::extract::Agent;
 use super::reply;

@@ -1,6 +1,6 @@
 //! The identity of a client.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The group with all permissions in the cluster.

@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::runtime::RuntimeError;
 

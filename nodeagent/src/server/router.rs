@@ -10,7 +10,7 @@ use axum::routing::{any, get, post};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, StatusCode, Uri, header};
 
-use serde_json::json;
+use json_tree::json;
 use values::metrics::Text;
 
 use super::access::{self, Access};

@@ -1,6 +1,6 @@
 //! Sorts the fields of upstream's KubeletConfiguration into those that act, those without effect, and those that are refused.
 
-use serde_json::{Map, Value};
+use json_tree::{Map, Value};
 
 const SIGNALS: &str =
     "{memory.available nodefs.available nodefs.inodesFree imagefs.available imagefs.inodesFree pid.available
@@ -69,7 +69,7 @@ const PROTECTIONS: [Protection; 9] = [
 
 /// The fields of a file.
 pub(super) struct ClassifiedFields {
-    pub(super) acting: Map<String, Value>,
+    pub(super) acting: Map,
     pub(super) without_effect: Vec<String>,
 }
 
@@ -93,7 +93,7 @@ pub(super) fn sort(tree: &Value) -> Result<ClassifiedFields, String> {
         if name == "kind" || name == "apiVersion" || is_unset(tree, name, value) {
             continue;
         }
-        if values::keys::check(&serde_json::json!({ name: null }), &shape).is_err() {
+        if values::keys::check(&json_tree::json!({ name: null }), &shape).is_err() {
             sorted.without_effect.push(name.clone());
             continue;
         }

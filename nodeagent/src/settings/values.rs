@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use jiff::SignedDuration;
+use json_tree::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 /// A measurement for which a threshold can be set. A shortage of an earlier one is more urgent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]

@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Pod;
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::pod::spec;

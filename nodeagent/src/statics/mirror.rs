@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::runtime::{DeleteOptions, Resource, failure};
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, Pod};
-use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -153,7 +153,7 @@ async fn execute(shared: &Shared, action: &Action) -> Result<(), kube::Error> {
 
 /// The object that shows a pod. The API server accepts it only from the node that owns it.
 fn object(pod: &Pod, node: &Node) -> Result<Value, serde_json::Error> {
-    let mut object = serde_json::to_value(pod)?;
+    let mut object = json_tree::to_value(pod)?;
     object["metadata"]["annotations"][spec::MIRROR] = json!(spec::uid(pod));
     object["metadata"]["ownerReferences"] = json!([{
         "apiVersion": "v1",
@@ -178,7 +178,7 @@ mod tests {
             let (name, uid) = word.trim_end_matches('!').split_once(':').expect("a pair");
             let annotations = json!({ spec::MIRROR: uid });
             let metadata = json!({"name": name, "namespace": "x", "uid": uid, "annotations": annotations});
-            let pod: Pod = serde_json::from_value(json!({ "metadata": metadata })).expect("a pod");
+            let pod: Pod = json_tree::from_value(json!({ "metadata": metadata })).expect("a pod");
             (pod, word.ends_with('!'))
         };
         let shown =

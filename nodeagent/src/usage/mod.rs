@@ -26,8 +26,8 @@ fn whole(value: u64) -> f64 {
 pub mod fixture {
     use std::sync::Arc;
 
+    use json_tree::json;
     use k8s_openapi::api::core::v1::Pod;
-    use serde_json::json;
 
     use crate::Options;
     use crate::cgroups::{Cgroups, Driver};
@@ -88,7 +88,7 @@ pub mod fixture {
         };
         let sandbox = Sandbox { id: "s".into(), attempt: 0, ready: true, created: time, ips: Vec::new() };
         let containers = vec![container("a", State::Running), container("b", State::Exited)];
-        let pod = serde_json::from_value(pod).expect("a pod");
+        let pod = json_tree::from_value(pod).expect("a pod");
         (Arc::new(pod), Arc::new(Observed { sandboxes: vec![sandbox], containers }))
     }
 }

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::time::Instant;
 
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Volume;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use serde_json::{Value, json};
 
 use super::cgroup::{Memory, Pressure};
 use super::disk::{FileSystem, Size, Sizes, file_system};
@@ -333,7 +333,7 @@ mod tests {
             {"name": "image", "image": {"reference": "box:1"}},
             {"name": "host", "hostPath": {"path": folder.path()}},
         ]);
-        let volumes: Vec<Volume> = serde_json::from_value(volumes).expect("volumes");
+        let volumes: Vec<Volume> = json_tree::from_value(volumes).expect("volumes");
         let mut options = Options::new("node-a", std::net::IpAddr::from([10, 0, 0, 1]));
         options.pods_dir = folder.path().to_owned();
         for volume in &volumes {

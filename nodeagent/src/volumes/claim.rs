@@ -15,11 +15,11 @@ use api_objects::directories;
 use api_objects::node_affinity::{NodeIdentity, NodeSelectorTerm};
 use api_objects::tree::{list_at, str_at, strings_at};
 use futures::future::BoxFuture;
+use json_tree::Value;
 use k8s_openapi::api::core::v1::{
     HostPathVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume as Spec,
 };
 use serde::Deserialize as _;
-use serde_json::Value;
 
 use super::{
     Request, Volume, VolumeError, csi, disk, empty_dir, expansion, flex, holders, host_path, labels, mounts,
@@ -302,7 +302,7 @@ async fn check_node(request: &Request<'_>, volume: &Value) -> Result<(), VolumeE
 
 /// Applies the shared matcher to a term and a node in JSON. A term that cannot be read selects no node.
 fn selects(term: &Value, node: &Value) -> bool {
-    let labels = serde_json::from_value(node["metadata"]["labels"].clone()).unwrap_or_default();
+    let labels = json_tree::from_value(node["metadata"]["labels"].clone()).unwrap_or_default();
     let node = NodeIdentity { name: str_at(node, "metadata.name"), labels: &labels };
     NodeSelectorTerm::deserialize(term).is_ok_and(|term| term.matches(node))
 }
@@ -339,7 +339,7 @@ fn mount(from: &Path, path: &Path) -> Result<(), VolumeError> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
     use crate::volumes::testing::{Bench, CLAIMS, objects};
@@ -372,7 +372,7 @@ mod tests {
 
     #[test]
     fn directories_of_the_node_are_supported() {
-        let check = |tree: serde_json::Value, expect: &str| {
+        let check = |tree: json_tree::Value, expect: &str| {
             let result = match source(&tree) {
                 Ok(source) => format!("{} {}", source.path, source.type_.unwrap()),
                 Err(error) => error.to_string(),

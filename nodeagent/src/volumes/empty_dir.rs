@@ -109,19 +109,19 @@ fn allow_all(path: &Path) -> Result<(), VolumeError> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use json_tree::{Value, json};
 
     use super::*;
 
     fn pod(resources: Value) -> Pod {
-        serde_json::from_value(json!({"spec": {"containers": [{"name": "a", "resources": resources}]}}))
+        json_tree::from_value(json!({"spec": {"containers": [{"name": "a", "resources": resources}]}}))
             .expect("a pod")
     }
 
     #[test]
     fn a_volume_in_memory_has_the_least_of_three_sizes() {
         let size = |own: Option<&str>, limits: Value| {
-            let source = serde_json::from_value(json!({"sizeLimit": own})).expect("a source");
+            let source = json_tree::from_value(json!({"sizeLimit": own})).expect("a source");
             memory_size(&source, &pod(json!({"limits": limits})), 8192)
         };
         assert_eq!(size(None, json!({})), Some(8192));

@@ -5,9 +5,9 @@
 use ::runtime::{PatchKind, Resource, failure};
 use api_objects::directories::annotation;
 use api_objects::tree::{list_at, str_at, strings_at};
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use serde_json::{Value, json};
 use values::quantity;
 
 use super::{Request, VolumeError, empty_dir};

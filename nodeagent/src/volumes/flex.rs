@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use api_objects::tree::{entries_at, str_at};
 use base64::Engine as _;
 use futures::future::BoxFuture;
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Volume as Spec;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::{Request, Volume, VolumeError, empty_dir, labels, mounts, ownership, program};
 use crate::pod::spec;

@@ -5,9 +5,9 @@
 
 use ::runtime::Resource;
 use api_objects::tree::{str_at, strings_at};
+use json_tree::Value;
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::{Request, VolumeError, disk};
 use crate::pod::spec;

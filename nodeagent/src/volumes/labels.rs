@@ -59,8 +59,8 @@ mod tests {
     fn a_claim_is_not_relabelled_until_its_volume_is_known() {
         let pod_dir = tempfile::tempdir().expect("a directory");
         let volume = |kind: &str| -> Spec {
-            let source = serde_json::json!({"driver": "d", "claimName": "c", "path": "/", "server": "s"});
-            serde_json::from_value(serde_json::json!({"name": kind, kind: source})).expect("a volume")
+            let source = json_tree::json!({"driver": "d", "claimName": "c", "path": "/", "server": "s"});
+            json_tree::from_value(json_tree::json!({"name": kind, kind: source})).expect("a volume")
         };
         let kinds = ["csi", "fc", "hostPath", "nfs", "image", "persistentVolumeClaim"];
         let permitted = || kinds.map(|kind| is_permitted(pod_dir.path(), &volume(kind)));

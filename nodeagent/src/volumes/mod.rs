@@ -285,7 +285,7 @@ pub fn remove(pod_dir: &Path) -> Result<(), VolumeError> {
 async fn referenced_secret(
     shared: &Shared,
     pod: &Pod,
-    reference: &serde_json::Value,
+    reference: &json_tree::Value,
 ) -> Result<Option<Secret>, SecretRefError> {
     let Some(name) = reference["name"].as_str() else { return Ok(None) };
     let namespace = reference["namespace"].as_str().unwrap_or(spec::namespace(pod));
@@ -352,7 +352,7 @@ async fn set_up_one(
 
 /// Names the first source of the volume that is set.
 fn unsupported(volume: &Spec) -> VolumeError {
-    let tree = serde_json::to_value(volume).unwrap_or_default();
+    let tree = json_tree::to_value(volume).unwrap_or_default();
     let kind = tree.as_object().and_then(|map| map.keys().find(|key| *key != "name").cloned());
     VolumeError::UnsupportedType { kind: kind.unwrap_or_else(|| "unknown".into()) }
 }
@@ -368,12 +368,12 @@ pub fn unmount_below(dir: &Path) -> Result<(), VolumeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
-    fn volume(source: serde_json::Value) -> Spec {
+    fn volume(source: json_tree::Value) -> Spec {
         let mut tree = json!({"name": "v"});
         tree.as_object_mut().expect("a map").extend(source.as_object().expect("a map").clone());
-        serde_json::from_value(tree).expect("a volume")
+        json_tree::from_value(tree).expect("a volume")
     }
 
     /// Every type is found by its source and by no other one.

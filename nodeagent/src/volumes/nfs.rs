@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use api_objects::tree::str_at;
 use futures::future::BoxFuture;
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Volume as Spec;
-use serde_json::{Value, json};
 
 use super::{Request, Volume, VolumeError, empty_dir, mounts};
 

@@ -189,9 +189,9 @@ mod tests {
         std::fs::write(&file, "").expect("written");
         for (policy, expected) in [("OnRootMismatch", 0o660), ("OnRootMismatch", 0o600), ("Always", 0o660)] {
             std::fs::set_permissions(&file, Permissions::from_mode(0o600)).expect("changed");
-            let context = serde_json::json!({"fsGroup": rustix::process::getegid().as_raw(), "fsGroupChangePolicy": policy});
-            let pod = serde_json::json!({"spec": {"containers": [], "securityContext": context}});
-            apply_policy(folder.path(), &serde_json::from_value(pod).expect("a pod"), Arc::default())
+            let context = json_tree::json!({"fsGroup": rustix::process::getegid().as_raw(), "fsGroupChangePolicy": policy});
+            let pod = json_tree::json!({"spec": {"containers": [], "securityContext": context}});
+            apply_policy(folder.path(), &json_tree::from_value(pod).expect("a pod"), Arc::default())
                 .await
                 .expect("changed");
             assert_eq!(file.metadata().expect("exists").mode() & 0o7777, expected, "{policy}");

@@ -98,7 +98,7 @@ fn common_user(pod: &Pod) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 
@@ -113,7 +113,7 @@ mod tests {
         ] {
             let containers = json!([{"name": "a"}, {"name": "b", "securityContext": own}]);
             let pod = json!({"spec": {"securityContext": shared, "containers": containers}});
-            let file = token_file(&serde_json::from_value(pod).expect("a pod"), String::new(), 0o644);
+            let file = token_file(&json_tree::from_value(pod).expect("a pod"), String::new(), 0o644);
             assert_eq!((file.mode, file.owner), expected, "{shared} {own}");
         }
     }

@@ -17,8 +17,8 @@ use ::runtime::{Event, PatchKind, Resource, Source, Watch, failure};
 use api_objects::directories::{self as rules, KEPT, ROOT, SETTING, UNUSED};
 use api_objects::tree::str_at;
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
-use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use self::directories::{DeletedVolume, VolumeRoot};

@@ -6,8 +6,8 @@ mod api;
 
 use std::sync::Arc;
 
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Pod;
-use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::{Context, Scope};
@@ -72,7 +72,7 @@ impl Bench {
     async fn run(&self, objects: &Value, scope: Option<Scope>) -> Result<(), String> {
         self.api.put(CLAIMS, objects["claim"].clone());
         self.api.put("/api/v1/persistentvolumes", objects["volume"].clone());
-        let pod: Pod = serde_json::from_value(objects["pod"].clone()).expect("a pod");
+        let pod: Pod = json_tree::from_value(objects["pod"].clone()).expect("a pod");
         let context = Context {
             shared: &self.shared,
             pod_dir: &self.shared.options.pod_dir(crate::pod::spec::uid(&pod)),

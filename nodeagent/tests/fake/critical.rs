@@ -1,6 +1,6 @@
 //! The node ends other pods for a critical one.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{Bench, PODS, is_ready, pod, single_threaded};
 

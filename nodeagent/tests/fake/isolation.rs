@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{Bench, PODS, is_ready, pod, single_threaded};
 

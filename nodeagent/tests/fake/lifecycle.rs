@@ -2,8 +2,8 @@
 
 use std::cell::RefCell;
 
+use json_tree::{Value, json};
 use nodeagent::runtime::Runtime as _;
-use serde_json::{Value, json};
 
 use super::healing::until;
 use super::{Bench, PODS, is_ready, pod, single_threaded};
@@ -177,7 +177,7 @@ fn a_full_disk_costs_unused_images_first_and_then_one_pod() {
         bench.runtime.pull("unused:1".into(), None).await.expect("pulled");
         let mut options = bench.options();
         let settings = json!({"evictionHard": {"nodefs.available": "1Ei"}, "imageMinimumGCAge": "0s"});
-        options.kubelet = serde_json::from_value(settings).expect("settings");
+        options.kubelet = json_tree::from_value(settings).expect("settings");
         let agent = bench.start_with(options);
         bench.until("low", "it is evicted", |pod| pod["status"]["reason"] == "Evicted").await;
         assert!(bench.runtime.dump().ends_with("low#0 exited(143), high#0 running"));

@@ -26,9 +26,9 @@ use std::time::{Duration, Instant};
 
 use api::Api;
 use base64::Engine as _;
+use json_tree::{Value, json};
 use nodeagent::runtime::fake::Fake;
 use nodeagent::{Options, RunError, ServerTls};
-use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 

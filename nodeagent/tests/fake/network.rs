@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use serde_json::json;
+use json_tree::json;
 
 use super::{Bench, PODS, is_ready, pod, single_threaded};
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::{Bench, PODS, is_ready, pod, single_threaded};

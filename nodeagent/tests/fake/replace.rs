@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use json_tree::json;
 
 use super::{Bench, PODS, is_ready, pod, single_threaded};
 
@@ -23,7 +23,7 @@ fn a_pod_without_probes_stays_ready_while_its_image_changes() {
         let during = bench.until("web", "the pod exists", |_| true).await;
         assert!(is_ready(&during), "{during:#}");
         bench.runtime.hold_starts(false);
-        let restarted = |pod: &serde_json::Value| pod["status"]["containerStatuses"][0]["restartCount"] == 1;
+        let restarted = |pod: &json_tree::Value| pod["status"]["containerStatuses"][0]["restartCount"] == 1;
         assert!(is_ready(&bench.until("web", "the new container is reported", restarted).await));
         agent.stop().await;
     });

@@ -128,7 +128,7 @@ fn monitoring_reads_the_usage_of_the_node() {
                 body.split_once(" | ").expect("headers").1.to_owned()
             }
         };
-        let json = |text: String| serde_json::from_str::<serde_json::Value>(&text).expect("JSON");
+        let json = |text: String| serde_json::from_str::<json_tree::Value>(&text).expect("JSON");
         let summary = json(get("/stats/summary").await);
         assert_eq!(summary["node"]["nodeName"], "node-a");
         assert!(summary["node"]["memory"]["workingSetBytes"].as_u64() > Some(0), "{summary}");

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{Agent, Bench, PODS, is_ready, single_threaded};
 

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::Path;
 
-use serde_json::json;
+use json_tree::json;
 
 const APPLETS: [&str; 14] = [
     "sh", "sleep", "cat", "echo", "httpd", "wget", "ls", "mkdir", "id", "env", "head", "true", "false",

@@ -5,10 +5,10 @@ use std::process::Command;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use json_tree::{Value, json};
 use nodeagent::runtime::Runtime as _;
 use nodeagent::runtime::cri::Cri;
 use nodeagent::{ImageFiles, Kubelet};
-use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::image;

@@ -11,7 +11,7 @@ use http::{Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use serde_json::json;
+use json_tree::json;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 

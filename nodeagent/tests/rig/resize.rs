@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::api::Api;
 use crate::story::{PODS, condition, eventually, exec};

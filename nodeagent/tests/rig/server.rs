@@ -104,7 +104,7 @@ async fn exec(client: &Client<'_>) {
     };
     let answers = client.talk(&run("cat /settings/color"), "v5.channel.k8s.io", &[]).await;
     assert_eq!(channel(&answers, 1), "blue");
-    let status: serde_json::Value = serde_json::from_str(&channel(&answers, 3)).expect("a status");
+    let status: json_tree::Value = serde_json::from_str(&channel(&answers, 3)).expect("a status");
     assert_eq!(status["status"], "Success");
     // `cat` exits when its input is closed.
     let path = format!("{}&input=1", run("cat"));
@@ -112,7 +112,7 @@ async fn exec(client: &Client<'_>) {
     assert_eq!(channel(&answers, 1), "hello world");
     let answers = client.talk(&run("sh -c echo%20no%20%3e%262%3bexit%207"), "v4.channel.k8s.io", &[]).await;
     assert_eq!(channel(&answers, 2), "no\n");
-    let status: serde_json::Value = serde_json::from_str(&channel(&answers, 3)).expect("a status");
+    let status: json_tree::Value = serde_json::from_str(&channel(&answers, 3)).expect("a status");
     assert_eq!(status["reason"], "NonZeroExitCode");
     assert_eq!(status["details"]["causes"][0]["message"], "7");
 }

@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use json_tree::{Value, json};
 use nodeagent::Options;
-use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::Api;

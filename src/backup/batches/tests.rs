@@ -1,7 +1,7 @@
 //! The division of a restore, with objects of some MiB.
 
+use json_tree::{Value, json};
 use raft_store::{Options, Seams, View};
-use serde_json::{Value, json};
 
 use super::*;
 

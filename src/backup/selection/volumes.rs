@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use api_objects::directories::{self, Data, HOSTNAME, PROVISIONED_BY, ROOT, USED};
+use json_tree::Value;
 use raft_store::{Entry, Key, Operation, Precondition, View};
-use serde_json::Value;
 
 use super::{Effect, Plan, States, refused, shown};
 use crate::failure::Failure;

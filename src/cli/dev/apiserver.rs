@@ -333,7 +333,7 @@ impl Flags {
 /// The settings of a new cluster with this range of Services.
 fn wanted(range: &str) -> Result<ClusterFlags, Failure> {
     let first = range.split(',').next().unwrap_or_default();
-    serde_json::from_value(serde_json::json!({"service-cidr": first}))
+    json_tree::from_value(json_tree::json!({"service-cidr": first}))
         .map_err(|error| Failure::new(Code::Usage, format!("cannot use the range {range}")).why(error))
 }
 

@@ -340,7 +340,7 @@ fn authentication(shared: &SharedFlags<'_>, access: &Access) -> Result<BTreeMap<
             ("uid-headers", &headers.uid_headers),
             ("username-headers", &headers.username_headers),
         ] {
-            data.insert(format!("requestheader-{name}"), serde_json::json!(values).to_string());
+            data.insert(format!("requestheader-{name}"), json_tree::json!(values).to_string());
         }
     }
     Ok(data)

@@ -1,9 +1,9 @@
 //! `kontiki upgrade plan`: collects the facts with requests that every version of a server answers, and prints the plan.
 
 use apiserver::Support;
+use json_tree::{Value, json};
 use netproxy::views::{items, text};
 use serde::Deserialize as _;
-use serde_json::{Value, json};
 
 use crate::backup::request::{Report, Request};
 use crate::cli::api::Api;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::ConfigMap;
 use runtime::{Client, PatchKind, Resource, failure};
-use serde_json::{Value, json};
 
 use crate::compose::joining::{AUTHORITY, CONFIG_MAP};
 use crate::keys::signing::LINKS;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use apiserver::signing::HOST_KEY;
 use futures::StreamExt as _;
+use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Node};
 use runtime::{PatchKind, Resource, failure};
-use serde_json::{Value, json};
 
 /// The number of nodes that are called at the same time.
 const CALLS_MAX: usize = 16;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use access::pki::{IssuedCertificate, certificates, is_endorsed, is_signed_by, subject_name, trusting};
 use jiff::Timestamp;
+use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Node};
 use runtime::{Client, Event, PatchKind, Resource, Source, Watch};
-use serde_json::json;
 use tokio::sync::watch;
 
 use super::certificates::{Certificate, Purpose};

@@ -11,9 +11,9 @@ use access::pki::{CertificateRequest, IssuedCertificate, RequestKey, is_rotated}
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use k8s::k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use runtime::Resource;
-use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::private_file::write_private;

@@ -10,10 +10,10 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use k8s::k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s::k8s_openapi::api::core::v1::Secret;
 use runtime::{Client, DeleteOptions, Metadata, Resource, failure};
-use serde_json::{Value, json};
 
 use super::{SECRET_PREFIX, answered};
 

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use apiserver::signing::{SERVERS, ServerNames};
+use json_tree::{Map, Value, json};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Endpoints};
 use raft_store::Store;
 use runtime::{Client, Event, PatchKind, Resource, Source, Watch, failure};
-use serde_json::{Map, Value, json};
 
 const NAMESPACE: &str = "kube-system";
 /// Pause after a write has failed.
@@ -79,22 +79,18 @@ fn changes(
     stored: Option<&BTreeMap<String, String>>,
     (id, names): &(String, String),
     members: Option<Vec<String>>,
-) -> Map<String, Value> {
+) -> Map {
     let is_removed =
         |other: &&String| *other != id && members.as_ref().is_some_and(|all| !all.contains(other));
     let removed = stored.into_iter().flat_map(BTreeMap::keys).filter(is_removed);
-    let mut changes: Map<String, Value> = removed.map(|other| (other.clone(), Value::Null)).collect();
+    let mut changes: Map = removed.map(|other| (other.clone(), Value::Null)).collect();
     if stored.and_then(|stored| stored.get(id)) != Some(names) {
         changes.insert(id.clone(), json!(names));
     }
     changes
 }
 
-async fn write(
-    client: &Client,
-    stored: Option<&ConfigMap>,
-    data: Map<String, Value>,
-) -> Result<(), kube::Error> {
+async fn write(client: &Client, stored: Option<&ConfigMap>, data: Map) -> Result<(), kube::Error> {
     let resource = Resource::of::<ConfigMap>();
     let written = match stored {
         _ if data.is_empty() => return Ok(()),

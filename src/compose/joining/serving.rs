@@ -103,7 +103,7 @@ fn lists(node: &Node, name: &Name) -> bool {
 mod tests {
     use super::*;
     use access::pki::serving_names;
-    use serde_json::{Value, json};
+    use json_tree::{Value, json};
 
     /// The nodes from the oldest to the newest, each with the addresses in its status.
     const NODES: [&str; 7] = [
@@ -126,7 +126,7 @@ mod tests {
                 .map(|address| json!({"type": "InternalIP", "address": address}))
                 .collect();
             let metadata = json!({"name": name, "creationTimestamp": format!("2026-01-01T00:00:0{second}Z")});
-            serde_json::from_value(json!({"metadata": metadata, "status": {"addresses": addresses}}))
+            json_tree::from_value(json!({"metadata": metadata, "status": {"addresses": addresses}}))
                 .expect("a node")
         };
         let nodes: Vec<Node> = NODES.into_iter().enumerate().map(node).collect();

@@ -10,9 +10,9 @@ use access::pki::{AgentToken, JoinToken};
 use access::text_file::{self, TextFileError};
 use apiserver::signing::SERVERS;
 use http::Method;
+use json_tree::Value;
 use raft_store::Store;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::contacts::{Contacts, LastContact};
 use super::token_client::TokenClient;
@@ -394,10 +394,10 @@ mod tests {
         for (reachable, leads) in
             [([true, true, false], true), ([false, true, true], false), ([true, false, false], false)]
         {
-            let member = |(role, reachable)| serde_json::json!({"id": "", "address": "", "role": role, "reachable": reachable});
+            let member = |(role, reachable)| json_tree::json!({"id": "", "address": "", "role": role, "reachable": reachable});
             let members: Value =
                 ["leader", "voter", "voter"].into_iter().zip(reachable).map(member).collect();
-            let membership = Membership { members: serde_json::from_value(members).expect("valid") };
+            let membership = Membership { members: json_tree::from_value(members).expect("valid") };
             assert_eq!(
                 membership.without_former_leader().members[0].role == Role::Leader,
                 leads,

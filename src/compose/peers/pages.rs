@@ -107,7 +107,7 @@ impl Pages {
             Page::TokenDraft => {
                 let join = std::fs::read_to_string(self.dir.join(server_token::FILE)).unwrap_or_default();
                 match JoinToken::parse(&join) {
-                    Some(join) => (200, serde_json::json!(members::Members::draft_of(&join)).to_string()),
+                    Some(join) => (200, json_tree::json!(members::Members::draft_of(&join)).to_string()),
                     None => (503, "cannot read the file join-token\n".to_owned()),
                 }
             }

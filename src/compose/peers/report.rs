@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use serde_json::Value;
+use json_tree::Value;
 use values::metrics::{Text, label};
 
 use super::contacts::Contacts;

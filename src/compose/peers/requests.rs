@@ -22,7 +22,7 @@ pub(super) async fn backups(query: &str, backups: Backups, dir: PathBuf) -> (u16
     let answered = tokio::task::spawn_blocking(move || request?.answer(&backups, &dir)).await;
     (
         200,
-        serde_json::json!(answered.step("the request was interrupted").and_then(|answer| answer)).to_string(),
+        json_tree::json!(answered.step("the request was interrupted").and_then(|answer| answer)).to_string(),
     )
 }
 
@@ -32,7 +32,7 @@ pub(super) async fn keys(query: &str, keys: mpsc::Sender<rotation::PendingReques
         keys.send((decode(query)?, sender)).await.step("the server is stopping")?;
         answer.await.step("the request was interrupted")?
     };
-    (200, serde_json::json!(answering.await).to_string())
+    (200, json_tree::json!(answering.await).to_string())
 }
 
 fn decode<T: DeserializeOwned>(query: &str) -> Result<T, Failure> {

@@ -10,10 +10,10 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
+use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::ServiceAccount;
 use kube::client::Body;
 use runtime::{Resource, failure};
-use serde_json::json;
 use tokio::time::Instant;
 use tower::BoxError;
 

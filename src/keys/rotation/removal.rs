@@ -13,10 +13,10 @@ use access::seal::{AssociatedData, Keyring, SystemRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use raft_store::{Interest, Key, MemberId, Store, View};
 use runtime::{Client, PatchKind};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{CHANGING, CONFIG_MAPS, Keys, LOOK_PAUSE, NAMESPACE, Offer, RETRY, carrier};

@@ -4,9 +4,9 @@
 use access::pki::Succession;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use runtime::{Client, PatchKind, Resource, failure};
-use serde_json::{Value, json};
 
 /// The entry of the ConfigMap for worker nodes in which each authority signs its successor.
 pub const LINKS: &str = "links.crt";

@@ -18,12 +18,12 @@ use access::sightings::{Sighting, TimedSighting};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::ConfigMap;
 use raft_store::MemberId;
 use runtime::{Client, PatchKind, Resource, failure};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::{State, Subject};
 use crate::failure::{Code, Failure};

@@ -6,9 +6,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
+use json_tree::Value;
 use kinds::Resource;
 use schema::Schema;
-use serde_json::Value;
 
 /// The name of the file with objects that the others need.
 const SETUP: &str = "setup";

@@ -1,6 +1,6 @@
 //! Requests: one change of an object, sent with one operation.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::bases::{Base, Target};
 use crate::mutation::{self, Mutation};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::answer::Answer;
 use crate::record::Accepted;

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use json_tree::{Value, json};
 use schema::{Child, Field, Schema, Shape};
-use serde_json::{Value, json};
 
 use crate::place::{Place, Step};
 

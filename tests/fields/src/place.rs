@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde_json::Value;
+use json_tree::Value;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
@@ -74,7 +74,7 @@ impl Place {
     pub fn merge_patch(&self, value: Option<&Value>) -> Value {
         let value = value.cloned().unwrap_or(Value::Null);
         self.0.iter().rev().fold(value, |inner, step| match step {
-            Step::Field(name) | Step::Entry(name) => serde_json::json!({ name: inner }),
+            Step::Field(name) | Step::Entry(name) => json_tree::json!({ name: inner }),
             Step::Item(_) => inner,
         })
     }
@@ -96,7 +96,7 @@ impl fmt::Display for Place {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
-use serde_json::Value;
+use json_tree::Value;
 use tokio::task::JoinSet;
 
 use crate::answer::Answer;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use cel_k8s::{Environment, Schema, Value, Variables};
-use serde_json::{Value as Tree, json};
+use json_tree::{Value as Tree, json};
 
 /// Cost limit of an evaluation. It is low so that no input takes long.
 const COST_MAX: u64 = 20_000;

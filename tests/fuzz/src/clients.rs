@@ -126,7 +126,7 @@ pub fn certificate(data: &[u8]) {
 pub fn certificate_request(data: &[u8]) {
     use base64::Engine as _;
     let request = base64::engine::general_purpose::STANDARD.encode(data);
-    let csr = serde_json::json!({"spec": {
+    let csr = json_tree::json!({"spec": {
         "request": request, "signerName": "kubernetes.io/kubelet-serving", "usages": ["server auth"],
     }});
     if let Ok(read) = apiserver::signing::read(&csr) {

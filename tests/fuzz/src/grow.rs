@@ -1,8 +1,8 @@
 //! Objects that are generated from a schema: the bytes choose fields and values, so that changed bytes give another
 //! object instead of a text that cannot be parsed.
 
+use json_tree::json;
 use schema::{ListKind, Schema, Shape, Tree};
-use serde_json::json;
 
 use crate::document::{Kind, cut};
 use crate::mutate::Numbers;

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ingress::Offline;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::growth;
 use crate::mutate::Numbers;

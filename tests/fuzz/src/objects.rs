@@ -1,10 +1,10 @@
 //! Bodies in JSON, YAML and protobuf for every served kind, with defaults and validation.
 
+use json_tree::json;
 use schema::decode::{self, Syntax};
 use schema::protobuf::{self, Encoder};
 use schema::quantity::Quantity;
 use schema::{Tree, default, time};
-use serde_json::json;
 
 use crate::document::{Kind, two};
 

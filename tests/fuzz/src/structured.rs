@@ -1,10 +1,10 @@
 //! Changes that keep an input well formed: a tree is decoded, one value is generated anew from the schema, and the tree
 //! is encoded again. Random changes of bytes rarely pass the parser; these reach the code after it.
 
+use json_tree::json;
 use schema::decode;
 use schema::protobuf::{self, MAGIC};
 use schema::{Object, Schema, Shape, Tree};
-use serde_json::json;
 
 use crate::document::{Kind, cut};
 use crate::grow;
@@ -97,7 +97,13 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
                 }
                 _ if !known.is_empty() => {
                     let field = known[numbers.below(known.len())];
-                    change(&mut object[&*field.name], &field.child, is_patch, depth + 1, numbers);
+                    change(
+                        object.get_mut(&field.name).expect("a field of the object"),
+                        &field.child,
+                        is_patch,
+                        depth + 1,
+                        numbers,
+                    );
                 }
                 _ => {}
             }
@@ -117,7 +123,13 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
             match numbers.below(3) {
                 0 => drop(object.remove(&key)),
                 1 => drop(object.insert(grow::key(numbers).to_owned(), grown(&map.value, numbers))),
-                _ => change(&mut object[&key], &map.value, is_patch, depth + 1, numbers),
+                _ => change(
+                    object.get_mut(&key).expect("a key of the map"),
+                    &map.value,
+                    is_patch,
+                    depth + 1,
+                    numbers,
+                ),
             }
         }
         (Shape::Either { object, .. }, Tree::Object(_)) => {

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use fuzz::chain::chain;
 use fuzz::mutate::{Numbers, mutate};
+use json_tree::json;
 use kinds::Strategy;
 use rustix::time::{ClockId, clock_gettime};
 use schema::{Child, Schema, Shape, Tree, protobuf};
-use serde_json::json;
 
 /// Number of bytes in a filled field: enough to detect quadratic time, and small enough for every run of the tests.
 const FILL_BYTES: usize = 32 << 10;

@@ -3,10 +3,10 @@
 //! Each input is below the body limit of 3 MiB. None may panic, overflow the stack (a test thread has 2 MiB, like a
 //! worker of the server) or take more than linear time. Only the limit of the test suite bounds the time.
 
+use json_tree::json;
 use schema::decode::{self, Syntax};
 use schema::selectors::{fields, labels};
 use schema::{Schema, patch, protobuf};
-use serde_json::json;
 
 const BODY_BYTES_MAX: usize = 3 << 20;
 
@@ -111,7 +111,7 @@ fn long_lists_meet() {
 fn the_paths_of_a_long_list() {
     let containers: Vec<_> = (0..100_000).map(|name| json!({"name": format!("c{name}")})).collect();
     let paths = schema::fields::of(pod(), &json!({"spec": {"containers": containers}})).to_tree();
-    assert_eq!(paths["f:spec"]["f:containers"].as_object().map(serde_json::Map::len), Some(100_000));
+    assert_eq!(paths["f:spec"]["f:containers"].as_object().map(json_tree::Map::len), Some(100_000));
 }
 
 /// An empty `$setElementOrder` for a list of old and new items. The new items have no position among the old ones. A

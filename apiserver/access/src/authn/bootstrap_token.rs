@@ -95,7 +95,7 @@ fn groups(further: &str) -> Option<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     /// Checks the groups of the token's user. `fields` are `KEY=VALUE …` in the Secret, in addition to the id and the
     /// secret of the token.

@@ -214,7 +214,7 @@ impl AuthenticationConfiguration {
             && !anonymous.conditions.is_empty()
         {
             let paths: Vec<Tree> =
-                anonymous.conditions.iter().map(|one| serde_json::json!({"Path": one.path})).collect();
+                anonymous.conditions.iter().map(|one| json_tree::json!({"Path": one.path})).collect();
             errors.push(format!(
                 "anonymous.conditions: Invalid value: {}: enabled should be set to true when conditions are defined",
                 Tree::from(paths)

@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use http::HeaderMap;
 use jiff::Timestamp;
-use serde_json::json;
+use json_tree::json;
 use values::go;
 
 use crate::Tree;

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use jiff::{SignedDuration, Timestamp};
-use serde_json::json;
+use json_tree::json;
 
 use super::impersonation::{Impersonation, wanted};
 use super::*;

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use json_tree::json;
 use serde::Deserialize;
-use serde_json::json;
 use values::go;
 
 use crate::Tree;

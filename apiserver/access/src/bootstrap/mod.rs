@@ -11,7 +11,7 @@ mod table;
 use std::sync::OnceLock;
 
 use base64::Engine;
-use serde_json::json;
+use json_tree::json;
 
 use crate::Tree;
 use crate::rbac::{GROUP, Rule, aggregated_rules};

@@ -282,7 +282,7 @@ impl Admission<'_> {
             }
             remove(&mut claim["metadata"], "resourceVersion");
             remove(&mut claim["metadata"], "managedFields");
-            if claim["status"].as_object().is_none_or(serde_json::Map::is_empty) {
+            if claim["status"].as_object().is_none_or(json_tree::Map::is_empty) {
                 remove(&mut claim, "status");
             }
             claim

@@ -1,6 +1,6 @@
 //! The permissions of node `n1`, with upstream's messages.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::restriction::{Objects, Operation, Refusal, Write, admit};
 use super::*;

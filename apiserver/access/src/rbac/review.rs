@@ -3,7 +3,7 @@
 //!
 //! Upstream: `pkg/registry/authorization`.
 
-use serde_json::{Map, json};
+use json_tree::{Map, json};
 use values::go;
 
 use super::{Attributes, BindingItem, Decision, Operator, Requirement, Roles, Rule, missing_role};

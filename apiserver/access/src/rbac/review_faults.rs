@@ -137,5 +137,5 @@ fn requirement_faults(path: &str, requirement: &Tree, faults: &mut Vec<Fault>) {
 /// Returns the attributes as upstream's message prints them, with the field names of the internal type.
 fn path_value(path: &Tree) -> Tree {
     let field = |name: &str| path[name].as_str().unwrap_or_default().to_owned();
-    serde_json::json!({"Path": field("path"), "Verb": field("verb")})
+    json_tree::json!({"Path": field("path"), "Verb": field("verb")})
 }

@@ -47,12 +47,12 @@ impl Rule {
 
     /// Reads a rule from a role's list.
     pub fn from_tree(tree: &Tree) -> Option<Rule> {
-        serde_json::from_value(tree.clone()).ok()
+        json_tree::from_value(tree.clone()).ok()
     }
 
     /// Returns the rule in the format of a role's list.
     pub fn to_tree(&self) -> Tree {
-        serde_json::to_value(self).unwrap_or(Tree::Null)
+        json_tree::to_value(self).unwrap_or(Tree::Null)
     }
 
     /// Returns whether the rule allows the request.

@@ -1,6 +1,6 @@
 //! The requests that rules allow, the reasons of decisions, and privilege escalation.
 
-use serde_json::json;
+use json_tree::json;
 
 use super::*;
 use crate::Tree;

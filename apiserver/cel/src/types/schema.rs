@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use serde_json::Value as Tree;
+use json_tree::Value as Tree;
 
 use super::Type;
 
@@ -252,9 +252,9 @@ fn read_object(schema: &Tree, is_resource: bool, name: &str) -> Option<Schema> {
 }
 
 fn resource_properties() -> Tree {
-    let text = serde_json::json!({"type": "string"});
-    let metadata = serde_json::json!({"type": "object", "properties": {"name": text, "generateName": text}});
-    serde_json::json!({"apiVersion": text, "kind": text, "metadata": metadata})
+    let text = json_tree::json!({"type": "string"});
+    let metadata = json_tree::json!({"type": "object", "properties": {"name": text, "generateName": text}});
+    json_tree::json!({"apiVersion": text, "kind": text, "metadata": metadata})
 }
 
 /// Whether a schema declares the fields that every resource has.
@@ -346,7 +346,7 @@ pub fn escape(key: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value as Tree;
+use json_tree::Value as Tree;
 use values::budget::Budget;
 
 use super::{Map, Value, duration_text};
@@ -56,7 +56,7 @@ fn object<'a>(
     budget: &mut Budget,
 ) -> Result<Tree, Error> {
     budget.container(level)?;
-    let mut fields = serde_json::Map::new();
+    let mut fields = json_tree::Map::new();
     for (key, value) in entries {
         let Value::String(key) = &key else {
             return Err(Error::new(format!("map key {key} is of type {}, not string", key.type_name())));

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use serde_json::Value as Tree;
+use json_tree::Value as Tree;
 
 use super::Value;
 use crate::error::Error;

@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use serde_json::Value as Tree;
-
 use super::{Text, Value};
 use crate::error::Error;
 use crate::reading;
 use crate::types::schema::{Object, Schema, Shape};
 
-type Json = serde_json::Map<String, Tree>;
+type Json = json_tree::Map;
 
 /// A map or an object.
 #[derive(Debug, Clone)]

@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{match_resources, params, policy};
 use crate::columns::{self, Column};

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::LazyLock;
 
 use cel_k8s::{Environment, Type};
-use serde_json::Value;
+use json_tree::Value;
 
 use super::expression;
 use crate::field::{self, Error, Errors, Path};

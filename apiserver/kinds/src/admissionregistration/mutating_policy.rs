@@ -3,7 +3,7 @@
 //! Upstream: `pkg/registry/admissionregistration/mutatingadmissionpolicy`.
 
 use cel_k8s::{Environment, Type};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{expression, match_resources, params, policy};
 use crate::columns::{self, Column};

@@ -1,6 +1,6 @@
 //! Parameters of policies: the kind that a policy names, and the objects that a binding selects.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::{self, Errors, Path};
 use crate::names::{dns_1035_label, dns_subdomain, path_segment_rule};

@@ -1,7 +1,7 @@
 //! What ValidatingAdmissionPolicies and MutatingAdmissionPolicies have in common.
 
 use cel_k8s::{Environment, Type};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{expression, match_conditions, match_resources, params};
 use crate::field::{self, Errors, Path};

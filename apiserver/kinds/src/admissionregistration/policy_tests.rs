@@ -1,6 +1,6 @@
 //! Defaults, errors and columns of policies and bindings.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::binding::{MutatingBindings, ValidatingBindings};
 use super::mutating_policy::MutatingPolicies;

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::field::{self, BadValue, Errors, Path};
 use crate::tree::{at, strings_at};

@@ -1,6 +1,6 @@
 //! Defaults and errors of webhook configurations.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::webhook::{MutatingConfigurations, ValidatingConfigurations};
 use crate::{Strategy, Subresource};

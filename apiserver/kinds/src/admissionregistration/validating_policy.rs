@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 
 use cel_k8s::{Environment, Type};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{expression, params, policy};
 use crate::apiextensions::JsonPath;

@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{client_config, match_conditions, policy, rule};
 use crate::columns::{self, Column};

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/registry/customresourcedefinition`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::validate;
 use crate::field::Errors;

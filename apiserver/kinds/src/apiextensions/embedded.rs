@@ -2,8 +2,8 @@
 //!
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/objectmeta`.
 
+use json_tree::Value;
 use schema::structural::Structural;
-use serde_json::Value;
 
 use crate::field::{self, Error, Errors, Path};
 use crate::meta;

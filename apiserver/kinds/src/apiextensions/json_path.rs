@@ -2,7 +2,7 @@
 //!
 //! Upstream: `k8s.io/client-go/util/jsonpath`.
 
-use serde_json::Value;
+use json_tree::Value;
 
 /// A parsed path.
 #[derive(Debug, Clone, PartialEq)]
@@ -201,7 +201,7 @@ impl Operator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn the_first_value_is_found() {

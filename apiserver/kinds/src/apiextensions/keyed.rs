@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
+use json_tree::Value;
 use schema::ListKind;
-use serde_json::Value;
 
 /// The items of an old list by their keys. Only items of lists with the type `map` have keys.
 #[derive(Default)]
@@ -45,7 +45,7 @@ fn identity(keys: &[Box<str>], item: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn items_are_found_by_all_their_keys() {

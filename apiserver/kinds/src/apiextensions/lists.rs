@@ -4,9 +4,9 @@
 
 use std::collections::HashMap;
 
+use json_tree::{Map, Value, json};
 use schema::ListKind;
 use schema::structural::Structural;
-use serde_json::{Map, Value, json};
 
 use crate::field::{self, Errors, Path};
 
@@ -55,7 +55,7 @@ fn keyed(keys: &[Box<str>], items: &[Value], path: &Path) -> Errors {
     }
     let key = |item: &Value| -> Value {
         let present = keys.iter().filter_map(|key| Some((key.to_string(), item.get(&**key)?.clone())));
-        Value::Object(present.collect::<Map<_, _>>())
+        Value::Object(present.collect::<Map>())
     };
     let identities: Vec<Value> = items.iter().map(key).collect();
     let repeated = repeated(identities.iter().map(Value::to_string));

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, LazyLock};
 
+use json_tree::{Value, json};
 use schema::Schema;
 use schema::structural::Structural;
-use serde_json::{Value, json};
 
 use super::json_path::JsonPath;
 use super::rules::Node;

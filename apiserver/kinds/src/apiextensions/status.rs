@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value, json};
+use json_tree::{Map, Value, json};
 
 use super::CLEANUP;
 use super::validate::approval::{Approval, approval, is_protected};
@@ -34,7 +34,7 @@ impl<'a> NamesInUse<'a> {
 
 /// The names that a definition gets, and the last conflict.
 struct Names {
-    accepted: Map<String, Value>,
+    accepted: Map,
     conflict: Option<(&'static str, String)>,
 }
 

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use schema::budget::FINDINGS_MAX;
 use schema::structural::Structural;
-use serde_json::{Value, json};
 
 use super::read::{Definition, Scale, Version};
 use super::value::NOWHERE;

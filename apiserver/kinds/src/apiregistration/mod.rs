@@ -3,7 +3,7 @@
 //! Upstream: `k8s.io/kube-aggregator/pkg/registry/apiservice`, `k8s.io/kube-aggregator/pkg/apis/apiregistration`.
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::columns::{self, Column};
 use crate::field::{self, Errors, Path};

@@ -1,6 +1,6 @@
 //! Numbers of pods that are given as an integer or as a percentage: `maxSurge: 1`, `maxUnavailable: 25%`.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::{self, Error, Errors, Path};
 use crate::meta::NOT_NEGATIVE;

@@ -1,7 +1,7 @@
 //! Validation of `status.collisionCount`, the number of name collisions of a workload, which may only
 //! increase.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::{self, Error, Path};
 use crate::tree::int_at;

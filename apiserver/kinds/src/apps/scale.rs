@@ -1,7 +1,7 @@
 //! The selector of a workload for its `scale` subresource, whose object is built in
 //! [`crate::autoscaling::scale`].
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::columns::label_selector;
 use crate::tree::at;

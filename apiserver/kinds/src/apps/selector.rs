@@ -1,7 +1,7 @@
 //! The selector of a workload, which is required, must not be empty and must match the template's labels.
 
+use json_tree::Value;
 use schema::selectors::labels::Selector;
-use serde_json::Value;
 
 use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::selector::{Leniency, validate_label_selector};
@@ -23,7 +23,7 @@ pub(crate) fn validate(spec: &Value, path: &Path) -> Errors {
 }
 
 fn is_empty(selector: &Value) -> bool {
-    map_at(selector, "matchLabels").is_none_or(serde_json::Map::is_empty)
+    map_at(selector, "matchLabels").is_none_or(json_tree::Map::is_empty)
         && list_at(selector, "matchExpressions").is_empty()
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn immutable(new: &Value, old: &Value) -> Option<Error> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

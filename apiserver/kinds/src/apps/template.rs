@@ -1,6 +1,6 @@
 //! The pod template of a workload: defaults, validation and warnings that all workloads share.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::selector;
 use crate::core::pod::validate::{self, Options};

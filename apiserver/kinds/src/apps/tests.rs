@@ -1,6 +1,6 @@
 //! Defaults, validation errors and generations of Deployments, and the selector in a Scale.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::scale;
 use crate::Strategy;

@@ -3,7 +3,7 @@
 //!
 //! Upstream: `pkg/registry/authentication`.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::Errors;
 use crate::tree::str_at;

@@ -3,7 +3,7 @@
 //!
 //! Upstream: `pkg/registry/authorization`, `pkg/apis/authorization/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::selector::{Leniency, validate_field_requirement, validate_label_requirement};

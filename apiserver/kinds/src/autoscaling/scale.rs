@@ -1,6 +1,6 @@
 //! The `scale` subresource: the replicas of an object in a form that is the same for every kind.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::columns::{self, Column};
 use crate::field::{self, Errors, Path};
@@ -33,7 +33,7 @@ pub fn of(parent: &Value, selector: &str) -> Value {
 /// Returns the scale of an object: its identity, the wanted and the present number of replicas at these paths, and its
 /// selector.
 pub fn of_fields(parent: &Value, wanted: &str, present: &str, selector: &str) -> Value {
-    let mut metadata = serde_json::Map::new();
+    let mut metadata = json_tree::Map::new();
     for name in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
         if let Some(value) = at(parent, &format!("metadata.{name}")) {
             metadata.insert(name.to_owned(), value.clone());

@@ -5,7 +5,7 @@
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use json_tree::{Map, Value, json};
 
 use super::status::has_condition;
 use super::{spec, status, update};
@@ -217,8 +217,7 @@ fn generated_errors(obj: &Value, waivers: &spec::Waivers) -> Errors {
     for (label, value) in &expected {
         errors.extend(label_error(obj, label, value));
     }
-    let labels: Map<String, Value> =
-        expected.iter().map(|(label, value)| ((*label).to_owned(), json!(value))).collect();
+    let labels: Map = expected.iter().map(|(label, value)| ((*label).to_owned(), json!(value))).collect();
     let selector = schema::selectors::labels::Selector::from_tree(at(obj, "spec.selector"));
     if selector.is_ok_and(|selector| !selector.matches(|key| labels.get(key)?.as_str())) {
         let value = crate::apps::selector::printed(at(obj, "spec.selector"));

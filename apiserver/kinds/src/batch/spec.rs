@@ -1,6 +1,6 @@
 //! Validation and defaults of a Job's spec, in a Job and in the template of a CronJob.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::policies;
 use crate::apps::{selector, template};

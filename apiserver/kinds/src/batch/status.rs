@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use serde_json::Value;
+use json_tree::Value;
 
 use super::indexes;
 use crate::core::pod::internal;

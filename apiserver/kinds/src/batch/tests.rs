@@ -1,6 +1,6 @@
 //! Jobs and CronJobs: defaults, validation of updates, and table cells.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::tree::{at, set};
 use crate::{Strategy, Subresource};

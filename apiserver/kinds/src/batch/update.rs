@@ -1,6 +1,6 @@
 //! Validation of updates of a Job's spec.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::status::has_condition;
 use crate::core::pod::internal;

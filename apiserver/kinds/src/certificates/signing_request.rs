@@ -6,7 +6,7 @@
 
 use std::collections::HashSet;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{request, signer_name, signers};
 use crate::columns::{self, Column};

@@ -2,8 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use json_tree::{Value, json};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
-use serde_json::{Value, json};
 
 use super::{request, signers};
 use crate::{Strategy, Subresource, field, write};

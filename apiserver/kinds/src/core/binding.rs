@@ -1,6 +1,6 @@
 //! Bindings, a subresource of pods that assigns a pod to a node.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::{self, Errors, Path};
 use crate::tree::str_at;

@@ -1,6 +1,6 @@
 //! Fields that volumes and claims share: access modes, storage class, size.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::{self, Errors, Path};
 use crate::meta::annotation;

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/core/configmap`, `pkg/apis/core/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::secret::{DATA_BYTES_MAX, decoded_len, validate_frozen};
 use crate::columns::{self, Column};
@@ -57,7 +57,7 @@ impl Strategy for ConfigMaps {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let entries =
-            ["data", "binaryData"].iter().map(|name| map_at(obj, name).map_or(0, serde_json::Map::len));
+            ["data", "binaryData"].iter().map(|name| map_at(obj, name).map_or(0, json_tree::Map::len));
         vec![columns::name(obj), json!(entries.sum::<usize>()), columns::age(obj, now)]
     }
 }

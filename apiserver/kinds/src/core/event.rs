@@ -4,7 +4,7 @@
 //!
 //! Upstream: `pkg/registry/core/event`, `pkg/apis/core/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::columns::{Column, since};
 use crate::field::{self, BadValue, Error, Errors, Path};

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use api_objects::pod_resources::quantities::{Resources, resources_at};
-use serde_json::{Map, Value};
+use json_tree::{Map, Value};
 
 use super::pod::defaults::round_quantities;
 use super::pod::resource_names::may_overcommit;
@@ -76,7 +76,7 @@ impl Strategy for LimitRanges {
 fn default_container(item: &mut Value) {
     let entries = |item: &Value, name: &str| map_at(item, name).cloned().unwrap_or_default();
     for (name, source) in [("default", "max"), ("defaultRequest", "default"), ("defaultRequest", "min")] {
-        let mut filled: Map<String, Value> = entries(item, name);
+        let mut filled: Map = entries(item, name);
         for (resource, amount) in entries(item, source) {
             filled.entry(resource).or_insert(amount);
         }
@@ -210,7 +210,7 @@ fn overcommit_error(item: &Item, resource: &str, path: &Path) -> Option<Error> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

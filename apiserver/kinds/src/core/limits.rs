@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use api_objects::pod_resources::quantities::{Resources, aggregate, resources_at};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::quantity::Quantity;
 use crate::tree::{at, list_at, list_at_mut, map_at, set, str_at};
@@ -52,7 +52,7 @@ fn defaults(range: &Value, list: &str) -> Resources {
 /// Adds the missing resources at a path and returns their names.
 fn fill(container: &mut Value, path: &str, wanted: &Resources) -> Vec<String> {
     let mut have = map_at(container, path).cloned().unwrap_or_default();
-    let missing: Vec<String> = wanted.keys().filter(|name| !have.contains_key(*name)).cloned().collect();
+    let missing: Vec<String> = wanted.keys().filter(|name| !have.contains_key(name)).cloned().collect();
     if !missing.is_empty() {
         have.extend(missing.iter().map(|name| (name.clone(), json!(wanted[name].to_string()))));
         set(container, path, have);

@@ -3,7 +3,7 @@
 //!
 //! Upstream: `pkg/registry/core/namespace`, `pkg/apis/core/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::columns::{self, Column};
 use crate::field::{self, Error, Errors, Path};

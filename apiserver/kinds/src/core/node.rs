@@ -4,7 +4,7 @@
 
 use std::collections::HashSet;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::columns::{self, Column, or_none};
 use crate::core::pod::resource_names::is_counted;

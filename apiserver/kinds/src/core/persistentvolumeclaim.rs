@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/core/persistentvolumeclaim`, `pkg/apis/core/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::claims::{self, BETA_CLASS};
 use super::pod::defaults::round_quantities;

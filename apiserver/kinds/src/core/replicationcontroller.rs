@@ -5,7 +5,7 @@
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::pod::validate::{self, Options};
 use super::podtemplate::container_cell;
@@ -41,7 +41,7 @@ impl Strategy for ReplicationControllers {
     fn default(&self, obj: &mut Tree) {
         if let Some(labels) = map_at(obj, "spec.template.metadata.labels").cloned() {
             for path in ["spec.selector", "metadata.labels"] {
-                if map_at(obj, path).is_none_or(serde_json::Map::is_empty) {
+                if map_at(obj, path).is_none_or(json_tree::Map::is_empty) {
                     set(obj, path, labels.clone());
                 }
             }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_objects::pod_resources::is_huge_page;
 use api_objects::pod_resources::quantities::resources_at;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::pod::defaults::round_quantities;
 use super::pod::internal;

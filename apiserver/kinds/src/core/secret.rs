@@ -5,7 +5,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::columns::{self, Column};
 use crate::field::{self, Errors, Path};
@@ -84,7 +84,7 @@ impl Strategy for Secrets {
     }
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
-        let entries = map_at(obj, "data").map_or(0, serde_json::Map::len);
+        let entries = map_at(obj, "data").map_or(0, json_tree::Map::len);
         vec![columns::name(obj), json!(str_at(obj, "type")), json!(entries), columns::age(obj, now)]
     }
 

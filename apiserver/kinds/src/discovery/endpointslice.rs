@@ -4,7 +4,7 @@
 
 use std::collections::HashSet;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::columns::{self, Column};
 use crate::field::{self, Errors, Path};
@@ -213,7 +213,7 @@ fn validate_endpoint(endpoint: &Value, family: &str, path: &Path) -> Errors {
         errors.extend(field::invalid_each(&path, node, dns_subdomain(node)));
     }
     let topology = path.child("deprecatedTopology");
-    let labels = map_at(endpoint, "deprecatedTopology").map_or(0, serde_json::Map::len);
+    let labels = map_at(endpoint, "deprecatedTopology").map_or(0, json_tree::Map::len);
     if labels > TOPOLOGY_LABELS_MAX {
         errors.push(field::too_many(&topology, labels, TOPOLOGY_LABELS_MAX));
     }

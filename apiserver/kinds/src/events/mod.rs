@@ -3,7 +3,7 @@
 //!
 //! Upstream: `pkg/apis/events/v1`.
 
-use serde_json::{Map, Value, json};
+use json_tree::{Map, Value, json};
 
 use crate::columns::Column;
 use crate::core::event;
@@ -146,14 +146,14 @@ pub(crate) fn from_core(core: &Value) -> Value {
     Value::Object(event)
 }
 
-fn copy(from: &Value, name: &str, to: &mut Map<String, Value>, as_name: &str) {
+fn copy(from: &Value, name: &str, to: &mut Map, as_name: &str) {
     if let Some(value) = at(from, name) {
         to.insert(as_name.to_owned(), value.clone());
     }
 }
 
 /// Copies a string unless it is empty.
-fn copy_text(from: &Value, name: &str, to: &mut Map<String, Value>, as_name: &str) {
+fn copy_text(from: &Value, name: &str, to: &mut Map, as_name: &str) {
     let text = str_at(from, name);
     if !text.is_empty() {
         to.insert(as_name.to_owned(), json!(text));
@@ -161,7 +161,7 @@ fn copy_text(from: &Value, name: &str, to: &mut Map<String, Value>, as_name: &st
 }
 
 /// Copies a number unless it is zero.
-fn copy_count(from: &Value, name: &str, to: &mut Map<String, Value>, as_name: &str) {
+fn copy_count(from: &Value, name: &str, to: &mut Map, as_name: &str) {
     let count = int_at(from, name).unwrap_or(0);
     if count != 0 {
         to.insert(as_name.to_owned(), json!(count));
@@ -169,7 +169,7 @@ fn copy_count(from: &Value, name: &str, to: &mut Map<String, Value>, as_name: &s
 }
 
 /// Copies a value, or sets `absent` when there is none.
-fn keep(from: &Value, name: &str, to: &mut Map<String, Value>, as_name: &str, absent: Value) {
+fn keep(from: &Value, name: &str, to: &mut Map, as_name: &str, absent: Value) {
     to.insert(as_name.to_owned(), at(from, name).cloned().unwrap_or(absent));
 }
 

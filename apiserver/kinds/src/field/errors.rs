@@ -109,7 +109,7 @@ mod tests {
         let path = Path::new("spec");
         let small: Errors = std::iter::repeat_with(|| required(&path, "")).collect();
         assert_eq!(small.len(), COUNT_MAX);
-        let value = serde_json::json!(["x".repeat(BYTES_MAX / 4)]);
+        let value = json_tree::json!(["x".repeat(BYTES_MAX / 4)]);
         let large: Errors = std::iter::repeat_with(|| invalid(&path, &value, "")).collect();
         assert_eq!(large.len(), 4);
         assert!(small.is_full() && large.is_full());

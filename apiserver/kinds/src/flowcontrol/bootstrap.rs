@@ -8,7 +8,7 @@
 
 use std::sync::LazyLock;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::tree::{carry_over, list_at_mut, map_at, same_at, set, str_at};
 

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/flowcontrol/flowschema`, `pkg/apis/flowcontrol/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{bootstrap, keep_all_but_status, rules, validate_conditions};
 use crate::columns::{self, Column};

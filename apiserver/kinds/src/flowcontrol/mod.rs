@@ -9,7 +9,7 @@ mod rules;
 
 use std::collections::HashSet;
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::Strategy;
 use crate::field::{self, Errors, Path};

@@ -3,7 +3,7 @@
 //!
 //! Upstream: `pkg/registry/flowcontrol/prioritylevelconfiguration`, `pkg/apis/flowcontrol/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{bootstrap, keep_all_but_status, validate_conditions};
 use crate::columns::{self, Column};

@@ -1,6 +1,6 @@
 //! Validation of the rules of a FlowSchema: subjects, resources and URLs.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::{self, Error, Errors, Path};
 use crate::names::{label_rule, subdomain_rule};

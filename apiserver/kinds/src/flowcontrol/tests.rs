@@ -1,6 +1,6 @@
 //! FlowSchemas and PriorityLevelConfigurations: validation, and updates of the default objects.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::bootstrap::{self, AUTO_UPDATE};
 use crate::tree::{set, str_at};

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/networking/ingressclass`, `pkg/apis/networking/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::ingress::validate_reference;
 use crate::columns::{self, Column};

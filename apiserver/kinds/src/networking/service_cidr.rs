@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::columns::{self, Column};
 use crate::core::pod::internal;

@@ -1,6 +1,6 @@
 //! Networking kinds: table cells, and updates of objects that contain invalid values.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::{Strategy, Subresource, field};
 

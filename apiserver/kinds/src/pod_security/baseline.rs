@@ -1,6 +1,6 @@
 //! The rules of the baseline level.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::subject::{Subject, counted, own_setting, plural, quoted, sorted};
 use super::{Check, Rule, VersionedCheck, Violation};

@@ -13,7 +13,7 @@ mod subject;
 #[cfg(test)]
 mod tests;
 
-use serde_json::Value;
+use json_tree::Value;
 
 pub use policy::{Defaults, Level, Policy, Standard, Version};
 pub use subject::Subject;

@@ -1,6 +1,6 @@
 //! The rules of the restricted level, in addition to those of the baseline level.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::baseline::{self, added_capabilities, violation};
 use super::subject::{Subject, counted, own_setting, plural, quoted, sorted};

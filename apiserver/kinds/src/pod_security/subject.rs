@@ -1,6 +1,6 @@
 //! Accessors for the parts of a pod or pod template that the checks use.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::tree::{at, bool_at, entries_at, list_at, str_at};
 

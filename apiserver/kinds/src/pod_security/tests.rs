@@ -1,6 +1,6 @@
 //! Pod Security Standards: labels, levels and versions.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::*;
 

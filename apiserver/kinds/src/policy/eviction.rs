@@ -1,7 +1,7 @@
 //! Validation of Evictions, a subresource of pods. [`crate::core::pod::eviction`] decides whether a budget
 //! allows them.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::{self, Errors, Path};
 use crate::tree::{bool_at, str_at, strings_at};

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use api_objects::pod_resources::quantities::resources_at;
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use json_tree::{Map, Value, json};
 
 use crate::Subresource;
 use crate::quantity::{self, Quantity};
@@ -203,7 +203,7 @@ fn with_usage(quota: &Value, used: Amounts) -> Value {
     quota
 }
 
-fn printed(amounts: &Amounts) -> Map<String, Value> {
+fn printed(amounts: &Amounts) -> Map {
     amounts.iter().map(|(name, amount)| (name.clone(), json!(amount.to_string()))).collect()
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_objects::pod_resources::quantities::{Basis, Resources, limits, requests, resources_at};
 use api_objects::pod_resources::{is_huge_page, is_pod_level};
 use jiff::{SignedDuration, Timestamp};
-use serde_json::Value;
+use json_tree::Value;
 
 use super::Amounts;
 use crate::core::pod::qos;

@@ -1,6 +1,6 @@
 //! Resources and scopes that may be used only in a namespace that has a quota for them.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::{Write, hard, increase, scope};
 use crate::tree::{str_at, strings_at};

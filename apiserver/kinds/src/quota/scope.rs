@@ -1,6 +1,6 @@
 //! Decides whether the scopes of a quota include an object.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::pod;
 use crate::tree::{list_at, str_at, strings_at};

@@ -1,6 +1,6 @@
 //! Resource quotas: admission of writes, the usage of objects, and recounting.
 
-use serde_json::json;
+use json_tree::json;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! The usage of one object, and the resources that objects of a kind can use.
 
 use jiff::Timestamp;
-use serde_json::Value;
+use json_tree::Value;
 
 use super::{Amounts, Related, devices, pod};
 use crate::core::claims;

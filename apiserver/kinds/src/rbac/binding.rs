@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/rbac/rolebinding`, `pkg/registry/rbac/clusterrolebinding`, `pkg/apis/rbac/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{GROUP, name_rule};
 use crate::columns::{self, Column};

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/rbac/role`, `pkg/registry/rbac/clusterrole`, `pkg/apis/rbac/validation`.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::name_rule;
 use crate::field::{self, BadValue, Errors, Path};
@@ -63,7 +63,7 @@ fn selectors(obj: &Value) -> &[Value] {
 
 /// Wraps a selector in an object, because the validation of selectors expects a parent with a field.
 fn wrap(selector: &Value) -> Value {
-    serde_json::json!({ "selector": selector })
+    json_tree::json!({ "selector": selector })
 }
 
 fn validate_cluster_role(obj: &Value, leniency: Leniency) -> Errors {

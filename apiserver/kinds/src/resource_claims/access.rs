@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::Path;
 use crate::tree::{at, bool_at, list_at, str_at, strings_at};

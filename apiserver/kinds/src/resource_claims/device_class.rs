@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/resource/deviceclass`, `pkg/apis/resource/validation`.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::{device_request, items};
 use crate::columns::{self, Column};

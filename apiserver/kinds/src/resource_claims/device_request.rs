@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::{items, names};
 use crate::field::{self, BadValue, Error, Errors, Path};

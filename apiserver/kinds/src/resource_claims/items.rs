@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use serde_json::{Map, Value};
+use json_tree::{Map, Value};
 
 use crate::field::{self, BadValue, Errors, Path};
 
@@ -44,7 +44,7 @@ pub(super) fn set<'a, T, K: Into<BadValue> + Clone + Eq + std::hash::Hash>(
 /// Validates the keys and values of a map. Errors in a key have the path of the map, errors in a value that
 /// of the key.
 pub(super) fn map(
-    items: Option<&Map<String, Value>>,
+    items: Option<&Map>,
     max: usize,
     path: &Path,
     key_rule: impl Fn(&str, &Path) -> Errors,

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::device_request::{self, CONFIGS_MAX, Requests};
 use super::slice_devices::binding_conditions;

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/resource/resourceslice`, `pkg/apis/resource/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{items, names, slice_devices};
 use crate::columns::{self, Column};

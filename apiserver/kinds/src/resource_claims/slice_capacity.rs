@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::items;
 use crate::field::{self, Errors, Path};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value};
+use json_tree::{Map, Value};
 
 use super::{device_request, items, names, slice_capacity};
 use crate::core::pod::internal;
@@ -45,7 +45,7 @@ pub(super) fn drop_disabled(slice: &mut Value, old: Option<&Value>) {
         let attributes = device.get_mut("attributes").and_then(Value::as_object_mut);
         if let (false, Some(attributes)) = (uses_lists, attributes) {
             let attributes = attributes.values_mut().filter_map(Value::as_object_mut);
-            attributes.for_each(|attribute| LISTS.iter().for_each(|name| drop(attribute.remove(*name))));
+            attributes.for_each(|attribute| LISTS.iter().for_each(|name| drop(attribute.remove(name))));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Devices and claims: capacities, versions, disabled fields and status updates.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::access;
 use crate::{Strategy, Subresource, field, write};

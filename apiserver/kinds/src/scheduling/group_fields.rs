@@ -1,6 +1,6 @@
 //! The fields that a PodGroup and its template in a Workload have in common.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::{self, Errors, Path};
 use crate::meta::IMMUTABLE;

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/scheduling/podgroup`, `pkg/apis/scheduling/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::group_fields::{drop_disabled, immutable, named, policy};
 use crate::columns::{self, Column};

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/scheduling/priorityclass`, `pkg/apis/scheduling/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::columns::{self, Column};
 use crate::field::{self, Error, Errors, Path};

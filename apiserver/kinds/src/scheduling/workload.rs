@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/scheduling/workload`, `pkg/apis/scheduling/validation`.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::group_fields::{drop_disabled, immutable, named, policy};
 use crate::columns::{self, Column};

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/storage/csistoragecapacity`, `pkg/apis/storage/validation`.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::core::pod::internal;
 use crate::core::pod::warnings::old_node_label;

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/storagemigration/storagemigration`, `pkg/apis/storagemigration/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::columns::{self, Column};
 use crate::field::{self, BadValue, Errors, Path};

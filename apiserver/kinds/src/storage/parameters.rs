@@ -1,6 +1,6 @@
 //! Validation of driver names and of driver parameters, which several kinds have.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::{self, Errors, Path};
 use crate::names::{dns_subdomain, qualified_name};

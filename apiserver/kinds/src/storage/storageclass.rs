@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::parameters::{self, Emptiness};
 use crate::columns::{self, Column};

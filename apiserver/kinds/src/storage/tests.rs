@@ -1,6 +1,6 @@
 //! Storage kinds: rules that the recorded responses of upstream do not cover.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::storageclass::choose_default;
 use crate::Subresource;

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/storage/volumeattachment`, `pkg/apis/storage/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::parameters::driver_name;
 use crate::columns::{self, Column};

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/registry/storage/volumeattributesclass`, `pkg/apis/storage/validation`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::parameters::{self, Emptiness};
 use crate::columns::{self, Column};

@@ -109,7 +109,7 @@ impl Conformer {
         }
         for &index in &inner.always {
             let field = &inner.fields[index];
-            if !object.contains_key(&*field.name) {
+            if !object.contains_key(&field.name) {
                 let zero = unset(field);
                 self.growth.tree(&zero, 0)?;
                 object.insert(String::from(&*field.name), zero);

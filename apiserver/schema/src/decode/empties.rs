@@ -147,7 +147,7 @@ fn holds_any(tree: &Tree) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
     use crate::decode::conform;

@@ -3,6 +3,7 @@
 //! It creates the tree in one pass. Strings are repaired as in Go: lone surrogates and bytes that are not UTF-8 become
 //! U+FFFD. Duplicate keys are reported with their path, and the last value is used.
 
+use std::borrow::Cow;
 use std::fmt::Write;
 
 use crate::budget::{self, Budget, DOCUMENT, Excess, FINDINGS_MAX, PATH_BYTES_MAX};
@@ -126,7 +127,7 @@ impl<'a> Scanner<'a> {
         let scalar = match self.peek() {
             b'{' => return self.object(place),
             b'[' => return self.array(place),
-            b'"' => self.string().map(Tree::String),
+            b'"' => self.string().map(Tree::from),
             b't' => self.literal("true", Tree::Bool(true)),
             b'f' => self.literal("false", Tree::Bool(false)),
             b'n' => self.literal("null", Tree::Null),
@@ -155,15 +156,8 @@ impl<'a> Scanner<'a> {
                 let key = self.key()?;
                 self.budget.key(&key, object.len()).map_err(too_large)?;
                 let value = self.value(Some(&Location { parent: place, step: Step::Key(&key) }))?;
-                match object.entry(key) {
-                    serde_json::map::Entry::Vacant(entry) => {
-                        entry.insert(value);
-                    }
-                    serde_json::map::Entry::Occupied(mut entry) => {
-                        self.duplicates
-                            .report(|| Location { parent: place, step: Step::Key(entry.key()) }.path());
-                        entry.insert(value);
-                    }
+                if object.put((*key).into(), value).is_some() {
+                    self.duplicates.report(|| Location { parent: place, step: Step::Key(&key) }.path());
                 }
                 match self.peek() {
                     b',' => self.at += 1,
@@ -178,7 +172,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Consumes a key and its colon.
-    pub(super) fn key(&mut self) -> Result<String, String> {
+    pub(super) fn key(&mut self) -> Result<Cow<'a, str>, String> {
         if self.peek() != b'"' {
             return Err(self.unexpected("looking for beginning of object key string"));
         }
@@ -264,7 +258,7 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    fn string(&mut self) -> Result<String, String> {
+    fn string(&mut self) -> Result<Cow<'a, str>, String> {
         self.at += 1;
         let start = self.at;
         let plain = self.bytes[start..].iter().position(|&byte| byte == b'"' || byte == b'\\' || byte < 0x20);
@@ -273,13 +267,13 @@ impl<'a> Scanner<'a> {
             let text = &self.bytes[start..self.at];
             self.at += 1;
             return Ok(match std::str::from_utf8(text) {
-                Ok(text) => text.to_owned(),
-                Err(_) => repaired(text),
+                Ok(text) => text.into(),
+                Err(_) => repaired(text).into(),
             });
         }
         let mut text = self.bytes[start..self.at].to_vec();
         self.rest_of_string(&mut text)?;
-        Ok(String::from_utf8(text).unwrap_or_else(|error| repaired(error.as_bytes())))
+        Ok(String::from_utf8(text).unwrap_or_else(|error| repaired(error.as_bytes())).into())
     }
 
     fn rest_of_string(&mut self, text: &mut Vec<u8>) -> Result<(), String> {

@@ -1,6 +1,6 @@
 //! Recorded request bodies with upstream's responses.
 
-use serde_json::json;
+use json_tree::json;
 
 use super::*;
 

@@ -288,7 +288,7 @@ fn go_message(error: &ScanError) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn comments_are_ignored() {

@@ -196,7 +196,7 @@ fn item(list: &List, old: &[&Tree], new: &[&Tree]) -> Change {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     /// Checks a comparison, written as `-removed ~modified +added`.
     fn check(kind: (&str, &str), old: Tree, new: Tree, expected: &str) {

@@ -36,7 +36,7 @@ fn keyed(list: &List, keys: &[Box<str>], item: &Object) -> Option<Box<str>> {
     let default = |key: &str| form.and_then(|form| form.field(key)).and_then(published_default);
     let mut pairs: Vec<(&str, Cow<'_, Tree>)> = keys
         .iter()
-        .filter_map(|key| Some((&**key, item.get(&**key).map(Cow::Borrowed).or_else(|| default(key))?)))
+        .filter_map(|key| Some((&**key, item.get(key).map(Cow::Borrowed).or_else(|| default(key))?)))
         .collect();
     pairs.sort_unstable_by_key(|(key, _)| *key);
     if pairs.is_empty() {

@@ -50,7 +50,7 @@ fn struct_field(inner: &Struct, key: &str, value: &Tree, set: &mut Set) {
         set.attach(&element::field(key), true, Set::default());
         return;
     };
-    let empty = value.is_null() || value.as_object().is_some_and(serde_json::Map::is_empty);
+    let empty = value.is_null() || value.as_object().is_some_and(json_tree::Map::is_empty);
     let own = empty || is_leaf(&field.child, value, field.atomic);
     set.attach(&element::field(key), own, below(&field.child, value, field.atomic));
 }
@@ -86,7 +86,7 @@ fn list_items(list: &List, items: &[Tree]) -> Set {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     fn check(kind: (&str, &str), tree: Tree, expected: Tree) {
         let schema = crate::kind(kind.0, "v1", kind.1).expect("a built-in kind");

@@ -47,14 +47,16 @@ impl Set {
 
     /// Returns the set as a `fieldsV1` object.
     pub fn to_tree(&self) -> Tree {
-        let pairs = self.0.iter().map(|(element, entry)| {
-            let mut below = entry.below.to_tree();
-            if let (Tree::Object(below), true, false) = (&mut below, entry.own, entry.below.is_empty()) {
-                below.insert(".".to_owned(), Tree::Object(Object::new()));
+        fn build(set: &Set, own: bool, members: &mut Vec<(json_tree::Key, Tree)>) -> Tree {
+            let first = members.len();
+            members.extend((own && !set.is_empty()).then(|| (".".into(), Tree::Object(Object::new()))));
+            for (element, entry) in &set.0 {
+                let below = build(&entry.below, entry.own, members);
+                members.push(((&**element).into(), below));
             }
-            (String::from(&**element), below)
-        });
-        Tree::Object(values::object(pairs))
+            Tree::Object(Object::split_off(members, first))
+        }
+        build(self, false, &mut Vec::new())
     }
 
     /// Adds a path.
@@ -164,7 +166,7 @@ impl Set {
                 .iter()
                 .any(|(element, below)| self.0.get(&**element).is_some_and(|entry| meet(entry, below)));
         }
-        self.0.iter().any(|(element, entry)| theirs.get(&**element).is_some_and(|below| meet(entry, below)))
+        self.0.iter().any(|(element, entry)| theirs.get(element).is_some_and(|below| meet(entry, below)))
     }
 
     /// Returns the paths that are in both sets.
@@ -311,8 +313,8 @@ fn is_own(below: &Tree) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use json_tree::json;
     use proptest::prelude::*;
-    use serde_json::json;
 
     fn set(tree: Tree) -> Set {
         Set::from_tree(&tree).expect("a set")

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use json_tree::json;
 use k8s::tables::{self, Descriptions, FieldRow};
-use serde_json::json;
 
 use crate::{Object, Tree};
 

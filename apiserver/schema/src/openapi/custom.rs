@@ -4,8 +4,8 @@
 
 use std::sync::LazyLock;
 
+use json_tree::json;
 use k8s::tables::Descriptions;
-use serde_json::json;
 
 use super::components::{self, META, reference};
 use super::operations::Subject;

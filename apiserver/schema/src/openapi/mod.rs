@@ -17,8 +17,8 @@ pub mod v2;
 
 use std::fmt::Write as _;
 
+use json_tree::json;
 use k8s::tables::Resource;
-use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::Tree;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use json_tree::json;
 use k8s::tables::{self, Resource};
-use serde_json::json;
 
 use super::components::{META, reference};
 use super::parameters::Parameter;

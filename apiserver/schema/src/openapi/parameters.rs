@@ -1,7 +1,7 @@
 //! The parameters of operations. Upstream's descriptions of them are in no library, so these are Kontiki's own. Upstream's
 //! suite for kubectl searches the document for a few words in those of `labelSelector` and `watch`.
 
-use serde_json::json;
+use json_tree::json;
 
 use crate::Tree;
 

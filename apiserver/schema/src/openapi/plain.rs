@@ -2,7 +2,7 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/endpoints/discovery`, `k8s.io/apiserver/pkg/server/routes`, `pkg/routes`.
 
-use serde_json::json;
+use json_tree::json;
 
 use super::components::{META, VERSION_INFO};
 use super::operations::{MEDIA_TYPES, api_name, content, tag};

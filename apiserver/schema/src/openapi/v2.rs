@@ -6,8 +6,8 @@
 //!
 //! Upstream: `k8s.io/kube-openapi/pkg/builder`.
 
+use json_tree::json;
 use k8s::tables::Resource;
-use serde_json::json;
 
 use super::operations::{MEDIA_TYPES, PATCH_TYPES};
 use super::{components, info, operations, plain, security};

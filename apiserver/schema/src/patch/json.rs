@@ -256,7 +256,7 @@ fn index(key: &str, length: usize) -> PatchResult<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     /// Applies an operation to a small ConfigMap and checks what has changed, or `refused`.
     fn check(operation: Tree, expected: &str) {

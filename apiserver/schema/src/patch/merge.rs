@@ -48,7 +48,7 @@ fn without_nulls(tree: &Tree) -> Tree {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn objects_are_merged_and_nulls_remove_keys() {

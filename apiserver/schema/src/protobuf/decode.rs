@@ -1,6 +1,6 @@
 //! Decodes protobuf messages.
 
-use serde_json::{Map, Value as Tree};
+use json_tree::{Map, Value as Tree};
 
 use super::message::{self, Alternative, Cardinality, Field, Link, Message, Type};
 use super::wire::{Reader, Value};
@@ -41,7 +41,7 @@ impl Nesting<'_> {
 fn read(
     message: &'static Message,
     bytes: &[u8],
-    into: &mut Map<String, Tree>,
+    into: &mut Map,
     at: &mut Nesting<'_>,
 ) -> Result<(), ProtobufError> {
     if at.depth > DEPTH_MAX {
@@ -60,7 +60,7 @@ fn take(
     message: &'static Message,
     field: &Field,
     value: Value<'_>,
-    into: &mut Map<String, Tree>,
+    into: &mut Map,
     at: &mut Nesting<'_>,
 ) -> Result<(), ProtobufError> {
     let malformed = ProtobufError::Malformed { message: message.name };

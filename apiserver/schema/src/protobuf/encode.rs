@@ -9,7 +9,7 @@
 //!                                      arranged  M' S' and the bytes that Go writes for the missing field 3
 //! ```
 
-use serde_json::Value as Tree;
+use json_tree::Value as Tree;
 use smallvec::SmallVec;
 
 use super::message::{self, Alternative, Cardinality, Field, Link, Message, Type};

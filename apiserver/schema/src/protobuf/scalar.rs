@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use serde_json::Value as Tree;
+use json_tree::Value as Tree;
 
 use super::ProtobufError;
 use super::message::Type;

@@ -1,6 +1,6 @@
 //! Encoding and decoding, malformed bytes, and upstream's test data if it is available.
 
-use serde_json::json;
+use json_tree::json;
 
 use super::*;
 
@@ -183,7 +183,7 @@ fn vector_faults(stem: &str, definition: &str, pb: &std::path::Path) -> Vec<Stri
 fn first_difference(got: &crate::Tree, wanted: &crate::Tree, path: &str) -> String {
     if let (Some(a), Some(b)) = (got.as_object(), wanted.as_object()) {
         let keys: std::collections::BTreeSet<&String> = a.keys().chain(b.keys()).collect();
-        let differs = keys.into_iter().find(|key| a.get(*key) != b.get(*key));
+        let differs = keys.into_iter().find(|key| a.get(key) != b.get(key));
         if let Some(key) = differs {
             let null = crate::Tree::Null;
             let (a, b) = (a.get(key).unwrap_or(&null), b.get(key).unwrap_or(&null));

@@ -195,8 +195,8 @@ impl<'a> Cursor<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use json_tree::Value;
     use proptest::prelude::*;
-    use serde_json::Value;
 
     fn any_tree() -> impl Strategy<Value = Value> {
         let leaf = prop_oneof![
@@ -220,7 +220,7 @@ mod tests {
         Ok(match cursor.peek() {
             b'{' => {
                 cursor.expect(b'{')?;
-                let mut members = serde_json::Map::new();
+                let mut members = json_tree::Map::new();
                 while cursor.more(b'}')? {
                     let key = text(&cursor.key()?);
                     members.insert(key, read(cursor)?);
@@ -259,7 +259,7 @@ mod tests {
 
         #[test]
         fn an_incomplete_text_is_refused(tree in any_tree(), cut in 0.0..1.0_f64) {
-            let text = serde_json::to_vec(&serde_json::json!([tree])).expect("trees encode into memory");
+            let text = serde_json::to_vec(&json_tree::json!([tree])).expect("trees encode into memory");
             let kept = (text.len() as f64 * cut) as usize;
             prop_assert_eq!(Cursor::new(&text[..kept]).raw(), Err(NotJson));
         }

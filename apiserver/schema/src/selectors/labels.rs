@@ -389,7 +389,7 @@ fn as_value(token: Token) -> Token {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     /// Checks which of five sets of labels a selector matches, or its error.
     fn check(selector: &str, expected: &str) {

@@ -20,7 +20,7 @@ pub(super) fn measure(
             for (name, property) in
                 schema.properties.iter().filter(|(_, property)| property.default.is_some())
             {
-                if !object.contains_key(&**name) {
+                if !object.contains_key(name) {
                     growth.key(name, members)?;
                     members += 1;
                     measure_default(property, level + 1, growth)?;
@@ -64,7 +64,7 @@ pub(super) fn apply(schema: &Structural, tree: &mut Tree) {
         Tree::Object(object) => {
             for (name, property) in &schema.properties {
                 if let Some(default) = &property.default
-                    && object.get(&**name).is_none_or(|value| is_missing(value, property))
+                    && object.get(name).is_none_or(|value| is_missing(value, property))
                 {
                     object.insert(String::from(&**name), default.clone());
                 }

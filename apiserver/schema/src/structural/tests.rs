@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::decode::custom::conform;
-use serde_json::json;
+use json_tree::json;
 
 fn tree() -> Structural {
     Structural::read(&json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {

@@ -282,7 +282,7 @@ fn write_time(name: &str, time: Timestamp, out: &mut Vec<u8>) {
 mod tests {
     use super::super::policy::Policy;
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     fn draft(level: &str, more: &str) -> EventDraft {
         let policy =

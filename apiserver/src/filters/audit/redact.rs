@@ -67,7 +67,7 @@ pub(super) fn target(target: &str) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn tokens_are_replaced_and_everything_else_stays() {

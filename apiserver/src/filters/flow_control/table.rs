@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn the_distinguisher_separates_flows() {
         let schema = |method: &str| {
-            Schema::read(&serde_json::json!({
+            Schema::read(&json_tree::json!({
                 "metadata": {"name": "s"}, "spec": {"distinguisherMethod": {"type": method}},
             }))
         };

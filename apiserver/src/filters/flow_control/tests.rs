@@ -1,7 +1,7 @@
 //! Tests of waiting for seats, of cancelled requests and of configuration updates.
 
 use super::*;
-use serde_json::json;
+use json_tree::json;
 
 /// The paused clock of the Tokio runtime.
 struct PausedClock(tokio::time::Instant);

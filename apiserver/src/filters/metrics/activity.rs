@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use json_tree::json;
 use schema::Tree;
-use serde_json::json;
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};

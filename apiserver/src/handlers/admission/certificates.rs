@@ -12,10 +12,10 @@ use crate::signing::TOKEN_GROUPS;
 use crate::state::switches::Plugin;
 use access::groups;
 use access::rbac::Attributes;
+use json_tree::json;
 use kinds::certificates::{request, signers};
 use kinds::{Subresource, tree};
 use schema::Tree;
-use serde_json::json;
 
 const GROUP: &str = "certificates.k8s.io";
 

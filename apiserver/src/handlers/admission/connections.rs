@@ -5,8 +5,8 @@ use super::{Operation, WriteAttributes, ask_about};
 use crate::resources::catalog::Kind;
 use crate::resources::status::ApiResult;
 use crate::state::context::Context;
+use json_tree::json;
 use schema::Tree;
-use serde_json::json;
 
 /// Fails if a reviewer refuses the connection. Logs are read and not connected to.
 pub(crate) async fn ask_to_connect(context: &Context, kind: &Kind) -> ApiResult<()> {

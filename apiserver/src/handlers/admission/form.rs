@@ -3,12 +3,12 @@
 
 use crate::resources::catalog::{Kind, SubresourceInfo, TranslationCache};
 use crate::state::reviewers::{Operation, Write, WriteTarget};
+use json_tree::{Map, json};
 use kinds::autoscaling::scale;
 use kinds::tree;
 use schema::budget::{DOCUMENT, Size};
 use schema::go::quote;
 use schema::{Schema, Tree, decode};
-use serde_json::{Map, json};
 use std::borrow::Cow;
 
 /// The form in which a webhook or policy sees objects: another version of the kind, or the kind of a subresource such as Scale.
@@ -142,7 +142,7 @@ pub(super) fn name<'a>(write: &Write<'a>, object: &'a Tree) -> &'a str {
 }
 
 /// The attributes of a request without its objects, as AdmissionReviews and expressions contain them.
-pub(super) fn attributes(write: &Write<'_>, form: Form<'_>, object: &Tree) -> Map<String, Tree> {
+pub(super) fn attributes(write: &Write<'_>, form: Form<'_>, object: &Tree) -> Map {
     let target = &write.target;
     let (kind, resource) = names(form.kind, target.sub);
     let (request_kind, request_resource) = names(form.sent, target.sub);

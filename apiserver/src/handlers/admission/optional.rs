@@ -5,10 +5,10 @@
 
 use super::{Operation, Review};
 use crate::resources::status::{ApiError, ApiResult};
+use json_tree::json;
 use kinds::core::pod::is_extended;
 use kinds::{field, tree};
 use schema::Tree;
-use serde_json::json;
 use std::collections::BTreeSet;
 
 /// The lists of containers in the specification of a pod.

@@ -2,9 +2,9 @@
 
 use super::{Operation, WriteAttributes};
 use crate::resources::request::options::DeleteOptions;
+use json_tree::json;
 use kinds::deletion::Propagation;
 use schema::Tree;
-use serde_json::json;
 
 pub(super) fn of(subject: &WriteAttributes<'_>) -> Tree {
     let kind = match subject.operation {

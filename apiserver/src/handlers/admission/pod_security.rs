@@ -225,7 +225,7 @@ fn distinct_first(pods: Vec<Tree>) -> Vec<Tree> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn of_too_many_pods_one_of_each_controller_is_checked_first() {

@@ -100,7 +100,7 @@ impl Rule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     /// Compares whether a rule for `RESOURCE[/SUB]` and a scope matches a create of a pod's subresource.
     fn check(resource: &str, scope: &str, sub: &str, matches: bool) {

@@ -9,6 +9,7 @@ use super::Review;
 use crate::resources::catalog::{Catalog, Kind};
 use crate::resources::clock;
 use crate::resources::storage::codec;
+use json_tree::json;
 use kinds::core::service::allocation::{self, ADDRESS_TAKEN, AddressNeed, Family};
 use kinds::field;
 use kinds::networking::service_cidr;
@@ -16,7 +17,6 @@ use kinds::tree;
 use mvcc::{Key, Operation, Precondition};
 use schema::Tree;
 use schema::fields::{self, Set, Write};
-use serde_json::json;
 use std::net::IpAddr;
 
 const GROUP: &str = "networking.k8s.io";

@@ -5,9 +5,9 @@
 //! `plugin/pkg/admission/scheduling/podgroupprotection`.
 
 use super::{Operation, Review};
+use json_tree::json;
 use kinds::{Subresource, tree};
 use schema::Tree;
-use serde_json::json;
 
 pub(super) fn mutate(review: &Review<'_>, object: &mut Tree) {
     if review.operation != Operation::Create || review.sub != Subresource::None {

@@ -4,9 +4,9 @@
 //! Upstream: `plugin/pkg/admission/nodetaint`.
 
 use super::{Operation, Review};
+use json_tree::json;
 use kinds::tree;
 use schema::Tree;
-use serde_json::json;
 
 const KEY: &str = "node.kubernetes.io/not-ready";
 

@@ -112,7 +112,7 @@ fn stack_address() -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     /// Evaluates an expression with variables, which are written as `name=expression`.
     fn evaluate(variables: &[String], expression: &str) -> Result<String, String> {

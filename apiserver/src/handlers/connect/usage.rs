@@ -15,10 +15,10 @@ use crate::state::context::Context;
 use axum::body::Body;
 use futures::StreamExt as _;
 use http::Request;
+use json_tree::json;
 use kinds::tree;
 use mvcc::Entry;
 use schema::Tree;
-use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -6,9 +6,9 @@ use access::{UserInfo, groups};
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
+use json_tree::json;
 use raft_store::{Options, Seams, Store};
 use schema::Tree;
-use serde_json::json;
 use std::time::Duration;
 use tower::ServiceExt as _;
 

@@ -2,8 +2,8 @@
 //!
 //! Upstream: `k8s.io/kube-openapi/pkg/aggregator`.
 
+use json_tree::{Map, json};
 use schema::Tree;
-use serde_json::{Map, json};
 use std::collections::BTreeSet;
 
 /// The parts of a document that its paths refer to.
@@ -12,7 +12,7 @@ const SHARED: [&str; 2] = ["definitions", "parameters"];
 /// The paths of a document below a prefix, with everything that they refer to.
 pub(crate) fn part(document: &Tree, prefix: &str) -> Tree {
     let paths = document.get("paths").and_then(Tree::as_object).into_iter().flatten();
-    let paths: Map<String, Tree> = paths
+    let paths: Map = paths
         .filter(|(path, _)| path.starts_with(prefix))
         .map(|(path, item)| (path.clone(), item.clone()))
         .collect();

@@ -26,9 +26,9 @@ use axum::{Extension, Router};
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
 use http::{Method, Request};
+use json_tree::json;
 use k8s::version::{MAJOR, MINOR, PREVIOUS_MINOR};
 use schema::Tree;
-use serde_json::json;
 use std::sync::LazyLock;
 use tower::ServiceExt as _;
 

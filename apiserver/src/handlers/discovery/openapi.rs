@@ -16,11 +16,11 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use http::Method;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION, VARY};
+use json_tree::{Map, json};
 use k8s::tables::{self, Resource};
 use kinds::apiextensions::CustomStrategy;
 use schema::openapi::custom::{self, CustomResource};
 use schema::openapi::gnostic;
-use serde_json::{Map, json};
 use std::io::Read as _;
 use std::sync::Arc;
 

@@ -16,8 +16,8 @@ use access::rbac::Attributes;
 use axum::body::Body;
 use futures::future::BoxFuture;
 use http::request::Parts;
+use json_tree::json;
 use schema::Tree;
-use serde_json::json;
 
 const PREFIX: &str = "/kontiki/v1/";
 

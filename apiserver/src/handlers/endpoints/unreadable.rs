@@ -2,8 +2,8 @@
 //! the bytes of each version only once.
 
 use crate::state::State;
+use json_tree::json;
 use schema::Tree;
-use serde_json::json;
 
 /// Number of objects that are named.
 const ITEMS_MAX: usize = 100;

@@ -1,10 +1,10 @@
 //! Reports the memory of the store by resource, namespace and writer. It reads the metadata of every object.
 
 use crate::state::State;
+use json_tree::json;
 use mvcc::Object;
 use schema::Tree;
 use serde::Deserialize;
-use serde_json::json;
 use std::collections::HashMap;
 
 /// Number of rows of each list, the largest first.

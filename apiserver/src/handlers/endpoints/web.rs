@@ -12,8 +12,8 @@ use access::rbac::Forbidden;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode};
+use json_tree::json;
 use schema::Tree;
-use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! The fields in which two versions of an object differ, and the writers that conflict on one. Pure.
 
+use json_tree::json;
 use schema::fields::{self, Set};
 use schema::{Schema, Tree};
-use serde_json::json;
 use std::collections::BTreeMap;
 
 /// Longest value that a report contains, in bytes of JSON.

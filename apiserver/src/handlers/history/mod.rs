@@ -19,11 +19,11 @@ use crate::state::context::Context;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
+use json_tree::json;
 use mvcc::{ChangeKind, Revision, View};
 use raft_store::past::{FLEETING, Mark, Reader, Record, Scope};
 use reach::Reach;
 use schema::Tree;
-use serde_json::json;
 use std::collections::BTreeMap;
 
 /// Refuses the parameters of the history where they would be ignored: the client would take the present for the past.

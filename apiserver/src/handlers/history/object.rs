@@ -8,10 +8,10 @@ use crate::resources::encoding::negotiate::PLAIN;
 use crate::resources::encoding::reply::{self, Reply};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::Context;
+use json_tree::json;
 use mvcc::{Entry, Key};
 use raft_store::past::{Reader, Record, Scope};
 use schema::Tree;
-use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -76,7 +76,7 @@ impl Config {
         let (tree, duplicates) = read.map_err(|error| bad(format!("{YAML}{error}")))?;
         let tree = match tree {
             Tree::Object(_) => tree,
-            Tree::Null => Tree::Object(serde_json::Map::new()),
+            Tree::Null => Tree::Object(json_tree::Map::new()),
             other => {
                 let have = json_type(&other);
                 return Err(bad(format!(

@@ -7,9 +7,9 @@ use crate::resources::encoding::negotiate::{self, Format};
 use crate::resources::request::options::FieldValidation;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::Context;
+use json_tree::{Map, json};
 use schema::decode::TypeError;
 use schema::{Schema, Tree, decode};
-use serde_json::{Map, json};
 
 /// Number of bytes of a body that an error message shows.
 const SNIPPET: usize = 30;

@@ -16,9 +16,9 @@ use crate::resources::status::{ApiError, ApiResult, GroupResource};
 use crate::resources::storage::codec::Content;
 use crate::state::context::Context;
 use jiff::{SignedDuration, Timestamp};
+use json_tree::json;
 use kinds::tree;
 use schema::Tree;
-use serde_json::json;
 use std::sync::Arc;
 
 /// Plural name of the resource.

@@ -15,11 +15,11 @@ use crate::resources::storage::empties;
 use crate::state::context::Context;
 use crate::state::reviewers::Attempts;
 use bytes::Bytes;
+use json_tree::json;
 use kinds::{Subresource, field, tree, write};
 use mvcc::{Key, Precondition};
 use schema::Tree;
 use schema::budget::OBJECT;
-use serde_json::json;
 use std::borrow::Cow;
 use std::sync::Arc;
 

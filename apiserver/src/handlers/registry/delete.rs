@@ -160,8 +160,9 @@ impl Attempt<'_> {
     /// both need its content.
     async fn remove_lost(&self) -> ApiResult<Option<DeleteOutcome>> {
         let key = self.entry.object.key.clone();
-        let metadata = serde_json::json!({"name": *key.name, "namespace": *key.namespace, "uid": *self.entry.object.uid});
-        let tree = serde_json::json!({"metadata": metadata});
+        let metadata =
+            json_tree::json!({"name": *key.name, "namespace": *key.namespace, "uid": *self.entry.object.uid});
+        let tree = json_tree::json!({"metadata": metadata});
         if self.options.dry_run {
             return Ok(Some(DeleteOutcome::Dry(tree, true)));
         }
@@ -241,7 +242,7 @@ fn collect_finalizers(tree: &mut Tree, options: &DeleteOptions) {
         tree::strings_at(tree, "metadata.finalizers").into_iter().map(str::to_owned).collect();
     if !finalizers.iter().any(|have| have == word) {
         finalizers.push(word.to_owned());
-        tree::set(tree, "metadata.finalizers", serde_json::json!(finalizers));
+        tree::set(tree, "metadata.finalizers", json_tree::json!(finalizers));
     }
 }
 

@@ -78,7 +78,7 @@ impl Patch {
         };
         let tree = match (tree, patch_type) {
             (Tree::Null, PatchType::Json) => Tree::Array(Vec::new()),
-            (Tree::Null, _) => Tree::Object(serde_json::Map::new()),
+            (Tree::Null, _) => Tree::Object(json_tree::Map::new()),
             (tree, _) => tree,
         };
         Ok(Self { patch_type, tree, strict })

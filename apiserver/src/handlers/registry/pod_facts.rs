@@ -11,10 +11,10 @@ use crate::resources::storage::codec::{Content, set_revision};
 use crate::state::context::Context;
 use access::rbac::Attributes;
 use bytes::Bytes;
+use json_tree::json;
 use kinds::tree;
 use mvcc::{Entry, Revision};
 use schema::Tree;
-use serde_json::json;
 use std::sync::Arc;
 
 /// The fields of a pod that are shown, besides the ports of its containers.

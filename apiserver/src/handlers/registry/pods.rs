@@ -13,13 +13,13 @@ use crate::resources::request::options::{DeleteOptions, WriteOptions, WriteVerb}
 use crate::resources::status::{ApiError, ApiResult, Cause, GroupResource};
 use crate::state::context::Context;
 use bytes::Bytes;
+use json_tree::json;
 use kinds::core::binding as rules;
 use kinds::core::pod::binding;
 use kinds::core::pod::eviction::{self, Verdict};
 use kinds::{Subresource, field, policy, tree};
 use mvcc::{Entry, Key, Precondition, Revision, View};
 use schema::Tree;
-use serde_json::json;
 use std::sync::Arc;
 
 fn pods(context: &Context) -> ApiResult<&Arc<Kind>> {

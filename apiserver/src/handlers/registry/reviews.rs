@@ -15,9 +15,9 @@ use crate::state::context::Context;
 use crate::state::record::token_use;
 use access::rbac;
 use bytes::Bytes;
+use json_tree::{Value, json};
 use kinds::{tree, write};
 use schema::Tree;
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Responds to a review.

@@ -16,9 +16,9 @@ use crate::resources::status::{ApiError, ApiResult, Cause, GroupResource};
 use crate::state::context::Context;
 use access::tokens::request::{self, IssueOptions, RequestError};
 use bytes::Bytes;
+use json_tree::json;
 use kinds::{Subresource, tree};
 use schema::Tree;
-use serde_json::json;
 use std::sync::Arc;
 
 /// Issues a token.

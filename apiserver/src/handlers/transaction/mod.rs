@@ -23,10 +23,10 @@ use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue, USER_AGENT, WARNING};
 use http::{Method, Request};
 use http_body_util::BodyExt as _;
 use item::{GeneratedItem, Head, Item, Link, Metadata};
+use json_tree::json;
 use kinds::tree;
 use mvcc::{Entry, Key};
 use schema::Tree;
-use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

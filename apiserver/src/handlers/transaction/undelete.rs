@@ -12,11 +12,11 @@ use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::Context;
 use access::GrantScope;
 use access::rbac::Attributes;
+use json_tree::json;
 use kinds::tree;
 use mvcc::{ChangeKind, Entry, Key, Revision, View};
 use raft_store::past::{FLEETING, Reader, Record, Scope};
 use schema::Tree;
-use serde_json::json;
 use std::collections::BTreeMap;
 
 /// Annotation of a Secret with a token: the uid of its service account. The Secret is deleted if the account has another.

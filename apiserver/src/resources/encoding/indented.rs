@@ -70,7 +70,7 @@ impl Serialize for Member<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn the_result_is_that_for_the_whole_tree() {

@@ -7,9 +7,9 @@ use crate::resources::catalog::Kind;
 use crate::resources::encoding::negotiate::Shape;
 use crate::resources::status::{ApiError, ApiResult};
 use bytes::Bytes;
+use json_tree::json;
 use schema::protobuf::Encoder;
 use schema::{Schema, Tree, protobuf};
-use serde_json::json;
 
 /// The package of shared types.
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";

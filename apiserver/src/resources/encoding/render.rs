@@ -11,11 +11,11 @@ use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::codec::{Codec, Content};
 use bytes::Bytes;
 use jiff::Timestamp;
+use json_tree::{Map, json};
 use mvcc::{Entry, Revision};
 use schema::Tree;
 use schema::go::quote;
 use schema::protobuf::Encoder;
-use serde_json::{Map, json};
 use std::sync::Arc;
 
 /// What a Table row contains of its object.

@@ -26,7 +26,7 @@ pub fn encode(tree: &Tree) -> String {
     out
 }
 
-fn write_map(out: &mut String, map: &serde_json::Map<String, Tree>, indent: usize) {
+fn write_map(out: &mut String, map: &json_tree::Map, indent: usize) {
     let mut entries: Vec<_> = map.iter().collect();
     entries.sort_by(|a, b| key_order(a.0, b.0));
     for (index, (key, value)) in entries.into_iter().enumerate() {
@@ -264,7 +264,7 @@ pub(super) fn key_order(a: &str, b: &str) -> std::cmp::Ordering {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn a_status_is_written_as_upstream_writes_it() {

@@ -7,11 +7,11 @@
 use crate::resources::encoding::negotiate::{Format, PatchType};
 use crate::resources::request::query::{Query, parse_int};
 use crate::resources::status::{ApiError, ApiResult};
+use json_tree::json;
 use kinds::deletion::{self, Propagation};
 use kinds::field::{self, BadValue, Path};
 use schema::Tree;
 use schema::selectors::{SelectorError, fields, labels};
-use serde_json::json;
 
 /// How unknown and duplicate fields of a body are treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

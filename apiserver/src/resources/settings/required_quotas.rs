@@ -2,10 +2,10 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/resourcequota/apis/resourcequota`.
 
+use json_tree::json;
 use kinds::quota::Requirement;
 use schema::Tree;
 use serde::Deserialize;
-use serde_json::json;
 
 const VERSION: &str = "apiserver.config.k8s.io/v1";
 const KIND: &str = "ResourceQuotaConfiguration";

@@ -13,12 +13,12 @@ use access::seal::{AssociatedData, Keyring, SystemRandom};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use jiff::Timestamp;
+use json_tree::json;
 use mvcc::{Entry, Key, Object, Revision};
 use schema::Tree;
 use schema::budget::{Excess, OBJECT};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde_json::json;
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashSet};
@@ -138,11 +138,8 @@ impl Codec {
     /// The object as a tree in the version in which it is stored, without resourceVersion.
     pub fn stored_tree(&self, object: &Object) -> ApiResult<Tree> {
         let plain = self.plain(object)?;
-        let tree = if depth::is_excessive(&plain) {
-            depth::truncated(&plain)
-        } else {
-            serde_json::from_slice(&plain)
-        };
+        let tree =
+            if depth::is_excessive(&plain) { depth::truncated(&plain) } else { json_tree::parse(&plain) };
         tree.map_err(|error| ApiError::Internal(corrupt(object, &error.to_string())))
     }
 
@@ -248,7 +245,7 @@ impl Codec {
         let stored = if self.is_too_deep(entry) {
             self.stored_tree(&entry.object)?
         } else {
-            let parsed = serde_json::from_slice(&self.plain(&entry.object)?);
+            let parsed = json_tree::parse(&self.plain(&entry.object)?);
             parsed.map_err(|error| ApiError::Internal(corrupt(&entry.object, &error.to_string())))?
         };
         self.served(kind, &entry.object, stored, revision)
@@ -338,7 +335,7 @@ impl Codec {
                     }
                     _ => self.content_tree(kind, content)?,
                 };
-                let empty = Tree::Object(serde_json::Map::new());
+                let empty = Tree::Object(json_tree::Map::new());
                 serde_json::to_writer(&mut *out, tree.get("metadata").unwrap_or(&empty))
                     .expect("serializing into memory does not fail");
             }
@@ -488,7 +485,7 @@ fn write_members(tree: Option<&Tree>, skip: &[&str], out: &mut Vec<u8>) {
 fn write_member(key: &str, value: &Tree, out: &mut Vec<u8>) {
     serde_json::to_writer(&mut *out, key).expect("serializing into memory does not fail");
     out.push(b':');
-    serde_json::to_writer(&mut *out, value).expect("serializing into memory does not fail");
+    value.write(out);
 }
 
 fn write_tree(tree: &Tree, item: bool, out: &mut Vec<u8>) {

@@ -59,7 +59,7 @@ fn settle(schema: &Schema, tree: &mut Tree) {
     match (&schema.shape, tree) {
         (Shape::Struct(inner), Tree::Object(members)) => {
             for field in &inner.fields {
-                let Some(value) = members.get_mut(&*field.name) else { continue };
+                let Some(value) = members.get_mut(&field.name) else { continue };
                 let is_list = matches!(field.child.shape, Shape::List(_)) && !field.omission.pointer;
                 if is_list && !field.omission.omit_empty && value.as_array().is_some_and(Vec::is_empty) {
                     *value = Tree::Null;
@@ -79,7 +79,7 @@ fn settle(schema: &Schema, tree: &mut Tree) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     fn check(group: &str, kind: &str, sent: Tree, stored: Tree) {
         let schema = schema::kind(group, "v1", kind).expect(kind);

@@ -97,7 +97,7 @@ impl<'de> Visitor<'de> for WithoutManagedFields {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     #[test]
     fn everything_except_managed_fields_is_parsed() {

@@ -17,10 +17,10 @@ use crate::server::background::objects::{AUTHENTICATION, RETRY_MS, TOKEN_TRACKIN
 use crate::server::background::standalone;
 use crate::state::State;
 use futures::StreamExt;
+use json_tree::json;
 use kinds::networking::service_cidr;
 use mvcc::Revision;
 use schema::Tree;
-use serde_json::json;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;

@@ -9,13 +9,13 @@ use crate::resources::clock;
 use crate::server::background::objects::{FLOW_GROUP, ensure, replace};
 use crate::state::State;
 use futures::StreamExt as _;
+use json_tree::json;
 use kinds::flowcontrol::bootstrap as flow;
 use kinds::tree;
 use mvcc::{Interest, Key, Operation};
 use raft_store::Watcher;
 use schema::Tree;
 use schema::fields::{self, Set, Write};
-use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -9,11 +9,11 @@ use crate::resources::storage::managed::record_status;
 use crate::server::background::objects::replace;
 use crate::state::State;
 use crate::state::switches::Standalone;
+use json_tree::json;
 use kinds::networking::service_cidr;
 use kinds::tree;
 use mvcc::Operation;
 use schema::Tree;
-use serde_json::json;
 use std::sync::Arc;
 
 /// Does the work that a cluster leaves to a controller and upstream does in its API server. Removes from the bootstrap objects

@@ -11,7 +11,7 @@ use access::{UserInfo, groups, users};
 use axum::body::Body;
 use http::Request;
 use http::header::CONTENT_TYPE;
-use serde_json::json;
+use json_tree::json;
 use std::sync::Arc;
 use tower::ServiceExt as _;
 

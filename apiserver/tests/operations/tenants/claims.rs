@@ -5,7 +5,7 @@ use crate::loopback::must;
 use crate::{NONE, object, server};
 use api_objects::directories::{self, KEPT, PROVISIONED_BY, PROVISIONER, RECLAIMING, RELEASED};
 use apiserver::{ApiServer, Local};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 const CLAIMS: &str = "/api/v1/namespaces/shop/persistentvolumeclaims";
 const CLAIM: &str = "/api/v1/namespaces/shop/persistentvolumeclaims/data";

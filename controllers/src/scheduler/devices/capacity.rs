@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api_objects::tree::{at, list_at};
-use serde_json::Value;
+use json_tree::Value;
 use values::quantity::{self, Format, Quantity};
 
 /// Thousandths of each capacity, by its name.

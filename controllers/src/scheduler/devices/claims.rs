@@ -4,7 +4,7 @@ use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 
 use api_objects::tree::{at, list_at, str_at};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::extended::{ExtendedRequests, translate};
 use super::inventory::{Inventory, Object};

@@ -1,6 +1,6 @@
 //! Translates extended resources that a DeviceClass provides, such as `example.com/gpu: 2`, into requests for devices.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 use values::quantity;
 
 use super::search::CLAIM_DEVICES_MAX;

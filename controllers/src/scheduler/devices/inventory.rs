@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use api_objects::tree::{list_at, str_at};
+use json_tree::Value;
 use kinds::resource_claims::DeviceSelector;
 use runtime::Key;
-use serde_json::Value;
 
 use super::capacity::{ConsumedCapacity, amount, entries};
 use super::slice::{Device, PoolId, Selector, Slice};

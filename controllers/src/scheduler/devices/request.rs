@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api_objects::tree::{at, list_at, str_at, strings_at};
+use json_tree::Value;
 use runtime::Key;
-use serde_json::Value;
 
 use super::capacity;
 use super::inventory::{Inventory, Object};

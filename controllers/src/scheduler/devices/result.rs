@@ -1,7 +1,7 @@
 //! Describes chosen devices as `status.allocation` of their claim.
 
 use api_objects::tree::list_at;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::capacity;
 use super::search::ChosenDevice;

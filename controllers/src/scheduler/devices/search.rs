@@ -6,7 +6,7 @@
 use std::cell::Cell;
 
 use api_objects::tree::{list_at, str_at};
-use serde_json::Value;
+use json_tree::Value;
 
 use super::capacity::{self, ConsumedCapacity, amount, entries};
 use super::inventory::{Inventory, Pool};

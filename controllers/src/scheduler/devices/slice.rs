@@ -5,10 +5,10 @@ use std::sync::{Mutex, PoisonError};
 
 use api_objects::node_affinity::NodeSelector;
 use api_objects::tree::{at, list_at, str_at};
+use json_tree::Value;
 use kinds::resource_claims::DeviceSelector;
 use runtime::{Metadata, View};
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
 
 use crate::scheduler::view::Node;
 use crate::views::{Named, WithTree};
@@ -118,7 +118,7 @@ impl NodeScope {
         match (str_at(tree, "nodeName"), at(tree, "nodeSelector")) {
             ("", None) => NodeScope::All,
             ("", Some(nodes)) => {
-                NodeScope::Selected(serde_json::from_value(nodes.clone()).unwrap_or_default(), nodes.clone())
+                NodeScope::Selected(json_tree::from_value(nodes.clone()).unwrap_or_default(), nodes.clone())
             }
             (name, _) => NodeScope::Node(name.to_owned()),
         }

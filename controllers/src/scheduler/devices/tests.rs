@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api_objects::tree::{list_at, str_at};
+use json_tree::{Value, from_value, json};
 use runtime::Key;
-use serde_json::{Value, from_value, json};
 
 use super::claims::DeviceClaims;
 use super::extended::translate;
@@ -198,7 +198,7 @@ fn containers_do_not_multiply_the_requests_for_extended_resources() {
     let containers =
         |count: &str| vec![json!({ "name": "c", "resources": { "requests": { "x.io/gpu": count } } }); 1000];
     let pod = json!({ "spec": { "initContainers": containers("1000"), "containers": containers("1") } });
-    let translated = super::extended::translate(&serde_json::from_value(pod).unwrap(), "x.io/gpu", "c");
+    let translated = super::extended::translate(&json_tree::from_value(pod).unwrap(), "x.io/gpu", "c");
     assert!((33..100).contains(&translated.requests.len()), "too many for a claim");
     assert!(translated.mappings.len() <= 2000);
 }

@@ -1,7 +1,7 @@
 //! Pods with ResourceClaims, on the node a1 with two devices and b1 with four.
 
+use json_tree::from_value;
 use runtime::Key;
-use serde_json::from_value;
 
 use super::*;
 

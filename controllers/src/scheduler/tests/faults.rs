@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use http::{Method, Request, Response};
+use json_tree::{Value, json};
 use kube::client::Body;
-use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::scheduler::{Config, run};

@@ -66,7 +66,7 @@ fn the_policies_and_the_selector_decide_what_a_spread_counts() {
             .put_node(node("b1", json!({ "spec": { "taints": [{ "key": "k", "effect": "NoSchedule" }] } })));
         let mut metadata = json!({ "uid": "w1", "namespace": "a", "labels": { "app": "w" } });
         merge(&mut metadata, other);
-        snapshot.place(serde_json::from_value(json!({ "metadata": metadata })).unwrap(), "a1");
+        snapshot.place(json_tree::from_value(json!({ "metadata": metadata })).unwrap(), "a1");
         let mut constraint =
             json!({ "maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule" });
         merge(&mut constraint, change);
@@ -102,7 +102,7 @@ fn a_pod_evicts_no_others_while_its_victim_ends() {
     victim.metadata.deletion_timestamp = Some(jiff::Timestamp::UNIX_EPOCH);
     let condition =
         json!([{ "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler" }]);
-    victim.status.conditions = serde_json::from_value(condition).unwrap();
+    victim.status.conditions = json_tree::from_value(condition).unwrap();
     snapshot.place(Arc::new(victim), "a1");
     snapshot.place(ranked("y", 0, 4), "b1");
     let mut waiting = Pod::clone(&ranked("w", 9, 4));
@@ -188,7 +188,7 @@ fn a_budget_protects_neither_all_pods_nor_a_disrupted_one() {
         let status = json!({ "disruptionsAllowed": 0, "disruptedPods": disrupted });
         let budget =
             json!({ "metadata": { "namespace": "a" }, "spec": { "selector": selector }, "status": status });
-        snapshot.set_budget(runtime::Key::new("a", "x"), Some(serde_json::from_value(budget).unwrap()));
+        snapshot.set_budget(runtime::Key::new("a", "x"), Some(json_tree::from_value(budget).unwrap()));
         assert_eq!(result(&ranked("w", 9, 1), &snapshot), expected, "{selector}");
     }
 }

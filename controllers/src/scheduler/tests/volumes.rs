@@ -7,7 +7,7 @@ use crate::scheduler::storage::Object;
 
 fn object(mut tree: Value, change: Value) -> Arc<Object> {
     merge(&mut tree, change);
-    Arc::new(serde_json::from_value(tree).unwrap())
+    Arc::new(json_tree::from_value(tree).unwrap())
 }
 
 /// Two nodes, and the class `s` of the driver `d`, which binds late.

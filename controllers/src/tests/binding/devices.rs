@@ -1,6 +1,6 @@
 //! The ResourceClaims of pods are created, reserved and given up.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::proxy::{Fault, Proxy};

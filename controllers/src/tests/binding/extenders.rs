@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::room::{add_pod, cluster};
 use super::start_with;

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 
 use http::{Request, Response};
+use json_tree::{Value, json};
 use kube::client::Body;
-use serde_json::{Value, json};
 
 use crate::tests::Api;
 

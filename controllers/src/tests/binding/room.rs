@@ -1,6 +1,6 @@
 //! A pod gets the room on a node soon after it becomes free. The scheduler's own retry would take five minutes.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::proxy::{Fault, Proxy};
 use super::{CLAIMS, start_scheduler, start_with};

@@ -1,6 +1,6 @@
 //! Jobs and CronJobs over time.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{Cluster, complete, workload};
 use crate::Controller;

@@ -1,6 +1,6 @@
 //! Deployments, ReplicaSets and ReplicationControllers with refused requests and caches that are behind.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{Cluster, deletion, owner, workload};
 use crate::Controller;

@@ -1,6 +1,6 @@
 //! Autoscalers and disruption budgets, which read the scale of workloads.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{BUDGETS, Cluster, budget, owner, workload};
 use crate::Controller;

@@ -1,6 +1,6 @@
 //! StatefulSets, DaemonSets and their revisions.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{CLAIMS, Cluster, deletion, owner, parallel_set, workload};
 use crate::Controller;

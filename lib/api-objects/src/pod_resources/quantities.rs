@@ -1,6 +1,6 @@
 //! Reads the resources of a pod from its JSON tree. The totals are exact quantities that keep their suffixes.
 
-use serde_json::Value;
+use json_tree::Value;
 use values::quantity::Quantity;
 
 use super::{InitContainer, ResourceList, raise};

@@ -1,6 +1,6 @@
 //! Each case is a pod and its totals, written as `REQUESTS | LIMITS`.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::quantities::{self, Basis, Resources};
 use super::*;

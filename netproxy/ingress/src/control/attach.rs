@@ -1,9 +1,9 @@
 //! Decides to which listeners of a Gateway a route belongs, and for which hosts.
 
+use json_tree::Value;
 use netproxy::views::{Object, items, port, text};
 use runtime::{Key, LabelSelector};
 use serde::Deserialize as _;
-use serde_json::Value;
 
 use super::context::{GATEWAY_GROUP, Kind, PlanContext};
 use super::plan::{self, CONTROLLER, Problem};

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
+use json_tree::Value;
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{self, NAMESPACES, Object, SERVICES, items, text};
 use runtime::{Cache, Key, Metadata, Resource, Source, View};
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::claims::{self, Claim, Claims};
 use crate::config::{self, SECRETS};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use json_tree::{Value, json};
 use netproxy::views::{Object, items, text};
-use serde_json::{Value, json};
 
 use super::attach::{self, ROUTES};
 use super::budget::Budget;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use json_tree::{Value, json};
 use netproxy::views::{Object, items, text};
 use runtime::Key;
-use serde_json::{Value, json};
 
 use super::budget::{self, Budget};
 use super::context::{Kind, PlanContext, SETTINGS};

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use json_tree::Value;
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{self, Object, items, text};
 use runtime::Key;
-use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::context::{CachedObject, GATEWAY_GROUP, Kind, PlanContext};

@@ -1,9 +1,9 @@
 //! Plans HTTPRoutes and GRPCRoutes. A route that asks for something unsupported is refused as a whole, because a filter that is
 //! skipped could be one that protects a backend.
 
+use json_tree::{Value, json};
 use netproxy::views::{Object, items, text};
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 
 use super::attach;
 use super::budget::{self, Budget};

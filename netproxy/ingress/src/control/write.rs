@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use json_tree::{Value, json};
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{NAMESPACES, Object, SERVICES, items, port};
 use runtime::{Client, DeleteOptions, PatchKind, Resource, failure};
-use serde_json::{Value, json};
 
 use super::plan::Plan;
 use crate::config::{CompiledConfig, KEY, SECRETS};

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::json;
+use json_tree::json;
 
 use super::*;
 use crate::control::ingress_class;

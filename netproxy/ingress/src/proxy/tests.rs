@@ -7,7 +7,7 @@ use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -69,13 +69,13 @@ async fn start() -> SocketAddr {
     let (proxy, listener) = (Arc::new(Proxy::new(false)), json!({"door": ["gateway", 80]}));
     let config =
         json!({"listeners": [listener], "routes": [{"places": [[listener, "*.example"]], "rules": rules}]});
-    proxy.table.replace("part", &CompiledConfig::default(), serde_json::from_value(config).expect("a part"));
+    proxy.table.replace("part", &CompiledConfig::default(), json_tree::from_value(config).expect("a part"));
     let slice = json!({
         "metadata": {"namespace": "a", "labels": {"kubernetes.io/service-name": "web"}},
         "ports": [{"port": behind.port()}],
         "endpoints": [{"addresses": ["127.0.0.1"]}, {"addresses": ["127.0.0.2"]}],
     });
-    proxy.endpoints.replace(None, Some(&serde_json::from_value(slice).expect("a slice")), &[address.ip()]);
+    proxy.endpoints.replace(None, Some(&json_tree::from_value(slice).expect("a slice")), &[address.ip()]);
     tokio::spawn(accept::serve(
         front,
         netproxy::model::OpenRanges::default(),

@@ -6,9 +6,9 @@ use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use json_tree::Value;
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
-use serde_json::Value;
 
 use crate::images::reference;
 
@@ -147,7 +147,7 @@ impl Drop for Filter {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

@@ -97,7 +97,7 @@ fn parse(text: &[u8], programs: &Path) -> Result<Vec<Provider>, String> {
         );
     }
     values::keys::check(&tree, KEYS)?;
-    let read = |(index, entry): (usize, &serde_json::Value)| {
+    let read = |(index, entry): (usize, &json_tree::Value)| {
         let provider = Provider::deserialize(entry).map_err(|error| error.to_string());
         provider
             .and_then(|provider| provider.checked(programs))

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use json_tree::{Map, Value, json};
 use proto::cri::AuthConfig;
 use regex::Regex;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use serde_json::{Map, Value, json};
 
 use super::{ANY, Config, Endpoint, HUB, HUB_SERVER, Mirrors, Registries, Tls, server_of};
 use crate::images::keyring;
@@ -68,7 +68,7 @@ fn section<T>(
     found
 }
 
-fn entries(value: &Value) -> Result<Map<String, Value>, String> {
+fn entries(value: &Value) -> Result<Map, String> {
     match value {
         Value::Null => Ok(Map::new()),
         Value::Object(entries) => Ok(entries.clone()),

@@ -4,8 +4,8 @@ use std::convert::Infallible;
 
 use futures::FutureExt as _;
 use http::{Request, Response};
+use json_tree::{Value, json};
 use kube::client::Body;
-use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::*;

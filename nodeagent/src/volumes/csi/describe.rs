@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use api_objects::tree::{entries_at, str_at, strings_at};
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use proto::plugins::{Abilities, Code, Usage, usage};
-use serde_json::{Value, json};
 use values::csi::digest;
 
 use super::error::CsiError;

@@ -18,8 +18,8 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
+use json_tree::Value;
 use k8s_openapi::api::core::v1::Volume as Spec;
-use serde_json::Value;
 
 use self::describe::Source;
 pub use self::error::CsiError;

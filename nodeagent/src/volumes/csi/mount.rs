@@ -7,10 +7,10 @@ use std::time::Duration;
 use ::runtime::Resource;
 use api_objects::tree::{list_at, str_at};
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use proto::plugins::{Abilities, Publish, Stage};
-use serde_json::{Value, json};
 use tokio::time::Instant;
 use tonic::Code;
 

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use ::runtime::{PatchKind, Resource};
+use json_tree::json;
 use k8s_openapi::api::core::v1::Node;
 use proto::plugins::Unmount;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::error::CsiError;
 use crate::plugins::registry::{STORAGE, Socket};

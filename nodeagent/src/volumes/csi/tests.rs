@@ -9,9 +9,9 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use json_tree::{Value, json};
 use prost::Message;
 use proto::plugins::{Abilities, Identity, Publish, StorageNode, abilities};
-use serde_json::{Value, json};
 use tonic::Code;
 
 use super::describe::Source;
@@ -161,7 +161,7 @@ async fn a_driver_gets_the_group_and_its_tokens_without_an_attachment() {
 async fn a_mounted_volume_is_published_again_only_if_its_driver_requires_that() {
     let (bench, objects) = (Bench::new().await, of_driver());
     let driver = Driver::start(&bench, "d", &[1], json!({ "requiresRepublish": true })).await;
-    let pod = serde_json::from_value(objects["pod"].clone()).expect("a pod");
+    let pod = json_tree::from_value(objects["pod"].clone()).expect("a pod");
     // The agent only looks this path up in the table of mounts.
     let source = Source {
         target: "/proc".into(),

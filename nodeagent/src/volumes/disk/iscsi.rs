@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use api_objects::tree::{int_at, str_at, strings_at};
+use json_tree::Value;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::error::DiskError;
 use crate::volumes::program::{self, ProgramError};
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn portals_have_a_port() {
         let source =
-            serde_json::json!({"iqn": "t", "lun": 2, "targetPortal": "a", "portals": ["b:1", "[fd00::1]"]});
+            json_tree::json!({"iqn": "t", "lun": 2, "targetPortal": "a", "portals": ["b:1", "[fd00::1]"]});
         let links = ["ip-a:3260-iscsi-t-lun-2", "ip-b:1-iscsi-t-lun-2", "ip-fd00::1:3260-iscsi-t-lun-2"];
         assert_eq!(IscsiTarget::of(&source).links(&source), links);
     }

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 
 use api_objects::tree::{int_at, str_at, strings_at};
 use futures::future::BoxFuture;
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Volume as Spec;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 pub use self::error::DiskError;
 use self::iscsi::IscsiTarget;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use api_objects::directories::{self, USED};
-use serde_json::Value;
+use json_tree::Value;
 
 const DELETED: &str = ".deleted.";
 /// The prefix of a directory whose files are being removed. It never comes back.
@@ -156,7 +156,7 @@ fn renaming() -> MutexGuard<'static, ()> {
 #[cfg(test)]
 mod tests {
     use api_objects::directories::{Data, KEPT};
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

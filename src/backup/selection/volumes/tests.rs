@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api_objects::directories::{KEPT, PROVISIONER};
+use json_tree::json;
 use raft_store::{Object, Revision};
-use serde_json::json;
 
 use super::*;
 use crate::backup::selection::Selection;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use http::{Method, Request, StatusCode, header};
 use hyper::body::Bytes;
+use json_tree::Value;
 use kube::client::Body;
-use serde_json::Value;
 
 use crate::compose::peers::token_client::TokenClient;
 use crate::failure::{Code, Failure, Step};

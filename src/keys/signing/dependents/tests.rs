@@ -3,7 +3,7 @@
 use access::pki::{Authority, Generation};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::*;
 
@@ -29,7 +29,7 @@ fn facts(lineage: &Lineage, now: i64) -> Facts<'_> {
 }
 
 fn object<K: DeserializeOwned>(tree: Value) -> K {
-    serde_json::from_value(tree).unwrap()
+    json_tree::from_value(tree).unwrap()
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Definitions whose schemas multiply their objects, their errors or their own compiled form.
 
+use json_tree::json;
 use schema::Tree;
-use serde_json::json;
 
 use super::documents::nested;
 use super::expressions::expression;

@@ -1,7 +1,7 @@
 //! Expressions that double their type, their value or their syntax tree with each step.
 
 use cel_k8s::{Environment, Type, Value, Variables, limits};
-use serde_json::json;
+use json_tree::json;
 
 use super::{pick, size, within};
 use crate::mutate::Numbers;

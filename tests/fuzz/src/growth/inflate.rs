@@ -1,7 +1,7 @@
 //! Makes one list, map or text of a valid object large.
 
+use json_tree::json;
 use schema::Tree;
-use serde_json::json;
 
 /// How the items of a list or the members of a map differ.
 #[derive(Debug, Clone, Copy)]

@@ -1,8 +1,8 @@
 //! Writes of valid objects of every kind in which one or two places have become large.
 
 use fields::bases::{Base, Target};
+use json_tree::json;
 use schema::{Tree, protobuf};
-use serde_json::json;
 
 use super::documents::{aliases, nested};
 use super::inflate::{FILLINGS, inflate, places};

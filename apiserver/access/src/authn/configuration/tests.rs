@@ -1,7 +1,7 @@
 //! Valid and invalid files.
 
 use super::*;
-use serde_json::json;
+use json_tree::json;
 
 /// Checks the message for a file with one issuer in which each `PATH` is set to a value. No message means that the
 /// file is valid.

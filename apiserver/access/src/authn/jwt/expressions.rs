@@ -1,7 +1,7 @@
 //! The attributes of a user that expressions calculate, and the rules that claims and users must meet. The errors are
 //! upstream's, without the prefix `oidc: `.
 
-use serde_json::json;
+use json_tree::json;
 
 use crate::Tree;
 use crate::authn::configuration::{ClaimMappings, JwtConfiguration};

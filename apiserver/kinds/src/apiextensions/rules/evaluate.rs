@@ -1,8 +1,8 @@
 //! Applies the rules of a custom resource to an object.
 
 use cel_k8s::{Program, Value as Cel, Variables, limits};
+use json_tree::Value;
 use schema::structural::Structural;
-use serde_json::Value;
 
 use super::ratchet::{Pair, Ratchet};
 use super::{Node, Rule};

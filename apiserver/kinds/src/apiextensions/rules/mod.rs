@@ -10,9 +10,9 @@ mod ratchet;
 use std::sync::Arc;
 
 use cel_k8s::{CompileError, Environment, Program, Schema, Type};
+use json_tree::Value;
 use schema::ListKind;
 use schema::structural::Structural;
-use serde_json::Value;
 
 use super::field_path;
 use crate::field::ErrorType;

@@ -3,9 +3,9 @@
 
 use std::cell::OnceCell;
 
+use json_tree::Value;
 use schema::ListKind;
 use schema::structural::Structural;
-use serde_json::Value;
 
 use crate::apiextensions::keyed::ItemsByKey;
 

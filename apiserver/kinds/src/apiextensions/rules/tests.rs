@@ -1,6 +1,6 @@
 //! Rules of one schema, with the errors that upstream reports.
 
-use serde_json::json;
+use json_tree::json;
 
 use super::evaluate::Evaluation;
 use super::*;

@@ -1,6 +1,6 @@
 //! Groups of the Kubernetes project, whose definitions need an approval.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::apiextensions::APPROVED;
 use crate::field::{self, Error, Path, quote};

@@ -1,6 +1,6 @@
 //! How objects are converted between the versions of a definition.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::label;
 use crate::field::{self, Errors, Path};

@@ -2,8 +2,8 @@
 //!
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/defaulting`.
 
+use json_tree::Value;
 use schema::structural::Structural;
-use serde_json::Value;
 
 use crate::apiextensions::rules::{self, Node};
 use crate::apiextensions::{embedded, value};

@@ -13,8 +13,8 @@ mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use json_tree::Value;
 use schema::Options;
-use serde_json::Value;
 
 use super::status::is_true;
 use crate::field::{self, BadValue, Error, Errors, Path};

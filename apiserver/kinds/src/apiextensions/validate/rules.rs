@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use cel_k8s::limits;
-use serde_json::Value;
+use json_tree::Value;
 
 use super::children;
 use crate::apiextensions::rules::{RULES, Rule};

@@ -5,8 +5,8 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
+use json_tree::Value;
 use schema::structural::Structural;
-use serde_json::Value;
 
 use super::{children, defaults, rules, structural};
 use crate::apiextensions::field_path;

@@ -2,8 +2,8 @@
 //!
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema`.
 
+use json_tree::{Value, json};
 use schema::structural::Pattern;
-use serde_json::{Value, json};
 
 use crate::field::{self, Error, Errors, Path};
 use crate::tree::{at, bool_at, list_at, str_at};
@@ -125,7 +125,7 @@ fn object_fields(schema: &Value, level: Level, path: &Path) -> Errors {
             errors.push(field::forbidden(&place("metadata"), text));
         }
     }
-    let has_none = all.and_then(Value::as_object).is_none_or(serde_json::Map::is_empty);
+    let has_none = all.and_then(Value::as_object).is_none_or(json_tree::Map::is_empty);
     if flag(schema, EMBEDDED) && !flag(schema, PRESERVE) && has_none {
         let text = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
         errors.push(field::required(&path.child("properties"), text));

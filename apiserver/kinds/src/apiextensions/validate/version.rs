@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use json_tree::Value;
 use schema::structural::{JsonType, Structural};
-use serde_json::Value;
 
 use crate::apiextensions::field_path;
 use crate::field::{self, Error, Errors, Path};

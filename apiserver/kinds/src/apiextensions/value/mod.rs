@@ -7,9 +7,9 @@
 mod format;
 mod number;
 
+use json_tree::{Map, Value};
 use schema::budget::{PATH_BYTES_MAX, abridged};
 use schema::structural::{Additional, Checks, JsonType, Structural};
-use serde_json::{Map, Value};
 
 use super::keyed::ItemsByKey;
 use crate::field::{self, BadValue, Error, ErrorType, Errors, Path};
@@ -224,7 +224,7 @@ impl Checker<'_> {
     fn object(
         self,
         schema: &Structural,
-        object: &Map<String, Value>,
+        object: &Map,
         old: Option<&Value>,
         path: &str,
         outcome: &mut Outcome,
@@ -252,13 +252,13 @@ impl Checker<'_> {
             }
         }
         for (name, property) in &schema.properties {
-            if let Some(value) = object.get(&**name) {
+            if let Some(value) = object.get(name) {
                 let place = if path.is_empty() { name.to_string() } else { format!("{path}.{name}") };
                 outcome.merge(self.value(property, value, old(name), &place));
             }
         }
         let required = checks.map_or(&[][..], |checks| &checks.required[..]).iter();
-        let missing = required.filter(|name| !object.contains_key(&***name));
+        let missing = required.filter(|name| !object.contains_key(name));
         outcome
             .errors
             .extend(missing.map(|name| field::required(&self.place(&format!("{path}.{name}")), "")));

@@ -1,7 +1,7 @@
 //! Conditions on numbers.
 
+use json_tree::Value;
 use schema::structural::{JsonType, Structural};
-use serde_json::Value;
 
 use super::Checker;
 use crate::field::Errors;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::field::summary;
-use serde_json::json;
+use json_tree::json;
 
 fn tree() -> Structural {
     Structural::read(

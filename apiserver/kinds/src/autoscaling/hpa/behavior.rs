@@ -1,7 +1,7 @@
 //! The scaling behavior of an autoscaler: defaults, validation, and the conversion from the annotation of
 //! version 1.
 
-use serde_json::{Map, Value, json};
+use json_tree::{Map, Value, json};
 
 use crate::core::pod::internal::lower_first;
 use crate::field::{self, Errors, Path};

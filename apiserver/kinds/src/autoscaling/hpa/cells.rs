@@ -1,6 +1,6 @@
 //! The table cell that shows the current and the target value of each metric.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::columns::first;
 use crate::tree::{at, int_at, list_at, str_at};

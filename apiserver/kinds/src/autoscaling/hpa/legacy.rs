@@ -1,6 +1,6 @@
 //! Conversion of metrics from and to the metric types of version 1, which only occur in annotations.
 
-use serde_json::{Map, Value, json};
+use json_tree::{Map, Value, json};
 
 use super::ordered::{self, Fields};
 use crate::field::go_json;

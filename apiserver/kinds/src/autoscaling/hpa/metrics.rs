@@ -1,7 +1,7 @@
 //! Validation of an autoscaler's metrics. Each metric has one source, a target and, for most sources, a
 //! metric name.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::core::pod::validate::resources::container_name;
 use crate::field::{self, Errors, Path};

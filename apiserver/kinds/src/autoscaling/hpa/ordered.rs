@@ -1,6 +1,6 @@
 //! Writes JSON objects with the fields in Go's declared order, for annotations that contain Go's JSON.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::go_json;
 use crate::tree::{at, list_at, str_at};

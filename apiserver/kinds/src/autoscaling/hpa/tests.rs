@@ -1,6 +1,6 @@
 //! HorizontalPodAutoscalers: conversion between both versions, validation and table cells.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{v1, v2};
 use crate::Strategy;

@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use json_tree::{Map, Value, json};
 
 use super::{legacy, v2};
 use crate::columns::Column;
@@ -114,10 +114,12 @@ fn to_v2(obj: &Value) -> Value {
 }
 
 /// Removes the annotations that contain fields of version 2, and returns them.
-fn take_conversion_annotations(obj: &mut Value) -> Map<String, Value> {
+fn take_conversion_annotations(obj: &mut Value) -> Map {
     let mut annotations = map_at(obj, "metadata.annotations").cloned().unwrap_or_default();
-    let carried: Map<String, Value> =
-        CONVERSION_ANNOTATIONS.iter().filter_map(|name| annotations.remove_entry(*name)).collect();
+    let carried: Map = CONVERSION_ANNOTATIONS
+        .iter()
+        .filter_map(|name| Some(((*name).to_owned(), annotations.remove(name)?)))
+        .collect();
     if annotations.is_empty() {
         remove(obj, "metadata.annotations");
     } else {

@@ -5,7 +5,7 @@
 mod sources;
 pub(crate) mod spec;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::claims::{self, BETA_CLASS};
 use super::pod::defaults::{round_quantities, volumes};

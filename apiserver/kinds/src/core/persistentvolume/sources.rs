@@ -2,7 +2,7 @@
 //!
 //! Pods support most of these sources too. This module only contains the differences.
 
-use serde_json::{Map, Value};
+use json_tree::{Map, Value};
 
 use super::SpecOwner;
 use crate::core::pod::validate::Options;
@@ -53,7 +53,7 @@ pub(super) fn of(volume: &Value) -> Value {
     let source = |(name, ..): &(&str, &str, &str)| {
         at(volume, &format!("spec.{name}")).map(|source| ((*name).to_owned(), source.clone()))
     };
-    Value::Object(SOURCES.iter().filter_map(source).collect::<Map<_, _>>())
+    Value::Object(SOURCES.iter().filter_map(source).collect::<Map>())
 }
 
 /// Validates the sources of a spec.

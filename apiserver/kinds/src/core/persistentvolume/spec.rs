@@ -1,6 +1,6 @@
 //! Validation of volume specs, in PersistentVolumes and inline in VolumeAttachments.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::{SpecOwner, sources};
 use crate::core::claims::access_mode_errors;
@@ -62,7 +62,7 @@ fn access_modes(spec: &Value, path: &Path) -> Errors {
 }
 
 fn capacity(spec: &Value, path: &Path) -> Errors {
-    let none = serde_json::Map::new();
+    let none = json_tree::Map::new();
     let capacity = map_at(spec, "capacity").unwrap_or(&none);
     let mut errors = Errors::new();
     if capacity.is_empty() {

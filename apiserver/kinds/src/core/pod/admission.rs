@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use api_objects::pod_resources::quantities::resources_at;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::containers::each;
 use super::validate::annotations::MIRROR;

@@ -1,6 +1,6 @@
 //! AppArmor profiles. Annotations of the pod from older clients are converted to fields of the containers.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::containers;
 use super::validate::annotations::APP_ARMOR;

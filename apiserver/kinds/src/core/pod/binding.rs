@@ -4,7 +4,7 @@
 //! Upstream: `pkg/registry/core/pod/storage`.
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::conditions::{self, Condition};
 use crate::field;

@@ -4,7 +4,7 @@
 
 use api_objects::pod_resources::quantities::is_sidecar;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::conditions::is_true;
 use crate::columns::{self, Column, or_none};

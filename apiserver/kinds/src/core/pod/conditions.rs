@@ -1,6 +1,6 @@
 //! Pod conditions that the API server sets.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::tree::{at, list_at, set, str_at};
 

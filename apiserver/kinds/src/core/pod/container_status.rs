@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::{self, Error, Errors, Path};
 use crate::names::numeric_id;

@@ -1,6 +1,6 @@
 //! Iterates over the containers of a pod spec in upstream's order.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::field::Path;
 use crate::tree::{list_at, list_at_mut};

@@ -7,7 +7,7 @@
 
 pub(crate) mod volumes;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::containers;
 use super::image;

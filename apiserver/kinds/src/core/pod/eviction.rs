@@ -5,8 +5,8 @@
 //! Upstream: `pkg/registry/core/pod/storage`.
 
 use jiff::Timestamp;
+use json_tree::{Value, json};
 use schema::selectors::labels::Selector;
-use serde_json::{Value, json};
 
 use super::conditions::{self, Condition};
 use crate::meta::print_time;
@@ -87,7 +87,7 @@ fn charge(pod: &Value, budget: &Value, now: Timestamp) -> Verdict {
     if allowed < 0 {
         return forbidden("pdb disruptions allowed is negative");
     }
-    if map_at(budget, "status.disruptedPods").map_or(0, serde_json::Map::len) > DISRUPTED_PODS_MAX {
+    if map_at(budget, "status.disruptedPods").map_or(0, json_tree::Map::len) > DISRUPTED_PODS_MAX {
         return forbidden("DisruptedPods map too big - too many evictions not confirmed by PDB controller");
     }
     if allowed == 0 {

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/api/pod`.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::containers::{change_each, each};
 use crate::tree::{at, at_mut, list_at, list_at_mut, remove};
@@ -67,7 +67,7 @@ fn drop_stop_signal(container: &mut Value) {
     if remove(container, "lifecycle.stopSignal").is_none() {
         return;
     }
-    if at(container, "lifecycle").and_then(Value::as_object).is_some_and(serde_json::Map::is_empty) {
+    if at(container, "lifecycle").and_then(Value::as_object).is_some_and(json_tree::Map::is_empty) {
         remove(container, "lifecycle");
     }
 }

@@ -1,8 +1,8 @@
 //! Converts `matchLabelKeys` and `mismatchLabelKeys` to requirements of the selector when a pod is created,
 //! with the values of the pod's labels.
 
+use json_tree::{Value, json};
 use schema::budget::{Budget, OBJECT};
-use serde_json::{Value, json};
 
 use super::validate::selectors::{PREFERRED, REQUIRED};
 use crate::tree::{at, list_at, list_at_mut, map_at, set, strings_at};
@@ -26,7 +26,7 @@ pub(super) fn merge(pod: &mut Value) {
     list_at_mut(pod, "spec.topologySpreadConstraints").iter_mut().for_each(merge);
 }
 
-fn merge_into(owner: &mut Value, labels: &serde_json::Map<String, Value>, added: &mut Budget) {
+fn merge_into(owner: &mut Value, labels: &json_tree::Map, added: &mut Budget) {
     if at(owner, "labelSelector").is_none() {
         // Without a selector, the term matches no pod regardless of the keys.
         return;

@@ -1,6 +1,6 @@
 //! Validation of the options of the `log` subresource.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::validate::whole;
 use crate::field::{self, Errors, Path};
@@ -34,7 +34,7 @@ pub fn validate(options: &Value) -> Errors {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

@@ -36,7 +36,7 @@ pub use resource_names::is_extended;
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::field::Errors;
 use crate::names::dns_label;

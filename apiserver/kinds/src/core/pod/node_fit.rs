@@ -3,7 +3,7 @@
 //! Upstream: `plugin/pkg/admission/podresize`, `k8s.io/component-helpers/nodedeclaredfeatures`.
 
 use api_objects::pod_resources::quantities::{Basis, Resources, requests, resources_at};
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::quantity::{self, Quantity};
 use crate::tree::{list_at, map_at, str_at, strings_at};
@@ -73,7 +73,7 @@ fn shortage(wanted: &Resources, node: &Value, name: &str, number: fn(&Quantity) 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

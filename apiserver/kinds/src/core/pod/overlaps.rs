@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use json_tree::Value;
 use schema::budget::{FINDINGS_MAX, PATH_BYTES_MAX, abridged};
-use serde_json::Value;
 
 use crate::tree::{at, list_at, str_at};
 
@@ -52,7 +52,7 @@ fn volume(volume: &Value) -> Vec<String> {
     }
     let mut seen = EarlierFiles::default();
     for source in list_at(volume, "projected.sources") {
-        if source.as_object().is_none_or(serde_json::Map::is_empty) {
+        if source.as_object().is_none_or(json_tree::Map::is_empty) {
             warnings.push(format!("volume {name} (Projected) has no sources provided"));
             continue;
         }
@@ -138,7 +138,7 @@ fn clashes(files: Vec<File>, seen: &mut EarlierFiles) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

@@ -4,7 +4,7 @@
 
 use api_objects::pod_resources::add;
 use api_objects::pod_resources::quantities::{Resources, resources_at};
-use serde_json::Value;
+use json_tree::Value;
 
 use crate::tree::{at, list_at, str_at};
 
@@ -49,7 +49,7 @@ fn counted(mut resources: Resources) -> Resources {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! The `resize` subresource, which changes the CPU and memory of the containers and of the pod.
 
 use api_objects::pod_resources::quantities::is_sidecar;
-use serde_json::{Map, Value};
+use json_tree::{Map, Value};
 
 use super::qos;
 use super::validate::{self, Options, annotations, whole};
@@ -168,7 +168,7 @@ fn nothing_removed(new: &Value, old: &Value, list: &str) -> Errors {
     errors
 }
 
-fn removed(new: Option<&Map<String, Value>>, old: Option<&Map<String, Value>>) -> bool {
+fn removed(new: Option<&Map>, old: Option<&Map>) -> bool {
     old.is_some_and(|old| old.keys().any(|name| new.is_none_or(|new| !new.contains_key(name))))
 }
 

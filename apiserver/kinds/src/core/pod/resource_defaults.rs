@@ -5,7 +5,7 @@
 
 use api_objects::pod_resources::quantities::{Resources, aggregate, resources_at};
 use api_objects::pod_resources::{is_huge_page, is_pod_level};
-use serde_json::{Map, Value, json};
+use json_tree::{Map, Value, json};
 
 use super::resource_names::may_overcommit;
 use crate::tree::{at, list_at_mut, map_at, set};
@@ -62,7 +62,7 @@ fn pod_requests(spec: &mut Value) {
     set_resources(spec, "resources.requests", requests);
 }
 
-fn set_resources(owner: &mut Value, path: &str, resources: Map<String, Value>) {
+fn set_resources(owner: &mut Value, path: &str, resources: Map) {
     if !resources.is_empty() {
         set(owner, path, resources);
     }
@@ -70,7 +70,7 @@ fn set_resources(owner: &mut Value, path: &str, resources: Map<String, Value>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use json_tree::json;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::update::annotation_changes;
 use super::validate::Options;

@@ -1,7 +1,7 @@
 //! Pods: defaults, validation, admission and decisions of the subresources.
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{admission, binding, eviction};
 use crate::tree::{at, list_at, set, str_at};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::validate::{self, Options, annotations, scheduling, whole};
 use super::{diff, internal};
@@ -205,7 +205,7 @@ fn tighten_while_gated(munged: &mut Value, old: &Value) -> Errors {
 
 fn put_back_node_affinity(munged: &mut Value, old: &Value) {
     carry_over(munged, old, "affinity.nodeAffinity");
-    let empty = at(munged, "affinity").and_then(Value::as_object).is_some_and(serde_json::Map::is_empty);
+    let empty = at(munged, "affinity").and_then(Value::as_object).is_some_and(json_tree::Map::is_empty);
     if empty && at(old, "affinity").is_none() {
         remove(munged, "affinity");
     }

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use json_tree::Value;
 use schema::budget::FINDINGS_MAX;
-use serde_json::Value;
 
 use super::containers as walk;
 use super::overlaps;

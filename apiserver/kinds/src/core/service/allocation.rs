@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::validate::cluster_ips;
 use super::{allocates_node_ports, needs_cluster_ip, needs_health_check, node_port, node_ports};
@@ -292,7 +292,7 @@ fn keeps_preference(new: &Value, old: &Value) -> bool {
 
 fn is_selectorless_headless(service: &Value) -> bool {
     str_at(service, "spec.clusterIP") == "None"
-        && map_at(service, "spec.selector").is_none_or(serde_json::Map::is_empty)
+        && map_at(service, "spec.selector").is_none_or(json_tree::Map::is_empty)
 }
 
 fn complete_families(new: &mut Value, old: Option<&Value>, families: &[Family]) -> Result<(), Errors> {

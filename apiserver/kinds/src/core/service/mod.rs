@@ -11,7 +11,7 @@ mod update;
 mod validate;
 mod warnings;
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use crate::columns::{self, Column};
 use crate::field::Errors;

@@ -1,6 +1,6 @@
 //! Validation of updates of Services, and the fields that a change of the type clears.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::validate::load_balancer_class;
 use super::{is_externally_accessible, is_headless, needs_cluster_ip, needs_health_check, node_ports};

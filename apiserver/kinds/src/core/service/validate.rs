@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{is_externally_accessible, is_headless, needs_health_check, node_port};
 use crate::field::{self, BadValue, Error, Errors, Path};

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/api/service`.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::validate::{HINTS_ANNOTATION, MODE_ANNOTATION};
 use crate::field::Path;

@@ -187,7 +187,7 @@ fn go_float(number: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     fn wrong(kind: (&str, &str), config: Tree, expected: &str) {
         let schema = crate::kind(kind.0, "v1", kind.1).expect("a built-in kind");

@@ -51,7 +51,7 @@ fn value(schema: &Schema, live: Option<&Tree>, config: Option<&Tree>, atomic: Op
 
 /// Merges two objects. Keys that are only in `live` remain.
 fn objects(schema: &Schema, live: &Object, config: &Object) -> Object {
-    let kept = live.iter().filter(|(key, _)| !config.contains_key(*key));
+    let kept = live.iter().filter(|(key, _)| !config.contains_key(key));
     let mut merged = values::object(kept.map(|(key, value)| (key.clone(), value.clone())));
     for (key, theirs) in config {
         let (child, atomic) = shape::member(schema, key);
@@ -134,7 +134,7 @@ fn lists(list: &List, live: &[Tree], config: &[Tree]) -> Vec<Tree> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     /// Finalizers are a set. Each letter is an item.
     fn check(live: &str, config: &str, expected: &str) {

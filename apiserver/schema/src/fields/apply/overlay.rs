@@ -51,7 +51,7 @@ fn find_atoms(schema: &Schema, atomic: Option<bool>, config: &Tree, path: &str, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     fn check(config: Tree, expect: Result<Tree, &str>) {
         let schema = crate::kind("", "v1", "Pod").expect("a known kind");

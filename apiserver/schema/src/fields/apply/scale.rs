@@ -97,7 +97,7 @@ fn decoded(managers: Option<&Tree>) -> Result<Vec<Manager>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use json_tree::json;
 
     fn entry(name: &str, operation: &str, version: &str, fields: Tree) -> Tree {
         json!({"apiVersion": version, "fieldsType": "FieldsV1", "manager": name, "operation": operation, "fieldsV1": fields})

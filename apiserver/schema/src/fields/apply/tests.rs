@@ -1,7 +1,7 @@
 //! Sequences of applies and plain writes, with the resulting owners.
 
+use json_tree::json;
 use proptest::prelude::*;
-use serde_json::json;
 
 use super::super::{Write, update_managers};
 use super::*;

@@ -1,6 +1,6 @@
 //! Recorded writes with the resulting `managedFields`.
 
-use serde_json::json;
+use json_tree::json;
 
 use super::*;
 

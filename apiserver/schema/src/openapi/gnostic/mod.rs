@@ -58,7 +58,7 @@ fn message(layout: &Message, tree: &Tree) -> Vec<u8> {
     let mut out = Vec::new();
     let Some(object) = tree.as_object() else { return out };
     for (key, number, shape) in layout.fields {
-        if let Some(value) = object.get(*key) {
+        if let Some(value) = object.get(key) {
             field(*number, shape, value, &mut out);
         }
     }

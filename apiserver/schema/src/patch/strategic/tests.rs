@@ -1,7 +1,7 @@
 //! Recorded strategic merge patches of a PodTemplate, a Service and a Deployment, reduced to smaller objects.
 
+use json_tree::json;
 use proptest::prelude::*;
-use serde_json::json;
 
 use super::*;
 

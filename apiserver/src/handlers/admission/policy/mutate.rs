@@ -17,12 +17,12 @@ use crate::resources::catalog::TranslationCache;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::reviewers::{Rounds, Write};
 use cel_k8s::{Struct, Value, limits};
+use json_tree::{Map, json};
 use kinds::tree;
 use schema::Tree;
 use schema::budget::{self, Budget, FINDINGS_MAX, GROWTH};
 use schema::fields::apply::overlay;
 use schema::go::quote;
-use serde_json::{Map, json};
 use std::time::Instant;
 
 /// A policy that runs for a write, with one object of parameters.

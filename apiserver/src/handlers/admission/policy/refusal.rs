@@ -3,9 +3,9 @@
 use crate::handlers::admission::form;
 use crate::resources::status::ApiError;
 use crate::state::reviewers::Write;
+use json_tree::json;
 use kinds::tree;
 use schema::Tree;
-use serde_json::json;
 
 /// The response of a ValidatingAdmissionPolicy with upstream's status code for the reason.
 pub(super) fn of_validation(write: &Write<'_>, object: &Tree, message: &str, reason: &str) -> ApiError {

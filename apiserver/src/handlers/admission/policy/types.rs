@@ -6,9 +6,9 @@
 use super::params::ParamKind;
 use crate::resources::catalog::{Catalog, Kind};
 use cel_k8s::{CompileError, Environment, Type};
+use json_tree::{Map, json};
 use kinds::tree;
 use schema::{Schema, Shape, Tree};
-use serde_json::{Map, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -114,7 +114,7 @@ fn describe<'a>(schema: &'a Schema, within: &mut Vec<&'a str>) -> Tree {
         Shape::Struct(inner) => {
             let fields = inner.fields.iter();
             let fields = fields.map(|field| (field.name.to_string(), describe(&field.child, within)));
-            let fields: Map<String, Tree> = fields.collect();
+            let fields: Map = fields.collect();
             json!({"type": "object", "properties": fields})
         }
         Shape::Map(map) => json!({"type": "object", "additionalProperties": describe(&map.value, within)}),

@@ -13,8 +13,8 @@ use crate::handlers::admission::self_repair;
 use crate::resources::catalog::TranslationCache;
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
 use crate::state::reviewers::Write;
+use json_tree::json;
 use schema::Tree;
-use serde_json::json;
 use std::collections::BTreeMap;
 
 /// The audit annotation about a validation that failed.

@@ -3,10 +3,10 @@
 use super::ask;
 use crate::{ApiServer, Audit, AuditLimits, Config};
 use access::tokens::Signer;
+use json_tree::json;
 use mvcc::{Key, Operation, Transaction};
 use raft_store::{Options, Seams, Store};
 use schema::Tree;
-use serde_json::json;
 use std::time::Duration;
 
 const CORE: &str = "/api/v1/namespaces/default";

@@ -22,10 +22,10 @@ use crate::state::switches::Plugin;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use hook::{Hook, HookSource};
+use json_tree::json;
 use review::AdmissionResponse;
 use schema::Tree;
 use schema::go::quote;
-use serde_json::json;
 use std::time::Instant;
 
 /// The API group of the configurations.

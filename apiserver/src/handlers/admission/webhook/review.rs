@@ -9,10 +9,10 @@ use crate::resources::status::ApiError;
 use crate::state::reviewers::Write;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use json_tree::json;
 use kinds::tree;
 use schema::go::quote;
 use schema::{Tree, decode};
-use serde_json::json;
 use std::collections::BTreeMap;
 
 /// The API group of AdmissionReviews.

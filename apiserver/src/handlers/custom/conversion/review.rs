@@ -1,11 +1,11 @@
 //! Builds the ConversionReview that a conversion webhook gets, and validates its response. Pure.
 
 use crate::remote::decode_review;
+use json_tree::{Map, json};
 use kinds::tree;
 use schema::Tree;
 use schema::go::quote;
 use schema::selectors::names::{key_problems, value_problems};
-use serde_json::{Map, json};
 
 /// The API group of ConversionReviews.
 const GROUP: &str = "apiextensions.k8s.io";
@@ -131,7 +131,7 @@ fn restored(mut original: Tree, mut converted: Tree) -> Result<Tree, String> {
 }
 
 /// Checks changed labels or annotations.
-fn check_texts(field: &str, texts: &Map<String, Tree>) -> Result<(), String> {
+fn check_texts(field: &str, texts: &Map) -> Result<(), String> {
     let mut problems = Vec::new();
     let mut bytes = 0;
     for (key, value) in texts {

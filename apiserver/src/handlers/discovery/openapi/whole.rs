@@ -7,11 +7,11 @@ use crate::handlers::discovery::pieces::{gzip, pack};
 use crate::remote::RemoteDiscovery;
 use crate::resources::catalog::Catalog;
 use bytes::Bytes;
+use json_tree::{Map, json};
 use k8s::tables::Resource;
 use schema::Tree;
 use schema::openapi::custom::add_to_v2;
 use schema::openapi::{gnostic, v2};
-use serde_json::{Map, json};
 use sha2::{Digest as _, Sha512};
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
@@ -131,7 +131,7 @@ fn part(catalog: &Catalog, path: &str) -> Tree {
 
 /// What aggregated API servers add. Two group versions of one server have the same definitions.
 fn others_piece(others: &[Arc<RemoteDiscovery>]) -> Option<Tree> {
-    let section = |name: &str| -> Map<String, Tree> {
+    let section = |name: &str| -> Map {
         let all = others.iter().filter_map(|described| described.openapi_v2.get(name)?.as_object());
         all.flatten().map(|(name, item)| (name.clone(), item.clone())).collect()
     };

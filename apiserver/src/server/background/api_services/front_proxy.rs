@@ -8,9 +8,9 @@ use crate::state::State;
 use access::pki::{Authority, Generation, IssuedCertificate, Lineage};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use json_tree::json;
 use kinds::tree;
 use schema::Tree;
-use serde_json::json;
 use std::sync::Arc;
 
 const NAMESPACE: &str = "kube-system";

@@ -2,10 +2,10 @@
 
 use crate::handlers::admission::service_addresses::{ALLOCATOR, FAMILY_LABEL, MANAGED_BY_LABEL};
 use jiff::{SignedDuration, Timestamp};
+use json_tree::json;
 use kinds::core::service::allocation;
 use kinds::tree::str_at;
 use schema::Tree;
-use serde_json::json;
 use std::collections::{HashMap, HashSet};
 
 /// Age from which on an address is deleted if its Service is missing or has type ExternalName.

@@ -1,6 +1,6 @@
 //! Defaults of volumes.
 
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::{default_text, field_reference, round_quantities};
 use crate::core::pod::image;

@@ -1,6 +1,6 @@
 //! Validation of annotations that pods interpret, some of which correspond to a field.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::mounts::relative_path;
 use super::options::Options;

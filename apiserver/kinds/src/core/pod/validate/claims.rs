@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use json_tree::Value;
 use schema::budget::FINDINGS_MAX;
-use serde_json::Value;
 
 use super::annotations::MIRROR;
 use super::{Path, label, subdomain, whole};
@@ -24,7 +24,7 @@ pub(super) fn names(spec: &Value) -> BTreeSet<&str> {
 /// Validates the pod's resource claims.
 pub(super) fn validate(spec: &Value, pod_meta: Option<&Value>, path: &Path) -> Errors {
     let is_mirror =
-        pod_meta.is_some_and(|meta| annotation(&serde_json::json!({"metadata": meta}), MIRROR).is_some());
+        pod_meta.is_some_and(|meta| annotation(&json_tree::json!({"metadata": meta}), MIRROR).is_some());
     let mut seen = BTreeSet::new();
     let mut errors = Errors::new();
     for (index, claim) in list_at(spec, "resourceClaims").iter().enumerate() {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use api_objects::pod_resources::quantities::is_sidecar;
-use serde_json::Value;
+use json_tree::Value;
 
 use super::{Path, Scope, env, label, mounts, probes, resources, restart, security, untrimmed_image};
 use crate::field::{self, Error, Errors};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::{Path, label, mounts, qualified, subdomain, walk};
 use crate::field::{self, Error, Errors};

@@ -26,7 +26,7 @@ mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::containers as walk;
 use crate::field::{self, Error, Errors, Path};

@@ -1,6 +1,6 @@
 //! Validation of a pod's network fields: DNS, host aliases, host ports, host name.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::{Path, subdomain};
 use crate::core::pod::validate::options::Options;

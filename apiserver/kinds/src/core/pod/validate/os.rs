@@ -1,6 +1,6 @@
 //! Validation of fields that the pod's operating system does not support.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::{Path, walk};
 use crate::field::{self, Errors};

@@ -1,6 +1,6 @@
 //! Validation of probes and lifecycle hooks, which main containers and sidecars support.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::{Path, Scope, not_negative};
 use crate::field::{self, Error, Errors};

@@ -4,7 +4,7 @@
 
 use api_objects::pod_resources::is_huge_page;
 use api_objects::pod_resources::quantities::is_sidecar;
-use serde_json::Value;
+use json_tree::Value;
 
 use super::options::Options;
 use super::resources::is_multiple_of_page;

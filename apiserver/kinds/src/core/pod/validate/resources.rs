@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use api_objects::pod_resources::quantities::{aggregate, resources_at};
 use api_objects::pod_resources::{is_huge_page, is_pod_level};
-use serde_json::{Value, json};
+use json_tree::{Value, json};
 
 use super::options::Options;
 use super::{Path, Scope, claims};

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::selectors::{PREFERRED, REQUIRED, label_keys, old_label_keys};
 use super::{Options, Path, label, positive, qualified};

@@ -1,6 +1,6 @@
 //! Validation of volume claims, and of the claim templates of ephemeral volumes.
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::{Path, label, subdomain};
 use crate::core::claims::access_mode_errors;

@@ -2,7 +2,7 @@
 
 mod projected;
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::mounts::{no_backsteps, relative_path, unreserved_path};
 use super::options::Options;

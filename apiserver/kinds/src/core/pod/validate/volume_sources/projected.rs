@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use json_tree::Value;
 
 use super::{downward_item, file_mode, key_to_path};
 use crate::core::pod::internal;

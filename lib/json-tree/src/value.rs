@@ -1,0 +1,119 @@
+//! A JSON value, and the access to its content.
+
+use serde_json::Number;
+
+use crate::{Index, Map};
+
+/// A JSON value.
+#[allow(missing_docs, reason = "the types of JSON")]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Value {
+    #[default]
+    Null,
+    Bool(bool),
+    Number(Number),
+    String(String),
+    Array(Vec<Value>),
+    Object(Map),
+}
+
+/// Defines the test for a type, and the getter of its content.
+macro_rules! getters {
+    ($($is:ident, $get:ident -> $output:ty: $variant:ident($content:ident) => $result:expr;)*) => {$(
+        /// The content, if the value has this type.
+        #[inline]
+        pub fn $get(&self) -> Option<$output> {
+            if let Self::$variant($content) = self { $result } else { None }
+        }
+
+        /// Whether the value has this type.
+        #[inline]
+        pub fn $is(&self) -> bool {
+            self.$get().is_some()
+        }
+    )*};
+}
+
+impl Value {
+    getters! {
+        is_boolean, as_bool -> bool: Bool(flag) => Some(*flag);
+        is_number, as_number -> &Number: Number(number) => Some(number);
+        is_i64, as_i64 -> i64: Number(number) => number.as_i64();
+        is_u64, as_u64 -> u64: Number(number) => number.as_u64();
+        is_string, as_str -> &str: String(text) => Some(text);
+        is_array, as_array -> &Vec<Value>: Array(items) => Some(items);
+        is_object, as_object -> &Map: Object(members) => Some(members);
+    }
+
+    /// Whether the value is null.
+    #[inline]
+    pub fn is_null(&self) -> bool {
+        matches!(self, Self::Null)
+    }
+
+    /// Any number as a double.
+    pub fn as_f64(&self) -> Option<f64> {
+        self.as_number()?.as_f64()
+    }
+
+    /// Whether the value is a number that is kept as a double.
+    pub fn is_f64(&self) -> bool {
+        self.as_number().is_some_and(Number::is_f64)
+    }
+
+    /// The items of a list, for changes.
+    #[inline]
+    pub fn as_array_mut(&mut self) -> Option<&mut Vec<Value>> {
+        if let Self::Array(items) = self { Some(items) } else { None }
+    }
+
+    /// The members of a map, for changes.
+    #[inline]
+    pub fn as_object_mut(&mut self) -> Option<&mut Map> {
+        if let Self::Object(members) = self { Some(members) } else { None }
+    }
+
+    /// A member of a map, or an item of a list.
+    pub fn get(&self, index: impl Index) -> Option<&Value> {
+        index.find(self)
+    }
+
+    /// Like [`Value::get`], for a change.
+    pub fn get_mut(&mut self, index: impl Index) -> Option<&mut Value> {
+        index.find_mut(self)
+    }
+
+    /// The value at a JSON pointer (RFC 6901).
+    pub fn pointer(&self, pointer: &str) -> Option<&Value> {
+        steps(pointer)?.try_fold(self, |parent, step| match parent {
+            Self::Array(items) => items.get(position(&step)?),
+            _ => parent.get(&*step),
+        })
+    }
+
+    /// Like [`Value::pointer`], for a change.
+    pub fn pointer_mut(&mut self, pointer: &str) -> Option<&mut Value> {
+        steps(pointer)?.try_fold(self, |parent, step| match parent {
+            Self::Array(items) => items.get_mut(position(&step)?),
+            _ => parent.get_mut(&*step),
+        })
+    }
+
+    /// Returns the value, and leaves null in its place.
+    pub fn take(&mut self) -> Value {
+        std::mem::take(self)
+    }
+}
+
+fn steps(pointer: &str) -> Option<impl Iterator<Item = std::borrow::Cow<'_, str>>> {
+    let mut steps = pointer.split('/');
+    steps.next().filter(|before| before.is_empty())?;
+    Some(steps.map(|step| {
+        if step.contains('~') { step.replace("~1", "/").replace("~0", "~").into() } else { step.into() }
+    }))
+}
+
+/// A position in a list has no sign and no leading zero.
+fn position(step: &str) -> Option<usize> {
+    step.parse().ok().filter(|_| step == "0" || !step.starts_with(['0', '+']))
+}
