@@ -165,8 +165,8 @@ fn into_parent(
     prepare(&mut parent);
     let field = kind.replicas_path();
     scale::apply(wanted, &mut parent, field);
-    if kind.custom.is_some() {
-        // The object around the replicas may be new, and have defaults.
+    if kind.custom.is_some() && !kind.converts {
+        // The object around the replicas may be new, and have defaults. A read that converts adds those of the stored version.
         schema::default::apply(&kind.schema, &mut parent)?;
     }
     let managers = |tree: &Tree| tree::at(tree, "metadata.managedFields").cloned();
