@@ -1,16 +1,17 @@
 //! Writes Event objects about the actions of a controller.
 //!
-//! Recording never blocks and never fails a reconcile: if the backlog is full, the event is dropped.
-//! Repetitions of an event increase its count.
+//! Recording never blocks and never fails a reconcile. Events are combined and limited before they enter the backlog, and
+//! repetitions increase a count. If the backlog is full nevertheless, the event is dropped.
 //!
 //! Upstream: `k8s.io/client-go/tools/record`, `k8s.io/client-go/tools/events`.
 
 mod correlate;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
@@ -26,7 +27,11 @@ use crate::resource::Resource;
 
 /// Events that wait to be written. Further ones are dropped, because the server is slower than the
 /// controller.
-const BACKLOG_MAX: usize = 1000;
+const BACKLOG_MAX: usize = 4096;
+/// Objects whose events are written at the same time. Each write waits for the disk, as those of the controller's workers do.
+const WRITERS: usize = 16;
+/// Shortest time between two log lines about dropped events.
+const DROPS_LOGGED_EVERY: Duration = Duration::from_secs(60);
 /// Events that are remembered to count their repetitions, as in upstream's cache.
 const REMEMBERED_MAX: usize = 4096;
 /// Shortest time between two updates of a series after its start.
@@ -111,27 +116,23 @@ struct PendingEvent {
 #[derive(Clone)]
 pub struct Recorder {
     source: Arc<Source>,
-    notes: mpsc::Sender<PendingEvent>,
+    writes: mpsc::Sender<Write>,
 }
 
 impl Recorder {
     /// Starts a task that writes the events of `component` until cancelled.
     pub fn start(client: Client, component: &str, style: Style, cancel: CancellationToken) -> Recorder {
-        let (notes, backlog) = mpsc::channel(BACKLOG_MAX);
-        let source = Arc::new(Source { client, component: component.to_owned(), style });
-        let writer = Writer {
-            source: Arc::clone(&source),
-            known: BTreeMap::new(),
-            correlator: Correlator::default(),
-            order: VecDeque::new(),
-        };
+        let (writes, backlog) = mpsc::channel(BACKLOG_MAX);
+        let source =
+            Arc::new(Source { client, component: component.to_owned(), style, recent: Mutex::default() });
+        let writer = Arc::clone(&source);
         tokio::spawn(async move {
             tokio::select! {
                 () = cancel.cancelled() => {}
                 () = writer.write_all(backlog) => {}
             }
         });
-        Recorder { source, notes }
+        Recorder { source, writes }
     }
 
     /// Writes a normal event that is never repeated. It does not pass the backlog, so that none is dropped however many there
@@ -151,7 +152,7 @@ impl Recorder {
             message,
             at: crate::clock::now(),
         };
-        Box::pin(async move { logged(&note, self.source.create(&note, &note.message)).await })
+        Box::pin(async move { logged(&note, self.source.create(&note, &new_name(&note), 1)).await })
     }
 
     /// Records one event.
@@ -175,10 +176,24 @@ impl Recorder {
             message,
             at: crate::clock::now(),
         };
-        if self.notes.try_send(note).is_err() {
-            tracing::warn!(reason, "event dropped, backlog full");
+        let mut recent = self.source.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        if recent.plan(&self.source.style, note).is_some_and(|write| self.writes.try_send(write).is_err()) {
+            recent.dropped += 1;
+            if recent.drops_logged.is_none_or(|at| at.elapsed() >= DROPS_LOGGED_EVERY) {
+                recent.drops_logged = Some(tokio::time::Instant::now());
+                tracing::warn!(reason, total = recent.dropped, "events dropped, backlog full");
+            }
         }
     }
+}
+
+/// The creation of an event, or a change of its count.
+struct Write {
+    identity: Identity,
+    note: PendingEvent,
+    name: String,
+    count: i64,
+    patch: Option<Value>,
 }
 
 type Identity = (Regarding, Severity, String, String);
@@ -190,8 +205,8 @@ struct WrittenEvent {
 }
 
 impl WrittenEvent {
-    /// Counts a repetition. Returns the event's name and a patch with the new count, if one is due.
-    fn repeat(&mut self, style: &Style, message: &str, now: Timestamp) -> Option<(String, Value)> {
+    /// Counts a repetition. Returns a patch with the new count, if one is due.
+    fn repeat(&mut self, style: &Style, message: &str, now: Timestamp) -> Option<Value> {
         self.count += 1;
         let patch = match style {
             Style::Count => {
@@ -204,7 +219,7 @@ impl WrittenEvent {
             Style::Series { .. } => return None,
         };
         self.written = now;
-        Some((self.name.clone(), patch))
+        Some(patch)
     }
 }
 
@@ -213,25 +228,23 @@ struct Source {
     client: Client,
     component: String,
     style: Style,
+    recent: Mutex<RecentEvents>,
 }
 
-struct Writer {
-    source: Arc<Source>,
+#[derive(Default)]
+struct RecentEvents {
     known: BTreeMap<Identity, WrittenEvent>,
     correlator: Correlator,
     order: VecDeque<Identity>,
+    dropped: u64,
+    drops_logged: Option<tokio::time::Instant>,
 }
 
-impl Writer {
-    async fn write_all(mut self, mut backlog: mpsc::Receiver<PendingEvent>) {
-        while let Some(note) = backlog.recv().await {
-            panics::contained("events", &note.regarding.name, logged(&note, self.write(&note))).await;
-        }
-    }
-
-    async fn write(&mut self, note: &PendingEvent) -> Result<(), kube::Error> {
+impl RecentEvents {
+    /// The write that an event needs, if any.
+    fn plan(&mut self, style: &Style, note: PendingEvent) -> Option<Write> {
         let regarding = Regarding { resource_version: String::new(), ..note.regarding.clone() };
-        let (message, text) = match self.source.style {
+        let (message, text) = match style {
             Style::Count => {
                 let kind = (&regarding, note.severity, note.reason.as_str());
                 self.correlator.message(kind, &note.message, note.at)
@@ -241,33 +254,21 @@ impl Writer {
             Style::Series { .. } => (note.message.clone(), note.action.clone()),
         };
         let identity = (regarding, note.severity, note.reason.clone(), text);
-        let patch =
-            self.known.get_mut(&identity).map(|known| known.repeat(&self.source.style, &message, note.at));
-        if self.source.style == Style::Count && !self.correlator.allows(&identity.0, note.at) {
-            return Ok(());
+        let is_allowed = *style != Style::Count || self.correlator.allows(&identity.0, note.at);
+        let note = PendingEvent { message, ..note };
+        if let Some(known) = self.known.get_mut(&identity) {
+            let patch = known.repeat(style, &note.message, note.at).filter(|_| is_allowed)?;
+            return Some(Write {
+                identity,
+                note,
+                name: known.name.clone(),
+                count: known.count,
+                patch: Some(patch),
+            });
         }
-        let namespace = event_namespace(note);
-        match patch {
-            Some(None) => return Ok(()),
-            Some(Some((name, patch))) => {
-                let path = (namespace, name.as_str(), "");
-                match self
-                    .source
-                    .client
-                    .patch(self.source.resource(), path, PatchKind::Strategic, &patch)
-                    .await
-                {
-                    Err(error) if failure::is_not_found(&error) => {
-                        self.known.remove(&identity);
-                    }
-                    answer => return answer.map(|_| ()),
-                }
-            }
-            None => {}
-        }
-        let name = self.source.create(note, &message).await?;
-        self.remember(identity, WrittenEvent { name, count: 1, written: note.at });
-        Ok(())
+        let name = is_allowed.then(|| new_name(&note))?;
+        self.remember(identity.clone(), WrittenEvent { name: name.clone(), count: 1, written: note.at });
+        Some(Write { identity, note, name, count: 1, patch: None })
     }
 
     fn remember(&mut self, identity: Identity, known: WrittenEvent) {
@@ -297,14 +298,45 @@ async fn logged<T>(note: &PendingEvent, write: impl Future<Output = Result<T, ku
 }
 
 impl Source {
-    /// Creates an event and returns its name.
-    async fn create(&self, note: &PendingEvent, message: &str) -> Result<String, kube::Error> {
-        let (namespace, name) =
-            (event_namespace(note), format!("{}.{:x}", note.regarding.name, note.at.as_nanosecond()));
-        self.client
-            .create(self.resource(), (namespace, "", ""), &self.tree(note, message, (namespace, &name)))
-            .await?;
-        Ok(name)
+    async fn write_all(&self, mut backlog: mpsc::Receiver<Write>) {
+        loop {
+            let mut writes = Vec::new();
+            if backlog.recv_many(&mut writes, BACKLOG_MAX).await == 0 {
+                return;
+            }
+            futures::stream::iter(by_object(writes))
+                .for_each_concurrent(WRITERS, |writes| self.write_in_order(writes))
+                .await;
+        }
+    }
+
+    async fn write_in_order(&self, writes: Vec<Write>) {
+        for write in &writes {
+            panics::contained("events", &write.note.regarding.name, logged(&write.note, self.write(write)))
+                .await;
+        }
+    }
+
+    async fn write(&self, Write { identity, note, name, count, patch }: &Write) -> Result<(), kube::Error> {
+        if let Some(patch) = patch {
+            let path = (event_namespace(note), name.as_str(), "");
+            match self.client.patch(self.resource(), path, PatchKind::Strategic, patch).await {
+                // The event has expired, or its creation has failed.
+                Err(error) if failure::is_not_found(&error) => {}
+                answer => return answer.map(drop),
+            }
+        }
+        let created = self.create(note, name, *count).await;
+        if created.as_ref().is_err_and(failure::is_already_exists) {
+            // Another event of the same moment has the name, and a repetition must not count for that one.
+            self.recent.lock().unwrap_or_else(PoisonError::into_inner).known.remove(identity);
+        }
+        created
+    }
+
+    async fn create(&self, note: &PendingEvent, name: &str, count: i64) -> Result<(), kube::Error> {
+        let path = (event_namespace(note), "", "");
+        self.client.create(self.resource(), path, &self.tree(note, name, count)).await.map(drop)
     }
 
     fn resource(&self) -> &'static Resource {
@@ -314,7 +346,8 @@ impl Source {
         }
     }
 
-    fn tree(&self, note: &PendingEvent, message: &str, (namespace, name): (&str, &str)) -> Value {
+    fn tree(&self, note: &PendingEvent, name: &str, count: i64) -> Value {
+        let (namespace, message) = (event_namespace(note), &note.message);
         let severity = match note.severity {
             Severity::Normal => "Normal",
             Severity::Warning => "Warning",
@@ -331,7 +364,7 @@ impl Source {
                 "source": { "component": self.component },
                 "firstTimestamp": time::format(note.at),
                 "lastTimestamp": time::format(note.at),
-                "count": 1,
+                "count": count,
                 "type": severity,
                 "reportingComponent": self.component,
                 "reportingInstance": "",
@@ -353,7 +386,48 @@ impl Source {
     }
 }
 
+/// The writes about each object in their order. Of successive patches of one event, only the last is needed.
+fn by_object(writes: Vec<Write>) -> Vec<Vec<Write>> {
+    let mut objects = BTreeMap::<String, Vec<Write>>::new();
+    for write in writes {
+        let earlier = objects.entry(write.note.regarding.uid.clone()).or_default();
+        earlier.pop_if(|last| last.name == write.name && last.patch.is_some() && write.patch.is_some());
+        earlier.push(write);
+    }
+    objects.into_values().collect()
+}
+
+fn new_name(note: &PendingEvent) -> String {
+    format!("{}.{:x}", note.regarding.name, note.at.as_nanosecond())
+}
+
 fn event_namespace(note: &PendingEvent) -> &str {
     // Events about cluster-scoped objects belong to the namespace `default`.
     if note.regarding.namespace.is_empty() { "default" } else { &note.regarding.namespace }
+}
+
+#[test]
+fn a_burst_of_events_needs_few_writes() {
+    let mut recent = RecentEvents::default();
+    let writes = (0..5000).filter_map(|number| {
+        let owner = Metadata { uid: (number % 10).to_string(), ..Metadata::default() };
+        let note = PendingEvent {
+            regarding: Regarding::new(&EVENTS, &owner),
+            severity: Severity::Normal,
+            reason: "SuccessfulCreate".to_owned(),
+            action: String::new(),
+            message: format!("Created pod: {number}"),
+            at: Timestamp::from_nanosecond(number).unwrap(),
+        };
+        recent.plan(&Style::Count, note)
+    });
+    let writes: Vec<Write> = writes.collect();
+    assert_eq!(writes.len(), 10 * 25);
+    for writes in by_object(writes) {
+        assert_eq!(
+            writes.iter().map(|write| write.count).collect::<Vec<_>>(),
+            [1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 16]
+        );
+        assert!(writes[10].note.message.starts_with("(combined from similar events): Created pod: 24"));
+    }
 }
