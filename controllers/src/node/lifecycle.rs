@@ -72,6 +72,8 @@ struct Report {
 
 struct Lifecycle {
     client: Client,
+    /// The role of `client` does not include leases.
+    reader: Client,
     recorder: Recorder,
     /// Records evictions in the name of upstream's separate controller.
     evictions: Recorder,
@@ -134,6 +136,7 @@ pub(crate) fn start(
         recorder: starter.recorder(&client, "node-controller"),
         evictions: starter.recorder(&client, "taint-eviction-controller"),
         client,
+        reader: starter.reader.clone(),
         nodes: nodes.clone(),
         leases: leases.clone(),
         pods: pods.clone(),
@@ -198,6 +201,9 @@ impl Reconcile for Lifecycle {
             now,
         };
         let plan = health::plan(&view);
+        if !plan.conditions.is_empty() && self.has_unseen_renewal(&key.name, &report).await? {
+            return Ok(Next::After(LAG_MAX));
+        }
         let version = self.write_conditions(&node, &plan).await?;
         // From here on, a step that fails does not prevent those that do not depend on it.
         let (tainted, enrolled) = self.write_node(&node, &plan, &version).await;
@@ -260,6 +266,26 @@ impl Lifecycle {
         report.uid.clone_from(&node.metadata.uid);
         report.at = now - self.uptime.elapsed(report.arrived);
         report.clone()
+    }
+
+    /// Whether the server has a renewal that the cache lacked. The caches of an overloaded process can lag for longer than the
+    /// grace period.
+    async fn has_unseen_renewal(&self, node: &str, report: &Report) -> Result<bool, kube::Error> {
+        if self.leases.is_unreadable(&Key::new(LEASE_NAMESPACE, node)) {
+            return Ok(false);
+        }
+        // Upstream's role for the caches may list leases, but not get them.
+        let selector = format!("metadata.name={node}");
+        let leases = self
+            .reader
+            .list::<Lease>(&resources::LEASES, LEASE_NAMESPACE, &[("fieldSelector", &selector)])
+            .await?;
+        let renewed = leases
+            .items
+            .iter()
+            .find(|lease| lease.metadata.name == node)
+            .and_then(|lease| lease.spec.renew_time);
+        Ok(renewed.is_some() && renewed != report.times.0)
     }
 
     /// Marks a silent node, unless it has reported since it was read. Returns its resource version.

@@ -222,3 +222,21 @@ async fn a_range_stays_reserved_after_a_failed_write_and_a_node_without_one_wait
     pass(1).await;
     assert_eq!(range("d"), "10.0.0.0/25");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_stays_ready_while_the_cache_lacks_its_renewals() {
+    let api = Api::new();
+    report(&api, "n", "True", PAST);
+    renew(&api, "n", PAST);
+    let spy = Spy::lead(&api, only(&[NodeLifecycle]));
+    pass(5).await;
+    spy.freeze(&["leases"]);
+    for second in 10..20 {
+        pass(10).await;
+        renew(&api, "n", &format!("2001-01-01T00:00:{second}Z"));
+    }
+    assert_eq!(readiness(&api, "n"), "True");
+    spy.freeze(&[]);
+    pass(90).await;
+    assert_eq!(readiness(&api, "n"), "Unknown");
+}
