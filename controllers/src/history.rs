@@ -235,7 +235,7 @@ impl History {
             owned: &resources::CONTROLLER_REVISIONS,
         };
         let mut candidates = self.revisions.group(&controlled_by(&controller.uid));
-        candidates.extend(self.revisions.group(&orphans_of(&controller.namespace)));
+        candidates.extend(crate::ownership::orphans(&self.revisions, &controller.namespace, selector));
         let mut owned = Vec::new();
         for revision in candidates {
             let is_ours = match claim(controller, selector, &revision.metadata) {

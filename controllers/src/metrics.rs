@@ -153,6 +153,13 @@ impl Metrics {
     /// Writes the metrics of the controllers: their own, and those of their work queues.
     pub fn write_controllers(&self, out: &mut Text) {
         self.0.families.write(out);
+        let visited = "kontiki_cache_visited_objects_total";
+        out.family(
+            visited,
+            "counter",
+            "Number of objects that searches in the caches of this process have looked at.",
+        );
+        out.sample(visited, "", runtime::cache::visited());
         let queues = self.queues();
         let counts: Vec<(String, Counts<'_>)> =
             queues.iter().map(|(name, queue)| (format!("name=\"{name}\""), queue.counts())).collect();

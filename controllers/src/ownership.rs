@@ -75,7 +75,7 @@ pub(crate) async fn claim_members(
 ) -> Result<Option<OwnedPods>, kube::Error> {
     let claimer = Claimer { client, owner, controller, owned: &resources::PODS };
     let mut candidates = pods.group(&controlled_by(&controller.uid));
-    candidates.extend(pods.group(&orphans_of(&controller.namespace)));
+    candidates.extend(orphans(pods, &controller.namespace, selector));
     // An ended pod matters only where it occupies a name or a node, and to a Job, which counts it.
     let adopts_ended = ["StatefulSet", "DaemonSet", "Job"].contains(&&*owner.kind);
     let finalizer = (owner.kind == "Job").then_some(JOB_TRACKING);
@@ -109,6 +109,19 @@ pub(crate) async fn claim_members(
     unadopted.map_or(Ok(Some((owned, unreleased))), Err)
 }
 
+/// The objects without a controller that a selector may match.
+pub(crate) fn orphans<T: View>(cache: &Cache<T>, namespace: &str, selector: &LabelSelector) -> Vec<Arc<T>> {
+    /// So few are found faster without the index of labels.
+    const FEW: usize = 16;
+    let group = orphans_of(namespace);
+    if selector.match_labels.is_empty() || cache.count_group(&group) <= FEW {
+        return cache.group(&group);
+    }
+    let mut labelled = cache.labelled(namespace, &selector.match_labels);
+    labelled.retain(|object| object.metadata().controller().is_none());
+    labelled
+}
+
 /// The workloads of a kind that a change of a pod concerns: its owners, or those that select a pod without an
 /// owner.
 pub(crate) fn owners_of<T: View>(
@@ -129,7 +142,7 @@ pub(crate) fn owners_of<T: View>(
     }
     let orphan = change.new.filter(|pod| pod.metadata.controller().is_none() && !pod.metadata.deleting());
     if let Some(orphan) = orphan {
-        let near = owners.in_namespace(&orphan.metadata.namespace);
+        let near = owners.selecting(&orphan.metadata.namespace, orphan.labels());
         let selecting = near
             .iter()
             .filter(|owner| selector(owner).is_some_and(|selector| selector.matches(orphan.labels())));

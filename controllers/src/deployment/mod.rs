@@ -22,8 +22,8 @@ use runtime::{
 
 use self::plan::{Action, NameTaken, Plan, View};
 use self::revision::REVISION;
-use crate::ownership::{Claim, Claimer, claim};
-use crate::views::pod::{controlled_by, orphans_of};
+use crate::ownership::{Claim, Claimer, claim, orphans};
+use crate::views::pod::controlled_by;
 use crate::views::workload::DeploymentStatus;
 use crate::views::{Deployment, Pod, ReplicaSet, WithText};
 use crate::{Starter, resources};
@@ -92,7 +92,7 @@ fn owners_of(
         }
     }
     if let Some(orphan) = change.new.filter(|set| set.metadata().controller().is_none()) {
-        let near = deployments.in_namespace(&orphan.metadata().namespace);
+        let near = deployments.selecting(&orphan.metadata().namespace, &orphan.metadata().labels);
         let selecting = near.iter().filter(|near| {
             selector(near).is_some_and(|selector| selector.matches(&orphan.metadata().labels))
         });
@@ -152,7 +152,8 @@ impl Reconcile for Deployments {
             self.event(&deployment, severity, reason, text);
             return Ok(Next::Change);
         }
-        let pods = self.running_pods(&sets);
+        // Only the strategy Recreate waits for the end of pods.
+        let pods = self.running_pods(if deployment.spec.strategy.r#type == "Recreate" { &sets } else { &[] });
         let view = View { deployment: &deployment, sets: &sets, pods: &pods, now };
         let plan = plan::plan(&view);
         let mut undeleted = None;
@@ -206,7 +207,7 @@ impl Deployments {
             owned: &resources::REPLICA_SETS,
         };
         let mut candidates = self.sets.group(&controlled_by(&metadata.uid));
-        candidates.extend(self.sets.group(&orphans_of(&metadata.namespace)));
+        candidates.extend(orphans(&self.sets, &metadata.namespace, selector));
         let (mut owned, mut may_adopt) = (Vec::new(), false);
         for set in candidates {
             let ours = match claim(metadata, selector, set.metadata()) {

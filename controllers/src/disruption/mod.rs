@@ -39,7 +39,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>) {
     let (touched, near) = (queue.clone(), budgets.clone());
     pods.on_change(move |change| {
         for pod in [change.old, change.new].into_iter().flatten() {
-            let budgets = near.in_namespace(&pod.metadata.namespace);
+            let budgets = near.selecting(&pod.metadata.namespace, pod.labels());
             for budget in budgets.iter().filter(|budget| budget.selects(pod)) {
                 touched.add(budget.metadata().key());
             }
@@ -61,7 +61,9 @@ impl Reconcile for Disruption {
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let now = runtime::clock::now();
         let Some(budget) = self.budgets.get(key) else { return Ok(Next::Change) };
-        let pods = self.pods.in_namespace(&key.namespace);
+        let pods = budget
+            .selector()
+            .map_or_else(Vec::new, |own| self.pods.labelled(&key.namespace, &own.match_labels));
         let pods: Vec<&Pod> = pods.iter().map(Arc::as_ref).filter(|pod| budget.selects(pod)).collect();
         let scale = if budget.needs_scale() { scale::total(&self.client, &pods).await } else { Ok(0) };
         let (status, wake_at) = match &scale {

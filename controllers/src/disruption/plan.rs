@@ -62,6 +62,10 @@ fn zero(number: &i64) -> bool {
 }
 
 impl CacheView for Budget {
+    fn required_labels(&self) -> Option<&runtime::Labels> {
+        Some(&self.spec.selector.as_ref()?.match_labels)
+    }
+
     fn metadata(&self) -> &Metadata {
         &self.metadata
     }

@@ -214,7 +214,7 @@ fn identity(endpoint: &Value) -> String {
 
 /// The labels and annotations that a slice gets from the Endpoints object.
 fn labels_and_annotations(endpoints: &Endpoints) -> (BTreeMap<String, String>, BTreeMap<String, String>) {
-    let mut labels = endpoints.metadata.labels.clone();
+    let mut labels = (*endpoints.metadata.labels).clone();
     labels.insert(SERVICE_NAME.to_owned(), endpoints.metadata.name.clone());
     labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
     let mut annotations = endpoints.metadata.annotations.clone();

@@ -17,11 +17,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use api_objects::selector::includes;
 use futures::future::BoxFuture;
 use runtime::{
-    Cache, Change, Client, DeleteOptions, Expectations, Key, Next, Queue, Reconcile, Recorder, Regarding,
-    Severity, Source, View as _, failure,
+    Cache, Change, Client, DeleteOptions, Expectations, Key, Next, Pace, Queue, Reconcile, Recorder,
+    Regarding, Severity, Source, View as _, failure,
 };
 
 use self::hints::{ZoneCpus, ZoneShares};
@@ -60,7 +59,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<
 
 fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<WithTree<EndpointSlice>>) {
     let queue = Queue::new();
-    sources.feed(&queue);
+    let pace = sources.feed(&queue);
     let touched = queue.clone();
     slices.on_change(move |change| {
         for slice in [change.old, change.new].into_iter().flatten().filter(|slice| slices::is_managed(slice))
@@ -86,6 +85,7 @@ fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<Wit
     let controller = Arc::new(SliceController {
         writer: SliceWriter { client, written: Expectations::default() },
         triggers: Triggers::default(),
+        pace,
         reporter: Reporter::new(starter.metrics.clone(), recorder, slices.clone()),
         cpus,
         sources: sources.clone(),
@@ -96,7 +96,7 @@ fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<Wit
 
 fn start_endpoints(starter: &mut Starter<'_>, sources: &Sources, endpoints: &Cache<WithTree<Endpoints>>) {
     let queue = Queue::new();
-    sources.feed(&queue);
+    let pace = sources.feed(&queue);
     let (touched, services) = (queue.clone(), sources.services.clone());
     endpoints.on_change(move |change| {
         let key = change.latest().metadata().key();
@@ -111,6 +111,7 @@ fn start_endpoints(starter: &mut Starter<'_>, sources: &Sources, endpoints: &Cac
     let controller = Arc::new(EndpointsController {
         client,
         triggers: Triggers::default(),
+        pace,
         recorder,
         sources: sources.clone(),
         endpoints: endpoints.clone(),
@@ -161,13 +162,22 @@ impl Sources {
         vec![self.services.synced(), self.pods.synced(), self.nodes.synced(), written]
     }
 
-    /// Queues the Services whose endpoints a change may affect.
-    fn feed(&self, queue: &Queue) {
-        let changed = queue.clone();
-        self.services.on_change(move |change| changed.add(change.latest().metadata().key()));
-        let (touched, services) = (queue.clone(), self.services.clone());
+    /// Queues the Services whose endpoints a change may affect. Returns the pace of their writes, which delays neither a change
+    /// of the Service nor the loss of a ready endpoint.
+    fn feed(&self, queue: &Queue) -> Arc<Pace> {
+        let pace = Arc::<Pace>::default();
+        let (changed, hurried) = (queue.clone(), Arc::clone(&pace));
+        self.services.on_change(move |change| {
+            let key = change.latest().metadata().key();
+            hurried.hurry(&key);
+            changed.add(key);
+        });
+        let (touched, services, hurried) = (queue.clone(), self.services.clone(), Arc::clone(&pace));
         self.pods.on_change(move |change| {
             for key in services_of(change, &services) {
+                if change.old.is_some_and(|old| old.ready() && old.active()) {
+                    hurried.hurry(&key);
+                }
                 touched.add(key);
             }
         });
@@ -183,12 +193,11 @@ impl Sources {
                 }
             }
         });
+        pace
     }
 
     fn selected_pods(&self, service: &Service) -> Vec<Arc<Pod>> {
-        let mut pods = self.pods.in_namespace(&service.metadata.namespace);
-        pods.retain(|pod| includes(pod.labels(), &service.spec.selector));
-        pods
+        self.pods.labelled(&service.metadata.namespace, &service.spec.selector)
     }
 
     fn zones(&self, pods: &[Arc<Pod>]) -> BTreeMap<String, String> {
@@ -201,26 +210,15 @@ impl Sources {
 }
 
 fn selecting(services: &Cache<Service>, pod: &Pod) -> Vec<Key> {
-    let near = services.in_namespace(&pod.metadata.namespace);
-    let ours =
-        near.iter().filter(|service| service.selects() && includes(pod.labels(), &service.spec.selector));
-    ours.map(|service| service.metadata().key()).collect()
+    let selecting = services.selecting(&pod.metadata.namespace, pod.labels());
+    selecting.iter().filter(|service| service.selects()).map(|service| service.metadata().key()).collect()
 }
 
 fn services_of(change: &Change<'_, Pod>, services: &Cache<Service>) -> Vec<Key> {
-    let shown = |pod: &Pod| {
-        let addresses: Vec<String> = pod.addresses().into_iter().map(str::to_owned).collect();
-        let spec = &pod.spec;
-        let life = (pod.ready(), pod.metadata.deleting(), pod.terminal());
-        (
-            addresses,
-            life,
-            spec.node_name.clone(),
-            spec.hostname.clone(),
-            spec.subdomain.clone(),
-            pod.labels().clone(),
-        )
-    };
+    fn shown(pod: &Pod) -> impl PartialEq {
+        let (spec, life) = (&pod.spec, (pod.ready(), pod.metadata.deleting(), pod.terminal()));
+        (pod.addresses(), life, &spec.node_name, &spec.hostname, &spec.subdomain, pod.labels())
+    }
     if let (Some(old), Some(new)) = (change.old, change.new)
         // A new list can replace a pod with its successor in one change.
         && old.metadata.uid == new.metadata.uid
@@ -228,12 +226,14 @@ fn services_of(change: &Change<'_, Pod>, services: &Cache<Service>) -> Vec<Key> 
     {
         return Vec::new();
     }
-    [change.old, change.new].into_iter().flatten().flat_map(|pod| selecting(services, pod)).collect()
+    let endpoints = [change.old, change.new].into_iter().flatten().filter(|pod| !pod.addresses().is_empty());
+    endpoints.flat_map(|pod| selecting(services, pod)).collect()
 }
 
 struct SliceController {
     writer: SliceWriter,
     triggers: Triggers,
+    pace: Arc<Pace>,
     reporter: Reporter,
     cpus: Arc<Mutex<ZoneCpus>>,
     sources: Sources,
@@ -249,6 +249,7 @@ impl Reconcile for SliceController {
         let Some(service) = self.sources.services.get(key) else {
             self.writer.written.forget(key);
             self.triggers.forget(key);
+            self.pace.forget(key);
             self.reporter.forget(key);
             return Ok(Next::Change);
         };
@@ -259,6 +260,9 @@ impl Reconcile for SliceController {
         if !self.writer.written.satisfied(key, &self.slices, runtime::clock::now()) {
             self.reporter.synced("stale");
             return Ok(Next::After(LAG_PAUSE));
+        }
+        if let Some(pause) = self.pace.pause(key) {
+            return Ok(Next::After(pause));
         }
         let pods = self.sources.selected_pods(&service);
         let mut slices = self.slices.group(&slices_of(&key.namespace, &key.name));
@@ -276,6 +280,11 @@ impl Reconcile for SliceController {
         let mut outcome = Ok(());
         for plan in &plans {
             outcome = outcome.and(self.execute(key, &plan.actions).await);
+        }
+        if outcome.is_err() {
+            self.pace.hurry(key);
+        } else if plans.iter().any(|plan| !plan.actions.is_empty()) {
+            self.pace.wrote(key, pods.len());
         }
         let (result, next) = match outcome {
             Ok(()) => ("success", Ok(Next::Change)),
@@ -417,6 +426,7 @@ impl MirrorController {
 struct EndpointsController {
     client: Client,
     triggers: Triggers,
+    pace: Arc<Pace>,
     recorder: Recorder,
     sources: Sources,
     endpoints: Cache<WithTree<Endpoints>>,
@@ -436,6 +446,7 @@ impl Reconcile for EndpointsController {
         let Some(service) = self.sources.services.get(key) else {
             self.written.forget(key);
             self.triggers.forget(key);
+            self.pace.forget(key);
             return self.remove(key, current.as_deref()).await;
         };
         if !service.selects() {
@@ -443,6 +454,9 @@ impl Reconcile for EndpointsController {
         }
         if !self.written.satisfied(key, &self.endpoints, runtime::clock::now()) {
             return Ok(Next::After(LAG_PAUSE));
+        }
+        if let Some(pause) = self.pace.pause(key) {
+            return Ok(Next::After(pause));
         }
         let pods = self.sources.selected_pods(&service);
         let trigger = self.triggers.next(&service, &pods);
@@ -458,8 +472,9 @@ impl Reconcile for EndpointsController {
                 (answer, "FailedToUpdateEndpoint", format!("Failed to update endpoint {key}"))
             }
         };
-        match answer {
+        match answer.inspect_err(|_| self.pace.hurry(key)) {
             Ok(written) => {
+                self.pace.wrote(key, pods.len());
                 self.written.wrote(key, written.metadata.position(), runtime::clock::now());
                 Ok(Next::Change)
             }

@@ -310,7 +310,7 @@ fn draft<'a>(
 }
 
 fn labels(service: &Service) -> BTreeMap<String, String> {
-    let mut labels = service.metadata.labels.clone();
+    let mut labels = (*service.metadata.labels).clone();
     labels.remove(HEADLESS);
     if service.headless() {
         labels.insert(HEADLESS.to_owned(), String::new());

@@ -57,7 +57,7 @@ pub(crate) fn plan(
         }),
     };
     tree["metadata"]["labels"] = json!(labels);
-    tree["subsets"] = json!(subsets);
+    tree["subsets"] = subsets.into();
     annotate(&mut tree, truncated, trigger);
     Some(if current.is_some() { Action::Update(tree) } else { Action::Create(tree) })
 }
@@ -76,7 +76,7 @@ fn annotate(tree: &mut Value, truncated: bool, trigger: Option<Timestamp>) {
 }
 
 fn labels(service: &Service) -> BTreeMap<String, String> {
-    let mut labels = service.metadata.labels.clone();
+    let mut labels = (*service.metadata.labels).clone();
     labels.remove(HEADLESS);
     if service.headless() {
         labels.insert(HEADLESS.to_owned(), String::new());

@@ -377,7 +377,7 @@ mod tests {
             uid: uid.to_owned(),
             finalizers: deleting_with.iter().map(|(_, name)| (*name).to_owned()).collect(),
             deletion_timestamp: deleting_with.map(|_| jiff::Timestamp::UNIX_EPOCH),
-            owner_references: parts.map(reference).collect(),
+            owner_references: Vec::from_iter(parts.map(reference)).into(),
             ..Metadata::default()
         };
         let kind = Kind { api_version: "v1".to_owned(), kind: "Thing".to_owned() };

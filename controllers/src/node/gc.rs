@@ -114,10 +114,10 @@ impl Reconcile for PodGc {
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         if key.name.is_empty() {
-            if self.terminal_max == 0 || self.pods.count() <= self.terminal_max {
+            if self.terminal_max == 0 || self.pods.count_group(Pod::TERMINAL) <= self.terminal_max {
                 return Ok(Next::Change);
             }
-            let pods = self.pods.all();
+            let pods = self.pods.group(Pod::TERMINAL);
             let mut outcome = Ok(());
             for pod in surplus(&pods, self.terminal_max) {
                 outcome = outcome.and(self.collect(pod, "terminated", None).await);

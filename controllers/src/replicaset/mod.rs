@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use json_tree::json;
 use runtime::{
-    Cache, Expectations, Key, LabelSelector, Next, Queue, Reconcile, Resource, View as _, failure,
+    Cache, Expectations, Key, LabelSelector, Next, Pace, Queue, Reconcile, Resource, View as _, failure,
 };
 
 use self::plan::{Action, View};
@@ -58,6 +58,7 @@ struct ReplicaSets {
     pods: Cache<Pod>,
     /// The writes to the status of a set.
     set_written: Expectations,
+    pace: Pace,
 }
 
 pub(crate) fn start(starter: &mut Starter<'_>, kind: &'static Kind, sets: &Cache<Set>, pods: &Cache<Pod>) {
@@ -78,6 +79,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, kind: &'static Kind, sets: &Cache
         sets: sets.clone(),
         pods: pods.clone(),
         set_written: Expectations::default(),
+        pace: Pace::default(),
     });
     starter.work(controller, queue, WORKERS, vec![sets.synced(), pods.synced()]);
 }
@@ -97,6 +99,7 @@ impl Reconcile for ReplicaSets {
         let Some(set) = self.sets.get(key) else {
             self.control.forget(key);
             self.set_written.forget(key);
+            self.pace.forget(key);
             return Ok(Next::Change);
         };
         let Some(selector) = selector(&set) else { return Ok(Next::Change) };
@@ -111,13 +114,10 @@ impl Reconcile for ReplicaSets {
             claim_pods(&self.control.client, self.kind.resource, set.metadata(), selector, &self.pods);
         let Some((owned, unclaimed)) = claimed.await? else { return Ok(Next::Change) };
         let terminating = owned.iter().filter(|pod| pod.metadata.deleting() && !pod.terminal()).count();
-        let view = View {
-            set: &set,
-            active: owned.iter().filter(|pod| pod.active()).map(Arc::as_ref).collect(),
-            terminating,
-            related_on_node: self.related_on_node(&set),
-            now,
-        };
+        let active: Vec<&Pod> = owned.iter().filter(|pod| pod.active()).map(Arc::as_ref).collect();
+        let has_surplus = active.len() > usize::try_from(set.spec.replicas).unwrap_or(0);
+        let related_on_node = if has_surplus { self.related_on_node(&set) } else { BTreeMap::new() };
+        let view = View { set: &set, active, terminating, related_on_node, now };
         let failure = match plan::plan(&view) {
             Some(action) => self.execute(&set, action).await.err(),
             None => None,
@@ -125,14 +125,17 @@ impl Reconcile for ReplicaSets {
         let words = failure.as_ref().map(failure::message);
         let mut status = plan::status(&view, words.as_deref());
         status.terminating_replicas = status.terminating_replicas.filter(|_| self.kind.counts_terminating);
-        self.write_status(key, &set, &status).await?;
+        let pause = self.pace.pause(key).filter(|_| plan::may_wait(&set, &status));
+        if pause.is_none() && set.status != status {
+            self.write_status(key, &set, &status).await?;
+            self.pace.wrote(key, owned.len());
+        }
         if let Some(error) = failure.or(unclaimed) {
             return Err(error);
         }
-        Ok(match plan::wake_at(&view) {
-            Some(at) => Next::After(Duration::try_from(at.duration_since(now)).unwrap_or_default()),
-            None => Next::Change,
-        })
+        let wake =
+            plan::wake_at(&view).map(|at| Duration::try_from(at.duration_since(now)).unwrap_or_default());
+        Ok(pause.or(wake).map_or(Next::Change, Next::After))
     }
 }
 
@@ -166,11 +169,7 @@ impl ReplicaSets {
         }
     }
 
-    /// Writes the status if it has changed.
     async fn write_status(&self, key: &Key, set: &Set, status: &ReplicaSetStatus) -> Result<(), kube::Error> {
-        if set.status == *status {
-            return Ok(());
-        }
         let written =
             write_status(&self.control.client, self.kind.resource, set.tree(), json!(status)).await?;
         if let Some(position) = written {

@@ -97,6 +97,20 @@ pub(crate) fn status(view: &View<'_>, failure: Option<&str>) -> ReplicaSetStatus
     }
 }
 
+/// Whether a new status only shows progress that more progress will follow. A rollout that does not know it yet is slower, but
+/// never removes too many pods.
+pub(crate) fn may_wait(set: &ReplicaSet, new: &ReplicaSetStatus) -> bool {
+    let old = &set.status;
+    let is_final = new.available_replicas == set.spec.replicas
+        && (new.available_replicas != old.available_replicas || new.terminating_replicas.unwrap_or(0) == 0);
+    new != old
+        && !is_final
+        && (new.observed_generation, new.replicas, &new.conditions)
+            == (old.observed_generation, old.replicas, &old.conditions)
+        && new.ready_replicas >= old.ready_replicas
+        && new.available_replicas >= old.available_replicas
+}
+
 fn conditions(view: &View<'_>, failure: Option<&str>) -> Vec<WorkloadCondition> {
     const KIND: &str = "ReplicaFailure";
     let mut conditions = view.set.status.conditions.clone();
@@ -264,5 +278,22 @@ mod tests {
         }))
         .unwrap();
         assert_eq!(pod.restarts(), (0, 2));
+    }
+
+    #[test]
+    fn only_progress_may_wait() {
+        let status = |[generation, replicas, available, terminating]: [i32; 4]| ReplicaSetStatus {
+            observed_generation: generation.into(),
+            replicas,
+            available_replicas: available,
+            terminating_replicas: Some(terminating),
+            ..ReplicaSetStatus::default()
+        };
+        let mut set = ReplicaSet { status: status([1, 9, 5, 2]), ..ReplicaSet::default() };
+        set.spec.replicas = 9;
+        assert!([[1, 9, 6, 2], [1, 9, 5, 1]].into_iter().all(|new| may_wait(&set, &status(new))));
+        for new in [[2, 9, 6, 2], [1, 8, 5, 2], [1, 9, 4, 2], [1, 9, 9, 2]] {
+            assert!(!may_wait(&set, &status(new)), "{new:?}");
+        }
     }
 }

@@ -416,8 +416,7 @@ impl State {
 
     /// Counts the new state of a pod that has a node. A pod that has shrunk leaves room for others.
     fn update_placed(&mut self, pod: &Arc<Pod>, now: Timestamp) {
-        let request =
-            |snapshot: &Snapshot| snapshot.placed(&pod.metadata.uid).map(|one| Arc::clone(&one.request));
+        let request = |snapshot: &Snapshot| snapshot.placed(&pod.metadata.uid).map(|one| one.request.clone());
         let before = request(&self.snapshot);
         if self.snapshot.place(Arc::clone(pod), &pod.spec.node_name) {
             self.pending.on_event(ClusterEvent::PodPlaced, now);

@@ -47,19 +47,14 @@ pub(crate) fn host_ports(pod: &Pod) -> Vec<HostPort> {
 #[derive(Debug, Clone)]
 pub(crate) struct PlacedPod {
     pub(crate) pod: Arc<Pod>,
-    pub(crate) request: Arc<Request>,
+    pub(crate) request: runtime::Shared<Request>,
     pub(crate) ports: Vec<HostPort>,
     pub(crate) rules: Option<Arc<Rules>>,
 }
 
 impl PlacedPod {
     pub(crate) fn new(pod: Arc<Pod>) -> PlacedPod {
-        PlacedPod {
-            request: Arc::new(Request::of(&pod)),
-            ports: host_ports(&pod),
-            rules: Rules::of(&pod),
-            pod,
-        }
+        PlacedPod { request: Request::of(&pod).into(), ports: host_ports(&pod), rules: Rules::of(&pod), pod }
     }
 
     pub(crate) fn uid(&self) -> &str {

@@ -17,7 +17,7 @@ const DEFAULT_MEMORY: i64 = 200 * 1024 * 1024;
 const REQUEST_MAX: i64 = 1 << 52;
 
 /// Amounts of resources by name. CPU is in thousandths, everything else in whole units.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Amounts(pub(crate) BTreeMap<String, i64>);
 
 impl Amounts {
@@ -47,7 +47,7 @@ impl Amounts {
 }
 
 /// The requests of a pod.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Request {
     pub(crate) exact: Amounts,
     /// CPU and memory with defaults for containers without requests, as used by the scores.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api_objects::node_affinity::{NodeAffinity, NodeIdentity};
 use jiff::Timestamp;
-use runtime::{Key, LabelSelector, Metadata, View};
+use runtime::{Key, LabelSelector, Metadata, Shared, View};
 use serde::Deserialize;
 
 use crate::views::node::Taint;
@@ -30,10 +30,8 @@ pub(crate) struct PodSpec {
     pub(crate) preemption_policy: String,
     pub(crate) node_selector: BTreeMap<String, String>,
     pub(crate) affinity: Affinity,
-    #[serde(deserialize_with = "runtime::exact")]
-    pub(crate) tolerations: Vec<Toleration>,
-    #[serde(deserialize_with = "runtime::exact")]
-    pub(crate) containers: Vec<Container>,
+    pub(crate) tolerations: Shared<Vec<Toleration>>,
+    pub(crate) containers: Shared<Vec<Container>>,
     #[serde(deserialize_with = "runtime::exact")]
     pub(crate) init_containers: Vec<Container>,
     pub(crate) overhead: ResourceList,
@@ -46,7 +44,7 @@ pub(crate) struct PodSpec {
     pub(crate) scheduling_group: Option<Box<pod::SchedulingGroup>>,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Container {
     pub(crate) name: String,
@@ -58,19 +56,19 @@ pub(crate) struct Container {
     restart_policy_rules: Vec<RestartRule>,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(default)]
 struct RestartRule {
     action: String,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(default)]
 pub(crate) struct Resources {
     pub(crate) requests: ResourceList,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Port {
     pub(crate) host_port: i32,

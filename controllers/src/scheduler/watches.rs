@@ -47,7 +47,7 @@ pub(super) fn start(
     });
     // What the filters read must be known before the first pod is scheduled.
     all.put::<Named>(&resources::NAMESPACES, |state, key, namespace| {
-        let labels = namespace.map(|namespace| namespace.metadata.labels.clone());
+        let labels = namespace.map(|namespace| (*namespace.metadata.labels).clone());
         state.snapshot.set_namespace(&key.name, labels);
         state.pending.on_event(ClusterEvent::Namespace, runtime::clock::now());
     });

@@ -168,3 +168,32 @@ async fn hints_follow_the_annotation_and_the_cpus_of_the_zones() {
     assert!(warnings[0].starts_with("Insufficient Node information"), "{warnings:?}");
     assert_eq!(warnings[1..], ["Topology Aware Hints has been disabled, addressType: IPv4"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_new_pods_is_combined_and_a_lost_pod_is_not() {
+    let api = Api::new();
+    (1..230).for_each(|number| add_pod(&api, number, "n"));
+    let spy = start(&api);
+    let shown = async || {
+        tokio::time::sleep(std::time::Duration::from_millis(220)).await;
+        let subsets = api.get("endpoints", "web")["subsets"].take();
+        [
+            api.all("endpointslices").iter().map(|slice| list_at(slice, "endpoints").len()).sum(),
+            list_at(&subsets[0], "addresses").len(),
+        ]
+    };
+    pass(5).await;
+    add_pod(&api, 230, "n");
+    assert_eq!(shown().await, [230; 2]);
+    for number in 231..=250 {
+        add_pod(&api, number, "n");
+        shown().await;
+    }
+    let writes = spy.writes("/endpoints").len();
+    assert!(writes <= 2 * 10, "{writes}");
+    api.delete("pods", "p1");
+    assert_eq!(shown().await, [249; 2]);
+    add_pod(&api, 251, "n");
+    pass(1).await;
+    assert_eq!(shown().await, [250; 2]);
+}

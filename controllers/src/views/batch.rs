@@ -195,6 +195,10 @@ fn zero(number: &i32) -> bool {
 }
 
 impl View for Job {
+    fn required_labels(&self) -> Option<&runtime::Labels> {
+        Some(&self.spec.selector.as_ref()?.match_labels)
+    }
+
     fn metadata(&self) -> &Metadata {
         &self.metadata
     }

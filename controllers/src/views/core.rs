@@ -34,7 +34,7 @@ struct Owned {
     namespace: String,
     uid: String,
     resource_version: String,
-    owner_references: Vec<OwnerReference>,
+    owner_references: runtime::Shared<Vec<OwnerReference>>,
     finalizers: Vec<String>,
     deletion_timestamp: Option<Timestamp>,
 }

@@ -6,7 +6,7 @@ use api_objects::node_affinity::{NAME_FIELD, NodeAffinity};
 use api_objects::tree::str_at;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
-use runtime::{Metadata, View};
+use runtime::{Metadata, Shared, View};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 
@@ -27,12 +27,10 @@ pub(crate) struct PodSpec {
     /// The only node that the required node affinity allows by name, as for pods of DaemonSets.
     #[serde(rename = "affinity", deserialize_with = "single_node")]
     pub(crate) single_node: Option<Box<str>>,
-    #[serde(deserialize_with = "runtime::exact")]
-    pub(crate) containers: Vec<Container>,
+    pub(crate) containers: Shared<Vec<Container>>,
     #[serde(deserialize_with = "runtime::exact")]
     pub(crate) init_containers: Vec<Container>,
-    #[serde(deserialize_with = "runtime::exact")]
-    pub(crate) tolerations: Vec<Toleration>,
+    pub(crate) tolerations: Shared<Vec<Toleration>>,
     /// Only the volumes with claims.
     #[serde(deserialize_with = "claimed")]
     pub(crate) volumes: Box<[ClaimVolume]>,
@@ -122,7 +120,7 @@ fn claimed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<[ClaimVolum
     Ok(Option::<Vec<Volume>>::deserialize(deserializer)?.into_iter().flatten().filter_map(claimed).collect())
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Container {
     #[serde(deserialize_with = "runtime::exact")]
@@ -130,7 +128,7 @@ pub(crate) struct Container {
     pub(crate) restart_policy: String,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct ContainerPort {
     pub(crate) name: String,
@@ -138,7 +136,7 @@ pub(crate) struct ContainerPort {
     pub(crate) container_port: i32,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Toleration {
     pub(crate) key: String,
@@ -231,6 +229,9 @@ pub(crate) struct Condition {
 }
 
 impl Pod {
+    /// Cache group of the pods that have ended.
+    pub(crate) const TERMINAL: &str = "terminal";
+
     /// The names of the claims of the pod's volumes.
     pub(crate) fn claims(&self) -> impl Iterator<Item = String> {
         self.spec.volumes.iter().map(|volume| match volume {
@@ -352,6 +353,7 @@ impl View for Pod {
         if !self.spec.node_name.is_empty() {
             groups.push(on_node(&self.spec.node_name));
         }
+        groups.extend(self.terminal().then(|| Pod::TERMINAL.to_owned()));
         let namespace = &self.metadata.namespace;
         groups.extend(self.claims().map(|claim| using_claim(namespace, &claim)));
         for claim in &self.spec.resource_claims {

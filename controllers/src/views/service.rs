@@ -59,6 +59,10 @@ impl Service {
 }
 
 impl View for Service {
+    fn required_labels(&self) -> Option<&runtime::Labels> {
+        Some(&self.spec.selector)
+    }
+
     fn groups(&self) -> Vec<String> {
         self.wants_zone_hints().then(|| Service::ZONE_HINTS.to_owned()).into_iter().collect()
     }

@@ -140,12 +140,20 @@ pub(crate) struct DaemonSetStatus {
 }
 
 impl View for StatefulSet {
+    fn required_labels(&self) -> Option<&runtime::Labels> {
+        Some(&self.spec.selector.as_ref()?.match_labels)
+    }
+
     fn metadata(&self) -> &Metadata {
         &self.metadata
     }
 }
 
 impl View for DaemonSet {
+    fn required_labels(&self) -> Option<&runtime::Labels> {
+        Some(&self.spec.selector.as_ref()?.match_labels)
+    }
+
     fn metadata(&self) -> &Metadata {
         &self.metadata
     }

@@ -77,6 +77,10 @@ impl<T: View> View for WithText<T> {
     fn groups(&self) -> Vec<String> {
         self.view.groups()
     }
+
+    fn required_labels(&self) -> Option<&runtime::Labels> {
+        self.view.required_labels()
+    }
 }
 
 #[cfg(test)]

@@ -44,4 +44,8 @@ impl<T: View> View for WithTree<T> {
     fn groups(&self) -> Vec<String> {
         self.view.groups()
     }
+
+    fn required_labels(&self) -> Option<&runtime::Labels> {
+        self.view.required_labels()
+    }
 }

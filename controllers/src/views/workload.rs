@@ -199,6 +199,10 @@ pub(crate) mod whole_seconds {
 }
 
 impl View for ReplicaSet {
+    fn required_labels(&self) -> Option<&runtime::Labels> {
+        Some(&self.spec.selector.as_ref()?.match_labels)
+    }
+
     fn metadata(&self) -> &Metadata {
         &self.metadata
     }
@@ -212,6 +216,10 @@ impl View for ReplicaSet {
 }
 
 impl View for Deployment {
+    fn required_labels(&self) -> Option<&runtime::Labels> {
+        Some(&self.spec.selector.as_ref()?.match_labels)
+    }
+
     fn metadata(&self) -> &Metadata {
         &self.metadata
     }

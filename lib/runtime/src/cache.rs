@@ -9,21 +9,33 @@
 //!
 //! Upstream: `k8s.io/client-go/tools/cache`.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod index;
+
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use api_objects::selector::includes;
 use futures::StreamExt;
 use futures::future::{BoxFuture, OptionFuture};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::index::{Objects, Slot};
 use crate::client::Client;
 use crate::follow::{Source, Unreadable, Update, follow};
 use crate::listeners::Listeners;
-use crate::metadata::{Key, position};
+use crate::metadata::{Key, Labels, position};
 use crate::object::{Decode, Object, decode, typed};
+
+static VISITED: AtomicU64 = AtomicU64::new(0);
+
+/// The number of objects that the searches in all caches of this process have looked at.
+pub fn visited() -> u64 {
+    VISITED.load(Ordering::Relaxed)
+}
 
 /// One change. `old` is missing for a new object, `new` for a deleted one.
 #[allow(missing_docs, reason = "described above")]
@@ -75,7 +87,12 @@ impl<T> Cache<T> {
 
     /// Number of objects.
     pub fn count(&self) -> usize {
-        self.store.read().objects.len()
+        self.store.read().objects.all().len()
+    }
+
+    /// Number of objects in a [group](Cache::group).
+    pub fn count_group(&self, group: &str) -> usize {
+        self.store.read().objects.group(group).len()
     }
 
     /// Whether an object exists whose present state cannot be decoded. A reader that deletes something because it does not
@@ -151,17 +168,31 @@ impl<T: Object> Cache<T> {
         self.select(Selection::Group(group))
     }
 
+    /// The objects of a namespace that have all of these labels, in the order of their names.
+    pub fn labelled(&self, namespace: &str, labels: &Labels) -> Vec<Arc<T>> {
+        self.select(Selection::Labelled(namespace, labels))
+    }
+
+    /// The objects of a namespace that [require](crate::View::required_labels) no other labels than these, in the order of their
+    /// names. The caller checks the rest of their selectors.
+    pub fn selecting(&self, namespace: &str, labels: &Labels) -> Vec<Arc<T>> {
+        self.select(Selection::Selecting(namespace, labels))
+    }
+
     fn select(&self, selection: Selection<'_>) -> Vec<Arc<T>> {
         let mut selected = Vec::new();
-        self.store.select(selection, &mut |object| selected.push(typed(Arc::clone(object))));
+        self.store.select(selection, &mut |object| selected.push(typed(object)));
         selected
     }
 }
 
+#[derive(Clone, Copy)]
 enum Selection<'a> {
     All,
     Namespace(&'a str),
     Group(&'a str),
+    Labelled(&'a str, &'a Labels),
+    Selecting(&'a str, &'a Labels),
 }
 
 /// The objects of a cache without their type.
@@ -174,8 +205,7 @@ pub(crate) struct Store {
 
 #[derive(Default)]
 struct State {
-    objects: BTreeMap<Key, Arc<dyn Object>>,
-    groups: BTreeMap<String, BTreeSet<Key>>,
+    objects: Objects,
     unreadable: Unreadable,
     position: u64,
 }
@@ -242,11 +272,12 @@ impl Store {
     fn replace(&self, objects: Vec<Arc<dyn Object>>, unreadable: Unreadable, position: u64) {
         let mut incoming: BTreeMap<Key, Arc<dyn Object>> =
             objects.into_iter().map(|object| (object.key(), object)).collect();
-        let is_deleted = |(key, old): &(&Key, &Arc<dyn Object>)| {
-            !incoming.contains_key(key) && unreadable.get(key).is_none_or(|uid| uid != old.uid())
+        let is_deleted = |old: &&Slot| {
+            !incoming.contains_key(old.key())
+                && unreadable.get(old.key()).is_none_or(|uid| uid != old.object().uid())
         };
         let deleted: Vec<Key> =
-            self.read().objects.iter().filter(is_deleted).map(|(key, _)| key.clone()).collect();
+            self.read().objects.all().iter().filter(is_deleted).map(Slot::key).cloned().collect();
         for key in deleted {
             self.remove(&key, 0);
         }
@@ -265,15 +296,8 @@ impl Store {
             let mut state = self.write();
             // Before the listeners run, so that a reconcile that they cause finds the position it waits for.
             state.position = state.position.max(position(object.resource_version()));
-            let old = state.objects.insert(key.clone(), Arc::clone(&object));
-            if let Some(old) = &old {
-                state.remove_from_groups(&key, &**old);
-            }
             state.unreadable.remove(&key);
-            for group in groups {
-                state.groups.entry(group).or_default().insert(key.clone());
-            }
-            old
+            state.objects.insert(&key, &object, groups)
         };
         let unchanged = old.as_ref().is_some_and(|old| {
             old.resource_version() == object.resource_version() && old.uid() == object.uid()
@@ -288,11 +312,7 @@ impl Store {
             let mut state = self.write();
             state.position = state.position.max(position);
             state.unreadable.remove(key);
-            let old = state.objects.remove(key);
-            if let Some(old) = &old {
-                state.remove_from_groups(key, &**old);
-            }
-            old
+            state.objects.remove(key)
         };
         if let Some(old) = old {
             self.listeners.notify(key, Some(&old), None);
@@ -318,22 +338,31 @@ impl Store {
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<Arc<dyn Object>> {
-        self.read().objects.get(key).cloned()
+        self.read().objects.all().get(key).map(Slot::object)
     }
 
-    fn select(&self, selection: Selection<'_>, take: &mut dyn FnMut(&Arc<dyn Object>)) {
-        let state = self.read();
-        match selection {
-            Selection::All => state.objects.values().for_each(take),
-            Selection::Namespace(namespace) => {
-                let rest = state.objects.range(Key::new(namespace, "")..);
-                rest.take_while(|(key, _)| key.namespace == namespace).for_each(|(_, object)| take(object));
+    fn select(&self, selection: Selection<'_>, take: &mut dyn FnMut(Arc<dyn Object>)) {
+        let (objects, mut visited) = (&self.read().objects, 0);
+        let visit = |slot: &Slot| {
+            let object = slot.object();
+            visited += 1;
+            if selection.accepts(slot.key(), &*object) {
+                take(object);
             }
-            Selection::Group(group) => {
-                let keys = state.groups.get(group).into_iter().flatten();
-                keys.filter_map(|key| state.objects.get(key)).for_each(take);
+        };
+        match selection {
+            Selection::All => objects.all().iter().for_each(visit),
+            Selection::Namespace(namespace) => objects.in_namespace(namespace).for_each(visit),
+            Selection::Group(group) => objects.group(group).iter().for_each(visit),
+            Selection::Labelled(namespace, labels) => match objects.labelled(namespace, labels) {
+                Some(candidates) => candidates.iter().for_each(visit),
+                None => objects.in_namespace(namespace).for_each(visit),
+            },
+            Selection::Selecting(namespace, labels) => {
+                objects.selecting(namespace, labels).into_iter().for_each(visit)
             }
         }
+        VISITED.fetch_add(visited, Ordering::Relaxed);
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {
@@ -345,14 +374,18 @@ impl Store {
     }
 }
 
-impl State {
-    fn remove_from_groups(&mut self, key: &Key, old: &dyn Object) {
-        for group in old.groups() {
-            if let Some(keys) = self.groups.get_mut(&group) {
-                keys.remove(key);
-                if keys.is_empty() {
-                    self.groups.remove(&group);
-                }
+impl Selection<'_> {
+    /// Whether a candidate from an index is selected.
+    fn accepts(self, key: &Key, object: &dyn Object) -> bool {
+        match self {
+            Selection::All | Selection::Namespace(_) | Selection::Group(_) => true,
+            Selection::Labelled(namespace, required) => {
+                key.namespace == namespace
+                    && object.labels().map_or(required.is_empty(), |own| includes(own, required))
+            }
+            Selection::Selecting(namespace, labels) => {
+                key.namespace == namespace
+                    && object.required_labels().is_none_or(|required| includes(labels, required))
             }
         }
     }

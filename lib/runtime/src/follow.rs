@@ -20,6 +20,7 @@ use serde::de::Error as _;
 use tokio::time::Instant;
 
 use crate::client::{Client, METADATA_ONLY, METADATA_ONLY_LIST, PartialObject, request, with_query};
+use crate::items::Items;
 use crate::metadata::{Key, position};
 use crate::object::{Decode, Object};
 use crate::resource::Resource;
@@ -207,20 +208,26 @@ impl Follower {
 
     async fn list(&mut self) -> Result<Update, kube::Error> {
         let accept = self.source.metadata_only.then_some(METADATA_ONLY_LIST);
-        let text = self.client.text(request("GET", &self.source.path(&[]), accept, Vec::new())).await?;
-        let (mut objects, mut unreadable) = (Vec::new(), Unreadable::new());
-        let metadata = json::list(&text, &mut |text| match self.decode(text) {
-            Ok((object, length)) => {
-                objects.push(object);
-                Ok(length)
+        let (client, request) =
+            (self.client.clone(), request("GET", &self.source.path(&[]), accept, Vec::new()));
+        let mut body = Box::pin(client.inner().request_stream(request).await?);
+        let (mut list, mut objects, mut unreadable) = (Items::default(), Vec::new(), Unreadable::new());
+        while let chunk @ [_, ..] = body.fill_buf().await.map_err(kube::Error::ReadEvents)? {
+            let (length, item) = list.read(chunk).map_err(kube::Error::SerdeError)?;
+            body.consume_unpin(length);
+            let Some(text) = item else { continue };
+            match self.decode(text) {
+                Ok((object, _)) => objects.push(object),
+                Err(error) => {
+                    let (Identity { namespace, name, uid, .. }, _) =
+                        self.report(text, &error).map_err(kube::Error::SerdeError)?;
+                    unreadable.insert(Key::new(namespace, name), uid);
+                }
             }
-            Err(error) => {
-                let (Identity { namespace, name, uid, .. }, length) = self.report(text, &error)?;
-                unreadable.insert(Key::new(namespace, name), uid);
-                Ok(length)
-            }
-        });
-        let from = metadata.map_err(kube::Error::SerdeError)?.resource_version;
+            // A list from the server in this process never waits, and would keep the thread from the leases of nodes.
+            tokio::task::coop::consume_budget().await;
+        }
+        let from = list.finish().map_err(kube::Error::SerdeError)?.resource_version;
         let at = position(&from);
         self.from = Some(from);
         self.pause = BACKOFF_MIN;

@@ -8,6 +8,11 @@ use std::fmt;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::shared::Shared;
+
+/// The values of labels by their names.
+pub type Labels = BTreeMap<String, String>;
+
 /// Namespace and name. The namespace is empty for cluster-scoped objects.
 #[allow(missing_docs, reason = "described above")]
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -55,9 +60,9 @@ pub struct Metadata {
     /// Opaque, except that [`Metadata::position`] compares positions of one server.
     pub resource_version: String,
     pub generation: i64,
-    pub labels: BTreeMap<String, String>,
+    pub labels: Shared<Labels>,
     pub annotations: BTreeMap<String, String>,
-    pub owner_references: Vec<OwnerReference>,
+    pub owner_references: Shared<Vec<OwnerReference>>,
     pub finalizers: Vec<String>,
     pub creation_timestamp: Option<Timestamp>,
     /// Set once deletion has been requested.

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 
 use crate::json;
-use crate::metadata::{Key, Metadata};
+use crate::metadata::{Key, Labels, Metadata};
 
 /// The fields of an object that a controller keeps.
 pub trait View: DeserializeOwned + Send + Sync + 'static {
@@ -19,6 +19,11 @@ pub trait View: DeserializeOwned + Send + Sync + 'static {
     /// The groups in which [`Cache::group`](crate::Cache::group) finds the object, such as `owner=UID`.
     fn groups(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// The labels that the object's selector requires, for [`Cache::selecting`](crate::Cache::selecting).
+    fn required_labels(&self) -> Option<&Labels> {
+        None
     }
 }
 
@@ -34,6 +39,12 @@ pub trait Object: Any + Send + Sync {
     fn deleting(&self) -> bool;
     /// See [`View::groups`].
     fn groups(&self) -> Vec<String>;
+    /// The object's labels.
+    fn labels(&self) -> Option<&Labels>;
+    /// See [`View::required_labels`].
+    fn required_labels(&self) -> Option<&Labels> {
+        None
+    }
 }
 
 impl<T: View> Object for T {
@@ -55,6 +66,14 @@ impl<T: View> Object for T {
 
     fn groups(&self) -> Vec<String> {
         View::groups(self)
+    }
+
+    fn labels(&self) -> Option<&Labels> {
+        Some(&self.metadata().labels)
+    }
+
+    fn required_labels(&self) -> Option<&Labels> {
+        View::required_labels(self)
     }
 }
 
@@ -92,6 +111,10 @@ impl<K: k8s_openapi::Metadata<Ty = ObjectMeta> + Send + Sync + 'static> Object f
 
     fn deleting(&self) -> bool {
         self.0.metadata().deletion_timestamp.is_some()
+    }
+
+    fn labels(&self) -> Option<&Labels> {
+        self.0.metadata().labels.as_ref()
     }
 
     fn groups(&self) -> Vec<String> {

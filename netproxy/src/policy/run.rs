@@ -118,7 +118,7 @@ impl Enforcer {
             position = policies.cache.position();
             for key in namespaces.take() {
                 let namespace = namespaces.cache.get(&key);
-                let labels = namespace.as_ref().map(|namespace| &namespace.metadata.labels);
+                let labels = namespace.as_ref().map(|namespace| &*namespace.metadata.labels);
                 states.iter_mut().for_each(|state| state.set_namespace(&key.name, labels));
             }
             for key in policies.take() {

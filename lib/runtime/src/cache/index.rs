@@ -1,0 +1,271 @@
+//! The objects of a cache by key, by group, by label and by selector.
+//!
+//! The last two indexes are built when they are first read, so that most caches never have them. They return candidates, which
+//! the reader compares with the whole selector.
+
+#![expect(clippy::mutable_key_type, reason = "slots are ordered by their keys, which never change")]
+
+use std::borrow::Borrow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::BuildHasher as _;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use crate::metadata::{Key, Labels};
+use crate::object::Object;
+
+#[derive(Default)]
+pub(super) struct Objects {
+    all: BTreeSet<Slot>,
+    groups: Postings<String>,
+    /// An object is listed under each of its labels.
+    labels: OnceLock<Postings<u64>>,
+    /// An object is listed under one of the labels that it requires, or else under its namespace.
+    selectors: OnceLock<Postings<u64>>,
+}
+
+/// The place of one key. The indexes point to it, so a new version of the object changes none of them.
+#[derive(Clone)]
+pub(super) struct Slot(Arc<(Key, Mutex<Arc<dyn Object>>)>);
+
+#[derive(Default)]
+struct Postings<T>(BTreeMap<T, BTreeSet<Slot>>);
+
+impl Objects {
+    pub(super) fn all(&self) -> &BTreeSet<Slot> {
+        &self.all
+    }
+
+    pub(super) fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Slot> {
+        self.all.range(Key::new(namespace, "")..).take_while(move |slot| slot.key().namespace == namespace)
+    }
+
+    pub(super) fn group(&self, group: &str) -> &BTreeSet<Slot> {
+        self.groups.get(group)
+    }
+
+    /// The objects with the rarest of these labels. `None` without labels.
+    pub(super) fn labelled(&self, namespace: &str, labels: &Labels) -> Option<&BTreeSet<Slot>> {
+        let index = self.labels.get_or_init(|| self.build(Postings::add_labels));
+        terms(namespace, labels).map(|term| index.get(&term)).min_by_key(|slots| slots.len())
+    }
+
+    /// The objects whose selector may match these labels.
+    pub(super) fn selecting(&self, namespace: &str, labels: &Labels) -> BTreeSet<&Slot> {
+        let index = self.selectors.get_or_init(|| self.build(Postings::add_selector));
+        terms(namespace, labels).chain([term(namespace, None)]).flat_map(|term| index.get(&term)).collect()
+    }
+
+    /// Returns the version that the object replaces.
+    pub(super) fn insert(
+        &mut self,
+        key: &Key,
+        new: &Arc<dyn Object>,
+        groups: Vec<String>,
+    ) -> Option<Arc<dyn Object>> {
+        let known = self.all.get(key).cloned();
+        let old = known.as_ref().map(|slot| std::mem::replace(&mut *slot.lock(), Arc::clone(new)));
+        let slot = known.unwrap_or_else(|| {
+            let slot = Slot(Arc::new((key.clone(), Mutex::new(Arc::clone(new)))));
+            self.all.insert(slot.clone());
+            slot
+        });
+        let before = old.as_ref().map(|old| old.groups()).unwrap_or_default();
+        if before != groups {
+            before.iter().for_each(|group| self.groups.remove(group, key));
+            groups.into_iter().for_each(|group| self.groups.add(group, &slot));
+        }
+        if old
+            .as_ref()
+            .is_none_or(|old| old.labels() != new.labels() || old.required_labels() != new.required_labels())
+        {
+            old.iter().for_each(|old| self.remove_terms(key, &**old));
+            self.labels.get_mut().into_iter().for_each(|index| index.add_labels(&slot));
+            self.selectors.get_mut().into_iter().for_each(|index| index.add_selector(&slot));
+        }
+        old
+    }
+
+    pub(super) fn remove(&mut self, key: &Key) -> Option<Arc<dyn Object>> {
+        let old = self.all.take(key)?.object();
+        old.groups().iter().for_each(|group| self.groups.remove(group, key));
+        self.remove_terms(key, &*old);
+        Some(old)
+    }
+
+    fn remove_terms(&mut self, key: &Key, old: &dyn Object) {
+        for (index, labels) in
+            [(&mut self.labels, old.labels()), (&mut self.selectors, old.required_labels())]
+        {
+            let Some(index) = index.get_mut() else { continue };
+            let own = labels.into_iter().flat_map(|labels| terms(&key.namespace, labels));
+            own.chain([term(&key.namespace, None)]).for_each(|term| index.remove(&term, key));
+        }
+    }
+
+    fn build(&self, add: fn(&mut Postings<u64>, &Slot)) -> Postings<u64> {
+        let mut index = Postings::default();
+        self.all.iter().for_each(|slot| add(&mut index, slot));
+        index
+    }
+}
+
+fn terms(namespace: &str, labels: &Labels) -> impl Iterator<Item = u64> {
+    labels.iter().map(move |label| term(namespace, Some(label)))
+}
+
+/// A collision only adds candidates.
+fn term(namespace: &str, label: Option<(&String, &String)>) -> u64 {
+    foldhash::quality::FixedState::default().hash_one((namespace, label))
+}
+
+impl Postings<u64> {
+    fn add_labels(&mut self, slot: &Slot) {
+        if let Some(labels) = slot.object().labels() {
+            terms(&slot.key().namespace, labels).for_each(|term| self.add(term, slot));
+        }
+    }
+
+    /// The label with the fewest selectors is chosen, so that one which all pods have does not collect them.
+    fn add_selector(&mut self, slot: &Slot) {
+        let (namespace, object) = (&slot.key().namespace, slot.object());
+        let rarest = |labels| terms(namespace, labels).min_by_key(|term| self.get(term).len());
+        self.add(object.required_labels().and_then(rarest).unwrap_or_else(|| term(namespace, None)), slot);
+    }
+}
+
+impl<T: Ord> Postings<T> {
+    fn get<Q: Ord + ?Sized>(&self, term: &Q) -> &BTreeSet<Slot>
+    where
+        T: Borrow<Q>,
+    {
+        static NONE: BTreeSet<Slot> = BTreeSet::new();
+        self.0.get(term).unwrap_or(&NONE)
+    }
+
+    fn add(&mut self, term: T, slot: &Slot) {
+        self.0.entry(term).or_default().insert(slot.clone());
+    }
+
+    fn remove(&mut self, term: &T, key: &Key) {
+        if self.0.get_mut(term).is_some_and(|slots| slots.remove(key) && slots.is_empty()) {
+            self.0.remove(term);
+        }
+    }
+}
+
+impl Slot {
+    pub(super) fn key(&self) -> &Key {
+        &self.0.0
+    }
+
+    pub(super) fn object(&self) -> Arc<dyn Object> {
+        Arc::clone(&self.lock())
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, Arc<dyn Object>> {
+        self.0.1.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Borrow<Key> for Slot {
+    fn borrow(&self) -> &Key {
+        self.key()
+    }
+}
+
+impl Ord for Slot {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        self.key().cmp(other.key())
+    }
+}
+
+impl PartialOrd for Slot {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Slot {
+    fn eq(&self, other: &Self) -> bool {
+        self.key() == other.key()
+    }
+}
+
+impl Eq for Slot {}
+
+#[cfg(test)]
+mod tests {
+    use api_objects::selector::includes;
+
+    use super::*;
+    use crate::{Cache, Metadata, View};
+
+    /// An object whose annotations are its selector.
+    #[derive(serde::Deserialize)]
+    struct Item(Metadata);
+
+    impl View for Item {
+        fn metadata(&self) -> &Metadata {
+            &self.0
+        }
+
+        fn required_labels(&self) -> Option<&Labels> {
+            Some(&self.0.annotations)
+        }
+    }
+
+    fn item(Key { namespace, name }: Key, labels: Labels, selector: Labels) -> Item {
+        Item(Metadata {
+            namespace,
+            name,
+            labels: labels.into(),
+            annotations: selector,
+            ..Metadata::default()
+        })
+    }
+
+    #[test]
+    fn the_indexes_find_what_a_scan_finds_and_keep_nothing() {
+        let (cache, mut state) = (Cache::<Item>::new(), 1_u64);
+        let mut random = |bound: u64| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (state >> 33) % bound
+        };
+        let names =
+            |items: &mut dyn Iterator<Item = &Arc<Item>>| items.map(|item| item.0.key()).collect::<Vec<_>>();
+        for step in 0..2000 {
+            let key = Key::new(random(2).to_string(), random(12).to_string());
+            let [labels, selector, asked]: [Labels; 3] = [(); 3]
+                .map(|()| (0..random(4)).map(|_| (random(3).to_string(), random(2).to_string())).collect());
+            if random(4) == 0 {
+                cache.remove(&key)
+            } else {
+                cache.insert(item(key, labels, selector))
+            }
+            // The indexes are built when objects exist already.
+            if step >= 20 {
+                let all = cache.in_namespace("0");
+                let labelled = names(&mut all.iter().filter(|item| includes(&item.0.labels, &asked)));
+                assert_eq!(names(&mut cache.labelled("0", &asked).iter()), labelled);
+                let selecting = names(&mut all.iter().filter(|item| includes(&asked, &item.0.annotations)));
+                assert_eq!(names(&mut cache.selecting("0", &asked).iter()), selecting);
+            }
+        }
+        cache.all().iter().for_each(|item| cache.remove(&item.0.key()));
+        let objects = &cache.store().read().objects;
+        assert!([&objects.labels, &objects.selectors].iter().all(|index| index.get().unwrap().0.is_empty()));
+    }
+
+    #[test]
+    fn a_label_that_all_objects_have_adds_no_candidates() {
+        let labels =
+            |number: usize| Labels::from([("all".into(), "same".into()), ("own".into(), number.to_string())]);
+        let cache = Cache::<Item>::new();
+        (0..500).for_each(|number| {
+            cache.insert(item(Key::new("a", number.to_string()), labels(number), labels(number)))
+        });
+        let objects = &cache.store().read().objects;
+        assert_eq!(objects.labelled("a", &labels(7)).map(BTreeSet::len), Some(1));
+        assert_eq!(objects.selecting("a", &labels(7)).len(), 2);
+    }
+}
