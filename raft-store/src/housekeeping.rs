@@ -14,13 +14,15 @@ use mvcc::{History, Revision};
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Maximum size of the history. A client resumes a watch without a new list as long as history reaches back to it.
+    /// A large state gets more, see [`Limits::for_state`].
     pub history_bytes_max: usize,
     /// Maximum number of changes in the history. Limits the overhead of many small changes.
     pub history_changes_max: usize,
     /// Maximum age of the history.
     pub history_age_max: Duration,
     /// Size of the log at which a snapshot is taken. If the last snapshot is larger than this, its size is the limit,
-    /// so that a large state is not written again after a few changes.
+    /// so that a large state is not written again after a few changes. Beyond 256 MiB, the limit is a quarter of the snapshot, because a
+    /// start applies the log more slowly than it reads a snapshot.
     pub log_bytes_max: usize,
     /// For this long after a snapshot, the log may grow to eight times `log_bytes_max`. Under heavy load, snapshots would
     /// otherwise write every change a second time, because they contain the history.
@@ -49,6 +51,18 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// The limits for objects of this total size. A large cluster has many watches, and each needs a bookmark whenever a part of
+    /// the history has been replaced.
+    pub(crate) fn for_state(self, bytes: usize) -> Self {
+        Self { history_bytes_max: self.history_bytes_max.max(bytes / 12), ..self }
+    }
+
+    /// Whether idle watchers should learn their progress after changes of this number and size. The rest of the history is their
+    /// time to reconnect.
+    pub(crate) fn wants_progress(&self, changes: usize, bytes: usize) -> bool {
+        changes >= self.history_changes_max / 4 || bytes >= self.history_bytes_max / 4
+    }
+
     /// The limits at this time after a snapshot.
     pub(crate) fn after_snapshot(self, since: Duration) -> Self {
         let factor = if since < self.snapshot_pause { 8 } else { 1 };
@@ -58,7 +72,8 @@ impl Limits {
     /// Whether the log is long enough for a snapshot. This is checked after every write, so `snapshot_bytes`, which
     /// reads the disk, is only called if the result depends on it.
     pub(crate) fn wants_snapshot(&self, log_bytes: usize, snapshot_bytes: impl FnOnce() -> u64) -> bool {
-        log_bytes > self.log_bytes_max && log_bytes as u64 > snapshot_bytes()
+        let limit = |snapshot: u64| snapshot.min(256 << 20).max(snapshot / 4);
+        log_bytes > self.log_bytes_max && log_bytes as u64 > limit(snapshot_bytes())
     }
 }
 
@@ -180,6 +195,7 @@ mod tests {
         assert!(!LIMITS.wants_snapshot(64 << 20, || panic!("the disk is not read for a short log")));
         assert!(LIMITS.wants_snapshot((64 << 20) + 1, || 0));
         assert!(!LIMITS.wants_snapshot(100 << 20, || 100 << 20));
+        assert_eq!([500, 501].map(|mib| LIMITS.wants_snapshot(mib << 20, || 2000 << 20)), [false, true]);
     }
 
     #[test]

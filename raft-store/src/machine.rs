@@ -11,6 +11,7 @@ use arc_swap::ArcSwap;
 use mvcc::{Change, Command, Compacted, Outcome, ProposalId, Revision, State, Term, View};
 use tokio::sync::{oneshot, watch};
 
+use crate::housekeeping::Limits;
 use crate::hub::Hub;
 use crate::seams::HashSeed;
 use crate::unread::UnreadChanges;
@@ -27,6 +28,8 @@ const CHECKPOINT_INTERVAL: u64 = 8192;
 pub(crate) struct Shared {
     state: ArcSwap<State>,
     applied: watch::Sender<Revision>,
+    /// Changes when watchers should report their progress.
+    pub(crate) progress_due: watch::Sender<()>,
     pub(crate) hub: Hub,
     pub(crate) unread: UnreadChanges,
     proposals: Mutex<HashMap<ProposalId, oneshot::Sender<Outcome>, HashSeed>>,
@@ -76,6 +79,7 @@ impl Shared {
         Arc::new(Self {
             state: ArcSwap::from_pointee(state),
             applied: watch::Sender::new(revision),
+            progress_due: watch::Sender::new(()),
             hub: Hub::new(seed, revision),
             unread: UnreadChanges::default(),
             proposals: Mutex::new(HashMap::with_hasher(seed)),
@@ -149,12 +153,14 @@ pub(crate) struct Machine {
     /// Changes and outcomes of the current batch.
     changes: Vec<Arc<Change>>,
     outcomes: Vec<(ProposalId, Outcome)>,
+    /// Number and size of the changes since progress was last due.
+    unreported: (usize, usize),
 }
 
 impl Machine {
     pub(crate) fn new(state: State, seed: HashSeed) -> Self {
         let shared = Shared::new(state.clone(), seed);
-        Self { state, shared, changes: Vec::new(), outcomes: Vec::new() }
+        Self { state, shared, changes: Vec::new(), outcomes: Vec::new(), unreported: (0, 0) }
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
@@ -234,6 +240,15 @@ impl Machine {
         self.shared.unread.add(&self.changes);
         self.publish_state();
         self.shared.hub.dispatch(self.changes.iter(), revision);
+        self.unreported.0 += self.changes.len();
+        self.unreported.1 += self.changes.iter().map(|change| change.cost()).sum::<usize>();
+        if Limits::default()
+            .for_state(self.state.view().bytes())
+            .wants_progress(self.unreported.0, self.unreported.1)
+        {
+            self.unreported = (0, 0);
+            self.shared.progress_due.send_replace(());
+        }
         self.shared.resolve(std::mem::take(&mut self.outcomes));
         self.changes.clear();
     }

@@ -90,6 +90,12 @@ impl Watcher {
         }
     }
 
+    /// Changes whenever a quarter of the history has been replaced. A client that then learns [`Watcher::progress`] can resume
+    /// its watch, however long it has had no change.
+    pub fn progress_due(&self) -> tokio::sync::watch::Receiver<()> {
+        self.shared.progress_due.subscribe()
+    }
+
     /// Reads the changes from before the subscription from history.
     fn catch_up(&mut self) -> Vec<Arc<Change>> {
         let Some(history) = &self.backlog else { return Vec::new() };

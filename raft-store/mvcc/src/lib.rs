@@ -35,6 +35,7 @@ pub use entry::{Change, ChangeKind, Entry, Outcome, REFUSED_BY_FENCE, REFUSED_BY
 pub use feature::{FEATURE_LEVEL_MAX, Feature};
 pub use hash::StateHash;
 pub use history::{Compacted, History};
+pub use order::is_indexed;
 pub use state::{Applied, Command, ProposalId, State};
 pub use types::{
     CommandBody, Interest, Key, Object, Operation, Origin, Precondition, Revision, Term, Transaction,

@@ -52,6 +52,22 @@ pub(crate) struct OwnerQuery<'a> {
     pub(crate) uid: &'a str,
 }
 
+/// Whether the objects with a value of an attribute are found without reading all of their resource.
+///
+/// Each element of the index is rewritten with each version of its object. Pods and events are most of the writes and have about
+/// ten attributes, most of which are the same for nearly all of them. The index is no part of the replicated state, so members
+/// need not agree on this.
+pub fn is_indexed(resource: &str, name: &str, value: &str) -> bool {
+    match resource {
+        _ if value.is_empty() => false,
+        "pods" => {
+            matches!(name, "spec.nodeName" | "status.phase" | "status.podIP" | "status.nominatedNodeName")
+        }
+        "events" => matches!(name, "involvedObject.name" | "involvedObject.uid") || value == "Warning",
+        _ => true,
+    }
+}
+
 impl TableRow {
     fn namespaced_name(&self) -> NamespacedName<'_> {
         namespaced_name(&self.0)
@@ -60,7 +76,9 @@ impl TableRow {
 
 impl AttributePosting {
     pub(crate) fn all(entry: &Arc<Entry>) -> impl Iterator<Item = Self> {
-        (0..).zip(&entry.object.attributes).map(|(position, _)| Self { entry: entry.clone(), position })
+        let all = (0..).zip(&entry.object.attributes);
+        let indexed = all.filter(|(_, (name, value))| is_indexed(&entry.object.key.resource, name, value));
+        indexed.map(|(position, _)| Self { entry: entry.clone(), position })
     }
 
     pub(crate) fn entry(&self) -> &Arc<Entry> {

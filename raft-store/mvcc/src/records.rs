@@ -145,7 +145,9 @@ impl Restorer {
     }
 
     fn learn(&mut self, message: wire::Entry) -> Result<Arc<Entry>, Malformed> {
-        let entry = Arc::new(read_entry(message)?);
+        let mut entry = read_entry(message)?;
+        self.entries.last().inspect(|last| entry.object.share(&last.object));
+        let entry = Arc::new(entry);
         self.known.insert(entry.revision, entry.clone());
         Ok(entry)
     }

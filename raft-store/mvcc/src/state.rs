@@ -171,10 +171,12 @@ impl State {
         );
         match operation {
             Operation::Put(object) => {
-                let object = match &previous {
-                    Some(previous) => object.sharing(&previous.object),
-                    None => Object { key: self.view.shared_key(&object.key), ..object.clone() },
-                };
+                let similar = previous
+                    .as_ref()
+                    .map(|previous| &previous.object)
+                    .or_else(|| self.view.neighbor(&object.key));
+                let mut object = object.clone();
+                similar.inspect(|similar| object.share(similar));
                 put(object, previous, revision, visible)
             }
             Operation::Delete(_) => {

@@ -103,22 +103,25 @@ impl Object {
         Some(&self.labels[position].1)
     }
 
-    /// A copy that uses the strings of an earlier version where they are equal, so that the history has them once.
-    pub(crate) fn sharing(&self, earlier: &Self) -> Self {
-        fn shared<T: PartialEq + Clone>(own: &T, earlier: &T) -> T {
-            if own == earlier { earlier.clone() } else { own.clone() }
+    /// Uses the strings of an earlier version or of a similar object where they are equal, so that the memory has them once.
+    pub(crate) fn share(&mut self, other: &Self) {
+        fn share((own, other): (&mut Arc<str>, &Arc<str>)) {
+            if !Arc::ptr_eq(own, other) && own == other {
+                own.clone_from(other);
+            }
         }
-        Self {
-            key: shared(&self.key, &earlier.key),
-            uid: shared(&self.uid, &earlier.uid),
-            version: shared(&self.version, &earlier.version),
-            sealing: shared(&self.sealing, &earlier.sealing),
-            labels: shared(&self.labels, &earlier.labels),
-            attributes: shared(&self.attributes, &earlier.attributes),
-            owners: shared(&self.owners, &earlier.owners),
-            metadata: self.metadata.clone(),
-            revision_at: self.revision_at,
-            bytes: self.bytes.clone(),
+        let Key { resource, namespace, name } = &mut self.key;
+        let theirs = [&other.key.resource, &other.key.namespace, &other.key.name, &other.uid, &other.version];
+        [resource, namespace, name, &mut self.uid, &mut self.version].into_iter().zip(theirs).for_each(share);
+        self.sealing
+            .iter_mut()
+            .zip(&other.sealing)
+            .chain(self.owners.iter_mut().zip(&other.owners))
+            .for_each(share);
+        for (own, theirs) in
+            self.labels.iter_mut().zip(&other.labels).chain(self.attributes.iter_mut().zip(&other.attributes))
+        {
+            [(&mut own.0, &theirs.0), (&mut own.1, &theirs.1)].into_iter().for_each(share);
         }
     }
 

@@ -12,8 +12,10 @@ use imbl::{OrdMap, OrdSet};
 use crate::entry::{Change, ChangeKind, Entry};
 use crate::hash::StateHash;
 use crate::history::{Compacted, History};
-use crate::order::{AttributePosting, AttributeQuery, NamespacedName, OwnerPosting, OwnerQuery, TableRow};
-use crate::types::{Key, Revision};
+use crate::order::{
+    AttributePosting, AttributeQuery, NamespacedName, OwnerPosting, OwnerQuery, TableRow, is_indexed,
+};
+use crate::types::{Key, Object, Revision};
 
 /// The state at one revision. Cheap to clone; a clone never changes.
 ///
@@ -26,7 +28,7 @@ pub struct View {
     tables: OrdMap<Arc<str>, OrdSet<TableRow>>,
     /// The number of objects by (namespace, resource); pairs without objects are absent.
     counts: OrdMap<(Arc<str>, Arc<str>), usize>,
-    /// One element for each attribute of each object, by (resource, attribute, value, namespace, name).
+    /// One element for each indexed attribute of each object, by (resource, attribute, value, namespace, name).
     attributes: OrdSet<AttributePosting>,
     /// One element for each owner of each object, by (owner, key).
     owners: OrdSet<OwnerPosting>,
@@ -106,7 +108,8 @@ impl View {
             .map(|((_, resource), count)| (resource, *count))
     }
 
-    /// The objects of a resource whose attribute has a value, in (namespace, name) order.
+    /// The objects of a resource whose attribute has a value, in (namespace, name) order. Unless [`is_indexed`] holds, all
+    /// objects of the resource are read.
     pub fn by_attribute<'a>(
         &'a self,
         resource: &str,
@@ -117,7 +120,11 @@ impl View {
         let mut postings = self.attributes.range((Bound::Included(query), Bound::Unbounded));
         let first = postings.next().filter(|first| first.is(&query));
         let rest = postings.take_while(move |posting| first.is_some_and(|first| posting.same_group(first)));
-        first.into_iter().chain(rest).map(AttributePosting::entry)
+        let scanned = (!is_indexed(resource, name, value)).then(|| {
+            let wanted: (Arc<str>, Arc<str>) = (name.into(), value.into());
+            self.list(resource, None, None).filter(move |entry| entry.object.attributes.contains(&wanted))
+        });
+        first.into_iter().chain(rest).map(AttributePosting::entry).chain(scanned.into_iter().flatten())
     }
 
     /// The objects of any resource that have an owner with this uid, in key order.
@@ -196,12 +203,11 @@ impl View {
         view
     }
 
-    /// A copy of a key that uses the resource and the namespace of the objects beside it.
-    pub(crate) fn shared_key(&self, key: &Key) -> Key {
-        let pair = (key.namespace.clone(), key.resource.clone());
-        let (namespace, resource) =
-            self.counts.get_key_value(&pair).map_or(&pair, |(known, _)| known).clone();
-        Key { resource, namespace, name: key.name.clone() }
+    /// An object of the same resource that is next to a key. It often comes from the same template.
+    pub(crate) fn neighbor(&self, key: &Key) -> Option<&Object> {
+        let (table, at) =
+            (self.tables.get(&key.resource)?, NamespacedName { namespace: &key.namespace, name: &key.name });
+        table.get_prev(&at).or_else(|| table.get_min()).map(|row| &row.0.object)
     }
 
     /// Sets the revision at which all changes so far are visible.

@@ -48,8 +48,8 @@ const FORMAT_LEVELED: u8 = 2;
 /// The extension of an incomplete file.
 const UNFINISHED: &str = "tmp";
 
-/// The size of the writes to a file.
-const WRITE_BYTES: usize = 64 << 10;
+/// The size of the reads and writes of a file.
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Length of the checksum in bytes.
 pub(crate) const CHECKSUM: usize = 32;
@@ -88,8 +88,10 @@ pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, 
 impl Image {
     pub(crate) fn reader(&self) -> io::Result<Box<dyn Read + Send>> {
         match self {
-            Self::File(path) => Ok(Box::new(BufReader::new(File::open(path)?))),
-            Self::Spooled(spooled) => Ok(Box::new(BufReader::new(File::open(spooled.path())?))),
+            Self::File(path) => Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, File::open(path)?))),
+            Self::Spooled(spooled) => {
+                Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, File::open(spooled.path())?)))
+            }
             Self::Memory(bytes) => Ok(Box::new(io::Cursor::new(bytes.clone()))),
             Self::Frozen(contents) => {
                 let mut bytes = Vec::new();
@@ -266,7 +268,7 @@ impl Snapshots {
             Self::Dir(dir) => {
                 let path = dir.join(file_name(last_applied));
                 let unfinished = path.with_extension(UNFINISHED);
-                let mut writer = BufWriter::with_capacity(WRITE_BYTES, File::create(&unfinished)?);
+                let mut writer = BufWriter::with_capacity(BUFFER_BYTES, File::create(&unfinished)?);
                 write(&mut writer)?;
                 writer.into_inner()?.sync_all()?;
                 fs::rename(&unfinished, &path)?;
@@ -380,10 +382,7 @@ pub(super) fn again(file: &[u8]) -> io::Result<Vec<u8>> {
 pub(super) fn decode(reader: impl Read) -> io::Result<Contents> {
     let mut reader = Hashing { inner: reader, hash: Sha256::new() };
     let header = read_header(&mut reader)?;
-    let mut restorer = Restorer::default();
-    for _ in 0..header.entries {
-        restorer.entry(read_record(&mut reader)?).map_err(invalid)?;
-    }
+    let mut restorer = read_objects(&mut reader, header.entries)?;
     for _ in 0..header.changes {
         restorer.change(read_record(&mut reader)?).map_err(invalid)?;
     }
@@ -400,6 +399,31 @@ pub(super) fn decode(reader: impl Read) -> io::Result<Contents> {
         state: state.at_feature_level(header.feature_level),
         last_applied: header.last_applied.map(convert::read_position),
         membership: convert::read_stored_membership(header.membership.unwrap_or_default())?,
+    })
+}
+
+/// Each byte is hashed twice, for the checksum and for the state hash. For many objects, a second thread does the latter.
+fn read_objects(reader: &mut impl Read, count: u64) -> io::Result<Restorer> {
+    const BATCH: u64 = 1024;
+    let restore = |batches: &mut dyn Iterator<Item = io::Result<Vec<wire::Entry>>>| {
+        let mut restorer = Restorer::default();
+        for batch in batches {
+            batch?.into_iter().try_for_each(|entry| restorer.entry(entry)).map_err(invalid)?;
+        }
+        Ok(restorer)
+    };
+    let mut batches = (0..count.div_ceil(BATCH))
+        .map(|at| (0..BATCH.min(count - at * BATCH)).map(|_| read_record(reader)).collect());
+    if count <= 2 * BATCH {
+        return restore(&mut batches);
+    }
+    std::thread::scope(|scope| {
+        let (sender, receiver) = std::sync::mpsc::sync_channel(2);
+        let restoring =
+            std::thread::Builder::new().spawn_scoped(scope, move || restore(&mut receiver.into_iter()))?;
+        // The other thread ends at the first error, and returns it.
+        let _ = batches.try_for_each(move |batch| sender.send(batch));
+        restoring.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
@@ -442,8 +466,9 @@ fn read_record<M: Message + Default>(reader: &mut impl Read) -> io::Result<M> {
     let mut length = [0; 4];
     reader.read_exact(&mut length)?;
     let length = u64::from(u32::from_be_bytes(length));
-    let mut bytes = Vec::new();
-    // The buffer grows while it is filled, so that a damaged length does not allocate memory.
+    // A large buffer grows while it is filled, so that a damaged length does not allocate memory. Others have their exact size,
+    // because the object keeps its buffer.
+    let mut bytes = Vec::with_capacity(length.min(1 << 20) as usize);
     reader.take(length).read_to_end(&mut bytes)?;
     if bytes.len() as u64 != length {
         return Err(damaged("a snapshot is incomplete"));
@@ -478,4 +503,20 @@ impl<R: Read> Read for Hashing<R> {
         self.hash.update(&buffer[..read]);
         Ok(read)
     }
+}
+
+#[test]
+fn many_objects_are_read_in_order_and_only_if_complete() -> io::Result<()> {
+    let mut bytes = Vec::new();
+    for revision in 1..=3000 {
+        let key = wire::Key { resource: "r".into(), namespace: String::new(), name: revision.to_string() };
+        let object = Some(wire::Object { key: Some(key), ..Default::default() });
+        write_record(&mut bytes, &wire::Entry { object, revision, created: revision })?;
+    }
+    let state =
+        read_objects(&mut &bytes[..], 3000)?.finish(Revision(3000), Revision(3000)).map_err(invalid)?;
+    assert_eq!(state.view().len(), 3000);
+    assert!(read_objects(&mut &bytes[..bytes.len() - 1], 3000).is_err());
+    assert!(read_objects(&mut &bytes[..], u64::MAX).is_err());
+    Ok(())
 }

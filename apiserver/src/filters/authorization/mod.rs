@@ -10,7 +10,7 @@ mod webhooks;
 pub use webhooks::AuthorizationWebhooks;
 
 use crate::resources::catalog::{Catalog, Kind};
-use crate::resources::storage::codec::Codec;
+use crate::resources::storage::codec::{Codec, Content};
 use access::node::Relations;
 use access::rbac::Index;
 use access::{Authorizer, Mode};
@@ -178,7 +178,11 @@ impl Feed {
             return;
         }
         let key = &entry.object.key;
-        let tree = present.then(|| codec.tree(&self.kind, entry, entry.revision)).and_then(|tree| {
+        let read = || match self.kind.resource.plural.as_str() {
+            "pods" => codec.lean_tree(&self.kind, Content::Entry(entry, entry.revision)),
+            _ => codec.tree(&self.kind, entry, entry.revision),
+        };
+        let tree = present.then(read).and_then(|tree| {
             // An earlier version of the object must not stay in force.
             tree.inspect_err(|error| tracing::error!(%key, %error, "cannot read an object that grants permissions; it grants none")).ok()
         });

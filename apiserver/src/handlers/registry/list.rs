@@ -30,6 +30,7 @@ pub(super) struct Selection {
     /// The name from the path or a field selector.
     pub(super) name: Option<String>,
     pub(super) options: ListOptions,
+    is_namespaced: bool,
     /// The kind, if its objects have to be read to compare selected fields.
     read: Option<(Codec, Arc<Kind>)>,
 }
@@ -51,7 +52,14 @@ impl Selection {
         let is_read = kind.custom.is_some()
             && options.fields.terms.iter().any(|term| !term.field.starts_with("metadata."));
         let read = is_read.then(|| (context.server.codec.clone(), kind.clone()));
-        Ok(Self { resource: kind.stored_as.clone(), namespace, name, options, read })
+        Ok(Self {
+            resource: kind.stored_as.clone(),
+            namespace,
+            name,
+            options,
+            is_namespaced: kind.resource.namespaced,
+            read,
+        })
     }
 
     /// Whether an object is selected.
@@ -74,9 +82,15 @@ impl Selection {
         self.read.as_ref().map(|(_, kind)| kind).filter(|kind| kind.translation.is_some())
     }
 
-    /// Whether the store has an index of the selected fields.
-    pub(super) fn is_indexed(&self) -> bool {
-        self.read.is_none()
+    /// A stored attribute that all selected objects have, if possible one that is indexed and is not the phase.
+    pub(super) fn attribute(&self) -> Option<(&str, &str)> {
+        let terms = self.options.fields.terms.iter().filter(|_| self.read.is_none());
+        let exact =
+            terms.filter(|term| term.equal && !term.value.is_empty() && !term.field.starts_with("metadata."));
+        let pairs = exact.map(|term| (term.field.as_str(), term.value.as_str()));
+        pairs.min_by_key(|(name, value)| {
+            (!mvcc::is_indexed(&self.resource, name, value), *name == "status.phase")
+        })
     }
 
     /// Whether all objects in the scope are selected, so that the remaining items can be counted.
@@ -336,11 +350,6 @@ fn page(
     limited: bool,
     converted: Option<&[Arc<Entry>]>,
 ) -> Page {
-    if let (Some(name), None, None) = (&selection.name, after, converted)
-        && let Some(page) = single(view, selection, name)
-    {
-        return page;
-    }
     let limit = if limited { usize::try_from(selection.options.limit).unwrap_or(0) } else { 0 };
     let all = selection.is_whole();
     let mut found: Box<dyn Iterator<Item = &Arc<Entry>>> = match converted {
@@ -363,33 +372,22 @@ fn page(
     Page { items, next: None, remaining: None }
 }
 
-/// Looks up a single object by name if the namespace is known.
-fn single(view: &View, selection: &Selection, name: &str) -> Option<Page> {
-    let namespace = selection.namespace.clone()?;
-    let key = Key { resource: selection.resource.clone(), namespace, name: name.into() };
-    let items = view.get(&key).into_iter().filter(|entry| selection.matches(entry)).collect();
-    Some(Page { items, next: None, remaining: None })
-}
-
-/// The objects that can match the selection: those with the value of an indexed field if the selector has
-/// one, otherwise all in the scope.
-fn candidates<'a>(
+/// The objects that can match the selection: the one with its name, those with the value of an indexed field, or else all in the
+/// scope.
+pub(super) fn candidates<'a>(
     view: &'a View,
     selection: &Selection,
     after: Option<(&str, &str)>,
-) -> Box<dyn Iterator<Item = &'a Arc<Entry>> + 'a> {
+) -> Box<dyn Iterator<Item = &'a Arc<Entry>> + Send + 'a> {
     let namespace = selection.namespace.as_deref();
-    let exact = selection
-        .options
-        .fields
-        .terms
-        .iter()
-        .find(|term| term.equal && !term.value.is_empty() && !term.field.starts_with("metadata."))
-        .filter(|_| selection.is_indexed());
-    match (exact, after) {
-        (Some(term), None) => {
+    let scope = namespace.or((!selection.is_namespaced).then_some(""));
+    if let (Some(namespace), Some(name), None) = (scope, &selection.name, after) {
+        return Box::new(view.find(&selection.resource, namespace, name).into_iter());
+    }
+    match (selection.attribute(), after) {
+        (Some((name, value)), None) if mvcc::is_indexed(&selection.resource, name, value) => {
             let wanted = selection.namespace.clone();
-            let found = view.by_attribute(&selection.resource, &term.field, &term.value);
+            let found = view.by_attribute(&selection.resource, name, value);
             Box::new(found.filter(move |entry| {
                 wanted.as_ref().is_none_or(|namespace| *namespace == entry.object.key.namespace)
             }))

@@ -4,7 +4,7 @@
 //! Upstream: `k8s.io/apiserver/pkg/endpoints/handlers`, `k8s.io/apiserver/pkg/storage/cacher`.
 
 use super::get::revision;
-use super::list::Selection;
+use super::list::{Selection, candidates};
 use super::pod_facts;
 use super::propose::{linearizable, view_at_least};
 use super::socket;
@@ -38,7 +38,7 @@ const FRAMES_MAX: usize = 64;
 /// An event waits until one place of the buffer is free for each this many of its bytes. So a client that does not read holds at most
 /// 2 MiB and one large event.
 const PLACE_BYTES: usize = 1024;
-/// Interval between bookmarks.
+/// Longest interval between bookmarks.
 const BOOKMARK_SECONDS: u64 = 60;
 /// A watch without `timeoutSeconds` ends after this time plus a random part of up to the same length, so that
 /// clients do not reconnect at the same time.
@@ -221,19 +221,8 @@ impl Stream {
         if let (Some(name), false) = (&selection.name, self.kind.resource.namespaced) {
             return Interest::Object(Key { resource, namespace: "".into(), name: name.as_str().into() });
         }
-        let indexed = selection
-            .options
-            .fields
-            .terms
-            .iter()
-            .find(|term| term.equal && !term.value.is_empty() && !term.field.starts_with("metadata."))
-            .filter(|_| selection.is_indexed());
-        if let Some(term) = indexed {
-            return Interest::Attribute {
-                resource,
-                name: term.field.as_str().into(),
-                value: term.value.as_str().into(),
-            };
+        if let Some((name, value)) = selection.attribute() {
+            return Interest::Attribute { resource, name: name.into(), value: value.into() };
         }
         match &selection.namespace {
             Some(namespace) => Interest::Namespace { resource, namespace: namespace.clone() },
@@ -250,7 +239,7 @@ impl Stream {
                 Err(error) => return self.fail(&error).await,
             }
         } else {
-            self.send_all(view.list(&self.kind.stored_as, namespace.as_deref(), None)).await?;
+            self.send_all(candidates(view, &self.selection, None)).await?;
         }
         let requested = self.context.query.first("sendInitialEvents").is_some();
         if self.selection.options.bookmarks
@@ -301,6 +290,7 @@ impl Stream {
         let mut sent_last = !self.selection.options.bookmarks || last_bookmark < Instant::now();
         let mut defined = self.context.server.defined.subscribe();
         defined.mark_changed();
+        let mut progress_due = watcher.progress_due();
         loop {
             tokio::select! {
                 changes = watcher.next() => match changes {
@@ -308,6 +298,7 @@ impl Stream {
                     Err(end) => return self.end(end).await,
                 },
                 Ok(()) = defined.changed(), if self.kind.custom.is_some() => self.send_batch(Vec::new(), &mut watcher).await?,
+                Ok(()) = progress_due.changed(), if self.selection.options.bookmarks => bookmark.reset_immediately(),
                 _ = bookmark.tick(), if self.selection.options.bookmarks => self.send_bookmark(watcher.progress(), false).await?,
                 () = tokio::time::sleep_until(last_bookmark), if !sent_last => {
                     sent_last = true;
