@@ -346,6 +346,9 @@ async fn take_seats(
 ) -> Result<(), RejectedRequest> {
     let server = context.server.clone();
     let _span = context.span("wait for a seat");
+    if context.fence.is_some() && context.method != Method::GET && context.info.resource != "leases" {
+        server.flow.yield_to_leases().await;
+    }
     let wait_max = limit.map_or(WATCH_WAIT_MAX, |limit| (limit / 4).min(WAIT_MAX));
     let stored = || kind.map(|kind| flow_control::stored(&server.store.view(), kind));
     let asked = server.flow.admit(&context.user, &context.info, &context.query, wait_max, stored);

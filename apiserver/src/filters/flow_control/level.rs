@@ -221,6 +221,10 @@ impl Drop for QueuedRequest<'_> {
 }
 
 impl LimitedLevel {
+    pub(super) fn has_waiters(&self) -> bool {
+        !self.state().waiters.is_empty()
+    }
+
     async fn take_or_wait(
         &self,
         flows: &Arc<ActiveSchema>,

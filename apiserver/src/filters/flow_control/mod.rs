@@ -53,6 +53,12 @@ const BORROWING_PERIOD_MS: u64 = 10_000;
 /// Number of objects whose mean size is taken for all objects of a kind.
 const SAMPLE: usize = 10;
 
+/// The levels of the leases of nodes and of leader election.
+const LEASE_LEVELS: [&str; 2] = ["node-high", "leader-election"];
+/// A write of a controller waits for these levels at most this often, so that their clients cannot stop the controllers.
+const YIELDS_MAX: usize = 25;
+const YIELD: Duration = Duration::from_millis(20);
+
 /// The FlowSchema for requests that match no other.
 const CATCH_ALL: &str = "catch-all";
 static SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
@@ -116,6 +122,21 @@ impl FlowControl {
         let watched = (info.verb == "watch").then(|| self.watches.begin(info, query)).flatten();
         let request = Request { user: user.clone(), info: info.clone() };
         level::take_seats(flows, request, work, watched, &self.clock, wait_max).await
+    }
+
+    /// Waits while requests for leases are queued. Seats alone do not protect them: all levels share the cores and the disk, and
+    /// the writes of the server's own controllers cause most of the other load.
+    pub(crate) async fn yield_to_leases(&self) {
+        let is_behind = |level: &Arc<Level>| {
+            LEASE_LEVELS.contains(&level.name.as_str())
+                && level.limited.as_ref().is_some_and(LimitedLevel::has_waiters)
+        };
+        for _ in 0..YIELDS_MAX {
+            if !self.table.load().levels.iter().any(is_behind) {
+                return;
+            }
+            tokio::time::sleep(YIELD).await;
+        }
     }
 
     fn work(

@@ -215,3 +215,23 @@ async fn debug_pages_show_levels_queues_and_requests() {
     assert_eq!(flow.dump("dump_everything", false), None);
     drop(runs);
 }
+
+#[tokio::test(start_paused = true)]
+async fn controllers_wait_while_leases_are_queued_but_not_for_ever() {
+    for (level, pause) in [("node-high", 500), ("leader-election", 500), ("system", 0)] {
+        let (flow, mut objects) = (flow(1, queued()), objects(1, queued()));
+        objects[0]["metadata"]["name"] = level.into();
+        objects[2]["spec"]["priorityLevelConfiguration"]["name"] = level.into();
+        flow.update(&objects);
+        let waited = async || {
+            let began = tokio::time::Instant::now();
+            flow.yield_to_leases().await;
+            began.elapsed().as_millis()
+        };
+        let _running = ask(&flow, "a").await;
+        assert_eq!(waited().await, 0);
+        let mut queued = Box::pin(ask(&flow, "b"));
+        assert!(futures::poll!(&mut queued).is_pending());
+        assert_eq!(waited().await, pause);
+    }
+}
