@@ -271,7 +271,7 @@ impl Facts {
                 "kontiki top objects",
             )
         });
-        skewed.map(clock).chain(memory).collect()
+        skewed.map(clock).chain(memory).chain(self.store.as_ref().and_then(host_memory_finding)).collect()
     }
 
     fn backup_finding(&self, now: Timestamp) -> Option<Finding> {
@@ -299,6 +299,15 @@ impl Facts {
             )),
         }
     }
+}
+
+/// Only a warning: the server works until the memory is used up.
+fn host_memory_finding(store: &json_tree::Value) -> Option<Finding> {
+    let memory = Some(&store["memory"]).filter(|memory| memory["isShort"] == true)?;
+    let percent = (memory["processBytes"].as_u64()? * 100).checked_div(memory["hostBytes"].as_u64()?)?;
+    let what =
+        format!("server {} takes {percent} % of the memory that its host allows", store["host"].as_str()?);
+    Some(finding(Health::Healthy, what, "add memory, or delete objects: kontiki top objects"))
 }
 
 #[cfg(test)]
@@ -383,5 +392,16 @@ mod tests {
         };
         let found: Vec<String> = workers.findings().into_iter().map(|finding| finding.what).collect();
         assert_eq!(found, ["pod n/b keeps failing: r", "pod n/a is pending: r"]);
+    }
+
+    #[test]
+    fn a_server_that_fills_its_host_is_named() {
+        let found = |is_short: bool| {
+            let memory = json_tree::json!({"processBytes": 8, "hostBytes": 10, "isShort": is_short});
+            host_memory_finding(&json_tree::json!({"host": "a", "memory": memory}))
+                .map(|finding| finding.what)
+        };
+        assert_eq!(found(true).as_deref(), Some("server a takes 80 % of the memory that its host allows"));
+        assert_eq!(found(false), None);
     }
 }

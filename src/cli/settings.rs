@@ -69,7 +69,7 @@ impl Get {
             let (verb, mut object) = stored(api).await?;
             let mut data = object["data"].as_object().cloned().unwrap_or_default();
             for (name, value) in changes {
-                data.remove(*name);
+                data.remove(name);
                 data.extend(value.map(|value| ((*name).to_owned(), json!(value))));
             }
             object["data"] = json!(data);

@@ -9,6 +9,8 @@
 mod background;
 mod census;
 pub(crate) mod chain;
+#[cfg(test)]
+mod large_clusters;
 mod notice;
 pub mod proxy;
 #[cfg(test)]

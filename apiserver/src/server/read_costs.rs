@@ -18,19 +18,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tower::ServiceExt as _;
 
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub(super) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const EVENTS: &str = "/apis/events.k8s.io/v1/namespaces/default/events";
-const JSON: &str = "application/json";
+pub(super) const JSON: &str = "application/json";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const PARTIAL: &str = "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io";
 const PARTIAL_LIST: &str = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
 
-struct Server(ApiServer);
+pub(super) struct Server(pub(super) ApiServer);
 
 impl Server {
-    async fn start() -> Self {
-        let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens");
+    pub(super) async fn start() -> Self {
+        Self::on(Store::open(Options::in_memory(), Seams::system()).await.expect("a memory store opens"))
+            .await
+    }
+
+    pub(super) async fn on(store: Store) -> Self {
         let mut config = Config::new(Signer::generate());
         config.keyring = Some(Arc::new(Keyring::generate(&mut SystemRandom)));
         let api = ApiServer::new(config, store);
@@ -42,7 +46,7 @@ impl Server {
         Self(api)
     }
 
-    async fn send(&self, method: &str, path: &str, accept: &str, body: Value) -> Body {
+    pub(super) async fn send(&self, method: &str, path: &str, accept: &str, body: Value) -> Body {
         let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
         let request = Request::builder().method(method).uri(path);
         let request = request.header("content-type", JSON).header("accept", accept);

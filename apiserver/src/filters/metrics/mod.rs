@@ -8,6 +8,7 @@ pub(crate) mod admission;
 mod clients;
 mod flow;
 mod health;
+pub(crate) mod memory;
 pub(crate) mod process;
 pub(crate) mod store;
 pub(crate) mod text;

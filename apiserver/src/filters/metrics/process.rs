@@ -80,7 +80,7 @@ fn ticks(stat: &str, field: usize) -> Option<f64> {
     after_name.split_whitespace().nth(field - 3)?.parse::<f64>().ok().map(|ticks| ticks / TICKS_A_SECOND)
 }
 
-fn bytes(status: &str, field: &str) -> Option<u64> {
+pub(super) fn bytes(status: &str, field: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(field))?;
     line.trim().trim_end_matches(" kB").parse::<u64>().ok().map(|kib| kib * 1024)
 }

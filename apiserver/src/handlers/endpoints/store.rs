@@ -1,5 +1,6 @@
 //! The report about the store of this server. Its cost grows with the number of resources, not of objects.
 
+use crate::filters::metrics::memory::Memory;
 use crate::handlers::history;
 use crate::resources::clock;
 use crate::resources::encoding::reply::{self, Reply};
@@ -25,6 +26,7 @@ pub(super) fn report(server: &State) -> Tree {
     };
     let times = |times: &Histogram| json!({"count": times.count(), "p50": times.quantile(0.5), "p99": times.quantile(0.99)});
     let lag = |(member, entries): &(u64, u64)| json!({"member": member.to_string(), "entries": entries});
+    let memory = |memory: Memory| json!({"processBytes": memory.process_bytes, "hostBytes": memory.host_bytes, "isShort": memory.is_short()});
     json!({
         "time": clock::now(&server.seams), "host": server.config.hostname, "version": server.config.version,
         "hasQuorum": server.in_contact(), "isLeader": store.term().is_some(), "isSound": store.is_sound(),
@@ -34,7 +36,7 @@ pub(super) fn report(server: &State) -> Tree {
         "fsync": times(&vitals.fsync), "replicate": times(&vitals.replicate),
         "revision": view.revision().0, "hash": view.hash().to_string(), "objects": view.len(), "bytes": view.bytes(),
         "limitBytes": server.settings.load().memory_bytes_max, "logBytes": progress.log_bytes,
-        "snapshotBytes": progress.snapshot_bytes, "freeBytes": store.free_bytes(),
+        "snapshotBytes": progress.snapshot_bytes, "freeBytes": store.free_bytes(), "memory": Memory::now().map(memory),
         "history": {"since": history::since(past.oldest()), "bytes": past.bytes(), "limitBytes": past.retention().bytes},
     })
 }

@@ -19,8 +19,10 @@ use tokio::time::MissedTickBehavior;
 const LIFETIME_SECONDS: i64 = 3600;
 /// Seconds between two checks for expired Events.
 const LOOK_SECONDS: u64 = 15;
-/// Maximum number of deletions per interval.
+/// Maximum number of deletions that are under way at once.
 const BATCH_MAX: usize = 256;
+/// Pause after a full batch, in which the watch is read.
+const BATCH_PAUSE: Duration = Duration::from_millis(50);
 
 /// When each Event expires. `due` is ordered by time; `known` finds the entry of an Event in it.
 #[derive(Default)]
@@ -62,10 +64,14 @@ pub(crate) async fn run(server: Arc<State>) {
     let Some(kind) = catalog.find("", "v1", "events") else { return };
     while !server.stopping.is_cancelled() {
         let view = server.store.view();
-        let mut schedule = from_view(&server, kind, &view);
-        let Ok(watcher) = server.store.watch(Interest::Resource(kind.stored_as.clone()), view.revision())
+        let Ok(mut watcher) = server.store.watch(Interest::Resource(kind.stored_as.clone()), view.revision())
         else {
             continue;
+        };
+        let mut schedule = match from_view(&server, kind, view, &mut watcher).await {
+            Ok(schedule) => schedule,
+            Err(WatchEnd::Stopped) => return,
+            Err(_) => continue,
         };
         if follow(&server, &mut schedule, watcher).await.is_err() {
             return;
@@ -74,17 +80,30 @@ pub(crate) async fn run(server: Arc<State>) {
 }
 
 /// The schedule of Events that were written before the server started, by the times in them.
-fn from_view(server: &State, kind: &Kind, view: &View) -> Schedule {
+async fn from_view(
+    server: &State,
+    kind: &Kind,
+    view: View,
+    watcher: &mut Watcher,
+) -> Result<Schedule, WatchEnd> {
     let mut schedule = Schedule::default();
-    for entry in view.list(&kind.stored_as, None, None) {
-        let written = server.codec.tree(kind, entry, entry.revision).ok().and_then(|tree| last_write(&tree));
-        schedule.put(
-            &entry.object.key,
-            entry.revision,
-            written.unwrap_or_else(|| now(server)) + LIFETIME_SECONDS,
-        );
+    for (at, entry) in view.list(&kind.stored_as, None, None).enumerate() {
+        // A large cluster has events for seconds of work. Meanwhile, requests must be served and the watch must not fall behind.
+        if (at + 1).is_multiple_of(BATCH_MAX) {
+            tokio::task::yield_now().await;
+            watcher.try_next()?.iter().for_each(|change| schedule.on_change(change, now(server)));
+        }
+        if !schedule.known.contains_key(&entry.object.key) {
+            let written =
+                server.codec.tree(kind, entry, entry.revision).ok().and_then(|tree| last_write(&tree));
+            schedule.put(
+                &entry.object.key,
+                entry.revision,
+                written.unwrap_or_else(|| now(server)) + LIFETIME_SECONDS,
+            );
+        }
     }
-    schedule
+    Ok(schedule)
 }
 
 /// The latest time in an Event.
@@ -115,38 +134,59 @@ async fn follow(server: &State, schedule: &mut Schedule, mut watcher: Watcher) -
                 Err(WatchEnd::Stopped) => return Err(Stopped),
                 Err(_) => return Ok(()),
             },
-            _ = look.tick(), if !schedule.due.is_empty() => delete_due(server, schedule).await,
-            () = server.crowded.notified() => delete_due(server, schedule).await,
+            _ = look.tick(), if !schedule.due.is_empty() => if delete_due(server, schedule).await {
+                look.reset_after(BATCH_PAUSE);
+            },
+            () = server.crowded.notified() => {
+                delete_due(server, schedule).await;
+            }
             () = server.stopping.cancelled() => return Err(Stopped),
         }
     }
 }
 
-async fn delete_due(server: &State, schedule: &mut Schedule) {
-    let Some(term) = server.store.term() else { return };
+/// Deletes a batch of expired Events, and younger ones while the memory is short. Returns whether more may have expired.
+async fn delete_due(server: &State, schedule: &mut Schedule) -> bool {
     let is_crowded = || server.is_crowded(server.store.view().bytes());
-    let (expired, early) = (schedule.due(now(server)), is_crowded().then(|| schedule.due(i64::MAX)));
-    let count = expired.len();
-    for (at, (key, revision)) in early.unwrap_or(expired).into_iter().enumerate() {
-        if at >= count && !is_crowded() {
-            return;
+    let expired = schedule.due(now(server));
+    if !delete(server, schedule, &expired).await {
+        return false;
+    }
+    let early = if is_crowded() { schedule.due(i64::MAX) } else { Vec::new() };
+    for event in early.chunks(1) {
+        if is_crowded() && !delete(server, schedule, event).await {
+            return false;
         }
-        let transaction = Transaction {
-            preconditions: vec![Precondition::AtRevision(key.clone(), revision)],
-            operations: vec![Operation::Delete(key.clone())],
-            fence: Some(term),
-            origin: server.origin("expire"),
-        };
-        if let Err(error) = server.store.propose(transaction).await {
-            tracing::debug!(%error, %key, "failed to delete an expired event, retrying");
-            return;
-        }
-        // A refused deletion means that the Event was written again; its change adds it to the schedule.
-        schedule.forget(&key);
     }
     if is_crowded() && !schedule.due.is_empty() {
         server.crowded.notify_one();
     }
+    expired.len() == BATCH_MAX
+}
+
+/// Returns false if this server is not the leader, or a deletion has to be repeated.
+async fn delete(server: &State, schedule: &mut Schedule, events: &[(Key, Revision)]) -> bool {
+    let Some(term) = server.store.term() else { return false };
+    let proposals = events.iter().map(|(key, revision)| {
+        server.store.propose(Transaction {
+            preconditions: vec![Precondition::AtRevision(key.clone(), *revision)],
+            operations: vec![Operation::Delete(key.clone())],
+            fence: Some(term),
+            origin: server.origin("expire"),
+        })
+    });
+    let mut is_done = true;
+    for (outcome, (key, _)) in futures::future::join_all(proposals).await.into_iter().zip(events) {
+        match outcome {
+            Err(_) | Ok(mvcc::Outcome::Refused { precondition: mvcc::REFUSED_BY_FENCE, .. }) => {
+                tracing::debug!(%key, error = ?outcome.err(), "failed to delete an expired event, retrying");
+                is_done = false;
+            }
+            // A refused deletion means that the Event was written again; its change adds it to the schedule.
+            Ok(_) => schedule.forget(key),
+        }
+    }
+    is_done
 }
 
 #[cfg(test)]

@@ -37,6 +37,8 @@ pub(crate) async fn run(server: Arc<State>) {
                 server.store.watch(Interest::Resource(kind.stored_as.clone()), view.revision()).ok()
             })
             .collect();
+        // The wait may last for months, and a view keeps every object of its time in memory.
+        drop(view);
         let changes = watchers.iter_mut().map(|watcher| Box::pin(watcher.next()));
         let changes: Vec<_> = changes.collect();
         // The revision of the view was compacted and cannot be watched from: read a newer view.

@@ -8,6 +8,7 @@ mod expiry;
 mod flow_objects;
 mod flow_table;
 mod identity_lease;
+mod memory;
 mod objects;
 mod repair;
 pub(crate) mod reseal;
@@ -31,6 +32,7 @@ pub(crate) fn start(server: &Arc<State>) {
     spawn(server, "event-expiry", expiry::run);
     spawn(server, "settings", settings::run);
     spawn(server, "revision-ages", ages::run);
+    spawn(server, "memory", memory::run);
     server.identities.start(&server.stopping);
     spawn(server, "flow-control", flow_table::run);
     spawn(server, "server-lease", identity_lease::run);
