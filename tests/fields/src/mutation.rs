@@ -65,7 +65,7 @@ impl Walk {
                 self.add(&place.then(Step::Field("noSuchField".to_owned())), UNKNOWN, Some(json!(1)));
                 for field in &inner.fields {
                     let here = place.then(Step::Field(field.name.to_string()));
-                    match fields.get(&*field.name) {
+                    match fields.get(&field.name) {
                         Some(value) if !is_of_servers(&here) => self.field(schema, field, value, &here),
                         None if !is_of_servers(&here) && place.first() != "metadata" => {
                             self.missing(schema, field, &here);
