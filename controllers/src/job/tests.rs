@@ -343,3 +343,13 @@ fn a_pod_that_a_client_deletes_causes_a_pause_and_one_that_the_job_deletes_does_
         );
     }
 }
+
+#[test]
+fn a_pod_that_was_deleted_for_a_suspension_is_no_failure_of_its_index() {
+    for (limit, pod) in [(0, "a#0~."), (0, "a#0-~."), (1, "a#0-~.")] {
+        let resumed =
+            step(&job(json!({"completionMode": "Indexed", "backoffLimitPerIndex": limit}), json!({})), pod);
+        assert_eq!((print(&resumed).as_str(), resumed.status.failed_indexes.as_deref()), ("+#0", Some("")));
+        assert_eq!(resumed.create[0].failures, Some(0));
+    }
+}

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
-use super::{NewPod, View, ended_at, has_failed, in_range, index_of, pause};
+use super::{NewPod, View, ended_at, has_failed, in_range, index_of, pause, tracked};
 use crate::job::indexes::Indexes;
 use crate::job::policy::{self, Failure};
 use crate::views::Pod;
@@ -32,7 +32,8 @@ impl<'a> IndexLimits<'a> {
         let mut limits = IndexLimits { failed: before, last: BTreeMap::new() };
         let failed_pods = || {
             let failed = view.pods.iter().copied().filter(|pod| has_failed(view.job, pod));
-            failed.filter(|pod| in_range(view.job, pod))
+            // A pod without the finalizer has been counted, or was deleted by the job itself.
+            failed.filter(|pod| tracked(pod) && in_range(view.job, pod))
         };
         for pod in failed_pods() {
             let Some(index) = index_of(pod) else { continue };
