@@ -11,7 +11,7 @@ use crate::failure::{Code, Failure};
 use crate::terminal;
 
 /// The crates of this project, as targets of log messages.
-const OWN: [&str; 20] = [
+const OWN: [&str; 21] = [
     "kontiki",
     "access",
     "allocator",
@@ -20,6 +20,7 @@ const OWN: [&str; 20] = [
     "cel_k8s",
     "controllers",
     "cron",
+    "json_tree",
     "k8s",
     "kinds",
     "listener",

@@ -6,21 +6,18 @@
 
 mod convert;
 mod from_typed;
-mod index;
-mod iter;
 mod key;
 mod literal;
-mod map;
 mod print;
 mod read;
 mod to_typed;
 mod value;
 
 pub use from_typed::to_value;
-pub use index::Index;
-pub use iter::{IntoIter, Iter, IterMut};
 pub use key::Key;
-pub use map::{Entry, Map};
 pub use read::parse;
 pub use to_typed::from_value;
 pub use value::Value;
+pub use value::index::Index;
+pub use value::map::iter::{IntoIter, Iter, IterMut};
+pub use value::map::{Entry, Map};

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use crate::map::Member;
+use crate::value::map::Member;
 use crate::{Key, Map, Value};
 
 /// Parses JSON with up to 127 levels.

@@ -1,5 +1,8 @@
 //! A JSON value, and the access to its content.
 
+pub(crate) mod index;
+pub(crate) mod map;
+
 use serde_json::Number;
 
 use crate::{Index, Map};

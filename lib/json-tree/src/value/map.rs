@@ -1,5 +1,7 @@
 //! A JSON object: members in the order of their keys, which clones share until one of them changes.
 
+pub(crate) mod iter;
+
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use std::collections::btree_map;
 use std::{slice, vec};
 
-use crate::map::Member;
+use crate::value::map::Member;
 use crate::{Key, Map, Value};
 
 /// See [`Map::iter`].
