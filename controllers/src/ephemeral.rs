@@ -10,7 +10,6 @@ use runtime::{
     failure,
 };
 
-use crate::views::pod::ClaimVolume;
 use crate::views::{Named, Pod, WithTree};
 use crate::{Starter, resources};
 
@@ -72,7 +71,7 @@ impl Reconcile for Claims {
             return Ok(Next::Change);
         };
         for volume in &pod.spec.volumes {
-            let ClaimVolume::Ephemeral(volume) = volume else { continue };
+            let Some(volume) = volume.ephemeral.map(|_| &volume.name) else { continue };
             if let Err(why) = self.provide(&pod.metadata, volume).await {
                 let regarding = Regarding::new(&resources::PODS, &pod.metadata);
                 let text = format!("ephemeral volume {volume}: {why}");

@@ -19,6 +19,7 @@ mod certificates;
 mod claims;
 mod cronjob;
 mod daemonset;
+mod decoded_pods;
 mod deployment;
 mod disruption;
 mod election;
@@ -55,6 +56,7 @@ mod workloads;
 mod tests;
 
 pub use certificates::{Certificates, RequestFacts};
+pub use decoded_pods::DecodedPods;
 pub use election::Election;
 pub use metrics::Metrics;
 pub use settings::Settings;
@@ -203,6 +205,8 @@ pub struct Options {
     pub term: Option<u64>,
     /// Whether the caller holds the Lease after an election. Otherwise the controllers renew it.
     pub is_elected: bool,
+    /// The pods that other parts of this process have decoded.
+    pub pods: DecodedPods,
 }
 
 impl Options {
@@ -219,6 +223,7 @@ impl Options {
             metrics: Metrics::default(),
             term: None,
             is_elected: false,
+            pods: DecodedPods::default(),
         }
     }
 }
@@ -316,7 +321,7 @@ fn start(
     start_gated(&mut starter, &pods, &wanted);
     start_uptime(&mut starter, options);
     starter.follow(&nodes, Source::all(&resources::NODES));
-    starter.follow(&pods, Source::all(&resources::PODS));
+    starter.spawn(options.pods.follow(&pods, starter.reader.clone(), starter.cancel.clone()));
     starter.follow(&namespaces, Source::all(&resources::NAMESPACES));
     starter.tasks
 }

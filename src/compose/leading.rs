@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use access::UserInfo;
 use apiserver::ApiServer;
-use controllers::Controller;
-use futures::future::{OptionFuture, join_all};
+use controllers::{Controller, DecodedPods};
+use futures::future::{FutureExt as _, OptionFuture, join_all};
 use raft_store::Store;
 use runtime::panics::{restarting, retrying};
 use tokio::sync::watch;
@@ -24,6 +24,9 @@ use crate::config::features::{Feature, Features};
 
 /// Time between two warnings of a leader that runs no controllers.
 const PAUSED_WARNING_EVERY: Duration = Duration::from_secs(60);
+
+/// Time in which the controllers of a new leader have listed the pods.
+const HANDOVER: Duration = Duration::from_secs(30);
 
 /// What the controllers need: the keys that sign certificates and tokens, their metrics, and the settings of the cluster.
 #[derive(Clone)]
@@ -61,6 +64,11 @@ pub(super) fn spawn(
             "--no-controllers is set: while this server leads, the cluster has no controllers and no scheduler"
         );
     }
+    if !parts.is_paused && !parts.is_for_tests {
+        let client = client::local(&api, identity(controllers::READER), "kube-controller-manager", None);
+        let standing_by = stand_by(client, store.clone(), parts.scheduler.pods.clone());
+        tasks.spawn(stop.clone().run_until_cancelled_owned(standing_by).map(drop));
+    }
     tasks.spawn(async move {
         let (mut leadership, mut issuer) = (store.leadership(), parts.issuer.clone());
         loop {
@@ -90,6 +98,26 @@ pub(super) fn spawn(
     });
 }
 
+/// Keeps the pods decoded while this server follows, and until its controllers have taken them over.
+async fn stand_by(client: kube::Client, store: Store, pods: DecodedPods) {
+    let mut leadership = store.leadership();
+    while leadership.wait_for(Option::is_none).await.is_ok() {
+        if store.members().len() < 2 {
+            // An only server leads again at once.
+            tokio::time::sleep(HANDOVER).await;
+            continue;
+        }
+        let handed_over = async {
+            drop(leadership.wait_for(Option::is_some).await);
+            tokio::time::sleep(HANDOVER).await;
+        };
+        tokio::select! {
+            () = pods.keep(client.clone(), CancellationToken::new()) => {}
+            () = handed_over => {}
+        }
+    }
+}
+
 async fn lead(api: ApiServer, term: u64, parts: ControllerInputs, until: CancellationToken) {
     if parts.is_paused {
         until.run_until_cancelled(warn_paused()).await;
@@ -108,6 +136,7 @@ async fn lead(api: ApiServer, term: u64, parts: ControllerInputs, until: Cancell
     options.certificates = Some(Arc::new(Signer(issuer.authority)));
     options.tokens = Some(Arc::new(TokenSigner(parts.tokens)));
     options.metrics = parts.metrics.clone();
+    options.pods = parts.scheduler.pods.clone();
     options.term = Some(term);
     options.node_grace = parts.node_grace;
     options.settings = parts.settings;

@@ -15,7 +15,7 @@ const MARK: &str = "Upstream:";
 
 /// Folders whose root and whose modules mirror upstream, each with the modules that have no counterpart there.
 const MIRRORS: [(&str, &[&str]); 6] = [
-    ("controllers/src", &["gated", "lease", "resources", "uptime", "views", "workloads"]),
+    ("controllers/src", &["decoded_pods", "gated", "lease", "resources", "uptime", "views", "workloads"]),
     (
         "apiserver/src/handlers/admission",
         &["connections", "form", "joining", "node_claims", "options", "self_repair", "settings", "watched"],

@@ -37,6 +37,8 @@ const IDENTITY: &str = "daemon-set-controller";
 const COMPONENT: &str = "daemonset-controller";
 /// The API's default for the number of old revisions.
 const HISTORY_DEFAULT: i32 = 10;
+/// Number of nodes that cause the pause of one pod: 200 ms at 5,000 nodes, and none in a small cluster.
+const NODES_A_PAUSE: usize = 100;
 
 type Set = WithText<DaemonSet>;
 
@@ -47,6 +49,8 @@ struct DaemonSets {
     pods: Cache<Pod>,
     nodes: Cache<Node>,
     pauses: FailureBackoff,
+    /// A plan reads all nodes, so one plan serves many changes of a burst.
+    pace: runtime::Pace,
     /// The writes to the status of a set.
     set_written: Expectations,
 }
@@ -89,6 +93,7 @@ pub(crate) fn start(
         pods: pods.clone(),
         nodes: nodes.clone(),
         pauses: FailureBackoff::default(),
+        pace: runtime::Pace::default(),
         set_written: Expectations::default(),
     });
     let ready = vec![sets.synced(), pods.synced(), nodes.synced(), revisions.synced()];
@@ -134,6 +139,7 @@ impl Reconcile for DaemonSets {
             self.control.forget(key);
             self.history.written.forget(key);
             self.set_written.forget(key);
+            self.pace.forget(key);
             return Ok(Next::Change);
         };
         let metadata = set.metadata();
@@ -152,6 +158,10 @@ impl Reconcile for DaemonSets {
         if !fresh {
             return Ok(Next::After(LAG_PAUSE));
         }
+        if let Some(pause) = self.pace.pause(key) {
+            return Ok(Next::After(pause));
+        }
+        self.pace.wrote(key, self.nodes.count() / NODES_A_PAUSE);
         let (client, kind) = (&self.control.client, &resources::DAEMON_SETS);
         let claimed = claim_pods(client, kind, metadata, selector, &self.pods).await?;
         let Some((owned, unclaimed)) = claimed else { return Ok(Next::Change) };

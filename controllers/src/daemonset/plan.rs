@@ -85,7 +85,7 @@ impl<'a> NodePods<'a> {
         });
         for pod in pods {
             let bound = Some(pod.spec.node_name.as_str()).filter(|name| !name.is_empty());
-            if let Some(name) = bound.or(pod.spec.single_node.as_deref()) {
+            if let Some(name) = bound.or(pod.spec.affinity.single_node()) {
                 nodes.entry(name).or_insert_with(|| NodePods { fit: None, pods: Vec::new() }).pods.push(pod);
             }
         }

@@ -202,7 +202,7 @@ fn a_pod_is_bound_to_its_node() {
     assert!(tolerations.iter().all(|toleration| toleration.get("tolerationSeconds").is_none()));
     assert!(pod["spec"]["affinity"].get("podAffinity").is_some());
     let view: Pod = json_tree::from_value(pod).expect("a pod");
-    assert_eq!(view.spec.single_node.as_deref(), Some("a"));
+    assert_eq!(view.spec.affinity.single_node(), Some("a"));
 }
 
 #[test]

@@ -85,7 +85,7 @@ impl Reporter {
         let all = Arc::clone(&summaries);
         metrics.gauge(&SLICES_NEEDED, move || single(lock(&all).values().map(|one| one.slices_needed).sum()));
         metrics.gauge(&SLICES, move || {
-            single(slices.all().iter().filter(|slice| slices::is_managed(slice)).count())
+            single(slices.count_group(&crate::views::service::managed_by(slices::MANAGER)))
         });
         Reporter { metrics, recorder, summaries }
     }

@@ -18,7 +18,7 @@ use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Resource, Source, View
 
 use self::plan::FinalizerChange;
 use crate::gated::GatedResources;
-use crate::views::pod::{ClaimVolume, using_claim};
+use crate::views::pod::using_claim;
 use crate::views::{Named, Pod, WithTree};
 use crate::{Starter, resources};
 
@@ -207,11 +207,10 @@ impl Claims {
     /// Whether the cache has a pod that certainly uses the claim. A change of that pod queues the claim.
     fn has_cached_user(&self, key: &Key, claim: &Object) -> bool {
         self.pods.group(&using_claim(&key.namespace, &key.name)).iter().any(|pod| {
-            let names_it =
-                |volume: &ClaimVolume| matches!(volume, ClaimVolume::Persistent(name) if *name == key.name);
+            let names_it = |(claim, is_ephemeral): (Key, bool)| !is_ephemeral && claim.name == key.name;
             let owns_it = claim.metadata.controller().is_some_and(|owner| owner.uid == pod.metadata.uid);
             !pod.spec.node_name.is_empty()
-                && (pod.spec.volumes.iter().any(names_it) || (owns_it && !pod.metadata.deleting()))
+                && (pod.volume_claims().any(names_it) || (owns_it && !pod.metadata.deleting()))
         })
     }
 

@@ -23,7 +23,9 @@ pub(super) fn start(starter: &mut Starter<'_>, (claims, volumes): (&Objects, &Ob
     let queue = Queue::new();
     let started = queue.clone();
     pods.on_change(move |change| {
-        let Some(pod) = change.new.filter(|pod| !pod.spec.volumes.is_empty() && has_run(pod)) else { return };
+        let Some(pod) = change.new.filter(|pod| pod.claims().next().is_some() && has_run(pod)) else {
+            return;
+        };
         if !change.old.is_some_and(|old| old.metadata.uid == pod.metadata.uid && has_run(old)) {
             started.add(pod.metadata.key());
         }

@@ -35,12 +35,7 @@ impl Affinities {
             rules.affinity.iter().all(|term| term.selects(&incoming.pod, snapshot.namespaces()));
         let mut all = Affinities { may_be_first, ..Affinities::default() };
         let count = |other| all.shift(incoming, snapshot, other, 1);
-        if rules.affinity.is_empty() && rules.anti.is_empty() {
-            // Only the rules of other pods matter.
-            snapshot.ruled().for_each(count);
-        } else {
-            snapshot.pods().for_each(count);
-        }
+        snapshot.related(&incoming.pod, rules.affinity.iter().chain(&rules.anti)).for_each(count);
         if incoming.profile.filters.has(Plugin::PodTopologySpread) {
             all.spread = Spread::all(incoming, snapshot, true);
         }

@@ -62,15 +62,15 @@ impl<'a> Attempt<'a> {
         if !self.shares(state) {
             return self.reject_changed(node, state);
         }
-        if self.class.rows[state.slot].filter.is_none() {
+        if self.class.rows.of(state.slot).filter.is_none() {
             let rejection = if state.nominated.is_empty() {
                 filter(&self.class.incoming, node, state)
             } else {
                 self.reject_changed(node, state)
             };
-            self.class.rows[state.slot].filter = Some(rejection.map_or(Ok(()), Err));
+            self.class.rows.of(state.slot).filter = Some(rejection.map_or(Ok(()), Err));
         }
-        match &self.class.rows[state.slot].filter {
+        match &self.class.rows.of(state.slot).filter {
             Some(Err(rejection)) => Some(rejection.clone()),
             _ if self.is_local => None,
             _ => self.reject_by_cluster(node, state),
@@ -125,12 +125,13 @@ impl<'a> Attempt<'a> {
         let Class { incoming, preferences, rows, .. } = &mut *self.class;
         if incoming.scores_devices() {
             // The journal of the snapshot does not record the use of devices.
-            fitting.iter().for_each(|(_, state)| rows[state.slot].score = None);
+            fitting.iter().for_each(|(_, state)| rows.of(state.slot).score = None);
         }
         let locals: Vec<NodeScores> = fitting
             .iter()
             .map(|(node, state)| {
-                *rows[state.slot]
+                *rows
+                    .of(state.slot)
                     .score
                     .get_or_insert_with(|| NodeScores::of(incoming, self.snapshot, node, state))
             })

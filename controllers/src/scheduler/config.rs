@@ -34,6 +34,8 @@ pub struct Config {
     pub(super) backoff: Backoff,
     /// Whether the caller holds the Lease after an election. Otherwise the scheduler renews it.
     pub is_elected: bool,
+    /// The pods that other parts of this process have decoded.
+    pub pods: crate::DecodedPods,
 }
 
 impl Default for Config {
@@ -43,6 +45,7 @@ impl Default for Config {
             extenders: Vec::new(),
             backoff: Backoff::default(),
             is_elected: false,
+            pods: crate::DecodedPods::default(),
         }
     }
 }

@@ -27,6 +27,8 @@ pub(crate) struct IncomingPod {
     pub(crate) rules: Arc<Rules>,
     /// The requested extended resources that a DeviceClass provides.
     pub(crate) by_devices: Vec<String>,
+    /// For each image of the pod that a node has: its name with the tag, and the number of these nodes.
+    pub(crate) images: Vec<(String, usize)>,
     ports: Vec<HostPort>,
 }
 
@@ -35,10 +37,9 @@ impl IncomingPod {
         let request = Request::of(pod);
         let by_devices = request
             .exact
-            .0
-            .keys()
-            .filter(|name| snapshot.devices.class_of(name).is_some())
-            .cloned()
+            .others()
+            .filter(|(name, _)| snapshot.devices.class_of(name).is_some())
+            .map(|(name, _)| name.to_owned())
             .collect();
         let rules = Rules::of(pod).unwrap_or_default();
         IncomingPod {
@@ -47,6 +48,7 @@ impl IncomingPod {
             request,
             rules,
             by_devices,
+            images: present_images(pod, snapshot),
             ports: host_ports(pod),
         }
     }
@@ -56,6 +58,20 @@ impl IncomingPod {
         let mut scored = self.profile.scored.iter().chain(&self.profile.balanced);
         scored.any(|(name, _)| self.by_devices.contains(name))
     }
+}
+
+/// See [`IncomingPod::images`].
+fn present_images(pod: &Pod, snapshot: &Snapshot) -> Vec<(String, usize)> {
+    let of_containers =
+        pod.spec.init_containers.iter().chain(&pod.spec.containers).map(|container| &container.image);
+    let counted = |image: &String| (tagged(image), snapshot.nodes_with_image(&tagged(image)));
+    of_containers.chain(pod.volume_images()).map(counted).filter(|(_, nodes)| *nodes > 0).collect()
+}
+
+/// The image name with its tag, which is `latest` by default.
+fn tagged(image: &str) -> String {
+    let last = image.rsplit('/').next().unwrap_or(image);
+    if last.contains(':') || image.contains('@') { image.to_owned() } else { format!("{image}:latest") }
 }
 
 /// Returns the first reason against a node that depends only on the node and its pods.
@@ -116,10 +132,13 @@ fn fit(incoming: &IncomingPod, state: &NodeState) -> Option<Rejection> {
     if pods + 1 > state.allocatable.get("pods") {
         reasons.push("Too many pods".to_owned());
     }
-    for name in in_order(&incoming.request).filter(|name| !incoming.profile.ignores(name)) {
-        let (requested, allocatable) = (incoming.request.exact.get(name), state.allocatable.get(name));
+    for (name, requested) in incoming.request.exact.iter().filter(|(_, requested)| *requested > 0) {
+        let allocatable = state.allocatable.get(name);
         let is_device = allocatable == 0 && incoming.by_devices.iter().any(|other| other == name);
-        if requested > 0 && !is_device && requested > allocatable - state.requested.get(name) {
+        if !is_device
+            && requested > allocatable - state.requested.get(name)
+            && !incoming.profile.ignores(name)
+        {
             reasons.push(format!("Insufficient {name}"));
             unresolvable |= requested > allocatable;
         }
@@ -129,12 +148,6 @@ fn fit(incoming: &IncomingPod, state: &NodeState) -> Option<Rejection> {
         reasons: Reasons::Written(reasons.into()),
         unresolvable,
     })
-}
-
-fn in_order(request: &Request) -> impl Iterator<Item = &str> {
-    const FIRST: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
-    let rest = request.exact.0.keys().map(String::as_str).filter(|name| !FIRST.contains(name));
-    FIRST.into_iter().chain(rest)
 }
 
 fn tolerated(pod: &Pod, key: &str, value: &str, effect: &str) -> bool {

@@ -15,7 +15,7 @@ use super::snapshot::Snapshot;
 use super::victims::Victims;
 use super::view::Pod;
 
-/// Number of classes that are remembered. Each takes about 100 bytes for each node.
+/// Number of classes that are remembered. Each takes about 100 bytes for each node that it has examined.
 const CLASSES_MAX: usize = 16;
 
 /// The classes that were used last, the latest at the end.
@@ -27,8 +27,7 @@ pub(crate) struct Class {
     pub(crate) incoming: IncomingPod,
     pub(crate) affinities: Affinities,
     pub(crate) preferences: Preferences,
-    /// By the slot of the node.
-    pub(crate) rows: Vec<NodeResults>,
+    pub(crate) rows: Rows,
     /// Position in the journal of the snapshot up to which the results hold.
     position: u64,
 }
@@ -39,6 +38,29 @@ pub(crate) struct NodeResults {
     pub(crate) filter: Option<Result<(), Rejection>>,
     pub(crate) score: Option<NodeScores>,
     pub(crate) victims: Option<Result<Arc<Victims>, Reasons>>,
+}
+
+/// The results for the examined nodes, which are a small sample of a large cluster.
+pub(crate) struct Rows {
+    /// By the slot of the node: the index of its results plus one, or zero.
+    places: Vec<u32>,
+    results: Vec<NodeResults>,
+}
+
+impl Rows {
+    pub(crate) fn of(&mut self, slot: usize) -> &mut NodeResults {
+        if self.places[slot] == 0 {
+            self.results.push(NodeResults::default());
+            self.places[slot] = u32::try_from(self.results.len()).expect("fewer nodes than that");
+        }
+        &mut self.results[self.places[slot] as usize - 1]
+    }
+
+    fn forget(&mut self, slot: usize) {
+        if self.places[slot] != 0 {
+            *self.of(slot) = NodeResults::default();
+        }
+    }
 }
 
 impl Memo {
@@ -69,7 +91,7 @@ impl Class {
             affinities: Affinities::of(&incoming, snapshot),
             preferences: Preferences::of(&incoming, snapshot),
             incoming,
-            rows: vec![NodeResults::default(); snapshot.slots()],
+            rows: Rows { places: vec![0; snapshot.slots()], results: Vec::new() },
             position: snapshot.position(),
         }
     }
@@ -77,13 +99,13 @@ impl Class {
     /// `None` if the snapshot has changed in other ways than its journal says.
     fn updated(mut self, snapshot: &Snapshot) -> Option<Class> {
         for moved in snapshot.since(self.position)? {
-            self.rows[moved.slot] = NodeResults::default();
+            self.rows.forget(moved.slot);
             if let Some((node, _)) = snapshot.slot(moved.slot) {
                 self.affinities.shift(&self.incoming, snapshot, (&moved.placed, node), moved.by);
                 self.preferences.shift(&self.incoming, snapshot, (&moved.placed, node), moved.by);
             }
         }
-        assert_eq!(self.rows.len(), snapshot.slots(), "a change of the slots ends the journal");
+        assert_eq!(self.rows.places.len(), snapshot.slots(), "a change of the slots ends the journal");
         self.position = snapshot.position();
         Some(self)
     }

@@ -22,6 +22,7 @@ mod extender;
 mod filter;
 mod gang;
 mod groups;
+mod label_index;
 mod memo;
 mod node_state;
 mod plugin;
@@ -175,7 +176,7 @@ fn start(
         metrics,
         cancel: cancel.clone(),
     });
-    let (mut tasks, synced) = watches::start(&scheduler, &client, &cancel);
+    let (mut tasks, synced) = watches::start(&scheduler, &config.pods, &client, &cancel);
     tasks.extend(lease);
     Box::pin(async move {
         tokio::select! {

@@ -83,7 +83,7 @@ pub(crate) struct NodeState {
 impl NodeState {
     pub(crate) fn put(&mut self, placed: PlacedPod) {
         self.requested.add(&placed.request.exact);
-        self.volumes += placed.pod.claims().count();
+        self.volumes += placed.pod.claim_keys().count();
         self.nonzero.add(&placed.request.nonzero);
         self.pods.insert(placed.pod.metadata.uid.clone(), placed);
     }
@@ -93,19 +93,19 @@ impl NodeState {
         let lower = self.pods.values().filter(|placed| placed.pod.spec.priority < priority);
         let mut used = self.requested.clone();
         lower.for_each(|placed| used.subtract(&placed.request.exact));
-        let fits = |(name, amount): (&String, &i64)| {
+        let fits = |(name, amount): (&str, i64)| {
             // Devices or an extender may provide a resource that the node does not report.
             self.allocatable.get(name) == 0
-                || *amount == 0
-                || *amount <= self.allocatable.get(name) - used.get(name)
+                || amount == 0
+                || amount <= self.allocatable.get(name) - used.get(name)
         };
-        request.exact.0.iter().all(fits)
+        request.exact.iter().all(fits)
     }
 
     pub(crate) fn take(&mut self, uid: &str) -> Option<PlacedPod> {
         let placed = self.pods.remove(uid)?;
         self.requested.subtract(&placed.request.exact);
-        self.volumes -= placed.pod.claims().count();
+        self.volumes -= placed.pod.claim_keys().count();
         self.nonzero.subtract(&placed.request.nonzero);
         Some(placed)
     }

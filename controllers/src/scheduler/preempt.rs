@@ -90,8 +90,8 @@ fn shared_victims(
         return victims(attempt, node, state);
     }
     let known =
-        attempt.class.rows[state.slot].victims.take().unwrap_or_else(|| victims(attempt, node, state));
-    attempt.class.rows[state.slot].victims.insert(known).clone()
+        attempt.class.rows.of(state.slot).victims.take().unwrap_or_else(|| victims(attempt, node, state));
+    attempt.class.rows.of(state.slot).victims.insert(known).clone()
 }
 
 /// The pods that must go from a node, or the reasons why no eviction helps.

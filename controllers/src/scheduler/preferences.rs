@@ -24,11 +24,7 @@ impl Preferences {
     pub(crate) fn of(incoming: &IncomingPod, snapshot: &Snapshot) -> Preferences {
         let mut all = Preferences { points: Tally::default(), spread: Vec::new() };
         let count = |other| all.shift(incoming, snapshot, other, 1);
-        if incoming.rules.preferred.is_empty() {
-            snapshot.ruled().for_each(count)
-        } else {
-            snapshot.pods().for_each(count)
-        }
+        snapshot.related(&incoming.pod, incoming.rules.preferred.iter()).for_each(count);
         Preferences { spread: Spread::all(incoming, snapshot, false), ..all }
     }
 

@@ -371,7 +371,7 @@ impl Entry {
     }
 
     fn claims(&self) -> impl Iterator<Item = Key> {
-        self.pod.claims().chain(self.pod.device_claims().map(|(claim, _)| claim))
+        self.pod.claim_keys().chain(self.pod.device_claims().map(|(claim, _)| claim))
     }
 
     /// Makes the pod ready as soon as the pause after its last attempt is over.

@@ -15,18 +15,45 @@ const DEFAULT_CPU: i64 = 100;
 const DEFAULT_MEMORY: i64 = 200 * 1024 * 1024;
 /// Larger requests of a pod count as this, 4 PiB, so that the sums of a node fit into 64 bits.
 const REQUEST_MAX: i64 = 1 << 52;
+const COMMON: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pods"];
 
 /// Amounts of resources by name. CPU is in thousandths, everything else in whole units.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Amounts(pub(crate) BTreeMap<String, i64>);
+pub(crate) struct Amounts {
+    /// In the order of [`COMMON`]. They are read for hundreds of nodes for each pod.
+    common: [i64; COMMON.len()],
+    others: ByName,
+}
+
+type ByName = BTreeMap<String, i64>;
+
+impl From<ByName> for Amounts {
+    fn from(mut all: ByName) -> Amounts {
+        let common = COMMON.map(|name| all.remove(name).unwrap_or(0));
+        // A map keeps its memory after the last removal.
+        Amounts { common, others: if all.is_empty() { ByName::new() } else { all } }
+    }
+}
 
 impl Amounts {
     pub(crate) fn of(list: &ResourceList) -> Amounts {
-        Amounts(list.iter().map(|(name, text)| (name.clone(), amount(name, text))).collect())
+        by_name(list).into()
     }
 
     pub(crate) fn get(&self, name: &str) -> i64 {
-        self.0.get(name).copied().unwrap_or(0)
+        match COMMON.iter().position(|common| *common == name) {
+            Some(at) => self.common[at],
+            None => self.others.get(name).copied().unwrap_or(0),
+        }
+    }
+
+    /// The common resources, also without an amount, and then the others. It is the order of upstream's messages.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, i64)> {
+        COMMON.into_iter().zip(self.common).chain(self.others())
+    }
+
+    pub(crate) fn others(&self) -> impl Iterator<Item = (&str, i64)> {
+        self.others.iter().map(|(name, amount)| (name.as_str(), *amount))
     }
 
     /// Thousands of the largest pods can name one node. The sum then wraps, and is right again when they are subtracted.
@@ -39,8 +66,9 @@ impl Amounts {
     }
 
     fn combine(&mut self, other: &Amounts, with: impl Fn(i64, i64) -> i64) {
-        for (name, amount) in &other.0 {
-            let mine = self.0.entry(name.clone()).or_default();
+        self.common = std::array::from_fn(|at| with(self.common[at], other.common[at]));
+        for (name, amount) in &other.others {
+            let mine = self.others.entry(name.clone()).or_default();
             *mine = with(*mine, *amount);
         }
     }
@@ -62,7 +90,7 @@ impl Request {
 
     /// Whether any amount is less than in `other`.
     pub(crate) fn is_below(&self, other: &Request) -> bool {
-        other.exact.0.iter().any(|(name, amount)| self.exact.get(name) < *amount)
+        other.exact.iter().any(|(name, amount)| self.exact.get(name) < amount)
     }
 }
 
@@ -75,23 +103,27 @@ fn amount(name: &str, text: &str) -> i64 {
     amount.unwrap_or(0)
 }
 
-fn with_defaults(requests: Amounts) -> Amounts {
-    let or = |name: &str, default| requests.0.get(name).copied().unwrap_or(default);
+fn by_name(list: &ResourceList) -> ByName {
+    list.iter().map(|(name, text)| (name.clone(), amount(name, text))).collect()
+}
+
+fn with_defaults(requests: ByName) -> ByName {
+    let or = |name: &str, default| requests.get(name).copied().unwrap_or(default);
     let pair = [("cpu", or("cpu", DEFAULT_CPU)), ("memory", or("memory", DEFAULT_MEMORY))];
-    Amounts(pair.map(|(name, amount)| (name.to_owned(), amount)).into())
+    pair.map(|(name, amount)| (name.to_owned(), amount)).into()
 }
 
 /// The requests of the whole pod. `adjusted` is applied to those of each container.
-fn total(pod: &Pod, adjusted: fn(Amounts) -> Amounts) -> Amounts {
+fn total(pod: &Pod, adjusted: fn(ByName) -> ByName) -> Amounts {
     let (spec, status) = (&pod.spec, &pod.status);
     let requests = |container: &Container, statuses: &[ContainerStatus]| {
-        let mut requests = Amounts::of(&container.resources.requests);
+        let mut requests = by_name(&container.resources.requests);
         if let Some(status) = statuses.iter().find(|status| status.name == container.name)
             && let Some(applied) = &status.resources
         {
             raise_to_held(&mut requests, pod, [&applied.requests, &status.allocated_resources]);
         }
-        adjusted(requests).0
+        adjusted(requests)
     };
     let containers = spec.containers.iter().map(|container| requests(container, &status.container_statuses));
     let init_containers = spec.init_containers.iter().map(|container| {
@@ -99,29 +131,29 @@ fn total(pod: &Pod, adjusted: fn(Amounts) -> Amounts) -> Amounts {
         let statuses = if is_sidecar { status.init_container_statuses.as_slice() } else { &[] };
         InitContainer { amounts: requests(container, statuses), is_sidecar }
     });
-    let mut pod_level = Amounts::of(&spec.resources.requests);
-    if let Some(applied) = status.resources.as_ref().filter(|_| !pod_level.0.is_empty()) {
+    let mut pod_level = by_name(&spec.resources.requests);
+    if let Some(applied) = status.resources.as_ref().filter(|_| !pod_level.is_empty()) {
         raise_to_held(&mut pod_level, pod, [&applied.requests, &status.allocated_resources]);
         // The status also has the sums of the containers.
-        pod_level.0.retain(|name, _| spec.resources.requests.contains_key(name));
+        pod_level.retain(|name, _| spec.resources.requests.contains_key(name));
     }
     let mut total = pod_resources::requests(
         pod_resources::aggregate(containers, init_containers),
-        pod_level.0,
-        &Amounts::of(&spec.overhead).0,
+        pod_level,
+        &by_name(&spec.overhead),
     );
     total.values_mut().for_each(|amount| *amount = REQUEST_MAX.min(*amount));
-    Amounts(total)
+    total.into()
 }
 
 /// Raises requests to the amounts that the node reports. Only those count if the node has refused the resize for good.
-fn raise_to_held(requests: &mut Amounts, pod: &Pod, reported: [&Resizable; 2]) {
+fn raise_to_held(requests: &mut ByName, pod: &Pod, reported: [&Resizable; 2]) {
     let is_infeasible = pod.condition("PodResizePending").is_some_and(|one| one.reason == "Infeasible");
     for (name, texts) in [("cpu", reported.map(|one| &one.cpu)), ("memory", reported.map(|one| &one.memory))]
     {
-        let wanted = requests.0.remove(name).filter(|_| !is_infeasible);
+        let wanted = requests.remove(name).filter(|_| !is_infeasible);
         let held = texts.into_iter().flatten().map(|text| amount(name, text));
-        requests.0.extend(held.chain(wanted).max().map(|most| (name.to_owned(), most)));
+        requests.extend(held.chain(wanted).max().map(|most| (name.to_owned(), most)));
     }
 }
 

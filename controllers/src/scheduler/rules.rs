@@ -12,6 +12,15 @@ use super::view::{Node, Pod, PodAffinityTerm};
 /// The labels of each namespace.
 pub(crate) type Namespaces = BTreeMap<String, BTreeMap<String, String>>;
 
+/// The pods that a rule selects.
+#[derive(Clone, Copy)]
+pub(crate) struct Selection<'a> {
+    /// `None` for any namespace.
+    pub(crate) namespaces: Option<&'a [String]>,
+    /// `None` selects no pod.
+    pub(crate) selector: Option<&'a LabelSelector>,
+}
+
 /// One term of an affinity. It selects pods, and applies to the nodes with the same value of a label.
 #[derive(Debug, Clone)]
 pub(crate) struct Term {
@@ -39,6 +48,11 @@ impl Term {
         }
     }
 
+    pub(crate) fn selection(&self) -> Selection<'_> {
+        let namespaces = self.namespace_selector.is_none().then_some(&self.namespaces[..]);
+        Selection { namespaces, selector: self.selector.as_ref() }
+    }
+
     pub(crate) fn selects(&self, other: &Pod, namespaces: &Namespaces) -> bool {
         let namespace = &other.metadata.namespace;
         let applies = self.namespaces.contains(namespace)
@@ -59,6 +73,10 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
+    pub(crate) fn terms(&self) -> impl Iterator<Item = &Term> {
+        self.affinity.iter().chain(&self.anti).chain(&self.preferred)
+    }
+
     /// `None` if the pod has no rules, as most pods.
     pub(crate) fn of(pod: &Pod) -> Option<Arc<Rules>> {
         let (near, apart) = (&pod.spec.affinity.pod_affinity, &pod.spec.affinity.pod_anti_affinity);

@@ -51,7 +51,7 @@ impl NodeScores {
             preference: preference(incoming, node),
             weighted: weight(Plugin::NodeResourcesFit) * allocated(incoming, state, &usage)
                 + weight(Plugin::NodeResourcesBalancedAllocation) * balanced(incoming, &usage)
-                + weight(Plugin::ImageLocality) * images(incoming, snapshot, node, snapshot.count()),
+                + weight(Plugin::ImageLocality) * images(incoming, node, snapshot.count()),
         }
     }
 }
@@ -152,14 +152,15 @@ fn balanced(incoming: &IncomingPod, usage: &dyn Fn(&str) -> Option<Usage>) -> i6
     let usages: Vec<Usage> = names.filter_map(|name| usage(name)).collect();
     let evenness = |pods: i64| {
         let share = |one: &Usage| ratio(one.before + pods * one.added, one.allocatable).min(1.0);
-        let shares: Vec<f64> = usages.iter().map(share).collect();
-        let count = ratio(i64::try_from(shares.len()).unwrap_or(1).max(1), 1);
-        let mean = shares.iter().sum::<f64>() / count;
         percent(
-            1.0 - match shares[..] {
+            1.0 - match &usages[..] {
                 // The same value as below, without the rounding errors that would cost a point.
-                [one, other] => (one - other).abs() / 2.0,
-                _ => (shares.iter().map(|share| (share - mean).powi(2)).sum::<f64>() / count).sqrt(),
+                [one, other] => (share(one) - share(other)).abs() / 2.0,
+                all => {
+                    let count = ratio(i64::try_from(all.len()).unwrap_or(1).max(1), 1);
+                    let mean = all.iter().map(share).sum::<f64>() / count;
+                    (all.iter().map(|one| (share(one) - mean).powi(2)).sum::<f64>() / count).sqrt()
+                }
             },
         )
     };
@@ -167,14 +168,12 @@ fn balanced(incoming: &IncomingPod, usage: &dyn Fn(&str) -> Option<Usage>) -> i6
 }
 
 /// Higher the more of the pod's images the node already has.
-fn images(incoming: &IncomingPod, snapshot: &Snapshot, node: &Node, total: usize) -> i64 {
+fn images(incoming: &IncomingPod, node: &Node, total: usize) -> i64 {
     let spec = &incoming.pod.spec;
     let mut sum: i64 = 0;
-    let of_containers = spec.init_containers.iter().chain(&spec.containers).map(|container| &container.image);
-    for name in of_containers.chain(incoming.pod.volume_images()).map(|image| tagged(image)) {
-        if let Some(image) = node.status.images.iter().find(|image| image.names.contains(&name)) {
-            let nodes = snapshot.nodes_with_image(&name);
-            let spread = i64::try_from(nodes).unwrap_or(0);
+    for (name, nodes) in &incoming.images {
+        if let Some(image) = node.status.images.iter().find(|image| image.names.contains(name)) {
+            let spread = i64::try_from(*nodes).unwrap_or(0);
             let size = image.size_bytes.saturating_mul(spread) / i64::try_from(total).unwrap_or(1).max(1);
             sum = sum.saturating_add(size);
         }
@@ -182,12 +181,6 @@ fn images(incoming: &IncomingPod, snapshot: &Snapshot, node: &Node, total: usize
     let containers = i64::try_from(spec.init_containers.len() + spec.containers.len()).unwrap_or(1);
     let max = IMAGES_MAX * containers.max(1);
     MAX * (sum.clamp(IMAGES_MIN, max) - IMAGES_MIN) / (max - IMAGES_MIN)
-}
-
-/// The image name with its tag, which is `latest` by default.
-fn tagged(image: &str) -> String {
-    let last = image.rsplit('/').next().unwrap_or(image);
-    if last.contains(':') || image.contains('@') { image.to_owned() } else { format!("{image}:latest") }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a share needs few digits")]

@@ -3,19 +3,20 @@
 //! Upstream: `pkg/scheduler/backend/cache`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use api_objects::selector::includes;
 use runtime::{Key, LabelSelector};
 
 use super::devices::inventory::Inventory;
+use super::label_index::LabelIndex;
 use super::node_state::{NodeState, PlacedPod};
 use super::request::{Amounts, Request};
-use super::rules::Namespaces;
+use super::rules::{Namespaces, Selection, Term};
 use super::storage::Storage;
 use super::view::{Budget, Node, Pod};
 
-/// Number of moves that the journal keeps. A class that was not used for longer counts all pods again.
+/// Number of moves that the journal keeps. A class that was not used for longer counts its pods again.
 const JOURNAL_MAX: usize = 1024;
 
 /// A pod that is counted `by` times more on a node. With zero, its nomination has changed.
@@ -43,8 +44,9 @@ pub(crate) struct Snapshot {
     placed: BTreeMap<String, String>,
     /// Number of nodes that have an image, by its name.
     images: BTreeMap<String, usize>,
-    /// Uids of the counted pods that have rules for other pods.
-    ruled: BTreeSet<String>,
+    by_rules: LabelIndex,
+    /// Built for the first pod that has rules.
+    by_labels: OnceLock<LabelIndex>,
     /// For each controlling owner, the number of its pods on each node.
     owned: BTreeMap<String, BTreeMap<String, i64>>,
     /// Node of each nominated pod, by uid.
@@ -106,6 +108,10 @@ impl Snapshot {
     }
 
     fn record(&mut self, placed: PlacedPod, slot: usize, by: i64) {
+        self.by_rules.count_rules(&placed, slot, by);
+        if let Some(index) = self.by_labels.get_mut() {
+            index.count_labels(&placed.pod, slot, by);
+        }
         if self.journal.len() == JOURNAL_MAX {
             self.journal.pop_front();
         }
@@ -113,17 +119,36 @@ impl Snapshot {
         self.position += 1;
     }
 
-    /// All counted pods, and their nodes.
-    pub(crate) fn pods(&self) -> impl Iterator<Item = (&PlacedPod, &Node)> {
-        self.nodes().flat_map(|(node, state)| state.pods.values().map(move |placed| (placed, node)))
+    /// Counted pods with their nodes, among which are all that are selected.
+    pub(crate) fn selected(&self, selection: Selection<'_>) -> impl Iterator<Item = (&PlacedPod, &Node)> {
+        self.pods_in(self.slots_of(selection))
     }
 
-    /// The counted pods with rules for other pods, and their nodes.
-    pub(crate) fn ruled(&self) -> impl Iterator<Item = (&PlacedPod, &Node)> {
-        self.ruled.iter().filter_map(|uid| {
-            let (node, state) = self.node(self.placed.get(uid)?)?;
-            Some((state.pods.get(uid)?, node))
-        })
+    /// Counted pods with their nodes, among which are all that one of the terms selects, and all whose rules select `pod`.
+    pub(crate) fn related<'a>(
+        &self,
+        pod: &Pod,
+        terms: impl Iterator<Item = &'a Term>,
+    ) -> impl Iterator<Item = (&PlacedPod, &Node)> {
+        let mut slots = self.by_rules.selecting(pod);
+        slots.extend(terms.flat_map(|term| self.slots_of(term.selection())));
+        self.pods_in(slots)
+    }
+
+    fn slots_of(&self, selection: Selection<'_>) -> BTreeSet<usize> {
+        let index = self.by_labels.get_or_init(|| {
+            let mut index = LabelIndex::default();
+            for state in &self.states {
+                state.pods.values().for_each(|placed| index.count_labels(&placed.pod, state.slot, 1));
+            }
+            index
+        });
+        index.selected(selection).unwrap_or_else(|| (0..self.slots()).collect())
+    }
+
+    fn pods_in(&self, slots: BTreeSet<usize>) -> impl Iterator<Item = (&PlacedPod, &Node)> {
+        let nodes = slots.into_iter().filter_map(|slot| self.slot(slot));
+        nodes.flat_map(|(node, state)| state.pods.values().map(move |placed| (placed, node)))
     }
 
     /// The nodes with pods of an owner, and the number of these pods.
@@ -265,9 +290,6 @@ impl Snapshot {
         }
         self.unplace(&uid);
         let (slot, placed) = (self.slot_for(node), PlacedPod::new(pod));
-        if placed.rules.is_some() {
-            self.ruled.insert(uid.clone());
-        }
         self.count_owned(&placed, node, 1);
         self.storage.use_claims(&placed.pod, true);
         self.states[slot].put(placed.clone());
@@ -284,7 +306,6 @@ impl Snapshot {
     /// Stops counting a pod, and returns the name of its node.
     pub(crate) fn unplace(&mut self, uid: &str) -> Option<String> {
         let node = self.placed.remove(uid)?;
-        self.ruled.remove(uid);
         let slot = self.slots[&node];
         let placed = self.states[slot].take(uid).expect("a placed pod is counted on its node");
         self.count_owned(&placed, &node, -1);

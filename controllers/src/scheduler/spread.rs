@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use runtime::LabelSelector;
 
 use super::filter::{IncomingPod, node_matches, untolerated};
-use super::rules::with_label_keys;
+use super::rules::{Selection, with_label_keys};
 use super::snapshot::Snapshot;
 use super::view::{Node, Pod, SpreadConstraint};
 
@@ -71,8 +71,11 @@ impl Spread {
         }
         match members {
             Members::Owned(uid) => snapshot.owned(&uid).for_each(|(node, pods)| spread.add(pod, node, pods)),
-            Members::Selected(_) => {
-                snapshot.pods().for_each(|(placed, node)| spread.shift(pod, &placed.pod, node, 1))
+            Members::Selected(selector) => {
+                let namespaces = Some(std::slice::from_ref(&pod.metadata.namespace));
+                snapshot
+                    .selected(Selection { namespaces, selector: selector.as_ref() })
+                    .for_each(|(placed, node)| spread.shift(pod, &placed.pod, node, 1))
             }
         }
         spread

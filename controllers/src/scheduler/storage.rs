@@ -108,7 +108,7 @@ impl Storage {
     }
 
     pub(super) fn use_claims(&mut self, pod: &Pod, uses: bool) {
-        for claim in pod.claims() {
+        for claim in pod.claim_keys() {
             let count = self.users.entry(claim.clone()).or_default();
             *count = if uses { *count + 1 } else { count.saturating_sub(1) };
             if *count == 0 {
@@ -394,7 +394,7 @@ impl<'a> Claims<'a> {
 
     fn in_use(&self, claim: &Key, state: &NodeState, original: &NodeState) -> bool {
         let on = |state: &NodeState| {
-            state.pods.values().filter(|placed| placed.pod.claims().any(|used| used == *claim)).count()
+            state.pods.values().filter(|placed| placed.pod.claim_keys().any(|used| used == *claim)).count()
         };
         let everywhere = self.storage.users.get(claim).copied().unwrap_or(0);
         everywhere != 0 && everywhere + on(state) > on(original)
@@ -411,7 +411,7 @@ impl<'a> Claims<'a> {
             if new.clone().next().is_none() || at_most <= *limit {
                 return false;
             }
-            let claims = state.pods.values().flat_map(|placed| placed.pod.claims());
+            let claims = state.pods.values().flat_map(|placed| placed.pod.claim_keys());
             let used = claims.filter_map(|claim| storage.handle(storage.claims.get(&claim)?));
             let volumes = attached.into_iter().flat_map(BTreeMap::values);
             let volumes =

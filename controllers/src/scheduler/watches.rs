@@ -13,8 +13,8 @@ use super::queue::ClusterEvent;
 use super::storage::{self, Storage};
 use super::view::{Attachment, Budget, Node};
 use super::{Scheduler, State};
-use crate::resources;
 use crate::views::{Named, Service};
+use crate::{DecodedPods, resources};
 
 /// Tasks, and futures that end when the first lists have been read.
 type StartedWatches = (Vec<JoinHandle<()>>, Vec<BoxFuture<'static, ()>>);
@@ -28,6 +28,7 @@ struct Watches<'a> {
 
 pub(super) fn start(
     scheduler: &Arc<Scheduler>,
+    pods: &DecodedPods,
     client: &Client,
     cancel: &CancellationToken,
 ) -> StartedWatches {
@@ -74,7 +75,8 @@ pub(super) fn start(
     });
     all.devices();
     all.groups();
-    all.follow(&scheduler.pods, &resources::PODS);
+    all.started.0.push(tokio::spawn(pods.follow(&scheduler.pods, client.clone(), cancel.clone())));
+    all.started.1.push(scheduler.pods.synced());
     all.follow(&nodes, &resources::NODES);
     all.started
 }

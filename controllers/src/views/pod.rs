@@ -1,14 +1,22 @@
-//! The fields of pods that controllers read.
+//! The fields of pods that the controllers and the scheduler read. They use the same decoded pods.
+
+pub(crate) mod container;
+pub(crate) mod placement;
+pub(crate) mod volume;
 
 use std::collections::BTreeMap;
 
-use api_objects::node_affinity::{NAME_FIELD, NodeAffinity};
 use api_objects::tree::str_at;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
-use runtime::{Metadata, Shared, View};
-use serde::de::IgnoredAny;
-use serde::{Deserialize, Deserializer};
+use runtime::{Key, Labels, Metadata, Shared, View};
+use serde::Deserialize;
+
+use self::container::{AppliedResources, Resizable, ResourceList, Resources};
+pub(crate) use self::container::{Container, ContainerStatus};
+pub(crate) use self::placement::{Affinity, Toleration};
+use self::placement::{Gate, SpreadConstraint};
+use self::volume::Volume;
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
@@ -24,16 +32,20 @@ pub(crate) struct PodSpec {
     pub(crate) node_name: String,
     pub(crate) hostname: String,
     pub(crate) subdomain: String,
-    /// The only node that the required node affinity allows by name, as for pods of DaemonSets.
-    #[serde(rename = "affinity", deserialize_with = "single_node")]
-    pub(crate) single_node: Option<Box<str>>,
-    pub(crate) containers: Shared<Vec<Container>>,
-    #[serde(deserialize_with = "runtime::exact")]
-    pub(crate) init_containers: Vec<Container>,
+    pub(crate) scheduler_name: String,
+    pub(crate) priority: i32,
+    pub(crate) preemption_policy: String,
+    pub(crate) node_selector: Shared<Labels>,
+    pub(crate) affinity: Shared<Affinity>,
     pub(crate) tolerations: Shared<Vec<Toleration>>,
-    /// Only the volumes with claims.
-    #[serde(deserialize_with = "claimed")]
-    pub(crate) volumes: Box<[ClaimVolume]>,
+    pub(crate) containers: Shared<Vec<Container>>,
+    pub(crate) init_containers: Shared<Vec<Container>>,
+    pub(crate) overhead: ResourceList,
+    pub(crate) resources: Resources,
+    pub(crate) scheduling_gates: Vec<Gate>,
+    pub(crate) topology_spread_constraints: Shared<Vec<SpreadConstraint>>,
+    #[serde(deserialize_with = "volume::relevant")]
+    pub(crate) volumes: Box<[Volume]>,
     pub(crate) resource_claims: Box<[DeviceClaim]>,
     pub(crate) scheduling_group: Option<Box<SchedulingGroup>>,
 }
@@ -46,17 +58,9 @@ pub(crate) struct SchedulingGroup {
 
 impl SchedulingGroup {
     /// The key of the PodGroup of a pod.
-    pub(crate) fn key(&self, pod: &Metadata) -> runtime::Key {
-        runtime::Key::new(pod.namespace.clone(), self.pod_group_name.clone())
+    pub(crate) fn key(&self, pod: &Metadata) -> Key {
+        Key::new(pod.namespace.clone(), self.pod_group_name.clone())
     }
-}
-
-#[derive(Debug, Clone)]
-pub(crate) enum ClaimVolume {
-    /// The name of a claim.
-    Persistent(String),
-    /// The name of a volume that has a claim of its own.
-    Ephemeral(String),
 }
 
 /// A reference to a ResourceClaim in the specification or the status of a pod.
@@ -80,97 +84,6 @@ impl DeviceClaim {
     }
 }
 
-/// The part of `spec.affinity` that concerns nodes.
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct Affinity {
-    pub(crate) node_affinity: NodeAffinity,
-}
-
-impl Affinity {
-    /// The name of the node to which the controller of a DaemonSet has bound a pod.
-    fn single_node(&self) -> Option<&str> {
-        let terms = self.node_affinity.required.iter().flat_map(|required| &required.node_selector_terms);
-        let mut fields = terms.flat_map(|term| &term.match_fields);
-        let field = fields.find(|field| field.key == NAME_FIELD && field.operator == "In")?;
-        match field.values.as_slice() {
-            [name] => Some(name),
-            _ => None,
-        }
-    }
-}
-
-fn single_node<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<str>>, D::Error> {
-    let affinity = Option::<Affinity>::deserialize(deserializer)?;
-    Ok(affinity.and_then(|affinity| affinity.single_node().map(Box::from)))
-}
-
-fn claimed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<[ClaimVolume]>, D::Error> {
-    #[derive(Default, Deserialize)]
-    #[serde(rename_all = "camelCase", default)]
-    struct Volume {
-        name: String,
-        ephemeral: Option<IgnoredAny>,
-        persistent_volume_claim: Value,
-    }
-    let claimed = |volume: Volume| match volume.persistent_volume_claim["claimName"].as_str() {
-        Some(claim) => Some(ClaimVolume::Persistent(claim.to_owned())),
-        None => volume.ephemeral.map(|_| ClaimVolume::Ephemeral(volume.name)),
-    };
-    Ok(Option::<Vec<Volume>>::deserialize(deserializer)?.into_iter().flatten().filter_map(claimed).collect())
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct Container {
-    #[serde(deserialize_with = "runtime::exact")]
-    pub(crate) ports: Vec<ContainerPort>,
-    pub(crate) restart_policy: String,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct ContainerPort {
-    pub(crate) name: String,
-    pub(crate) protocol: String,
-    pub(crate) container_port: i32,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct Toleration {
-    pub(crate) key: String,
-    pub(crate) operator: String,
-    pub(crate) value: String,
-    pub(crate) effect: String,
-    pub(crate) toleration_seconds: Option<i64>,
-}
-
-impl Toleration {
-    /// Whether the pod tolerates a taint.
-    pub(crate) fn tolerates(&self, key: &str, value: &str, effect: &str) -> bool {
-        if !self.effect.is_empty() && self.effect != effect {
-            return false;
-        }
-        if self.key.is_empty() {
-            return self.operator == "Exists";
-        }
-        if self.key != key {
-            return false;
-        }
-        match self.operator.as_str() {
-            "" | "Equal" => self.value == value,
-            "Exists" => true,
-            "Lt" | "Gt" => match (self.value.parse::<i64>(), value.parse::<i64>()) {
-                (Ok(bound), Ok(value)) if self.operator == "Lt" => value < bound,
-                (Ok(bound), Ok(value)) => value > bound,
-                _ => false,
-            },
-            _ => false,
-        }
-    }
-}
-
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct PodStatus {
@@ -183,37 +96,19 @@ pub(crate) struct PodStatus {
     pub(crate) pod_ip: String,
     #[serde(rename = "podIPs", deserialize_with = "runtime::exact")]
     pub(crate) pod_ips: Vec<PodIp>,
-    #[serde(deserialize_with = "runtime::exact")]
-    pub(crate) container_statuses: Vec<ContainerStatus>,
-    #[serde(deserialize_with = "runtime::exact")]
-    pub(crate) init_container_statuses: Vec<ContainerStatus>,
+    pub(crate) container_statuses: Shared<Vec<ContainerStatus>>,
+    pub(crate) init_container_statuses: Shared<Vec<ContainerStatus>>,
+    pub(crate) nominated_node_name: String,
+    pub(crate) start_time: Option<Timestamp>,
+    pub(crate) extended_resource_claim_status: Option<Box<DeviceClaim>>,
+    pub(crate) resources: Option<AppliedResources>,
+    pub(crate) allocated_resources: Resizable,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct PodIp {
     pub(crate) ip: String,
-}
-
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct ContainerStatus {
-    pub(crate) name: String,
-    pub(crate) restart_count: i32,
-    pub(crate) state: ContainerState,
-}
-
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct ContainerState {
-    pub(crate) terminated: Option<Terminated>,
-}
-
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct Terminated {
-    pub(crate) exit_code: i32,
-    pub(crate) finished_at: Option<Timestamp>,
 }
 
 /// A condition of a pod or node.
@@ -234,10 +129,36 @@ impl Pod {
 
     /// The names of the claims of the pod's volumes.
     pub(crate) fn claims(&self) -> impl Iterator<Item = String> {
-        self.spec.volumes.iter().map(|volume| match volume {
-            ClaimVolume::Persistent(claim) => claim.clone(),
-            ClaimVolume::Ephemeral(volume) => format!("{}-{volume}", self.metadata.name),
+        self.claim_keys().map(|claim| claim.name)
+    }
+
+    /// The claims that the pod's volumes refer to.
+    pub(crate) fn claim_keys(&self) -> impl Iterator<Item = Key> {
+        self.volume_claims().map(|(claim, _)| claim)
+    }
+
+    /// The claims that the pod's volumes refer to, and whether the volume is ephemeral. Such a claim has a derived
+    /// name.
+    pub(crate) fn volume_claims(&self) -> impl Iterator<Item = (Key, bool)> {
+        let (namespace, pod) = (&self.metadata.namespace, &self.metadata.name);
+        self.spec.volumes.iter().filter_map(move |volume| {
+            let (name, is_ephemeral) = match (&volume.persistent_volume_claim, &volume.ephemeral) {
+                (Some(source), _) => (source.claim_name.clone(), false),
+                (None, Some(_)) => (format!("{pod}-{}", volume.name), true),
+                (None, None) => return None,
+            };
+            Some((Key::new(namespace.clone(), name), is_ephemeral))
         })
+    }
+
+    /// The images that the pod mounts as volumes.
+    pub(crate) fn volume_images(&self) -> impl Iterator<Item = &String> {
+        self.spec.volumes.iter().filter_map(Volume::image)
+    }
+
+    /// Whether the exit of a container can restart all containers.
+    pub(crate) fn restarts_all(&self) -> bool {
+        self.spec.init_containers.iter().chain(&self.spec.containers).any(Container::restarts_all)
     }
 
     /// Neither terminal nor being deleted.

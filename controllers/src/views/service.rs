@@ -80,6 +80,11 @@ pub(crate) fn slices_of(namespace: &str, service: &str) -> String {
     format!("service={namespace}/{service}")
 }
 
+/// Cache group of the slices of a controller.
+pub(crate) fn managed_by(manager: &str) -> String {
+    format!("manager={manager}")
+}
+
 /// An EndpointSlice. Its lists stay JSON, because they are only compared and written back.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -97,7 +102,9 @@ impl View for EndpointSlice {
 
     fn groups(&self) -> Vec<String> {
         let service = self.metadata.labels.get(SERVICE_NAME);
-        service.map(|name| slices_of(&self.metadata.namespace, name)).into_iter().collect()
+        let manager =
+            self.metadata.labels.get("endpointslice.kubernetes.io/managed-by").map(|name| managed_by(name));
+        service.map(|name| slices_of(&self.metadata.namespace, name)).into_iter().chain(manager).collect()
     }
 }
 

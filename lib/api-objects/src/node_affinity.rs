@@ -21,7 +21,7 @@ pub struct NodeIdentity<'a> {
 }
 
 /// `affinity.nodeAffinity` of a pod.
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(default)]
 pub struct NodeAffinity {
     /// The nodes on which the pod may run; all if it is absent.
@@ -34,7 +34,7 @@ pub struct NodeAffinity {
 
 /// Selects the nodes that match at least one term.
 #[allow(missing_docs, reason = "the fields are named as in the API")]
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeSelector {
     pub node_selector_terms: Vec<NodeSelectorTerm>,
@@ -42,7 +42,7 @@ pub struct NodeSelector {
 
 /// Selects the nodes that fulfill all requirements. A term without requirements selects no node.
 #[allow(missing_docs, reason = "the fields are named as in the API")]
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeSelectorTerm {
     pub match_expressions: Vec<Requirement>,
@@ -51,7 +51,7 @@ pub struct NodeSelectorTerm {
 
 /// Adds its weight to the score of the nodes that match the term.
 #[allow(missing_docs, reason = "the fields are named as in the API")]
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(default)]
 pub struct PreferredSchedulingTerm {
     pub weight: i64,

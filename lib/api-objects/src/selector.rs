@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 /// `matchLabels` and `matchExpressions`. A set of labels matches if it fulfills all of them.
 #[allow(missing_docs, reason = "the fields are named as in the API")]
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LabelSelector {
     pub match_labels: BTreeMap<String, String>,
@@ -17,7 +17,7 @@ pub struct LabelSelector {
 
 /// A requirement for one label.
 #[allow(missing_docs, reason = "the fields are named as in the API")]
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
 #[serde(default)]
 pub struct Requirement {
     pub key: String,

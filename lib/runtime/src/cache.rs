@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::index::{Objects, Slot};
 use crate::client::Client;
+use crate::decoded::Decoded;
 use crate::follow::{Source, Unreadable, Update, follow};
 use crate::listeners::Listeners;
 use crate::metadata::{Key, Labels, position};
@@ -125,6 +126,18 @@ impl<T: Object + DeserializeOwned> Cache<T> {
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {
         Arc::clone(&self.store).follow(client, source, decode::<T>, cancel)
+    }
+
+    /// Like [`Cache::follow`], with the objects that other caches of the same source have decoded.
+    pub fn follow_sharing(
+        &self,
+        decoded: &Decoded<T>,
+        client: Client,
+        mut source: Source,
+        cancel: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        source.versions = Some(Arc::clone(&decoded.0));
+        self.follow(client, source, cancel)
     }
 }
 

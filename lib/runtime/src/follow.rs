@@ -20,6 +20,7 @@ use serde::de::Error as _;
 use tokio::time::Instant;
 
 use crate::client::{Client, METADATA_ONLY, METADATA_ONLY_LIST, PartialObject, request, with_query};
+use crate::decoded::Versions;
 use crate::items::Items;
 use crate::metadata::{Key, position};
 use crate::object::{Decode, Object};
@@ -41,6 +42,7 @@ pub struct Source {
     fields: String,
     labels: String,
     metadata_only: bool,
+    pub(crate) versions: Option<Arc<Versions>>,
 }
 
 impl Source {
@@ -52,6 +54,7 @@ impl Source {
             fields: String::new(),
             labels: String::new(),
             metadata_only: false,
+            versions: None,
         }
     }
 
@@ -217,7 +220,7 @@ impl Follower {
             body.consume_unpin(length);
             let Some(text) = item else { continue };
             match self.decode(text) {
-                Ok((object, _)) => objects.push(object),
+                Ok(object) => objects.push(object),
                 Err(error) => {
                     let (Identity { namespace, name, uid, .. }, _) =
                         self.report(text, &error).map_err(kube::Error::SerdeError)?;
@@ -271,7 +274,7 @@ impl Follower {
             }
             kind => {
                 let object = match self.decode(event.object) {
-                    Ok((object, _)) => object,
+                    Ok(object) => object,
                     Err(error) => return self.pass_over(kind, event.object, &error),
                 };
                 self.from = Some(object.resource_version().to_owned());
@@ -285,8 +288,12 @@ impl Follower {
     }
 
     /// An object whose decoder panics counts as unreadable.
-    fn decode(&self, text: &str) -> Result<(Arc<dyn Object>, usize), serde_json::Error> {
-        let decoded = panics::contain("decoder", &self.source.resource.plural, || (self.decode)(text));
+    fn decode(&self, text: &str) -> Result<Arc<dyn Object>, serde_json::Error> {
+        let decoded =
+            panics::contain("decoder", &self.source.resource.plural, || match &self.source.versions {
+                Some(versions) => versions.decode(text, self.decode),
+                None => (self.decode)(text),
+            });
         decoded.unwrap_or_else(|| Err(serde_json::Error::custom("the decoder panicked")))
     }
 

@@ -7,14 +7,20 @@ use crate::json;
 use crate::metadata::ListMetadata;
 
 /// The depth between the items: inside of the list and of its array.
-const BETWEEN_ITEMS: usize = 2;
+const BETWEEN_ITEMS: isize = 2;
+/// How each byte outside of a string changes the depth.
+const NESTING: [i8; 256] = {
+    let mut all = [0; 256];
+    [all[b'{' as usize], all[b'[' as usize], all[b'}' as usize], all[b']' as usize]] = [1, 1, -1, -1];
+    all
+};
 
 #[derive(Default)]
 pub(crate) struct Items {
     /// The list without its items.
     envelope: Vec<u8>,
     item: Vec<u8>,
-    depth: usize,
+    depth: isize,
     is_in_items: bool,
     is_quoted: bool,
     is_escaped: bool,
@@ -23,25 +29,25 @@ pub(crate) struct Items {
 impl Items {
     /// Reads up to the end of the next item, or all of `chunk`. Returns the number of bytes read, and the item if it is complete.
     pub(crate) fn read(&mut self, chunk: &[u8]) -> Result<(usize, Option<&str>), Error> {
-        let mut start = (self.is_in_items && self.depth > BETWEEN_ITEMS).then_some(0);
-        for (at, &byte) in chunk.iter().enumerate() {
-            self.step(byte);
-            match start {
-                Some(start) if self.depth == BETWEEN_ITEMS => {
-                    self.item.extend_from_slice(&chunk[start..=at]);
-                    return Ok((at + 1, Some(str::from_utf8(&self.item).map_err(Error::custom)?)));
-                }
-                Some(_) => {}
-                None if self.is_in_items && self.depth > BETWEEN_ITEMS => {
-                    self.item.clear();
-                    start = Some(at);
-                }
-                None if self.is_in_items && byte == b',' => {}
-                None => self.push_envelope(byte),
+        let mut at = 0;
+        while !self.is_in_item() {
+            let Some(&byte) = chunk.get(at) else { return Ok((at, None)) };
+            at += self.scan(&[byte]);
+            if self.is_in_item() {
+                self.item.clear();
+                self.item.push(byte);
+            } else if !(self.is_in_items && byte == b',') {
+                self.push_envelope(byte);
             }
         }
-        self.item.extend_from_slice(&chunk[start.unwrap_or(chunk.len())..]);
-        Ok((chunk.len(), None))
+        let end = at + self.scan(&chunk[at..]);
+        self.item.extend_from_slice(&chunk[at..end]);
+        let item = (!self.is_in_item()).then(|| str::from_utf8(&self.item).map_err(Error::custom));
+        Ok((end, item.transpose()?))
+    }
+
+    fn is_in_item(&self) -> bool {
+        self.is_in_items && self.depth > BETWEEN_ITEMS
     }
 
     /// The metadata of the list.
@@ -53,15 +59,24 @@ impl Items {
         json::list(envelope, &mut |_| Err(Error::custom("the items of a list are incomplete or malformed")))
     }
 
-    fn step(&mut self, byte: u8) {
-        match byte {
-            _ if self.is_escaped => self.is_escaped = false,
-            b'"' => self.is_quoted = !self.is_quoted,
-            _ if self.is_quoted => self.is_escaped = byte == b'\\',
-            b'{' | b'[' => self.depth += 1,
-            b'}' | b']' => self.depth = self.depth.saturating_sub(1),
-            _ => {}
+    /// Follows the nesting up to the end of an item, and returns the number of bytes read. Quotes and brackets cause no branch,
+    /// because the processor cannot predict them.
+    fn scan(&mut self, bytes: &[u8]) -> usize {
+        let (mut at, mut depth, mut is_quoted) = (usize::from(self.is_escaped), self.depth, self.is_quoted);
+        while let Some(&byte) = bytes.get(at) {
+            at += 1;
+            if byte == b'\\' {
+                at += 1;
+                continue;
+            }
+            is_quoted ^= byte == b'"';
+            depth += isize::from(NESTING[usize::from(byte)]) & (isize::from(is_quoted) - 1);
+            if depth == BETWEEN_ITEMS {
+                break;
+            }
         }
+        (self.depth, self.is_quoted, self.is_escaped) = (depth, is_quoted, at > bytes.len());
+        at.min(bytes.len())
     }
 
     fn push_envelope(&mut self, byte: u8) {

@@ -49,15 +49,30 @@ fn without_nulls(text: &str) -> Option<(String, usize)> {
     Some((object.to_string(), length))
 }
 
-/// Replaces their value by `null`. `None` if the object has none.
-fn without_managed_fields(text: &str) -> Option<String> {
+/// The resource version of an object, if it is a number.
+pub(crate) fn position(text: &str) -> Option<u64> {
+    metadata_field(text, "resourceVersion")?.parse().ok()
+}
+
+/// A string in the metadata of an object. What follows it is not read.
+pub(crate) fn metadata_field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    in_metadata(text, name)?.value().ok()
+}
+
+fn in_metadata<'a>(text: &'a str, name: &str) -> Option<Cursor<'a>> {
     let mut rest = Cursor(text);
-    for wanted in ["metadata", "managedFields"] {
+    for wanted in ["metadata", name] {
         rest.expect('{').ok()?;
         while rest.field().ok()?? != wanted {
             rest.value::<IgnoredAny>().ok()?;
         }
     }
+    Some(rest)
+}
+
+/// Replaces their value by `null`. `None` if the object has none.
+fn without_managed_fields(text: &str) -> Option<String> {
+    let mut rest = in_metadata(text, "managedFields")?;
     let before = &text[..text.len() - rest.0.len()];
     rest.value::<IgnoredAny>().ok()?;
     Some(format!("{before}null{}", rest.0))

@@ -10,6 +10,7 @@
 pub mod cache;
 pub mod client;
 pub mod clock;
+mod decoded;
 pub mod events;
 mod exact;
 pub mod expectations;
@@ -33,6 +34,7 @@ mod tests;
 pub use api_objects::selector::LabelSelector;
 pub use cache::{Cache, Change};
 pub use client::{Client, DeleteOptions, PatchKind};
+pub use decoded::Decoded;
 pub use events::{Recorder, Regarding, Severity};
 pub use exact::exact;
 pub use expectations::Expectations;

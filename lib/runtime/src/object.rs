@@ -122,14 +122,11 @@ impl<K: k8s_openapi::Metadata<Ty = ObjectMeta> + Send + Sync + 'static> Object f
     }
 }
 
-/// Decodes the object at the start of a text and returns it with its length in bytes.
-pub(crate) type Decode = fn(&str) -> Result<(Arc<dyn Object>, usize), serde_json::Error>;
+/// Decodes the object at the start of a text.
+pub(crate) type Decode = fn(&str) -> Result<Arc<dyn Object>, serde_json::Error>;
 
-pub(crate) fn decode<T: Object + DeserializeOwned>(
-    text: &str,
-) -> Result<(Arc<dyn Object>, usize), serde_json::Error> {
-    let (object, length) = json::object::<T>(text)?;
-    Ok((Arc::new(object), length))
+pub(crate) fn decode<T: Object + DeserializeOwned>(text: &str) -> Result<Arc<dyn Object>, serde_json::Error> {
+    Ok(Arc::new(json::object::<T>(text)?.0))
 }
 
 /// Gives an object its type back.

@@ -13,7 +13,7 @@ const PLACES: usize = 8192;
 static RECENT: [Mutex<Option<Weak<dyn Any + Send + Sync>>>; PLACES] = [const { Mutex::new(None) }; PLACES];
 
 /// A value that is decoded into the memory of an equal one, if that is still in use. A change copies it first.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Shared<T>(Arc<T>);
 
 impl<T: Hash + PartialEq + Send + Sync + 'static> From<T> for Shared<T> {
@@ -26,6 +26,12 @@ impl<T: Hash + PartialEq + Send + Sync + 'static> From<T> for Shared<T> {
             *place = Some(Arc::<T>::downgrade(&new));
             new
         }))
+    }
+}
+
+impl<T: Default + Hash + PartialEq + Send + Sync + 'static> Default for Shared<T> {
+    fn default() -> Self {
+        T::default().into()
     }
 }
 

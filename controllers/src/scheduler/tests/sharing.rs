@@ -82,3 +82,37 @@ fn the_endpoints_of_a_service_are_spread() {
     snapshot.set_service(runtime::Key::new("a", "w"), [("app".to_owned(), "w".to_owned())].into());
     assert_eq!(result_with(&mut memo, &profile, &pod("w2", json!({})), &snapshot), "a2");
 }
+
+#[test]
+fn a_new_class_reads_only_the_nodes_with_pods_that_its_rules_concern() {
+    let avoiding = |name: &str, selector: json_tree::Value| {
+        let terms = json!([{ "labelSelector": selector, "topologyKey": "zone" }]);
+        pod(
+            name,
+            json!({ "affinity": { "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": terms } } }),
+        )
+    };
+    let is = |app: &str| json!({ "matchLabels": { "app": app } });
+    let with = |operator: &str| json!({ "matchExpressions": [{ "key": "app", "operator": operator, "values": ["b", "c"] }] });
+    let mut snapshot = Snapshot::default();
+    for name in ('a'..='z').map(String::from) {
+        snapshot.put_node(node(&format!("{name}1"), json!({})));
+        snapshot.place(avoiding(&name, is(&name)), &format!("{name}1"));
+    }
+    let read = |snapshot: &Snapshot, selector| {
+        let pod = avoiding("w2", selector);
+        let rules = crate::scheduler::rules::Rules::of(&pod).unwrap();
+        String::from_iter(
+            snapshot.related(&pod, rules.terms()).map(|(placed, _)| placed.pod.metadata.name.as_str()),
+        )
+    };
+    assert_eq!(
+        [read(&snapshot, is("b")), read(&snapshot, with("In")), read(&snapshot, json!(null))],
+        ["bw", "bcw", "w"]
+    );
+    assert_eq!(read(&snapshot, with("NotIn")).len(), 26);
+    snapshot.unplace(&avoiding("b", is("b")).metadata.uid);
+    snapshot.place(avoiding("z", with("NotIn")), "b1");
+    snapshot.place(avoiding("d", is("d")), "z1");
+    assert_eq!(read(&snapshot, is("d")), "zwd");
+}

@@ -1,6 +1,6 @@
 //! The objects of a cache by key, by group, by label and by selector.
 //!
-//! The last two indexes are built when they are first read, so that most caches never have them. They return candidates, which
+//! The indexes are built when they are first read, so that most caches never have them. The last two return candidates, which
 //! the reader compares with the whole selector.
 
 #![expect(clippy::mutable_key_type, reason = "slots are ordered by their keys, which never change")]
@@ -16,7 +16,7 @@ use crate::object::Object;
 #[derive(Default)]
 pub(super) struct Objects {
     all: BTreeSet<Slot>,
-    groups: Postings<String>,
+    groups: OnceLock<Postings<String>>,
     /// An object is listed under each of its labels.
     labels: OnceLock<Postings<u64>>,
     /// An object is listed under one of the labels that it requires, or else under its namespace.
@@ -40,7 +40,7 @@ impl Objects {
     }
 
     pub(super) fn group(&self, group: &str) -> &BTreeSet<Slot> {
-        self.groups.get(group)
+        self.groups.get_or_init(|| self.build(Postings::add_groups)).get(group)
     }
 
     /// The objects with the rarest of these labels. `None` without labels.
@@ -69,10 +69,12 @@ impl Objects {
             self.all.insert(slot.clone());
             slot
         });
-        let before = old.as_ref().map(|old| old.groups()).unwrap_or_default();
-        if before != groups {
-            before.iter().for_each(|group| self.groups.remove(group, key));
-            groups.into_iter().for_each(|group| self.groups.add(group, &slot));
+        if let Some(index) = self.groups.get_mut()
+            && let before = old.as_ref().map(|old| old.groups()).unwrap_or_default()
+            && before != groups
+        {
+            before.iter().for_each(|group| index.remove(group, key));
+            groups.into_iter().for_each(|group| index.add(group, &slot));
         }
         if old
             .as_ref()
@@ -87,7 +89,9 @@ impl Objects {
 
     pub(super) fn remove(&mut self, key: &Key) -> Option<Arc<dyn Object>> {
         let old = self.all.take(key)?.object();
-        old.groups().iter().for_each(|group| self.groups.remove(group, key));
+        if let Some(index) = self.groups.get_mut() {
+            old.groups().iter().for_each(|group| index.remove(group, key));
+        }
         self.remove_terms(key, &*old);
         Some(old)
     }
@@ -102,7 +106,7 @@ impl Objects {
         }
     }
 
-    fn build(&self, add: fn(&mut Postings<u64>, &Slot)) -> Postings<u64> {
+    fn build<T: Default>(&self, add: fn(&mut Postings<T>, &Slot)) -> Postings<T> {
         let mut index = Postings::default();
         self.all.iter().for_each(|slot| add(&mut index, slot));
         index
@@ -116,6 +120,12 @@ fn terms(namespace: &str, labels: &Labels) -> impl Iterator<Item = u64> {
 /// A collision only adds candidates.
 fn term(namespace: &str, label: Option<(&String, &String)>) -> u64 {
     foldhash::quality::FixedState::default().hash_one((namespace, label))
+}
+
+impl Postings<String> {
+    fn add_groups(&mut self, slot: &Slot) {
+        slot.object().groups().into_iter().for_each(|group| self.add(group, slot));
+    }
 }
 
 impl Postings<u64> {

@@ -1,0 +1,88 @@
+//! The containers of a pod, and what their node reports of them.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use serde::Deserialize;
+
+/// Quantities by the name of the resource, as in the object.
+pub(crate) type ResourceList = BTreeMap<String, String>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Container {
+    pub(crate) name: String,
+    pub(crate) image: String,
+    pub(crate) restart_policy: String,
+    pub(crate) resources: Resources,
+    #[serde(deserialize_with = "runtime::exact")]
+    pub(crate) ports: Vec<Port>,
+    restart_policy_rules: Vec<RestartRule>,
+}
+
+impl Container {
+    pub(super) fn restarts_all(&self) -> bool {
+        self.restart_policy_rules.iter().any(|rule| rule.action == "RestartAllContainers")
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(default)]
+struct RestartRule {
+    action: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(default)]
+pub(crate) struct Resources {
+    pub(crate) requests: ResourceList,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Port {
+    pub(crate) name: String,
+    pub(crate) container_port: i32,
+    pub(crate) host_port: i32,
+    #[serde(rename = "hostIP")]
+    pub(crate) host_ip: String,
+    pub(crate) protocol: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct ContainerStatus {
+    pub(crate) name: String,
+    pub(crate) restart_count: i32,
+    pub(crate) state: ContainerState,
+    pub(crate) resources: Option<AppliedResources>,
+    pub(crate) allocated_resources: Resizable,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(default)]
+pub(crate) struct ContainerState {
+    pub(crate) terminated: Option<Terminated>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Terminated {
+    pub(crate) exit_code: i32,
+    pub(crate) finished_at: Option<Timestamp>,
+}
+
+/// The resources with which a container or a pod runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(default)]
+pub(crate) struct AppliedResources {
+    pub(crate) requests: Resizable,
+}
+
+/// The quantities that a resize can change. A [`ResourceList`] would take several times the memory for each pod.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(default)]
+pub(crate) struct Resizable {
+    pub(crate) cpu: Option<Box<str>>,
+    pub(crate) memory: Option<Box<str>>,
+}
