@@ -27,9 +27,10 @@ class Generator:
         self.workloads = {app: objects.workload(random, kind, app) for app, kind in named}
         self.app, self.kind = 'web', kinds[0]
         self.beside = {name for name in ('Service', 'PodDisruptionBudget', 'ResourceQuota') if random.random() < 0.4}
-        # If two controllers wait for room in a quota, the first to try again gets it.
+        # If two controllers or two ordinals wait for room in a quota, the first to try gets it.
         is_alone = kinds in (['ReplicaSet'], ['ReplicationController'], ['StatefulSet'])
-        self.tight = 'ResourceQuota' in self.beside and is_alone
+        is_parallel = self.workloads['web']['spec'].get('podManagementPolicy') == 'Parallel'
+        self.tight = 'ResourceQuota' in self.beside and is_alone and not is_parallel
         self.troubled: dict[str, Step] = {}
         self.made = 0
 
@@ -182,7 +183,10 @@ class Generator:
         self.made += 1
         made = objects.template(self.random, self.app)
         name = f'{self.app}-{self.made % 4}' if self.kind == 'StatefulSet' else f'stray-{self.made}'
-        self.add({'create': {'kind': 'Pod', 'metadata': {**made['metadata'], 'name': name}, 'spec': made['spec']}})
+        # The labels come later. Otherwise the deletion of a surplus pod races with its binding.
+        metadata = {**made['metadata'], 'name': name, 'labels': {'app': 'stray'}}
+        self.add({'create': {'kind': 'Pod', 'metadata': metadata, 'spec': made['spec']}})
+        self.add({'patch': {f'Pod/{name}': {'metadata': {'labels': made['metadata']['labels']}}}})
 
     def edit_neighbour(self) -> None:
         random = self.random

@@ -311,21 +311,24 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Scales the new set. Writes the deployment's size into its annotations even if the replicas do not
-    /// change, because each later plan would scale it again otherwise.
     fn resize_new(&mut self, replicas: i32) {
-        if let Some(mut new) = self.new.take() {
-            new.replicas = replicas;
-            self.set_size_on(&mut new);
-            self.new = Some(new);
-        }
+        self.new = self.new.take().map(|new| self.resized(new, replicas));
     }
 
     fn resize_old(&mut self, at: usize, replicas: i32) {
-        let mut old = self.old[at].clone();
-        old.replicas = replicas;
-        self.set_size_on(&mut old);
-        self.old[at] = old;
+        self.old[at] = self.resized(self.old[at].clone(), replicas);
+    }
+
+    /// An outdated size in the annotations is corrected even if the replicas do not change, because each later plan would scale
+    /// the set again otherwise.
+    fn resized(&self, mut set: SetState<'a>, replicas: i32) -> SetState<'a> {
+        let is_outdated =
+            replicas > 0 && size(&set.annotations, DESIRED).is_some_and(|size| size != replicas);
+        if set.replicas != replicas || is_outdated {
+            set.replicas = replicas;
+            self.set_size_on(&mut set);
+        }
+        set
     }
 
     /// Whether the new set has all replicas and all of them are available.

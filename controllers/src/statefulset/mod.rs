@@ -137,11 +137,14 @@ impl Reconcile for StatefulSets {
         let update = revisions.newest();
         let current = revisions.named(&set.status.current_revision).unwrap_or(update);
         let names = (current.metadata.name.as_str(), update.metadata.name.as_str());
-        let plan = self.plan(&set, &owned, names, revisions.collisions, now);
+        let mut plan = self.plan(&set, &owned, names, revisions.collisions, now);
         for (reason, text) in &plan.warnings {
             self.control.event(set.metadata(), Severity::Warning, reason, text.clone());
         }
         let failed = self.execute(&set, &tree, &revisions, &plan).await.err();
+        if failed.is_some() {
+            plan.status.current_replicas += plan.replaced;
+        }
         self.report(&set, &plan).await?;
         self.truncate_history(&set, &owned, &revisions, &plan).await?;
         if let Some(error) = failed.or(unclaimed) {

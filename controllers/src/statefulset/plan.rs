@@ -51,6 +51,8 @@ pub(super) enum Action {
 pub(super) struct Plan {
     pub(super) actions: Vec<Action>,
     pub(super) status: StatefulSetStatus,
+    /// Number of pods that the status no longer counts as current, because the actions delete them.
+    pub(super) replaced: i32,
     /// When a pod becomes available.
     pub(super) wake_at: Option<Timestamp>,
     /// A pod cannot be created before the claim of its predecessor is deleted.
@@ -70,6 +72,7 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
             actions: Vec::new(),
             status: status(view),
             wake_at: available_at.filter(|at| *at > view.now).min(),
+            replaced: 0,
             waits_for_claim: false,
             warnings: Vec::new(),
         },
@@ -306,6 +309,7 @@ impl<'a> Planner<'a> {
     fn replace(&mut self, pod: &Pod) {
         self.delete(pod);
         let status = &mut self.plan.status;
+        self.plan.replaced += status.current_replicas.min(1);
         status.current_replicas = (status.current_replicas - 1).max(0);
     }
 }

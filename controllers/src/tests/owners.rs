@@ -188,3 +188,29 @@ async fn a_namespace_stays_until_all_its_resources_are_known_and_deleted() {
         assert_eq!(spy.writes("/finalize")[0].body["spec"]["finalizers"], json!(["example.com/own"]));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_is_deleted_with_its_set_is_not_replaced() {
+    let (api, labels) = (Api::new(), json!({ "app": "web" }));
+    let spec = json!({ "replicas": 1, "selector": { "matchLabels": labels }, "template": { "metadata": { "labels": labels } } });
+    api.merge("replicasets", "web", json!({ "metadata": { "namespace": "a", "uid": "web" }, "spec": spec }));
+    let owner = json!({ "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "web", "controller": true });
+    api.merge(
+        "pods",
+        "web-1",
+        json!({ "metadata": { "namespace": "a", "labels": labels, "ownerReferences": [owner] } }),
+    );
+    let spy = Spy::lead(&api, only(&[Controller::ReplicaSet]));
+    pass(2).await;
+    assert_eq!(api.get("replicasets", "web")["status"]["replicas"], 1);
+    spy.freeze(&["replicasets"]);
+    for (resource, name) in [("replicasets", "web"), ("pods", "web-1")] {
+        api.merge(
+            resource,
+            name,
+            json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": ["a"] } }),
+        );
+    }
+    pass(2).await;
+    assert!(spy.writes("/pods").is_empty());
+}

@@ -16,7 +16,8 @@ pub(super) fn plan(view: &View<'_>, nodes: &BTreeMap<&str, NodePods<'_>>, plan: 
     }
     let rolling = view.set.spec.update_strategy.rolling_update.as_ref();
     let bound = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
-    replace(view, nodes, count(share_of(bound, total, true)).max(1), plan);
+    // If no node can get a new pod, a percentage allows no deletion.
+    replace(view, nodes, count(share_of(bound, total, true)).max(desired.min(1)), plan);
 }
 
 /// The pod with the current template, and the one with an old template.
