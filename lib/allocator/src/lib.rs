@@ -1,12 +1,9 @@
-//! The global allocator: mimalloc behind a per-thread cache of recently freed blocks. It asks mimalloc for alignment only
-//! if an ordinary block does not have it anyway.
+//! The global allocator: mimalloc, which is asked for alignment only if an ordinary block does not have it anyway.
 //!
 //! The allocator of the crate `mimalloc` always asks for alignment, and mimalloc 3 then pads most sizes on a slow path. Replacing
 //! `malloc` would avoid that too, but crashes with preloaded libraries such as libfaketime.
 
 #![expect(unsafe_code, reason = "an allocator has no safe interface")]
-
-mod recent;
 
 use std::alloc::{GlobalAlloc, Layout};
 
@@ -18,25 +15,15 @@ const ALIGNED: usize = size_of::<usize>();
 /// The allocator that a binary declares as `#[global_allocator]`.
 pub struct Mimalloc;
 
-/// The size of the block for a request without special alignment.
-#[inline]
-fn rounded(bytes: usize) -> usize {
-    if bytes <= recent::BYTES_MAX { bytes.next_multiple_of(recent::STEP) } else { bytes }
-}
-
-// SAFETY: each function returns null or a block of mimalloc. It is aligned as requested, or it is aligned to `ALIGNED` and has
-// the rounded size. The callers pass only blocks of this allocator, with their layout, and mimalloc frees and resizes those of
-// both kinds with the same functions, in any thread.
+// SAFETY: each function returns null or a block of mimalloc that is aligned as requested. The callers pass only blocks of this
+// allocator, and mimalloc frees and resizes them in any thread.
 //
 // Inlined, the functions would add 5 MB to the program, and would not be optimized in every profile.
 unsafe impl GlobalAlloc for Mimalloc {
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         match layout.align() {
-            ..=ALIGNED => match recent::take(layout.size()) {
-                Some(block) => block.as_ptr(),
-                None => unsafe { mi::mi_malloc(rounded(layout.size())) }.cast(),
-            },
+            ..=ALIGNED => unsafe { mi::mi_malloc(layout.size()) }.cast(),
             align => unsafe { mi::mi_malloc_aligned(layout.size(), align) }.cast(),
         }
     }
@@ -44,7 +31,7 @@ unsafe impl GlobalAlloc for Mimalloc {
     #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         match layout.align() {
-            ..=ALIGNED => unsafe { mi::mi_zalloc(rounded(layout.size())) }.cast(),
+            ..=ALIGNED => unsafe { mi::mi_zalloc(layout.size()) }.cast(),
             align => unsafe { mi::mi_zalloc_aligned(layout.size(), align) }.cast(),
         }
     }
@@ -52,24 +39,14 @@ unsafe impl GlobalAlloc for Mimalloc {
     #[inline(never)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         match layout.align() {
-            ..=ALIGNED if rounded(size) == rounded(layout.size()) => block,
-            ..=ALIGNED => match recent::take(size) {
-                Some(moved) => unsafe {
-                    moved.as_ptr().copy_from_nonoverlapping(block, size.min(layout.size()));
-                    self.dealloc(block, layout);
-                    moved.as_ptr()
-                },
-                None => unsafe { mi::mi_realloc(block.cast(), rounded(size)) }.cast(),
-            },
+            ..=ALIGNED => unsafe { mi::mi_realloc(block.cast(), size) }.cast(),
             align => unsafe { mi::mi_realloc_aligned(block.cast(), size, align) }.cast(),
         }
     }
 
     #[inline(never)]
-    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        if layout.align() > ALIGNED || !unsafe { recent::keep(block, layout.size()) } {
-            unsafe { mi::mi_free(block.cast()) }
-        }
+    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
+        unsafe { mi::mi_free(block.cast()) }
     }
 }
 
