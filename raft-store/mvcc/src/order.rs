@@ -1,7 +1,8 @@
 //! The elements of a view's trees, their order, and the keys with which the trees are searched.
 //!
 //! An element is a pointer to an entry, and its sort key is read from the object. An index therefore costs sixteen
-//! bytes per element, whether many objects share a value or none do.
+//! bytes per element, whether many objects share a value or none do. Four of them are a hash of the value, which decides most
+//! comparisons without reading the object. The order of the values is visible nowhere.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -22,12 +23,13 @@ pub(crate) struct NamespacedName<'a> {
     pub(crate) name: &'a str,
 }
 
-/// One attribute of an object, ordered by (resource, attribute, value, namespace, name).
+/// One attribute of an object, ordered by (hash, resource, attribute, value, namespace, name).
 #[derive(Debug, Clone)]
 pub(crate) struct AttributePosting {
     entry: Arc<Entry>,
     /// Index into the object's attributes.
     position: u32,
+    hash: u32,
 }
 
 /// The first position of the objects that have the same attribute value.
@@ -38,12 +40,13 @@ pub(crate) struct AttributeQuery<'a> {
     pub(crate) value: &'a str,
 }
 
-/// One owner of an object, ordered by (owner, key).
+/// One owner of an object, ordered by (hash, owner, key).
 #[derive(Debug, Clone)]
 pub(crate) struct OwnerPosting {
     entry: Arc<Entry>,
     /// Index into the object's owners.
     position: u32,
+    hash: u32,
 }
 
 /// The first position of the objects that have the same owner.
@@ -78,7 +81,7 @@ impl AttributePosting {
     pub(crate) fn all(entry: &Arc<Entry>) -> impl Iterator<Item = Self> {
         let all = (0..).zip(&entry.object.attributes);
         let indexed = all.filter(|(_, (name, value))| is_indexed(&entry.object.key.resource, name, value));
-        indexed.map(|(position, _)| Self { entry: entry.clone(), position })
+        indexed.map(|(position, (_, value))| Self { entry: entry.clone(), position, hash: hash(value) })
     }
 
     pub(crate) fn entry(&self) -> &Arc<Entry> {
@@ -105,7 +108,11 @@ impl AttributePosting {
 
 impl OwnerPosting {
     pub(crate) fn all(entry: &Arc<Entry>) -> impl Iterator<Item = Self> {
-        (0..).zip(&entry.object.owners).map(|(position, _)| Self { entry: entry.clone(), position })
+        (0..).zip(&entry.object.owners).map(|(position, uid)| Self {
+            entry: entry.clone(),
+            position,
+            hash: hash(uid),
+        })
     }
 
     pub(crate) fn entry(&self) -> &Arc<Entry> {
@@ -129,6 +136,15 @@ impl OwnerPosting {
     }
 }
 
+/// FNV-1a of the end of a value. A collision only costs a comparison of the values.
+fn hash(value: &str) -> u32 {
+    value
+        .bytes()
+        .rev()
+        .take(24)
+        .fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+}
+
 fn namespaced_name(entry: &Entry) -> NamespacedName<'_> {
     NamespacedName { namespace: &entry.object.key.namespace, name: &entry.object.key.name }
 }
@@ -141,15 +157,16 @@ impl Ord for TableRow {
 
 impl Ord for AttributePosting {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.group()
-            .cmp(&other.group())
+        self.hash
+            .cmp(&other.hash)
+            .then_with(|| self.group().cmp(&other.group()))
             .then_with(|| namespaced_name(&self.entry).cmp(&namespaced_name(&other.entry)))
     }
 }
 
 impl Ord for OwnerPosting {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.order().cmp(&other.order())
+        self.hash.cmp(&other.hash).then_with(|| self.order().cmp(&other.order()))
     }
 }
 
@@ -195,7 +212,7 @@ impl Equivalent<AttributePosting> for AttributeQuery<'_> {
 impl Comparable<AttributePosting> for AttributeQuery<'_> {
     /// A group begins before its first element.
     fn compare(&self, posting: &AttributePosting) -> Ordering {
-        self.cmp(&posting.group()).then(Ordering::Less)
+        hash(self.value).cmp(&posting.hash).then_with(|| self.cmp(&posting.group())).then(Ordering::Less)
     }
 }
 
@@ -208,6 +225,6 @@ impl Equivalent<OwnerPosting> for OwnerQuery<'_> {
 impl Comparable<OwnerPosting> for OwnerQuery<'_> {
     /// A group begins before its first element.
     fn compare(&self, posting: &OwnerPosting) -> Ordering {
-        (*self.uid).cmp(posting.uid()).then(Ordering::Less)
+        hash(self.uid).cmp(&posting.hash).then_with(|| (*self.uid).cmp(posting.uid())).then(Ordering::Less)
     }
 }

@@ -28,9 +28,9 @@ pub struct View {
     tables: OrdMap<Arc<str>, OrdSet<TableRow>>,
     /// The number of objects by (namespace, resource); pairs without objects are absent.
     counts: OrdMap<(Arc<str>, Arc<str>), usize>,
-    /// One element for each indexed attribute of each object, by (resource, attribute, value, namespace, name).
+    /// One element for each indexed attribute of each object.
     attributes: OrdSet<AttributePosting>,
-    /// One element for each owner of each object, by (owner, key).
+    /// One element for each owner of each object.
     owners: OrdSet<OwnerPosting>,
     /// The number of encrypted objects by the id of their key; keys without objects are absent.
     sealings: OrdMap<Arc<str>, usize>,
