@@ -34,6 +34,7 @@ pub use config_files::{
 pub use filters::audit::{Audit, AuditError, AuditLimits, AuditWebhook, read_audit_policy};
 pub use filters::authentication::{Remotes, RemotesError, RequestHeader, TokenWebhook};
 pub use filters::authorization::AuthorizationWebhooks;
+pub use filters::metrics::memory::memory_limit_of_host;
 pub use filters::traces::Collector;
 pub use kinds::coordination::until_renewal;
 pub use remote::{Client, Kubelet, WebhookCredentials, tunnel};

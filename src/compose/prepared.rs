@@ -193,7 +193,10 @@ fn first_settings(config: &ServerConfig, store: &Store) -> Option<json_tree::Val
     let is_founded =
         config.administrator == Administrator::ByRole && store.revision().0 == 0 && store.term().is_some();
     let metadata = json_tree::json!({"namespace": "kube-system", "name": apiserver::SETTINGS_NAME});
-    let data = json_tree::json!({"bind-node-names": "true", "extend-token-expiration": "false"});
+    let mut data = json_tree::json!({"bind-node-names": "true", "extend-token-expiration": "false"});
+    if let Some(limit) = is_founded.then(apiserver::memory_limit_of_host).flatten() {
+        data["memory-limit"] = limit.into();
+    }
     is_founded.then(
         || json_tree::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}),
     )

@@ -12,7 +12,8 @@ use std::time::Duration;
 use tokio::sync::mpsc::WeakSender;
 use values::metrics::{Text, label};
 
-/// Number of users, and of programs of one user. The one with the fewest requests makes room for a new one.
+/// Number of users, and of programs of one user. Those with the fewest requests make room for a new one: a quarter of the users
+/// at once, because in a large cluster most requests come from a node that is not among them.
 const USERS_MAX: usize = 1024;
 const PROGRAMS_MAX: usize = 16;
 /// Number of managers in the metric of one resource; further ones are counted as `other`.
@@ -79,9 +80,9 @@ impl Activity {
         }
         let requests = |client: &Arc<Client>| client.requests.load(Relaxed);
         if clients.len() >= USERS_MAX && !clients.contains_key(user) {
-            let quietest = clients.iter().min_by_key(|(_, own)| own.iter().map(requests).sum::<u64>());
-            let quietest = quietest.map(|(user, _)| user.clone()).unwrap_or_default();
-            clients.remove(&quietest);
+            let mut users = Vec::from_iter(clients.drain());
+            users.sort_by_cached_key(|(_, own)| own.iter().map(requests).sum::<u64>());
+            clients.extend(users.into_iter().skip(USERS_MAX / 4));
         }
         let own = clients.entry(user.to_owned()).or_default();
         own.sort_by_cached_key(|client| std::cmp::Reverse(requests(client)));
@@ -240,7 +241,7 @@ mod tests {
     fn names_that_clients_choose_take_bounded_room() {
         let (activity, resource) = (Activity::default(), Arc::from("pods"));
         activity.client("busy", "kubectl").answered(200, Duration::from_secs(1), false);
-        for number in 0..2 * USERS_MAX {
+        for number in 0..2 * USERS_MAX - 1 {
             activity.client(&number.to_string(), "a");
             activity.client("busy", &format!("{number}{}", "ä".repeat(200)));
             activity.written(&resource, &format!("\"{number}\n"));
