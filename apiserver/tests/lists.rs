@@ -64,6 +64,13 @@ async fn a_large_list_is_sent_in_chunks_with_the_same_content() {
         assert_eq!((code, plain[items].as_array().map(Vec::len)), (200, Some(9)), "{accept}");
         assert_eq!(parts > 4, accept == JSON, "{accept} was sent in {parts} chunks");
         let (_, packed, _) = get(&client, CONFIG_MAPS, accept, "gzip").await;
+        let [packed, plain] = [packed, plain].map(|mut list| {
+            // The last cell is the age, which grows between the requests.
+            for row in list["rows"].as_array_mut().into_iter().flatten() {
+                row["cells"].as_array_mut().expect("cells").pop();
+            }
+            list
+        });
         assert_eq!(packed, plain, "{accept}");
     }
     // A page is small and sent at once. Its items are those of the large list.
