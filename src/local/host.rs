@@ -52,6 +52,8 @@ pub struct HostProcess {
     scheduler_config: Option<String>,
     #[arg(long, env = "KONTIKI_NODE_MONITOR_GRACE_PERIOD", default_value = "40s")]
     node_monitor_grace_period: jiff::SignedDuration,
+    #[arg(long, env = "KONTIKI_TERMINATED_POD_GC_THRESHOLD", default_value_t = controllers::Settings::default().terminal_pods_max)]
+    terminated_pod_gc_threshold: usize,
     #[arg(long, env = "KONTIKI_INGRESS_ACCESS_LOG")]
     ingress_access_log: bool,
     #[arg(long, env = "KONTIKI_KMS_ENDPOINT")]
@@ -153,6 +155,10 @@ impl HostProcess {
             extras: compose::Extras {
                 holder: self.kms_endpoint.clone(),
                 is_without_controllers: self.no_controllers,
+                controllers: controllers::Settings {
+                    terminal_pods_max: self.terminated_pod_gc_threshold,
+                    ..controllers::Settings::default()
+                },
                 ..compose::Extras::default()
             },
             scheduler: self

@@ -97,7 +97,8 @@ impl Node {
 
     /// Removes what [`Node::add_snapshots`] has installed.
     pub fn remove_snapshots(&self, binaries: &Path) -> Result<()> {
-        self.kubectl(binaries, "delete --filename snapshots")
+        // A snapshot whose driver a test has removed keeps its finalizer, and with it its definition.
+        self.kubectl(binaries, "delete --filename snapshots --wait=false")
     }
 
     fn kubectl(&self, binaries: &Path, words: &str) -> Result<()> {
