@@ -10,7 +10,8 @@ use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::node::{Node, Tally};
+use super::node::Node;
+use super::tally::Tally;
 use super::workload::{self, Application, PODS_A_NODE, post};
 use crate::client::{Call, Target};
 use crate::objects;
@@ -68,6 +69,24 @@ impl Cluster {
     pub(super) async fn roll_out(&self) -> Result<()> {
         self.send(self.applications.iter().map(Application::roll_out).collect()).await?;
         until("old and new pods", [0, self.pods()], || self.running()).await
+    }
+
+    /// Deletes the namespaces, and waits until they are gone.
+    pub(super) async fn delete(&self) -> Result<()> {
+        let names: BTreeSet<_> = self.applications.iter().map(|one| &one.namespace).collect();
+        let paths = Vec::from_iter(names.into_iter().map(|name| format!("/api/v1/namespaces/{name}")));
+        let delete = |path: &String| Call::with_body(http::Method::DELETE, path, "application/json", "{}");
+        self.send(paths.iter().map(delete).collect()).await?;
+        until("pods", [0, 0], || self.running()).await?;
+        let mut connection = self.admin.connect().await?;
+        for path in paths {
+            let began = Instant::now();
+            while connection.fetch(&Call::get(&path)).await?.0 != 404 {
+                ensure!(began.elapsed() < STALL_MAX, "{path} still exists");
+                tokio::time::sleep(10 * POLL_EVERY).await;
+            }
+        }
+        Ok(())
     }
 
     /// Creates a Deployment of one pod, and waits until it runs.

@@ -1,9 +1,10 @@
-//! The scale test: a whole cluster with simulated nodes and 30 pods on each. It deploys all pods, replaces them in a rollout, and
-//! kills the leader.
+//! The scale test: a whole cluster with simulated nodes and 30 pods on each. It deploys all pods, replaces them in a rollout,
+//! kills the leader, and deletes the namespaces.
 
 mod cluster;
 mod node;
 mod servers;
+mod tally;
 mod watch;
 mod workload;
 
@@ -134,6 +135,12 @@ async fn play(servers: &mut Servers, count: usize, nodes: usize) -> Result<Figur
     add_one_pod(&cluster, &mut figures).await?;
     cluster.admin = servers.targets((leader + 1) % count)?.0;
     kill(servers, leader, &cluster, &mut figures).await?;
+    let (pids, began) = (servers.pids(), Instant::now());
+    figures.add("kill -9: memory, MB", rss_mb(&pids)?);
+    cluster.delete().await?;
+    figures.add("deletion: seconds", began.elapsed().as_secs_f64());
+    cluster.settle().await?;
+    figures.add("deletion: memory, MB", rss_mb(&pids)?);
     add_tally(&cluster, &mut figures);
     figures.add("lines in the logs", real(servers.logs().lines().count()));
     Ok(figures)
@@ -242,7 +249,8 @@ fn the_work_for_a_small_cluster_is_bounded() -> Result<()> {
     let figures = of_kontiki(&tests::cluster::kontiki()?, 1, 3)?;
     let bounds = [
         ("deployment: writes per pod", 14.0),
-        ("deployment: stored kB per pod", 10.0),
+        // More than in a large cluster, because all Deployments have only five pods.
+        ("deployment: stored kB per pod", 12.5),
         ("rollout: writes per pod", 32.0),
         // The namespace has 90 pods.
         ("one more pod: objects visited", 89.0),

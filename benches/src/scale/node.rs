@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::tally::Tally;
 use super::watch::Watch;
 use super::workload::{ROUND, STRATEGIC, post};
 use crate::client::{Call, Connection, Target};
@@ -19,19 +19,6 @@ use crate::objects;
 
 const RENEW_EVERY: Duration = Duration::from_secs(10);
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-
-/// What all nodes have counted.
-#[derive(Default)]
-pub(super) struct Tally {
-    /// Running pods before and after the rollout.
-    pub(super) running: [AtomicUsize; 2],
-    /// Watches that are open and have had their initial state.
-    pub(super) watching: AtomicUsize,
-    pub(super) relists: AtomicUsize,
-    pub(super) refused_renewals: AtomicUsize,
-    /// How often a node has found itself marked as lost.
-    pub(super) lost: AtomicUsize,
-}
 
 /// The fields of pods and nodes that a node reads.
 #[derive(Default, Deserialize)]

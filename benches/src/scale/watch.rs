@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::node::Tally;
+use super::tally::Tally;
 use crate::client::{Call, Connection};
 
 pub(super) struct Watch {
