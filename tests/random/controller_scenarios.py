@@ -68,7 +68,8 @@ class Generator:
         self.steps.append({'nodes': {name: objects.node(name) for name in NODES}, 'setup': True})
         first = []
         if count := sum('volumeClaimTemplates' in made['spec'] for made in self.workloads.values()):
-            first += objects.storage(random, 5 * count)
+            # Released volumes are not used again, and it is arbitrary which claim gets the last free one.
+            first += objects.storage(random, 9 * count)
         if 'ResourceQuota' in self.beside:
             first.append(objects.quota(random.randint(1, 3) if self.tight else 40))
         if first:
