@@ -77,7 +77,9 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>) -> UsageListen
     let ended = freed.clone();
     pods.on_change(move |change| {
         let (Some(old), Some(new)) = (change.old, change.new) else { return };
-        let changed = old.metadata.generation != new.metadata.generation;
+        // A forced deletion ends the grace period of a pod that a finalizer keeps.
+        let changed = old.metadata.generation != new.metadata.generation
+            || old.metadata.deletion_timestamp != new.metadata.deletion_timestamp;
         // The usage of a resized pod falls only when its status reports the new amounts.
         let may_be_resized = new.metadata.generation > 1 && !new.metadata.deleting();
         if changed || may_be_resized || (new.terminal() && !old.terminal()) {
