@@ -152,6 +152,17 @@ async fn set_rules(rules: &[Vec<Rule>; 2]) -> io::Result<bool> {
 
 /// Returns the running zones, and a setting that differs from the permanent ones.
 async fn compare() -> io::Result<(String, Option<String>)> {
+    // firewalld notices a removed file after some seconds. A list of the policies that is under way then fails.
+    for _ in POLICIES {
+        match compare_once().await {
+            Err(error) if error.to_string().contains("INVALID_POLICY") => {}
+            result => return result,
+        }
+    }
+    compare_once().await
+}
+
+async fn compare_once() -> io::Result<(String, Option<String>)> {
     let both = |words: &'static [&'static str]| async move {
         let permanent = [&["--permanent"][..], words].concat();
         tokio::try_join!(call(words), call(&permanent))
