@@ -82,7 +82,7 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
     }
     match (&schema.shape, &mut *tree) {
         (Shape::Struct(inner), Tree::Object(object)) if !inner.fields.is_empty() => {
-            let known = inner.fields.iter().filter(|field| object.contains_key(&*field.name));
+            let known = inner.fields.iter().filter(|field| object.contains_key(&field.name));
             let known: Vec<_> = known.collect();
             match numbers.below(8) {
                 0 | 1 => {
@@ -93,7 +93,7 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
                     direct(object, &inner.fields[numbers.below(inner.fields.len())].name, numbers)
                 }
                 2 if !known.is_empty() => {
-                    object.remove(&*known[numbers.below(known.len())].name);
+                    object.remove(&known[numbers.below(known.len())].name);
                 }
                 _ if !known.is_empty() => {
                     let field = known[numbers.below(known.len())];
