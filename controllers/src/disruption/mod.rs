@@ -61,9 +61,7 @@ impl Reconcile for Disruption {
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let now = runtime::clock::now();
         let Some(budget) = self.budgets.get(key) else { return Ok(Next::Change) };
-        let pods = budget
-            .selector()
-            .map_or_else(Vec::new, |own| self.pods.labelled(&key.namespace, &own.match_labels));
+        let pods = budget.selector().map_or_else(Vec::new, |own| self.pods.matching(&key.namespace, own));
         let pods: Vec<&Pod> = pods.iter().map(Arc::as_ref).filter(|pod| budget.selects(pod)).collect();
         let scale = if budget.needs_scale() { scale::total(&self.client, &pods).await } else { Ok(0) };
         let (status, wake_at) = match &scale {

@@ -16,7 +16,7 @@ use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use api_objects::selector::includes;
+use api_objects::selector::{LabelSelector, includes};
 use futures::StreamExt;
 use futures::future::{BoxFuture, OptionFuture};
 use serde::de::DeserializeOwned;
@@ -186,6 +186,12 @@ impl<T: Object> Cache<T> {
         self.select(Selection::Labelled(namespace, labels))
     }
 
+    /// The objects of a namespace that a selector matches, in the order of their names. Only a selector without `matchLabels`
+    /// and without the operator `In` reads the whole namespace.
+    pub fn matching(&self, namespace: &str, selector: &LabelSelector) -> Vec<Arc<T>> {
+        self.select(Selection::Matching(namespace, selector))
+    }
+
     /// The objects of a namespace that [require](crate::View::required_labels) no other labels than these, in the order of their
     /// names. The caller checks the rest of their selectors.
     pub fn selecting(&self, namespace: &str, labels: &Labels) -> Vec<Arc<T>> {
@@ -205,6 +211,7 @@ enum Selection<'a> {
     Namespace(&'a str),
     Group(&'a str),
     Labelled(&'a str, &'a Labels),
+    Matching(&'a str, &'a LabelSelector),
     Selecting(&'a str, &'a Labels),
 }
 
@@ -371,6 +378,10 @@ impl Store {
                 Some(candidates) => candidates.iter().for_each(visit),
                 None => objects.in_namespace(namespace).for_each(visit),
             },
+            Selection::Matching(namespace, selector) => match objects.matching(namespace, selector) {
+                Some(candidates) => candidates.into_iter().for_each(visit),
+                None => objects.in_namespace(namespace).for_each(visit),
+            },
             Selection::Selecting(namespace, labels) => {
                 objects.selecting(namespace, labels).into_iter().for_each(visit)
             }
@@ -395,6 +406,9 @@ impl Selection<'_> {
             Selection::Labelled(namespace, required) => {
                 key.namespace == namespace
                     && object.labels().map_or(required.is_empty(), |own| includes(own, required))
+            }
+            Selection::Matching(namespace, selector) => {
+                key.namespace == namespace && selector.matches(object.labels().unwrap_or(&Labels::new()))
             }
             Selection::Selecting(namespace, labels) => {
                 key.namespace == namespace

@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher as _;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use api_objects::selector::LabelSelector;
+
 use crate::metadata::{Key, Labels};
 use crate::object::Object;
 
@@ -47,6 +49,20 @@ impl Objects {
     pub(super) fn labelled(&self, namespace: &str, labels: &Labels) -> Option<&BTreeSet<Slot>> {
         let index = self.labels.get_or_init(|| self.build(Postings::add_labels));
         terms(namespace, labels).map(|term| index.get(&term)).min_by_key(|slots| slots.len())
+    }
+
+    /// The objects that fulfill the rarest requirement among those that list the values of a label. `None` without one.
+    pub(super) fn matching(&self, namespace: &str, selector: &LabelSelector) -> Option<BTreeSet<&Slot>> {
+        let index = self.labels.get_or_init(|| self.build(Postings::add_labels));
+        let fixed = selector.match_labels.iter().map(|(name, value)| (name, std::slice::from_ref(value)));
+        let listing = selector.match_expressions.iter().filter(|requirement| requirement.operator == "In");
+        let requirements =
+            fixed.chain(listing.map(|requirement| (&requirement.key, &requirement.values[..])));
+        let postings = requirements.map(|(name, values)| {
+            Vec::from_iter(values.iter().map(|value| index.get(&term(namespace, Some((name, value))))))
+        });
+        let rarest = postings.min_by_key(|sets| sets.iter().map(|slots| slots.len()).sum::<usize>())?;
+        Some(rarest.into_iter().flatten().collect())
     }
 
     /// The objects whose selector may match these labels.
@@ -205,7 +221,7 @@ impl Eq for Slot {}
 
 #[cfg(test)]
 mod tests {
-    use api_objects::selector::includes;
+    use api_objects::selector::{Requirement, includes};
 
     use super::*;
     use crate::{Cache, Metadata, View};
@@ -257,6 +273,12 @@ mod tests {
                 let all = cache.in_namespace("0");
                 let labelled = names(&mut all.iter().filter(|item| includes(&item.0.labels, &asked)));
                 assert_eq!(names(&mut cache.labelled("0", &asked).iter()), labelled);
+                let operator = ["In", "In", "NotIn", "Exists"][random(4) as usize].to_owned();
+                let values = (0..random(3)).map(|_| random(2).to_string()).collect();
+                let match_expressions = vec![Requirement { key: random(3).to_string(), operator, values }];
+                let selector = LabelSelector { match_labels: asked.clone(), match_expressions };
+                let matching = names(&mut all.iter().filter(|item| selector.matches(&item.0.labels)));
+                assert_eq!(names(&mut cache.matching("0", &selector).iter()), matching);
                 let selecting = names(&mut all.iter().filter(|item| includes(&asked, &item.0.annotations)));
                 assert_eq!(names(&mut cache.selecting("0", &asked).iter()), selecting);
             }
@@ -277,5 +299,10 @@ mod tests {
         let objects = &cache.store().read().objects;
         assert_eq!(objects.labelled("a", &labels(7)).map(BTreeSet::len), Some(1));
         assert_eq!(objects.selecting("a", &labels(7)).len(), 2);
+        let own =
+            Requirement { key: "own".into(), operator: "In".into(), values: vec!["7".into(), "8".into()] };
+        let all = Labels::from([("all".into(), "same".into())]);
+        let selector = LabelSelector { match_labels: all, match_expressions: vec![own] };
+        assert_eq!(objects.matching("a", &selector).map(|slots| slots.len()), Some(2));
     }
 }
