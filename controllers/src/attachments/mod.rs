@@ -28,7 +28,7 @@ use crate::resources::{ATTACHMENTS, CSI_DRIVERS, NODES, PODS};
 use crate::uptime::Uptime;
 use crate::views::pod::{on_node, using_claim};
 use crate::views::tree::{Index, Indexed};
-use crate::views::{Named, Node, Pod, WithTree};
+use crate::views::{Binding, Named, Node, Pod, WithTree};
 
 const WORKERS: usize = 4;
 const VOLUME: &str = "spec.source.persistentVolumeName";
@@ -45,7 +45,7 @@ impl Index for AttachmentIndex {
     }
 }
 
-type Volume = Arc<WithTree<Named>>;
+type Volume = Arc<WithTree<Binding>>;
 
 #[derive(Clone)]
 struct Caches {
@@ -301,7 +301,7 @@ impl Caches {
     }
 
     /// The pods for which the volume must be attached.
-    fn users(&self, volume: &WithTree<Named>) -> Vec<Arc<Pod>> {
+    fn users(&self, volume: &WithTree<Binding>) -> Vec<Arc<Pod>> {
         let driver = self.drivers.get(&Key::new("", str_at(&volume.tree, "spec.csi.driver")));
         let key = claim_of(volume);
         let is_bound = self
@@ -464,6 +464,6 @@ fn node_of(attachment: &Value) -> &str {
     str_at(attachment, "spec.nodeName")
 }
 
-fn claim_of(volume: &WithTree<Named>) -> Key {
+fn claim_of(volume: &WithTree<Binding>) -> Key {
     Key::new(str_at(&volume.tree, "spec.claimRef.namespace"), str_at(&volume.tree, "spec.claimRef.name"))
 }

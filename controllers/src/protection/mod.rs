@@ -19,10 +19,10 @@ use runtime::{Cache, Client, Key, Next, Queue, Reconcile, Resource, Source, View
 use self::plan::FinalizerChange;
 use crate::gated::GatedResources;
 use crate::views::pod::using_claim;
-use crate::views::{Named, Pod, WithTree};
+use crate::views::{Binding, Pod, WithTree};
 use crate::{Starter, resources};
 
-type Object = WithTree<Named>;
+type Object = WithTree<Binding>;
 
 /// The caches that these controllers share with the volume binder.
 #[derive(Clone, Default)]

@@ -7,10 +7,10 @@ use api_objects::directories::{self, USED};
 use api_objects::tree::str_at;
 use runtime::{Cache, Client, Key, Next, Queue, Reconcile, failure};
 
-use crate::views::{Named, Pod, WithTree};
+use crate::views::{Binding, Pod, WithTree};
 use crate::{Starter, resources};
 
-type Objects = Cache<WithTree<Named>>;
+type Objects = Cache<WithTree<Binding>>;
 
 struct Marker {
     client: Client,

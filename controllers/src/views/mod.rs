@@ -1,6 +1,7 @@
 //! The fields of each kind that the controllers read. Everything else is dropped when an object is decoded.
 
 pub(crate) mod batch;
+pub(crate) mod binding;
 mod core;
 pub(crate) mod node;
 pub(crate) mod pod;
@@ -11,6 +12,7 @@ mod with_text;
 mod with_tree;
 pub(crate) mod workload;
 
+pub(crate) use self::binding::Binding;
 pub(crate) use self::core::{ConfigMap, Named, Namespace, Ownership};
 pub(crate) use self::node::{Lease, Node};
 pub(crate) use self::pod::Pod;

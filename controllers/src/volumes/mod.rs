@@ -10,8 +10,7 @@ pub(crate) mod plan;
 pub(crate) mod provision;
 mod reclaim;
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api_objects::directories;
@@ -27,10 +26,10 @@ pub use self::provision::storage_class as local_storage_class;
 use self::reclaim::Reclaim;
 use crate::protection::{self, Storage};
 use crate::views::pod::using_claim;
-use crate::views::{Named, Pod, WithTree};
+use crate::views::{Binding, Pod, WithTree};
 use crate::{Starter, resources};
 
-type Object = WithTree<Named>;
+type Object = WithTree<Binding>;
 
 /// Interval at which the controller checks whether a node has set aside the data of a volume.
 const RECLAIM_PAUSE: Duration = Duration::from_secs(2);
@@ -87,9 +86,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<P
 }
 
 fn listen(storage: &Storage, classes: &Cache<Object>, queue: &Queue) {
-    // The claims that volumes refer to, each with the name of the volume. A claim need not refer back.
-    let referred = Arc::<Mutex<BTreeSet<(Key, String)>>>::default();
-    let (changed, known) = (queue.clone(), Arc::clone(&referred));
+    let (changed, volumes) = (queue.clone(), storage.volumes.clone());
     storage.claims.on_change(move |change| {
         let (claim, key) = (change.latest(), change.latest().metadata().key());
         changed.add(key.clone());
@@ -97,9 +94,11 @@ fn listen(storage: &Storage, classes: &Cache<Object>, queue: &Queue) {
         if !volume.is_empty() {
             changed.add(Key::new("", volume));
         }
-        let known = known.lock().unwrap_or_else(PoisonError::into_inner);
-        let volumes = known.range((key.clone(), String::new())..).take_while(|(claim, _)| *claim == key);
-        volumes.for_each(|(_, volume)| changed.add(Key::new("", volume.as_str())));
+        // A claim need not refer back.
+        volumes
+            .group(&Binding::referring_to(&key))
+            .iter()
+            .for_each(|volume| changed.add(volume.metadata.key()));
     });
     let (changed, claims) = (queue.clone(), storage.claims.clone());
     storage.volumes.on_change(move |change| {
@@ -108,13 +107,6 @@ fn listen(storage: &Storage, classes: &Cache<Object>, queue: &Queue) {
             let (namespace, name) = plan::claim_key(&volume?.tree)?;
             Some(Key::new(namespace, name))
         });
-        let entry = |claim: &Key| (claim.clone(), volume.metadata.name.clone());
-        let mut known = referred.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(old) = &old {
-            known.remove(&entry(old));
-        }
-        known.extend(new.as_ref().map(entry));
-        drop(known);
         // A claim whose volume has lost the reference takes it back before another claim can have it.
         old.clone().filter(|_| old != new).into_iter().for_each(|claim| changed.add(claim));
         changed.add(volume.metadata().key());
@@ -132,10 +124,9 @@ fn listen(storage: &Storage, classes: &Cache<Object>, queue: &Queue) {
 
 /// Queues the claims that name a free volume, also lost ones, and then those that wait for any volume.
 fn queue_waiting(claims: &Cache<Object>, queue: &Queue, volume: Option<&str>) {
-    let all = claims.all();
-    let naming = all.iter().filter(|claim| Some(str_at(&claim.tree, "spec.volumeName")) == volume);
-    let waiting = all.iter().filter(|claim| plan::is_waiting(&claim.tree));
-    naming.chain(waiting).for_each(|claim| queue.add(claim.metadata().key()));
+    let naming = volume.map(|name| claims.group(&Binding::referring_to(&Key::new("", name))));
+    let waiting = claims.group(Binding::UNBOUND);
+    naming.iter().flatten().chain(&waiting).for_each(|claim| queue.add(claim.metadata().key()));
 }
 
 impl Reconcile for Binder {
@@ -164,7 +155,7 @@ impl Binder {
             return Ok(());
         }
         let volumes = match str_at(&claim.tree, "spec.volumeName") {
-            "" => self.storage.volumes.all(),
+            "" => self.candidates(key),
             // The claim would count as lost.
             name if self.storage.volumes.is_unreadable(&Key::new("", name)) => return Ok(()),
             name => self.storage.volumes.get(&Key::new("", name)).into_iter().collect(),
@@ -203,6 +194,16 @@ impl Binder {
                 Ok(())
             }
         }
+    }
+
+    /// The volumes that refer to a claim, and the free ones. The free ones are read first, so that a volume which gets the
+    /// reference in between is not missed.
+    fn candidates(&self, claim: &Key) -> Vec<Arc<Object>> {
+        let mut free = self.storage.volumes.group(Binding::UNBOUND);
+        let mut referring = self.storage.volumes.group(&Binding::referring_to(claim));
+        free.retain(|volume| referring.iter().all(|other| other.metadata.name != volume.metadata.name));
+        referring.append(&mut free);
+        referring
     }
 
     /// The names of the pods of a claim that have waited for a node for some time.

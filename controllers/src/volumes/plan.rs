@@ -14,9 +14,8 @@ use values::quantity;
 
 use super::claim::{SELECTED_NODE, has_source, reference};
 use super::provision;
+use crate::views::binding::COMPLETED;
 
-/// Annotation of a claim: the references of both sides have been written.
-const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// Annotation of either: the controller chose the other side, not the author of the object.
 const BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// Annotations of a claim: the provisioner that is to create the volume.

@@ -1,0 +1,69 @@
+//! The references between claims and volumes, by which their caches find them.
+
+use runtime::{Key, Metadata, View};
+use serde::Deserialize;
+
+/// Annotation of a claim: the references of both sides have been written.
+pub(crate) const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+
+/// A claim, or a volume. Only claims have a namespace.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Binding {
+    pub(crate) metadata: Metadata,
+    spec: Spec,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Spec {
+    claim_ref: Option<ClaimReference>,
+    volume_name: String,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+struct ClaimReference {
+    namespace: String,
+    name: String,
+}
+
+impl Binding {
+    /// Cache group of the volumes that refer to no claim, and of the claims whose binding is not complete.
+    pub(crate) const UNBOUND: &str = "unbound";
+
+    /// Cache group of the volumes that refer to a claim, or of the claims that name a volume.
+    pub(crate) fn referring_to(other: &Key) -> String {
+        format!("to={other}")
+    }
+}
+
+impl View for Binding {
+    fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+
+    fn groups(&self) -> Vec<String> {
+        let (other, is_unbound) = if self.metadata.namespace.is_empty() {
+            let claim = self.spec.claim_ref.as_ref();
+            (claim.map(|claim| Key::new(&*claim.namespace, &*claim.name)), claim.is_none())
+        } else {
+            let volume = Some(&self.spec.volume_name).filter(|name| !name.is_empty());
+            (volume.map(|name| Key::new("", name)), !self.metadata.annotations.contains_key(COMPLETED))
+        };
+        other.iter().map(Self::referring_to).chain(is_unbound.then(|| Self::UNBOUND.to_owned())).collect()
+    }
+}
+
+#[test]
+fn claims_and_volumes_are_found_by_their_references() {
+    let groups = |object| json_tree::from_value::<Binding>(object).unwrap().groups();
+    let claim = json_tree::json!({ "namespace": "a", "name": "data" });
+    assert_eq!(groups(json_tree::json!({ "metadata": { "name": "disk" } })), [Binding::UNBOUND]);
+    assert_eq!(groups(json_tree::json!({ "spec": { "claimRef": claim } })), ["to=a/data"]);
+    assert_eq!(groups(json_tree::json!({ "metadata": claim })), [Binding::UNBOUND]);
+    let mut naming = json_tree::json!({ "metadata": claim, "spec": { "volumeName": "disk" } });
+    assert_eq!(groups(naming.clone()), ["to=disk", Binding::UNBOUND]);
+    naming["metadata"]["annotations"] = json_tree::json!({ COMPLETED: "yes" });
+    assert_eq!(groups(naming), ["to=disk"]);
+}
