@@ -109,15 +109,27 @@ pub(crate) async fn claim_members(
     unadopted.map_or(Ok(Some((owned, unreleased))), Err)
 }
 
+/// Whether the server has a workload and does not delete it. A controller asks before it replaces a pod that is being deleted,
+/// because its caches can show that the garbage collector deletes the pod before they show the deletion of the workload.
+pub(crate) async fn is_alive(
+    client: &Client,
+    owner: &'static Resource,
+    controller: &Metadata,
+) -> Result<bool, kube::Error> {
+    Claimer { client, owner, controller, owned: &resources::PODS }.may_adopt().await
+}
+
 /// The objects without a controller that a selector may match.
 pub(crate) fn orphans<T: View>(cache: &Cache<T>, namespace: &str, selector: &LabelSelector) -> Vec<Arc<T>> {
     /// So few are found faster without the index of labels.
     const FEW: usize = 16;
     let group = orphans_of(namespace);
-    if selector.match_labels.is_empty() || cache.count_group(&group) <= FEW {
+    let lists_values = !selector.match_labels.is_empty()
+        || selector.match_expressions.iter().any(|requirement| requirement.operator == "In");
+    if !lists_values || cache.count_group(&group) <= FEW {
         return cache.group(&group);
     }
-    let mut labelled = cache.labelled(namespace, &selector.match_labels);
+    let mut labelled = cache.matching(namespace, selector);
     labelled.retain(|object| object.metadata().controller().is_none());
     labelled
 }

@@ -22,7 +22,7 @@ use self::backoff::FailureBackoff;
 use self::placement::HASH;
 use self::plan::{EndedPod, Plan, View};
 use crate::history::{self, History, Revision, Revisions};
-use crate::ownership::{claim_pods, owners_of, write_status};
+use crate::ownership::{claim_pods, is_alive, owners_of, write_status};
 use crate::podcontrol::{self, PodControl};
 use crate::views::pod::on_node;
 use crate::views::{DaemonSet, Node, Pod, WithText};
@@ -173,6 +173,10 @@ impl Reconcile for DaemonSets {
         }
         let hash = hash_of(revisions.newest()).to_owned();
         let plan = self.plan(&set, &owned, (&hash, revisions.collisions), now);
+        let may_replace = !plan.create.is_empty() && owned.iter().any(|pod| pod.metadata.deleting());
+        if may_replace && !is_alive(client, kind, metadata).await? {
+            return Ok(Next::After(LAG_PAUSE));
+        }
         let failed = self.execute(&set, &tree, &hash, &plan).await.err();
         if set.status != plan.status {
             let written = write_status(client, kind, tree, json!(plan.status)).await?;

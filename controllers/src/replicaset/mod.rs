@@ -14,7 +14,7 @@ use runtime::{
 };
 
 use self::plan::{Action, View};
-use crate::ownership::{claim_pods, owners_of, pod_of, write_status};
+use crate::ownership::{claim_pods, is_alive, owners_of, pod_of, write_status};
 use crate::podcontrol::{self, PodControl};
 use crate::views::pod::controlled_by;
 use crate::views::workload::ReplicaSetStatus;
@@ -119,7 +119,10 @@ impl Reconcile for ReplicaSets {
         let related_on_node = if has_surplus { self.related_on_node(&set) } else { BTreeMap::new() };
         let view = View { set: &set, active, terminating, related_on_node, now };
         let failure = match plan::plan(&view) {
-            Some(Action::Create(_)) if terminating > 0 && !self.is_alive(&set).await? => {
+            Some(Action::Create(_))
+                if terminating > 0
+                    && !is_alive(&self.control.client, self.kind.resource, set.metadata()).await? =>
+            {
                 return Ok(Next::After(LAG_PAUSE));
             }
             Some(action) => self.execute(&set, action).await.err(),
@@ -143,14 +146,6 @@ impl Reconcile for ReplicaSets {
 }
 
 impl ReplicaSets {
-    /// The cache can show that the garbage collector deletes a pod before it shows the deletion of the pod's set.
-    async fn is_alive(&self, set: &Set) -> Result<bool, kube::Error> {
-        let (client, controller) = (&self.control.client, set.metadata());
-        crate::ownership::Claimer { client, owner: self.kind.resource, controller, owned: &resources::PODS }
-            .may_adopt()
-            .await
-    }
-
     fn related_on_node(&self, set: &Set) -> BTreeMap<String, usize> {
         let siblings = match set.metadata().controller() {
             Some(owner) => self.sets.group(&controlled_by(&owner.uid)),

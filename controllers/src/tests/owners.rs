@@ -3,7 +3,7 @@
 use json_tree::{Value, json};
 
 use super::spy::{Call, Spy, only, refusal};
-use super::{Api, pass};
+use super::{Api, add_node, pass};
 use crate::Controller;
 
 const GROUP: &str = "/apis/example.com/v1";
@@ -213,4 +213,25 @@ async fn a_pod_that_is_deleted_with_its_set_is_not_replaced() {
     }
     pass(2).await;
     assert!(spy.writes("/pods").is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_is_deleted_with_its_surging_daemon_set_is_not_replaced() {
+    let (api, labels) = (Api::new(), json!({ "app": "web" }));
+    add_node(&api, "one");
+    let spec = json!({
+        "selector": { "matchLabels": labels },
+        "template": { "metadata": { "labels": labels }, "spec": { "containers": [{ "name": "c" }] } },
+        "updateStrategy": { "type": "RollingUpdate", "rollingUpdate": { "maxSurge": 1, "maxUnavailable": 0 } },
+    });
+    api.merge("daemonsets", "web", json!({ "metadata": { "namespace": "a", "uid": "web" }, "spec": spec }));
+    let spy = Spy::lead(&api, only(&[Controller::DaemonSet]));
+    pass(2).await;
+    let [pod] = &names(&api, "pods")[..] else { panic!("the node has one pod") };
+    spy.freeze(&["daemonsets"]);
+    let deleted = json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": ["a"] } });
+    api.merge("daemonsets", "web", deleted.clone());
+    api.merge("pods", pod.as_str().unwrap(), deleted);
+    pass(2).await;
+    assert_eq!(api.all("pods").len(), 1);
 }
