@@ -159,6 +159,39 @@ async fn a_webhook_refuses_what_its_selectors_match() {
 }
 
 #[tokio::test]
+async fn a_refusal_ends_the_deletion_of_a_collection() {
+    let (client, hooks) = (client().await, Hooks::start().await);
+    let maps = "/api/v1/namespaces/a/configmaps";
+    must(&client, 201, "POST", "/api/v1/namespaces", &json!({"metadata": {"name": "a"}})).await;
+    for number in 100..300 {
+        let labels = if number == 110 { json!({"do": "deny"}) } else { json!({}) };
+        must(&client, 201, "POST", maps, &map(&format!("m{number}"), &labels)).await;
+    }
+    let selector = json!({"objectSelector": {"matchLabels": {"do": "deny"}}});
+    configure(&client, "validating", "v", vec![hooks.hook("deny", "deny", &selector)]).await;
+    let left = async || must(&client, 200, "GET", maps, &Value::Null).await["items"].take();
+    must(&client, 409, "DELETE", maps, &Value::Null).await;
+    assert_eq!(left().await.as_array().map(|items| items.len()), Some(190));
+
+    // In a namespace that is being deleted, the objects beside the refused one go at the same time.
+    must(&client, 200, "DELETE", "/api/v1/namespaces/a", &Value::Null).await;
+    must(&client, 409, "DELETE", maps, &Value::Null).await;
+    let items = left().await;
+    assert_eq!(items[0]["metadata"]["name"], "m110");
+    assert!(items.as_array().is_some_and(|items| items.len() <= 190 - 31));
+    must(
+        &client,
+        200,
+        "DELETE",
+        &format!("{CONFIGURATIONS}/validatingwebhookconfigurations/v"),
+        &Value::Null,
+    )
+    .await;
+    must(&client, 200, "DELETE", maps, &Value::Null).await;
+    assert_eq!(left().await, json!([]));
+}
+
+#[tokio::test]
 async fn mutating_webhooks_run_in_order_and_again_after_changes() {
     let (client, hooks) = (client().await, Hooks::start().await);
     let again = json!({"reinvocationPolicy": "IfNeeded"});

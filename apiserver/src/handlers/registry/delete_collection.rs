@@ -1,6 +1,6 @@
-//! DELETE of a collection: lists the objects, then deletes them one by one.
+//! DELETE of a collection: lists the objects, then deletes each of them.
 
-use super::delete::{Admission, DeleteOutcome, delete_key};
+use super::delete::{Admission, delete_key};
 use super::list::{self, Selection};
 use super::propose::linearizable;
 use crate::handlers::admission::{self, Effects, Operation, Review};
@@ -12,9 +12,16 @@ use crate::resources::request::options::{DeleteOptions, ListOptions};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::Context;
 use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use kinds::Subresource;
+use mvcc::Entry;
 use schema::Tree;
 use std::sync::Arc;
+
+/// Deletions that run at the same time in a namespace that is being deleted, so that they share the syncs of the log. Elsewhere
+/// the order matters: a refusal must keep the objects after it.
+const TERMINATING_CONCURRENCY: usize = 32;
 
 /// Deletes all selected objects and responds with a list of them.
 pub(super) async fn delete_collection(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
@@ -39,18 +46,41 @@ pub(super) async fn delete_collection(context: &Context, kind: &Arc<Kind>, bytes
         &mut effects,
     );
     admission::validate(&mut review, &Tree::Null, None)?;
+    let is_terminating = view
+        .find("namespaces", "", context.namespace())
+        .and_then(|namespace| namespace.object.attribute("status.phase"))
+        .is_some_and(|phase| &**phase == "Terminating");
     drop(view);
-    for entry in &items {
-        match delete_key(context, kind, &entry.object.key, &options, Admission::Needed).await {
-            Ok(DeleteOutcome::Gone(..) | DeleteOutcome::Waiting(_) | DeleteOutcome::Dry(..))
-            | Err(ApiError::NotFound { .. }) => {}
-            Err(error) => return Err(error),
-        }
-    }
+    let concurrency = if is_terminating { TERMINATING_CONCURRENCY } else { 1 };
+    delete_each(context, kind, &items, &options, concurrency).await?;
     items.retain(|entry| !context.server.codec.is_lost(&entry.object));
     if !accepted.shape.is_metadata() {
         items = conversion::all(&context.server, kind, items).await?;
     }
     let body = context.renderer(kind, accepted)?.list(&items, &meta)?;
     Ok(context.reply(200, accepted, body))
+}
+
+/// Begins no deletion after one has failed, and returns the first failure when those that run have ended.
+async fn delete_each(
+    context: &Context,
+    kind: &Arc<Kind>,
+    items: &[Arc<Entry>],
+    options: &DeleteOptions,
+    concurrency: usize,
+) -> ApiResult<()> {
+    let (mut left, mut running, mut result) = (items.iter(), FuturesUnordered::new(), Ok(()));
+    loop {
+        while result.is_ok()
+            && running.len() < concurrency
+            && let Some(entry) = left.next()
+        {
+            running.push(delete_key(context, kind, &entry.object.key, options, Admission::Needed));
+        }
+        match running.next().await {
+            None => return result,
+            Some(Ok(_) | Err(ApiError::NotFound { .. })) => {}
+            Some(Err(error)) => result = result.and(Err(error)),
+        }
+    }
 }
