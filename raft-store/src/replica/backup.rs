@@ -52,6 +52,12 @@ impl Store {
 }
 
 impl Frozen {
+    /// A state without history at the highest feature level. No entry may be newer than `revision`.
+    pub fn of(revision: Revision, entries: Vec<std::sync::Arc<mvcc::Entry>>) -> Self {
+        assert!(entries.iter().all(|entry| entry.revision <= revision), "no entry is newer than its state");
+        Self(State::restored(revision, revision, entries, []).at_feature_level(mvcc::FEATURE_LEVEL_MAX))
+    }
+
     /// The objects.
     pub fn view(&self) -> &View {
         self.0.view()

@@ -106,6 +106,11 @@ impl StoppedMember {
         self.contents.state.revision()
     }
 
+    /// The objects after the last entry.
+    pub fn view(&self) -> &mvcc::View {
+        self.contents.state.view()
+    }
+
     /// The number of objects.
     pub fn objects(&self) -> usize {
         self.contents.state.view().len()
