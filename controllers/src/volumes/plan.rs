@@ -169,7 +169,10 @@ fn free_claim(claim: &Value, objects: &Objects<'_>) -> ClaimStep {
 /// volume.
 fn provision(claim: &Value, name: &str, class: Option<&Value>) -> ClaimStep {
     let failed = |text: String| ClaimStep::Wait(Some(warning("ProvisioningFailed", text)));
-    let Some(class) = class else { return failed(format!("storageclass.storage.k8s.io {name:?} not found")) };
+    let Some(class) = class else {
+        let fix = if name == "local-path" { "; `kontiki config set k3s-classes=true` adds it" } else { "" };
+        return failed(format!("storageclass.storage.k8s.io {name:?} not found{fix}"));
+    };
     if let Some(node) = provision::node_of(claim, class) {
         return match provision::refusal(claim) {
             Some(why) => failed(format!("failed to provision volume with StorageClass {name:?}: {why}")),
