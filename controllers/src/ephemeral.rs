@@ -10,10 +10,10 @@ use runtime::{
     failure,
 };
 
-use crate::views::{Named, Pod, WithTree};
+use crate::views::{Binding, Pod, WithTree};
 use crate::{Starter, resources};
 
-type Claim = WithTree<Named>;
+type Claim = WithTree<Binding>;
 
 struct Claims {
     client: Client,
@@ -174,7 +174,7 @@ mod tests {
                 "spec": { "accessModes": ["ReadWriteOnce"] },
             })
         );
-        let made: Named = json_tree::from_value(made).unwrap();
+        let made: Binding = json_tree::from_value(made).unwrap();
         assert_eq!(check_owner(&pod, &made.metadata), Ok(()));
         let newer = Metadata { uid: "v".to_owned(), ..pod };
         assert_eq!(claim(&tree, &newer, "data"), None);

@@ -4,7 +4,7 @@ use runtime::{Cache, Source};
 
 use crate::history::Revision;
 use crate::views::batch::{CronJob, Job};
-use crate::views::{Deployment, Named, Node, Pod, ReplicaSet, WithText, WithTree};
+use crate::views::{Binding, Deployment, Node, Pod, ReplicaSet, WithText, WithTree};
 use crate::{
     Controller, Starter, cronjob, daemonset, deployment, disruption, job, replicaset, resources, statefulset,
 };
@@ -13,7 +13,7 @@ use crate::{
 pub(crate) struct Caches<'a> {
     pub(crate) pods: &'a Cache<Pod>,
     pub(crate) nodes: &'a Cache<Node>,
-    pub(crate) claims: &'a Cache<WithTree<Named>>,
+    pub(crate) claims: &'a Cache<WithTree<Binding>>,
 }
 
 pub(crate) fn start(starter: &mut Starter<'_>, caches: &Caches<'_>, wanted: &dyn Fn(Controller) -> bool) {

@@ -23,7 +23,7 @@ use self::plan::{Action, Plan, View};
 use crate::history::{self, History, Revision, Revisions};
 use crate::ownership::{claim_members, owners_of, write_status};
 use crate::podcontrol::{self, PodControl};
-use crate::views::{Named, Pod, StatefulSet, WithText, WithTree};
+use crate::views::{Binding, Pod, StatefulSet, WithText, WithTree};
 use crate::{Starter, resources};
 
 const WORKERS: usize = 5;
@@ -35,7 +35,7 @@ const NAME: &str = "statefulset-controller";
 const HISTORY_DEFAULT: i32 = 10;
 
 type Set = WithText<StatefulSet>;
-type Claim = WithTree<Named>;
+type Claim = WithTree<Binding>;
 
 struct StatefulSets {
     control: PodControl,
