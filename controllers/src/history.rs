@@ -76,7 +76,9 @@ enum Step {
 /// `revisions` are in order, the newest last.
 fn step(revisions: &[Arc<Revision>], data: &Value) -> Step {
     let next = revisions.last().map_or(1, |newest| newest.revision.saturating_add(1));
-    match revisions.iter().rposition(|revision| revision.data == *data) {
+    let is_equivalent = |revision: &Arc<Revision>| without_null_times(&revision.data) == *data;
+    let exact = revisions.iter().rposition(|revision| revision.data == *data);
+    match exact.or_else(|| revisions.iter().rposition(is_equivalent)) {
         Some(at) if at + 1 == revisions.len() => Step::Nothing,
         Some(at) => Step::Renumber(at, next),
         None if revisions.last().is_some_and(|newest| defaulted(&newest.data) == defaulted(data)) => {
@@ -89,7 +91,7 @@ fn step(revisions: &[Arc<Revision>], data: &Value) -> Step {
 /// The template of a revision with the defaults of this release. The server adds them to a workload when it reads it, but
 /// not to its revisions, and a new default must not replace every pod.
 fn defaulted(data: &Value) -> Value {
-    let mut set = json!({ "spec": { "template": data["spec"]["template"] } });
+    let mut set = json!({ "spec": { "template": without_null_times(&data["spec"]["template"]) } });
     if let Some(strategy) = kinds::strategy("apps", "v1", "statefulsets") {
         strategy.default(&mut set);
     }
@@ -98,6 +100,19 @@ fn defaulted(data: &Value) -> Value {
         metadata.retain(|_, value| !value.is_null());
     }
     template
+}
+
+/// Before 1.34, upstream wrote `creationTimestamp: null` into the metadata of a template, and into that of each claim in it.
+fn without_null_times(value: &Value) -> Value {
+    match value {
+        Value::Object(members) => {
+            let kept =
+                members.iter().filter(|(name, member)| *name != "creationTimestamp" || !member.is_null());
+            Value::Object(kept.map(|(name, member)| (name.clone(), without_null_times(member))).collect())
+        }
+        Value::Array(items) => items.iter().map(without_null_times).collect(),
+        other => other.clone(),
+    }
 }
 
 /// The oldest revisions that exceed `limit`. Those in use do not count.
@@ -365,6 +380,19 @@ mod tests {
         check(1, &[2, 3]);
         check(3, &[]);
         check(10, &[]);
+    }
+
+    #[test]
+    fn revisions_of_older_releases_are_recognized() {
+        let template = |metadata: Value| {
+            let volume = json!({ "ephemeral": { "volumeClaimTemplate": { "metadata": metadata } } });
+            json!({ "metadata": metadata, "spec": { "volumes": [volume] } })
+        };
+        let data = data_of(&template(json!({ "creationTimestamp": null })));
+        let mut all = vec![Arc::new(Revision { revision: 1, data, ..Revision::default() })];
+        assert_eq!(step(&all, &data_of(&template(json!({})))), Step::Nothing);
+        all.push(Arc::new(Revision { revision: 2, ..Revision::default() }));
+        assert_eq!(step(&all, &data_of(&template(json!({})))), Step::Renumber(0, 3));
     }
 
     #[test]
