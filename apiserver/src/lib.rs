@@ -25,6 +25,7 @@ mod resources;
 mod server;
 pub mod signing;
 mod state;
+pub mod transfer;
 pub mod untrusted;
 
 pub use config_files::{

@@ -11,6 +11,7 @@ mod handshake;
 mod join;
 mod kubeconfig;
 mod lineage;
+mod link;
 mod material;
 mod peer;
 mod renewable;
