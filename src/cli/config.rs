@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::answer;
 use super::member::Output;
 use crate::config::cluster::{ClusterFlags, ClusterSettings, RequestedSettings};
-use crate::config::files::{Settings, is_setting};
+use crate::config::files::{Settings, is_setting, translate_k3s};
 use crate::failure::{Code, Failure, Step};
 use crate::install::Role;
 
@@ -26,6 +26,12 @@ pub(super) enum Config {
     Set(super::settings::Set),
     /// Give such settings their defaults.
     Unset(super::settings::Unset),
+    /// Print a configuration file of k3s with the keys of Kontiki. Comments name each key that is not carried over.
+    Translate {
+        /// The file of k3s. Those in the folder FILE.d are read too.
+        #[arg(default_value = "/etc/rancher/k3s/config.yaml")]
+        file: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -58,6 +64,7 @@ impl Config {
             Self::Get(get) => get.run(&[]),
             Self::Set(set) => set.run(),
             Self::Unset(unset) => unset.run(),
+            Self::Translate { file } => answer(translate_k3s(&file)?.to_string().trim_end()),
         }
     }
 }

@@ -170,7 +170,15 @@ impl Server {
 
     /// The cluster to join, if `--join` is given.
     fn join(&self) -> Result<Option<Join>, Failure> {
-        let Some(url) = &self.join else { return Ok(None) };
+        let Some(url) = &self.join else {
+            if self.token.is_given() {
+                tracing::warn!(
+                    fix = "remove it, and get a token for other hosts with `kontiki token create`",
+                    "the token has no effect without --join: the cluster creates its tokens itself"
+                );
+            }
+            return Ok(None);
+        };
         let token = self.token.read("join-token")?;
         Join::new(url, &token).map(Some)
     }

@@ -137,6 +137,10 @@ pub(super) struct TokenFlags {
 }
 
 impl TokenFlags {
+    pub(super) fn is_given(&self) -> bool {
+        self.token.is_some() || self.token_file.is_some()
+    }
+
     /// Reads the token. `file` is the one of a server that contains it.
     ///
     /// # Errors

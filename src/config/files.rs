@@ -14,6 +14,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use json_tree::Value;
 
 use super::cluster::ClusterFlags;
+use super::k3s::{self, Translation, texts};
 use crate::failure::{Code, Failure, Step, with_causes};
 
 /// The directory of the files that are read without `--config`: config.yaml, then config.d/*.yaml in alphabetical order.
@@ -168,8 +169,20 @@ impl Settings {
     /// Fails with all wrong keys of all files.
     fn check_keys(&self, server: &Command) -> Result<(), Failure> {
         let mut wrong = self.wrong.clone();
-        for (name, setting) in &self.node {
-            wrong.extend(known(server, name).err().map(|why| (setting.origin.clone(), why)));
+        let mut is_of_k3s = false;
+        for (name, Setting { values, origin }) in &self.node {
+            let unknown = known(server, name).err();
+            let is_foreign = unknown.is_some() || k3s::has_foreign_value(name, values);
+            let instead = is_foreign.then(|| k3s::equivalent(name, values)).flatten();
+            is_of_k3s |= instead.is_some();
+            let why = instead.map(|instead| format!("{name} is written for k3s ({instead})")).or(unknown);
+            wrong.extend(why.map(|why| (origin.clone(), why)));
+        }
+        // Both programs have these keys, but cannot share their values.
+        for name in ["data-dir", "token", "token-file"].into_iter().filter(|_| is_of_k3s) {
+            let Some(Setting { values, origin }) = self.node.get(name) else { continue };
+            let instead = k3s::equivalent(name, values).unwrap_or_default();
+            wrong.push((origin.clone(), format!("{name} may be that of k3s ({instead})")));
         }
         for (origin, key) in &self.shapeless {
             let why = known(server, key).err();
@@ -186,9 +199,13 @@ impl Settings {
         let reason = |(origin, why): &(String, String)| {
             if files.len() > 1 { format!("{origin}: {why}") } else { why.clone() }
         };
+        let fix = match is_of_k3s {
+            true => "`kontiki config translate FILE` prints the whole file for Kontiki".to_owned(),
+            false => format!("see the flags of `kontiki {} --help`, without --", server.get_name()),
+        };
         Err(Failure::new(Code::Usage, format!("cannot use {}", files.join(", ")))
             .why(wrong.iter().map(reason).collect::<Vec<_>>().join("; "))
-            .fix(format!("see the flags of `kontiki {} --help`, without --", server.get_name())))
+            .fix(fix))
     }
 }
 
@@ -204,6 +221,27 @@ impl Setting {
         }
         Ok(self.values.iter().map(|value| format!("--{name}={value}").into()).collect())
     }
+}
+
+/// Translates a configuration file of k3s together with the files in the folder `FILE.d`. One of the two may be missing.
+///
+/// # Errors
+/// A file cannot be read or is invalid.
+pub fn translate_k3s(file: &Path) -> Result<Translation, Failure> {
+    let mut folder = file.as_os_str().to_owned();
+    folder.push(".d");
+    let mut paths = with_additions(file, folder.as_ref()).step(&format!("cannot read {}", file.display()))?;
+    if paths.is_empty() {
+        paths.push(file.to_owned());
+    }
+    let read = |path: &PathBuf| {
+        let refused = |why| Failure::new(Code::Usage, "cannot read the configuration of k3s").why(why);
+        match apiserver::read_yaml(path).map_err(|error| refused(with_causes(&error)))? {
+            keys @ (Value::Object(_) | Value::Null) => Ok(keys),
+            _ => Err(refused(format!("{} does not contain keys with values", path.display()))),
+        }
+    };
+    Ok(k3s::translate(&paths.iter().map(read).collect::<Result<Vec<_>, _>>()?))
 }
 
 /// Whether a flag is a setting that files and the environment may contain.
@@ -238,9 +276,13 @@ fn known<'a>(server: &'a Command, name: &str) -> Result<&'a Arg, String> {
 
 /// The configuration files in a directory, in the order in which they are read.
 fn present(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let main = dir.join("config.yaml");
+    with_additions(&dir.join("config.yaml"), &dir.join("config.d"))
+}
+
+/// A file if it exists, and then the YAML files of a folder in alphabetical order.
+fn with_additions(main: &Path, folder: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
-    match std::fs::read_dir(dir.join("config.d")) {
+    match std::fs::read_dir(folder) {
         Ok(entries) => {
             for entry in entries {
                 let path = entry?.path();
@@ -256,22 +298,9 @@ fn present(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     }
     files.sort();
     if main.try_exists()? {
-        files.insert(0, main);
+        files.insert(0, main.to_owned());
     }
     Ok(files)
-}
-
-/// The texts of a scalar or of a list of scalars.
-fn texts(value: &Value) -> Option<Vec<String>> {
-    let text = |value: &Value| match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
-        _ => None,
-    };
-    match value {
-        Value::Array(values) => values.iter().map(text).collect(),
-        value => Some(vec![text(value)?]),
-    }
 }
 
 #[cfg(test)]
@@ -324,6 +353,7 @@ mod tests {
                 vec![],
                 "--port=3 --tls-san=a --tls-san=b",
             ),
+            (vec!["disable: [servicelb, ingress]"], vec![], vec![], "--disable=servicelb --disable=ingress"),
             // --token and --token-file exclude each other.
             (vec!["token-file: /t"], vec![], vec!["--token=x"], ""),
             (vec!["", "# nothing"], vec![("KONTIKI_PORT", "")], vec![], ""),
@@ -350,6 +380,15 @@ mod tests {
                 "there is no setting clustre (nearest: cluster); there is no setting dataDir (nearest: data-dir); \
                  there is no setting prot (nearest: port); unknown field `cluster.service_cidr` (nearest: `service-cidr`)",
             ),
+            ("node-name: a", "", r#"node-name is written for k3s (write name: "a")"#),
+            ("disable: [servicelb, traefik]", "", r#"write disable: ["servicelb", "ingress"]"#),
+            (
+                "kubelet-arg: [max-pods=9, fail-swap-on]",
+                "",
+                "write max-pods: 9, for kubelet-arg fail-swap-on, set failSwapOn",
+            ),
+            ("server: https://a:6443\ntoken: x", "", "token may be that of k3s (the tokens of k3s are not"),
+            ("cluster-init: false", "", "(leave it out)"),
             ("", "x", "cannot use port from KONTIKI_PORT"),
         ] {
             let refused = merged(&[file], &[("KONTIKI_PORT", variable)], &[]).expect_err(file);
