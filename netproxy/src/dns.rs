@@ -1,12 +1,13 @@
 //! The cluster DNS resolver of the node. `zone` computes the answers and is pure, `message` encodes and decodes DNS
 //! messages, `server` listens for queries, and `forward` sends those for names outside the cluster to other resolvers.
-//! `cache` keeps their replies, `settings` says which resolvers they are, and `counts` has the metrics.
+//! `cache` keeps their replies, `settings` and `custom` say which resolvers they are, and `counts` has the metrics.
 //!
 //! Upstream: `github.com/coredns/coredns/plugin/kubernetes`.
 
 mod cache;
 mod clients;
 mod counts;
+mod custom;
 mod forward;
 mod input;
 mod message;
@@ -16,6 +17,7 @@ mod zone;
 
 pub use clients::Clients;
 pub(crate) use counts::Counts;
+pub use custom::Custom;
 pub use input::{records_of_service, records_of_slice};
 pub use message::{Alias, Outcome, answer};
 pub use server::{Resolver, Sockets, serve, system_resolvers};

@@ -111,7 +111,8 @@ async fn proxy(
 ) -> io::Result<()> {
     let plane = plane.map_or_else(|| open_plane(options), Ok)?;
     resolver.update(|zone| *zone = empty_zone(options));
-    let settings = options.dns_address.map(|_| dns::follow_settings(client.clone(), resolver.clone()));
+    let settings =
+        options.dns_address.map(|_| dns::follow_settings(client.clone(), resolver.clone(), &options.domain));
     let pods = options.foreign_pods.as_ref().map(|pods| pods.follow(client.clone(), &options.node));
     let changes = Changes::watch(&client, &options.node);
     let (mode, exposures) = (plane.mode(), Exposures::default());

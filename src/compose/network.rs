@@ -39,7 +39,7 @@ pub(super) fn objects(features: &Features) -> Vec<Value> {
     let read = |group: &str, resource: &str| json!({"apiGroups": [group], "resources": [resource], "verbs": ["list", "watch"]});
     let role = |name: &str, rules: &[Value]| json!({"apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRole", "metadata": {"name": name}, "rules": rules});
     let mut settings = read("", "configmaps");
-    settings["resourceNames"] = json!(["kube-dns"]);
+    settings["resourceNames"] = json!(["kube-dns", netproxy::dns::Custom::NAME]);
     let mut objects = vec![
         role(ROLE, &[read("", "namespaces"), read("networking.k8s.io", "networkpolicies"), settings]),
         role(PODS_ROLE, &[read("", "pods")]),

@@ -11,14 +11,20 @@ use hickory_proto::rr::Name;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
+use super::custom::Custom;
+
 /// How long to wait for the reply of one resolver.
 const REPLY_MAX: Duration = Duration::from_secs(2);
 /// Maximum size of a datagram.
 pub const PACKET_MAX: usize = 4096;
 
-/// The resolvers of domains.
-#[derive(Debug, Default)]
-pub struct Routes(Vec<(Name, Vec<SocketAddr>)>);
+/// The resolvers of domains, and the names that are answered with the records of others.
+#[derive(Clone, Debug, Default)]
+pub struct Routes {
+    /// Of two equal domains, the last counts.
+    resolvers: Vec<(Name, Vec<SocketAddr>)>,
+    pub(super) rewrites: BTreeMap<Name, Name>,
+}
 
 impl Routes {
     /// Reads the keys `stubDomains` and `upstreamNameservers` in the format of kube-dns.
@@ -45,12 +51,18 @@ impl Routes {
                 .map_err(|error| format!("{domain:?}: {error}"))?;
             routes.push((name, servers.iter().map(server).collect::<Result<_, _>>()?));
         }
-        Ok(Self(routes))
+        Ok(Self { resolvers: routes, rewrites: BTreeMap::new() })
+    }
+
+    /// Adds the settings of coredns-custom, which do not replace the resolvers of a domain.
+    pub(super) fn with(self, custom: Custom) -> Self {
+        let resolvers = custom.routes.into_iter().rev().chain(self.resolvers).collect();
+        Self { resolvers, rewrites: custom.rewrites }
     }
 
     /// The resolvers of the longest domain that contains a name.
     pub fn of(&self, name: &Name) -> Option<Vec<SocketAddr>> {
-        let containing = self.0.iter().filter(|(domain, _)| domain.zone_of(name));
+        let containing = self.resolvers.iter().filter(|(domain, _)| domain.zone_of(name));
         containing.max_by_key(|(domain, _)| domain.num_labels()).map(|(_, servers)| servers.clone())
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::rr::Name;
 use listener::{Connection, Connections, Socket, share_of_files};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
@@ -120,6 +121,39 @@ impl Resolver {
             message::refused(query, datagram)
         };
         let reply = match outcome {
+            Outcome::Forward(request) => match self.rewrite(&request) {
+                Some(target) => Box::pin(self.rewritten(&request, target, datagram)).await,
+                None => self.complete(Outcome::Forward(request), query, datagram).await,
+            },
+            outcome => self.complete(outcome, query, datagram).await,
+        }?;
+        self.counts.answered(&reply, client, datagram, began.elapsed());
+        Some(reply)
+    }
+
+    fn rewrite(&self, request: &Message) -> Option<Name> {
+        let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
+        routes.rewrites.get(&request.queries.first()?.name).cloned()
+    }
+
+    /// Answers with the records of `target`, under the name that the client has asked for.
+    async fn rewritten(&self, request: &Message, target: Name, datagram: bool) -> Option<Vec<u8>> {
+        let mut lookup = request.clone();
+        let asked = std::mem::replace(&mut lookup.queries.first_mut()?.name, target.clone());
+        let lookup = lookup.to_vec().ok()?;
+        let outcome =
+            message::answer(&self.zone.read().unwrap_or_else(PoisonError::into_inner), &lookup, datagram);
+        let mut reply = Message::from_vec(&self.complete(outcome, &lookup, datagram).await?).ok()?;
+        reply.queries.clone_from(&request.queries);
+        for record in reply.answers.iter_mut().filter(|record| record.name == target) {
+            record.name.clone_from(&asked);
+        }
+        bytes(message::encoded(reply, request, datagram))
+    }
+
+    /// Asks other resolvers for what the zone lacks.
+    async fn complete(&self, outcome: Outcome, query: &[u8], datagram: bool) -> Option<Vec<u8>> {
+        match outcome {
             Outcome::Forward(request) => match self.forward(&request, query, datagram).await {
                 Some(reply) => Some(reply),
                 None => bytes(message::encoded(
@@ -134,9 +168,7 @@ impl Resolver {
                 bytes(alias.resolved(found.as_deref(), datagram))
             }
             outcome => bytes(outcome),
-        }?;
-        self.counts.answered(&reply, client, datagram, began.elapsed());
-        Some(reply)
+        }
     }
 
     async fn forward(&self, query: &Message, encoded: &[u8], datagram: bool) -> Option<Vec<u8>> {

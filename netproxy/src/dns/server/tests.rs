@@ -119,6 +119,21 @@ async fn a_stub_domain_has_its_own_resolvers() {
     assert!(routes("a: b").is_err_and(|why| why.contains("must look like")));
 }
 
+#[tokio::test]
+async fn a_rewritten_name_has_the_records_of_its_target() {
+    let resolver = Resolver::new(Zone::new("cluster.local"), vec![outside().await]);
+    let text = "rewrite name in.example dns-version.cluster.local\nrewrite name out.example other.example";
+    let custom =
+        crate::dns::Custom::parse(&[("a.override".to_owned(), text.to_owned())].into(), "cluster.local");
+    resolver.route(Routes::default().with(custom));
+    for (name, right) in [("IN.example.", "NoError 1.1.0"), ("out.example.", "NoError udp")] {
+        let reply = resolver.reply(&query(name), [127, 0, 0, 1].into(), true).await.expect("a reply");
+        assert_eq!(shown(&reply), right);
+        let reply = Message::from_vec(&reply).expect("decodes");
+        assert_eq!([&reply.queries[0].name, &reply.answers[0].name].map(Name::to_ascii), [name; 2]);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn replies_and_denials_are_kept_for_their_time() {
     let [found, denied, failed] = ["a.example.", "b.example.", "c.example."]

@@ -1,0 +1,197 @@
+//! Reads the ConfigMap `coredns-custom`, in which users of k3s keep parts of a Corefile. It takes the resolvers of domains
+//! and the rewrites of single names, and names everything else. It is pure.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use hickory_proto::rr::Name;
+
+/// Directives that do not change which answer a client gets.
+const HARMLESS: [&str; 8] =
+    ["cache", "debug", "errors", "loadbalance", "log", "loop", "prometheus", "reload"];
+/// Options of `forward` that only tune how the resolvers are asked.
+const TUNING: [&str; 6] = ["expire", "health_check", "max_concurrent", "max_fails", "policy", "prefer_udp"];
+
+/// What the ConfigMap asks for.
+#[derive(Debug, Default)]
+pub struct Custom {
+    pub(super) routes: Vec<(Name, Vec<SocketAddr>)>,
+    pub(super) rewrites: BTreeMap<Name, Name>,
+    /// One message for each part that has no effect.
+    pub unused: Vec<String>,
+}
+
+/// A line, with the lines of its block.
+struct Directive<'a> {
+    words: Vec<&'a str>,
+    block: Vec<Vec<&'a str>>,
+}
+
+impl Custom {
+    /// The name of the ConfigMap in kube-system.
+    pub const NAME: &str = "coredns-custom";
+
+    /// Reads the data of the ConfigMap. Names in `domain`, that of the cluster, are always answered by the cluster.
+    pub fn parse(data: &BTreeMap<String, String>, domain: &str) -> Self {
+        let (mut custom, domain) = (Self::default(), name(domain).unwrap_or_default());
+        for (key, text) in data {
+            let (is_server, lines) = (key.ends_with(".server"), lines(text));
+            let Some(directives) = directives(&lines).filter(|_| is_server || key.ends_with(".override"))
+            else {
+                custom
+                    .unused
+                    .push(format!("{key} has unbalanced braces, or ends in neither .server nor .override"));
+                continue;
+            };
+            for directive in directives {
+                let added = match is_server {
+                    true => custom.add_server(&directive, &domain),
+                    false => custom.add_override(&directive, &domain),
+                };
+                if let Err(why) = added {
+                    custom
+                        .unused
+                        .push(format!("{key}: `{:.80}` has no effect: {why}", directive.words.join(" ")));
+                }
+            }
+        }
+        custom
+    }
+
+    /// A block is used whole or not at all, because its other directives may restrict the forwarding.
+    fn add_server(&mut self, server: &Directive<'_>, domain: &Name) -> Result<(), String> {
+        let mut servers = None;
+        for directive in directives(&server.block).unwrap_or_default() {
+            match directive.words[..] {
+                ["forward", ".", ..] if servers.is_none() => servers = Some(resolvers(&directive)?),
+                [first, ..] if HARMLESS.contains(&first) => {}
+                _ => return Err(format!("`{:.80}` is not supported", directive.words.join(" "))),
+            }
+        }
+        let servers = servers.ok_or("it forwards to no resolver")?;
+        let zones = server.words.iter().flat_map(|word| word.split(',')).filter(|zone| !zone.is_empty());
+        let zones =
+            zones.map(|zone| outside(zone.trim_start_matches("dns://").trim_end_matches(":53"), domain));
+        let zones = zones.collect::<Result<Vec<_>, _>>()?;
+        self.routes.extend(zones.into_iter().map(|zone| (zone, servers.clone())));
+        Ok(())
+    }
+
+    fn add_override(&mut self, directive: &Directive<'_>, domain: &Name) -> Result<(), String> {
+        let words = directive.words.iter().copied().filter(|word| !["stop", "exact"].contains(word));
+        match words.collect::<Vec<_>>()[..] {
+            ["forward", zone, ..] => self.routes.push((outside(zone, domain)?, resolvers(directive)?)),
+            ["rewrite", "name", from, to] if directive.block.is_empty() => {
+                self.rewrites.entry(outside(from, domain)?).or_insert(name(to)?);
+            }
+            ["rewrite", ..] => return Err("only `rewrite name FROM TO` is supported".to_owned()),
+            [first, ..] if HARMLESS.contains(&first) => {}
+            _ => return Err("it is not supported".to_owned()),
+        }
+        Ok(())
+    }
+}
+
+fn resolvers(forward: &Directive<'_>) -> Result<Vec<SocketAddr>, String> {
+    if let Some(option) = forward.block.iter().find(|line| !TUNING.contains(&line[0])) {
+        return Err(format!("the option {:.40} is not supported", option[0]));
+    }
+    let resolver = |word: &&str| {
+        let word = word.trim_start_matches("dns://");
+        let parsed = word.parse().or_else(|_| word.parse().map(|address| SocketAddr::new(address, 53)));
+        parsed.map_err(|_| format!("{word:.80} is neither an IP address nor ADDRESS:PORT"))
+    };
+    let resolvers: Vec<SocketAddr> = forward.words.iter().skip(2).map(resolver).collect::<Result<_, _>>()?;
+    if resolvers.is_empty() { Err("it names no resolver".to_owned()) } else { Ok(resolvers) }
+}
+
+fn outside(text: &str, domain: &Name) -> Result<Name, String> {
+    let name = name(text)?;
+    if domain.zone_of(&name) { Err(format!("{text:.80} belongs to the cluster")) } else { Ok(name) }
+}
+
+fn name(text: &str) -> Result<Name, String> {
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    let name = Name::from_ascii(format!("{}.", text.trim_end_matches('.'))).ok().filter(|_| is_plain);
+    name.ok_or_else(|| format!("{text:.80} is not a domain name"))
+}
+
+/// The words of each line, without comments. A brace is a line of its own, and no line is empty.
+fn lines(text: &str) -> Vec<Vec<&str>> {
+    let mut lines = Vec::new();
+    for line in text.lines() {
+        let words: Vec<&str> = line.split('#').next().unwrap_or_default().split_whitespace().collect();
+        let is_brace = |word: &str| word == "{" || word == "}";
+        lines.extend(words.chunk_by(|one, next| !is_brace(one) && !is_brace(next)).map(<[_]>::to_vec));
+    }
+    lines
+}
+
+/// `None` if the braces are not balanced.
+fn directives<'a>(lines: &[Vec<&'a str>]) -> Option<Vec<Directive<'a>>> {
+    let (mut found, mut depth) = (Vec::<Directive<'a>>::new(), 0usize);
+    for line in lines {
+        let before = depth;
+        depth = match line[0] {
+            "{" => depth + 1,
+            "}" => depth.checked_sub(1)?,
+            _ => depth,
+        };
+        match (before, depth) {
+            (0, 0) => found.push(Directive { words: line.clone(), block: Vec::new() }),
+            (0, _) | (_, 0) => drop(found.last()?),
+            _ => found.last_mut()?.block.push(line.clone()),
+        }
+    }
+    (depth == 0).then_some(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_of_a_corefile_are_used_or_named() {
+        for (key, text, expected) in [
+            (
+                "a.server",
+                "a.test:53 b.test {\n errors # all\n cache 30\n forward . 192.0.2.1 192.0.2.2:54 {\n policy random\n }\n}",
+                "a.test. [192.0.2.1:53, 192.0.2.2:54]|b.test. [192.0.2.1:53, 192.0.2.2:54]",
+            ),
+            (
+                "a.override",
+                "log\nforward . 192.0.2.1\nrewrite stop name exact A.test b.test",
+                ". [192.0.2.1:53]|A.test. b.test.",
+            ),
+            (
+                "a.server",
+                "a.test {\n forward . tls://192.0.2.1\n}",
+                "tls://192.0.2.1 is neither an IP address nor ADDRESS:PORT",
+            ),
+            ("a.server", "a.test {\n acl { block }\n forward . 192.0.2.1\n}", "`acl` is not supported"),
+            ("a.server", "a.test:54 { forward . 192.0.2.1 }", "a.test:54 is not a domain name"),
+            ("a.override", "forward . 192.0.2.1 {\n except a.test\n}", "the option except is not supported"),
+            ("a.override", "rewrite name regex (.*) b.test", "only `rewrite name FROM TO` is supported"),
+            ("a.override", "rewrite name a.cluster.local b.test", "a.cluster.local belongs to the cluster"),
+            ("a.override", "hosts {\n 192.0.2.1 a.test\n}", "it is not supported"),
+            (
+                "a.server",
+                "a.test {",
+                "a.server has unbalanced braces, or ends in neither .server nor .override",
+            ),
+        ] {
+            let custom = Custom::parse(&BTreeMap::from([(key.to_owned(), text.to_owned())]), "cluster.local");
+            let routes =
+                custom.routes.iter().map(|(zone, servers)| format!("{} {servers:?}", zone.to_ascii()));
+            let rewrites =
+                custom.rewrites.iter().map(|(from, to)| format!("{} {}", from.to_ascii(), to.to_ascii()));
+            let unused =
+                custom.unused.iter().filter_map(|why| Some(why.rsplit("effect: ").next()?.to_owned()));
+            assert_eq!(
+                routes.chain(rewrites).chain(unused).collect::<Vec<_>>().join("|"),
+                expected,
+                "{text}"
+            );
+        }
+    }
+}
