@@ -8,13 +8,15 @@ use runtime::Key;
 
 use super::budget::{self, Budget};
 use super::context::{Kind, PlanContext, SETTINGS};
-use super::plan::{self, CONTROLLER, Plan, Problem};
+use super::plan::{self, CLASS, CONTROLLER, Plan, Problem};
 use crate::config::{Backend, Certificate, CompiledConfig, INGRESS, Listener, Match, PathKind, Route, Rule};
 
 /// The annotation with the seconds that a backend may take to begin its response.
 const TIMEOUT: &str = "kontiki.local/timeout-seconds";
 /// The setting of the cluster for hosts that Ingresses of several namespaces name: `warn` or `refuse`.
 const SHARED_HOSTS: &str = "ingress-shared-hosts";
+/// The class of k3s, which Kontiki serves on request.
+const TRAEFIK: &str = "traefik";
 /// Number of warnings about the references and hosts of one Ingress. Each becomes an event.
 const WARNINGS_MAX: usize = 16;
 
@@ -26,10 +28,14 @@ fn listeners() -> [Listener; 2] {
     })
 }
 
+fn class_of(ingress: &Object) -> Option<&str> {
+    let annotated = ingress.metadata.annotations.get("kubernetes.io/ingress.class").map(String::as_str);
+    ingress.spec["ingressClassName"].as_str().or(annotated)
+}
+
 /// An Ingress without a class is ours while the cluster has no other controller.
 fn is_ours(context: &PlanContext<'_>, ingress: &Object) -> bool {
-    let annotated = ingress.metadata.annotations.get("kubernetes.io/ingress.class").map(String::as_str);
-    match ingress.spec["ingressClassName"].as_str().or(annotated) {
+    match class_of(ingress) {
         Some(name) => context
             .get(Kind::IngressClass, &Key::new("", name))
             .is_some_and(|class| class.spec["controller"] == CONTROLLER),
@@ -52,9 +58,22 @@ pub fn entrance(context: &PlanContext<'_>) -> Plan {
 
 pub fn ingress(context: &PlanContext<'_>, ingress: &Object) -> Plan {
     if !is_ours(context, ingress) {
-        return Plan::default();
+        return Plan { warnings: Vec::from_iter(missing_class(context, ingress)), ..Plan::default() };
+    }
+    let (restrictions, ignored) = of_traefik(ingress);
+    if !restrictions.is_empty() {
+        let why = format!(
+            "this Ingress is not served, because it may rely on {} for its protection and Kontiki is not Traefik; remove the annotation, or install Traefik",
+            restrictions.join(" and ")
+        );
+        let status = json!({"loadBalancer": {"ingress": []}});
+        return Plan { status, warnings: vec![("UnsupportedAnnotation", why)], ..Plan::default() };
     }
     let mut compiler = Compiler::new(context, ingress);
+    for name in ignored {
+        let why = format!("{name} has no effect; Kontiki serves this Ingress on the ports 80 and 443");
+        compiler.warn(("IgnoredAnnotation", why));
+    }
     let config = compiler.config();
     // An Ingress that has grown too large keeps its earlier rules, unless these may be for a host of another namespace.
     let keeps_config = config.is_err() && compiler.refused.is_empty();
@@ -83,6 +102,37 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &Object) -> Plan {
         warnings,
         ..Plan::default()
     }
+}
+
+/// The warning for an Ingress whose class does not exist.
+fn missing_class(context: &PlanContext<'_>, ingress: &Object) -> Option<Problem> {
+    let name =
+        class_of(ingress).filter(|name| context.get(Kind::IngressClass, &Key::new("", *name)).is_none())?;
+    let fix = match name {
+        TRAEFIK => "run `kontiki config set k3s-classes=true`",
+        _ => "install its controller",
+    };
+    let why = format!(
+        "the IngressClass {name:.253} does not exist, so this Ingress may not be served; use the class {CLASS}, or {fix}"
+    );
+    Some(("IngressClassNotFound", why))
+}
+
+/// The annotations of Traefik on an Ingress of that class: those that may restrict the access, and the others.
+fn of_traefik(ingress: &Object) -> (Vec<&str>, Vec<&str>) {
+    let (mut restrictions, mut others) = (Vec::new(), Vec::new());
+    for (name, value) in ingress.metadata.annotations.iter().filter(|_| class_of(ingress) == Some(TRAEFIK)) {
+        let is_restriction = match name.strip_prefix("traefik.ingress.kubernetes.io/") {
+            Some("router.middlewares" | "router.tls.options") => !value.trim().is_empty(),
+            Some("router.entrypoints") => {
+                value.split(',').any(|port| !matches!(port.trim(), "web" | "websecure"))
+            }
+            Some(_) => false,
+            None => continue,
+        };
+        if is_restriction { &mut restrictions } else { &mut others }.push(name.as_str());
+    }
+    (restrictions, others)
 }
 
 /// Compiles one Ingress.

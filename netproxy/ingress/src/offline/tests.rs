@@ -77,6 +77,32 @@ fn answers(cluster: &Offline, url: &str) -> String {
 }
 
 #[test]
+fn an_ingress_for_traefik_is_served_on_request_and_never_without_its_protection() {
+    let mut cluster = cluster("warn");
+    let check = |cluster: &mut Offline, annotation: &str, value: &str| {
+        let mut object = ingress("a/2001", "x.example/");
+        object["spec"]["ingressClassName"] = json!("traefik");
+        object["metadata"]["annotations"] =
+            json!({(format!("traefik.ingress.kubernetes.io/{annotation}")): value});
+        cluster.apply(&object);
+        cluster.settle();
+        format!("{} {}", answers(cluster, "x.example/"), reasons(cluster, "a/2001"))
+    };
+    assert_eq!(check(&mut cluster, "router.tls", "true"), "none IngressClassNotFound");
+    let mut class = ingress_class();
+    class["metadata"]["name"] = json!("traefik");
+    cluster.apply(&class);
+    for (annotation, value, expected) in [
+        ("router.entrypoints", "web, websecure", "a IgnoredAnnotation"),
+        ("router.middlewares", "a-login@kubernetescrd", "none UnsupportedAnnotation"),
+        ("router.tls.options", "a-clients@kubernetescrd", "none UnsupportedAnnotation"),
+        ("router.entrypoints", "internal", "none UnsupportedAnnotation"),
+    ] {
+        assert_eq!(check(&mut cluster, annotation, value), expected);
+    }
+}
+
+#[test]
 fn a_host_of_another_namespace_is_shared_with_warnings_or_refused() {
     for (first, second, url, shared, refused) in [
         ("x.example/", "x.example/login", "x.example/login", "b", "a"),
