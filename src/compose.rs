@@ -12,6 +12,7 @@ mod audit;
 mod certificates;
 mod client;
 pub mod clock;
+mod conventions;
 pub mod data_dir;
 mod flag_settings;
 mod for_tests;
@@ -20,6 +21,7 @@ mod invitation;
 mod joining;
 mod kubelet;
 mod leading;
+mod manifests;
 mod metrics;
 mod network;
 mod node;
@@ -63,6 +65,8 @@ pub use agent::{Agent, AgentConfig, JoinTarget, agent_renewal, ready_node};
 pub use audit::Audit;
 pub use flag_settings::FlagSettings;
 pub use for_tests::TestServer;
+pub use joining::CONFIG_MAP as CLUSTER_CONFIG_MAP;
+pub use manifests::{FileState, manifest_states};
 pub use node::{AGENT_PORT, DNS_PORT, Node, Profile};
 use peers::Peers;
 pub use peers::{FOUNDER, Join, ListedMember, Members, Membership, PeersConfig, Role, server_of};
@@ -243,6 +247,7 @@ impl Server {
         }
         prepared.advertising.spawn(&mut tasks, &api, config.extras.name.clone(), &stop);
         spawn_routes(&mut tasks, &api, (&config, peers.is_some()), &cluster, &stop);
+        spawn_content(&mut tasks, &api, &store, &config, &stop);
         if let (Some(token), Some(dir)) = (prepared.server_token, config.data_dir.clone()) {
             let client = client::local(&api, administrator(), "kontiki", None);
             let following =
@@ -372,6 +377,33 @@ fn spawn_routes(
         always_tunnels: false,
     };
     node::spawn_routes(tasks, client, options, stop);
+}
+
+/// Applies the manifests of a server that can have nodes, and labels its own node.
+fn spawn_content(
+    tasks: &mut tokio::task::JoinSet<()>,
+    api: &ApiServer,
+    store: &Store,
+    config: &ServerConfig,
+    stop: &CancellationToken,
+) {
+    let node = config.node.as_ref().map(|node| node.name.clone());
+    if let Some(name) = node.clone() {
+        let client = runtime::Client::new(client::local(api, administrator(), "kontiki", None));
+        let labelling = retrying("node-role", move || conventions::label_node(client.clone(), name.clone()));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(labelling).map(drop));
+    }
+    let is_wanted = config.features.is_some() && !config.extras.is_without_controllers;
+    let Some(dir) = config.data_dir.as_ref().filter(|_| is_wanted) else { return };
+    let user = UserInfo::authenticated(manifests::USER, &[groups::MASTERS]);
+    let client = runtime::Client::new(client::local(api, user, "kontiki-manifests", None));
+    let name = node.or(config.extras.name.clone()).unwrap_or_default();
+    let (name, folder) = (format!("{name} ({})", config.advertise.ip()), dir.join(manifests::FOLDER));
+    let store = store.clone();
+    let applying = retrying("manifests", move || {
+        manifests::Manifests::new(client.clone(), store.clone(), name.clone(), folder.clone()).run()
+    });
+    tasks.spawn(stop.clone().run_until_cancelled_owned(applying).map(drop));
 }
 
 /// The identity of this process as a client of its own API.

@@ -1,5 +1,6 @@
 //! Evaluates the facts that `kontiki status` has collected about a cluster, and returns findings with a fix for each.
 
+mod custom_dns;
 mod workers;
 
 use std::collections::BTreeSet;
@@ -11,7 +12,7 @@ use serde::Serialize;
 
 use crate::backup::request::Report;
 use crate::certificates;
-use crate::compose::{ListedMember, Membership};
+use crate::compose::{FileState, ListedMember, Membership, manifest_states};
 
 pub use workers::failing_pods;
 
@@ -49,6 +50,11 @@ pub struct Facts {
     pub store: Option<Value>,
     /// The report of `/kontiki/v1/unreadable`, if the server has one.
     pub unreadable: Option<Value>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub manifests: Vec<FileState>,
+    /// The parts of the ConfigMap coredns-custom that have no effect.
+    #[serde(skip)]
+    pub unused_dns: Vec<String>,
     /// What the API has answered in the place of the nodes and pods.
     #[serde(skip)]
     pub refusal: Option<String>,
@@ -161,6 +167,11 @@ impl Facts {
             match workers::workers(client).await {
                 Ok(workers) => {
                     let workers = self.workers.insert(workers);
+                    match manifest_states(client).await {
+                        Ok(states) => self.manifests = states,
+                        Err(error) => tracing::warn!(%error, "cannot read the state of the manifests"),
+                    }
+                    self.unused_dns = custom_dns::unused(client).await;
                     workers.failing_pods = failing.await;
                 }
                 Err(error) => self.refusal = Some(runtime::failure::message(&error)),
@@ -199,9 +210,22 @@ impl Facts {
         found.extend(self.backup_finding(now));
         found.extend(self.limit_findings());
         found.extend(self.unreadable.iter().flat_map(unreadable_findings));
+        found.extend(self.content_findings());
         found.extend(self.workers.iter().flat_map(Workers::findings));
         found.sort_by_key(|finding| std::cmp::Reverse(finding.health));
         found
+    }
+
+    /// Like pods, manifests belong to the users of the cluster, and do not change its health.
+    fn content_findings(&self) -> impl Iterator<Item = Finding> {
+        let manifests = self.manifests.iter().flat_map(|FileState { file, findings, .. }| {
+            findings
+                .iter()
+                .map(move |(what, fix)| finding(Health::Healthy, format!("manifest {file}: {what}"), *fix))
+        });
+        manifests.chain(self.unused_dns.iter().map(|what| {
+            finding(Health::Healthy, format!("coredns-custom: {what}"), "see docs/operate/dns.md")
+        }))
     }
 
     /// Whether the cluster can commit a write, as far as the asked server knows.

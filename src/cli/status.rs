@@ -132,6 +132,11 @@ fn summary(status: &Value) -> Vec<String> {
         let failing = if failing == 0 { String::new() } else { format!(", {failing} failing") };
         lines.push(format!("Pods          {pending} pending{failing}"));
     }
+    let manifests = items(&status["manifests"]);
+    if !manifests.is_empty() {
+        let applied = manifests.iter().filter(|file| file["state"] == "applied").count();
+        lines.push(format!("Manifests     {applied} of {} applied", manifests.len()));
+    }
     let verified = if backups["last"]["verified"].is_null() { "not verified" } else { "verified" };
     let last = seconds(&backups["last"]["time"]).map(|time| format!("{time}, {verified}"));
     let archive = backups["archivesTo"].as_str().map(|dir| format!("; changes are archived to {dir}"));

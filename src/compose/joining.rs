@@ -26,7 +26,7 @@ use crate::private_file::write_private;
 use serving::Owners;
 
 /// The ConfigMap in kube-system from which joining nodes read the settings and the authority of the cluster.
-pub(super) const CONFIG_MAP: &str = "kontiki-cluster";
+pub const CONFIG_MAP: &str = "kontiki-cluster";
 /// The key of the authority's certificate in the ConfigMap.
 pub(super) const AUTHORITY: &str = "ca.crt";
 /// The group of the users with a token for nodes.

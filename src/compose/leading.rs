@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::certificates::{Signer, TokenSigner};
 use super::succession::Issuer;
-use super::{client, joining, network, runtime_classes};
+use super::{client, conventions, joining, network, runtime_classes};
 use crate::config::cluster::ClusterSettings;
 use crate::config::features::{Feature, Features};
 
@@ -152,10 +152,15 @@ async fn lead(api: ApiServer, term: u64, parts: ControllerInputs, until: Cancell
     let controllers = has(Feature::Controllers).then(|| controllers::run(manager, options, until.clone()));
     let scheduling = has(Feature::Scheduler)
         .then(|| controllers::scheduler::run(scheduler, parts.scheduler, term, parts.metrics, until.clone()));
-    let classes = parts.features.as_ref().map(|_| {
+    let classes = parts.features.as_ref().map(|features| {
         let client = runtime::Client::new(client::local(&api, approver.clone(), "kontiki", Some(term)));
-        until
-            .run_until_cancelled(retrying("runtime-classes", move || runtime_classes::create(client.clone())))
+        let (dns, has_ingress) = (parts.cluster.cluster_dns, features.has(Feature::Ingress));
+        until.run_until_cancelled(async move {
+            tokio::join!(
+                retrying("runtime-classes", || runtime_classes::create(client.clone())),
+                retrying("conventions", || conventions::lead(client.clone(), dns, has_ingress))
+            )
+        })
     });
     let networking = parts
         .features

@@ -84,9 +84,10 @@ impl Node {
         Ok(())
     }
 
-    /// Puts each node into a zone of its own.
+    /// Puts each node into a zone of its own. Topology hints do not count the zone of a node with the role of a server.
     pub fn add_zones(&self, binaries: &Path) -> Result<()> {
-        let label = |host: &String| format!("label node {host} topology.kubernetes.io/zone={host}");
+        let role = "node-role.kubernetes.io/control-plane";
+        let label = |host: &String| format!("label node {host} topology.kubernetes.io/zone={host} {role}-");
         self.hosts().iter().try_for_each(|host| self.kubectl(binaries, &label(host)))
     }
 

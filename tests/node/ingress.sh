@@ -19,6 +19,17 @@ shows 'web' shop shop.example
 shows 'api' shop shop.example/api/
 shows '*X_FORWARDED_FOR=172.30.0.254*' shop shop.example/cgi-bin/env
 shows 'no rule matches*' shop other.example
+shows '*IngressClassNotFound*the IngressClass other does not exist*' kubectl describe ingress other
+shows 'control-plane' sh -c "kubectl get nodes --no-headers | awk '\$3 != \"<none>\" {print \$3}'"
+kubectl -n kube-system create configmap coredns-custom \
+    --from-literal a.override=$'rewrite name dns.example kube-dns.kube-system.svc.cluster.local\nwhoami' >/dev/null
+# The policy that charts use to allow DNS.
+apply networking.k8s.io/v1 NetworkPolicy dns 'spec: {podSelector: {matchLabels: {run: api}}, policyTypes: [Egress], egress: [{
+    to: [{namespaceSelector: {}, podSelector: {matchLabels: {k8s-app: kube-dns}}}], ports: [{port: 53, protocol: UDP}]}]}'
+shows '*egress-10.244*' on agent-0 nft list table ip kontiki-policy
+shows '*Name:?dns.example?Address: 10.96.0.10*' kubectl exec api -- nslookup -type=a dns.example
+shows '*coredns-custom: a.override: ?whoami? has no effect*' "$KONTIKI" status --kubeconfig "$KUBECONFIG"
+remove networkpolicy dns
 shows '*cannot use the Secret default/shop*' kubectl describe ingress shop
 for unit in first renewed; do
     certify $unit

@@ -6,4 +6,5 @@ mod agent;
 mod damage;
 mod host;
 mod lost;
+mod manifests;
 mod site;

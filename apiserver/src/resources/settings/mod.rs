@@ -23,7 +23,7 @@ use schema::Tree;
 pub const NAME: &str = "kontiki-settings";
 
 /// Each setting with its default.
-pub const DEFAULTS: [(&str, &str); 17] = [
+pub const DEFAULTS: [(&str, &str); 18] = [
     ("api-audiences", ""),
     ("bind-node-names", "false"),
     directories::SETTING,
@@ -33,6 +33,7 @@ pub const DEFAULTS: [(&str, &str); 17] = [
     ("history-age", "7d"),
     ("history-size", "1Gi"),
     ("ingress-shared-hosts", "warn"),
+    ("k3s-classes", "false"),
     ("memory-limit", "8Gi"),
     ("pod-security", ""),
     ("required-quotas", ""),
@@ -153,6 +154,10 @@ impl Settings {
             // The ingress controller reads it.
             "ingress-shared-hosts" if matches!(value, "warn" | "refuse") => {}
             "ingress-shared-hosts" => return Err("must be warn or refuse".to_owned()),
+            // The leader reads it.
+            "k3s-classes" => {
+                value.parse::<bool>().map_err(|_| "must be true or false")?;
+            }
             "memory-limit" => {
                 let bytes = bytes()
                     .filter(|bytes| *bytes >= MEMORY_BYTES_MIN)

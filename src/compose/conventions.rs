@@ -1,0 +1,161 @@
+//! Creates what manifests and charts expect from other distributions: the Service `kube-dns`, the role of a server's node,
+//! and on request the class names of k3s. It never changes or deletes what exists.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use json_tree::{Value, json};
+use k8s::k8s_openapi::api::core::v1::Node;
+use netproxy::views::{self, Caches, Object, SERVICES};
+use runtime::failure::{is_already_exists, is_not_found};
+use runtime::{Cache, Client, Event, PatchKind, Resource, Source, Watch};
+
+const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+/// The setting of the cluster that adds the classes of k3s.
+const K3S_CLASSES: &str = "k3s-classes";
+const STORAGE_CLASSES: Resource = Resource::cluster("storage.k8s.io", "v1", "storageclasses", "StorageClass");
+const INGRESS_CLASSES: Resource =
+    Resource::cluster("networking.k8s.io", "v1", "ingressclasses", "IngressClass");
+const RETRY_MIN: Duration = Duration::from_secs(1);
+/// A policy of the cluster may refuse a write for good.
+const RETRY_MAX: Duration = Duration::from_secs(300);
+
+/// Runs on the leader, for as long as it is polled.
+pub(super) async fn lead(client: Client, dns: IpAddr, has_ingress: bool) {
+    let mut classes = vec![(STORAGE_CLASSES, renamed(controllers::local_storage_class(), "local-path"))];
+    classes.extend(has_ingress.then(|| (INGRESS_CLASSES, renamed(ingress::ingress_class(), "traefik"))));
+    tokio::join!(create_dns_service(&client, dns), follow_setting(&client, &classes));
+}
+
+/// Labels the node of this server once after the start, and again if it is registered anew. An administrator may therefore
+/// change the value, which is empty with kubeadm and `true` with k3s.
+pub(super) async fn label_node(client: Client, name: String) {
+    let resource = Resource::of::<Node>();
+    let source = Source::all(&resource).fields(&format!("metadata.name={name}"));
+    let (mut nodes, mut labelled) = (Watch::<Node>::new(client.clone(), source), None);
+    loop {
+        let node = match nodes.next().await {
+            Event::Listed(mut nodes) => nodes.pop(),
+            Event::Applied(node) => Some(node),
+            Event::Deleted(_) => None,
+        };
+        let Some(metadata) = node.map(|node| node.metadata).filter(|node| node.uid != labelled) else {
+            continue;
+        };
+        if !metadata.labels.unwrap_or_default().contains_key(CONTROL_PLANE) {
+            let patch = json!({"metadata": {"labels": {CONTROL_PLANE: "true"}}});
+            let mut pause = RETRY_MIN;
+            while let Err(error) = client.patch(&resource, ("", &name, ""), PatchKind::Merge, &patch).await
+                && !is_not_found(&error)
+            {
+                tracing::warn!(%error, "failed to label the node of this server, retrying");
+                wait(&mut pause).await;
+            }
+        }
+        labelled = metadata.uid;
+    }
+}
+
+/// The Service gives the address of the cluster DNS a name, and reserves it. It has no endpoints, because each node answers
+/// at this address. Without the label for another proxy, kube-proxy or Cilium would refuse the queries.
+async fn create_dns_service(client: &Client, address: IpAddr) {
+    let labels = json!({
+        "k8s-app": "kube-dns", "app.kubernetes.io/managed-by": "kontiki",
+        "service.kubernetes.io/service-proxy-name": "kontiki-dns",
+    });
+    let ports = json!([
+        {"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53, "protocol": "TCP"},
+    ]);
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {"namespace": "kube-system", "name": "kube-dns", "labels": labels},
+        "spec": {"clusterIP": address.to_string(), "ports": ports},
+    });
+    create(client, &SERVICES, &service).await;
+}
+
+fn renamed(mut class: Value, name: &str) -> Value {
+    class["metadata"] = json!({"name": name, "labels": {"app.kubernetes.io/managed-by": "kontiki"}});
+    class
+}
+
+/// Keeps the classes while the setting is on.
+async fn follow_setting(client: &Client, classes: &[(Resource, Value)]) {
+    let mut caches = Caches::new(client.clone());
+    let settings = caches.follow::<Object>(views::settings(apiserver::SETTINGS_NAME), |_| true);
+    loop {
+        until_setting(&mut caches, &settings, true).await;
+        let mut keeping = Vec::new();
+        for (resource, class) in classes {
+            keeping.push(keep_class(client, resource, class));
+        }
+        tokio::select! {
+            () = until_setting(&mut caches, &settings, false) => {}
+            _ = futures::future::join_all(keeping) => {}
+        }
+    }
+}
+
+/// The caches cannot be shared between threads, so they are borrowed exclusively.
+async fn until_setting(caches: &mut Caches, settings: &Cache<Object>, wanted: bool) {
+    loop {
+        let found = settings.all().pop().unwrap_or_default();
+        if found.data.get(K3S_CLASSES).is_some_and(|value| value.trim() == "true") == wanted {
+            return;
+        }
+        caches.changed().await;
+    }
+}
+
+/// Creates a class whenever it is missing, so that it takes the place of an imported one that the user deletes.
+async fn keep_class(client: &Client, resource: &Resource, class: &Value) {
+    let name = views::text(&class["metadata"]["name"]);
+    let mut caches = Caches::new(client.clone());
+    let source = Source::metadata(resource).fields(&format!("metadata.name={name}"));
+    caches.follow::<Object>(source, |change| change.new.is_none());
+    caches.listed().await;
+    loop {
+        let implementation =
+            |class: &Value| [class["provisioner"].clone(), class["spec"]["controller"].clone()];
+        if create(client, resource, class)
+            .await
+            .is_some_and(|found| implementation(&found) != implementation(class))
+        {
+            tracing::warn!(
+                kind = &*resource.kind,
+                name,
+                fix = "delete it, and Kontiki creates its own",
+                "the setting k3s-classes is on, but a class of this name belongs to another program"
+            );
+        }
+        caches.changed().await;
+        // Another program may delete the class again and again.
+        tokio::time::sleep(RETRY_MIN).await;
+    }
+}
+
+/// Creates an object. If it exists already, it is returned.
+async fn create(client: &Client, resource: &Resource, object: &Value) -> Option<Value> {
+    let [namespace, name] = ["namespace", "name"].map(|field| views::text(&object["metadata"][field]));
+    let mut pause = RETRY_MIN;
+    loop {
+        let created = match client.get(resource, namespace, name).await {
+            Ok(found) => return Some(found),
+            Err(error) if is_not_found(&error) => client.create(resource, (namespace, "", ""), object).await,
+            Err(error) => Err(error),
+        };
+        match created {
+            Ok(_) => return None,
+            Err(error) if is_already_exists(&error) => {}
+            Err(error) => {
+                tracing::warn!(kind = &*resource.kind, name, %error, "failed to create an object, retrying");
+            }
+        }
+        wait(&mut pause).await;
+    }
+}
+
+async fn wait(pause: &mut Duration) {
+    tokio::time::sleep(*pause).await;
+    *pause = (*pause * 2).min(RETRY_MAX);
+}

@@ -1,0 +1,145 @@
+//! Applies and deletes the objects of manifests. Its errors are texts, because they are only shown.
+
+use std::collections::BTreeMap;
+
+use json_tree::{Value, json};
+use netproxy::views::{items, text};
+use runtime::client::Preconditions;
+use runtime::failure::{is_not_found, message};
+use runtime::{Client, DeleteOptions, Metadata, Resource};
+
+use super::plan::{self, CREATED, ObjectId};
+
+/// All files have one field manager, so that an object can move to another file.
+const MANAGER: &str = "kontiki-manifests";
+
+/// Serves one attempt, and asks once for the resources of each API version.
+pub(super) struct Writer {
+    client: Client,
+    discovered: BTreeMap<String, Value>,
+}
+
+impl Writer {
+    pub(super) fn new(client: &Client) -> Self {
+        Self { client: client.clone(), discovered: BTreeMap::new() }
+    }
+
+    pub(super) async fn resource(&mut self, object: &Value) -> Result<Resource, String> {
+        let api_version = text(&object["apiVersion"]);
+        let found = self.find(api_version, text(&object["kind"])).await?;
+        found.ok_or_else(|| {
+            format!("the cluster has no such kind in {api_version}; is its definition missing?")
+        })
+    }
+
+    /// Only an object that did not exist gets the mark that allows its deletion.
+    pub(super) async fn apply(
+        &self,
+        resource: &Resource,
+        id: &ObjectId,
+        object: &Value,
+    ) -> Result<(), String> {
+        let (present, mut object) = (self.present(resource, id).await?, object.clone());
+        if present.as_ref().is_some_and(Metadata::deleting) {
+            return Err("it is being deleted".to_owned());
+        }
+        if present.is_none_or(|present| present.annotations.contains_key(CREATED)) {
+            object["metadata"]["annotations"][CREATED] = json!("true");
+        }
+        let applied = self.client.apply(resource, (&id.namespace, &id.name), MANAGER, &object).await;
+        applied.map(drop).map_err(|error| message(&error))
+    }
+
+    /// Deletes an object that its file no longer has, or returns `true` if it must stay. `is_listed` is told whether the kind has
+    /// namespaces, and says whether a file has the object.
+    pub(super) async fn prune(
+        &mut self,
+        id: &ObjectId,
+        is_listed: impl FnOnce(bool) -> bool,
+    ) -> Result<bool, String> {
+        let Some(resource) = self.find_any(id).await?.filter(|resource| !is_listed(resource.namespaced))
+        else {
+            return Ok(false);
+        };
+        let Some(present) = self.present(&resource, id).await? else { return Ok(false) };
+        if !plan::may_delete(id, &present) {
+            let why = plan::reason_to_keep(id);
+            tracing::warn!(object = %id, why, "keeping an object that its manifest no longer has");
+            return Ok(true);
+        }
+        let preconditions =
+            Preconditions { uid: Some(present.uid), resource_version: Some(present.resource_version) };
+        let options = DeleteOptions {
+            preconditions: Some(preconditions),
+            propagation_policy: Some("Background"),
+            ..DeleteOptions::default()
+        };
+        match self.client.delete(&resource, &id.namespace, &id.name, &options).await {
+            Ok(()) => tracing::info!(object = %id, "deleted an object that its manifest no longer has"),
+            Err(error) if is_not_found(&error) => {}
+            Err(error) => return Err(message(&error)),
+        }
+        Ok(false)
+    }
+
+    pub(super) async fn is_gone(&mut self, id: &ObjectId) -> bool {
+        match self.find_any(id).await {
+            Ok(Some(resource)) => matches!(self.present(&resource, id).await, Ok(None)),
+            Ok(None) => true,
+            Err(_) => false,
+        }
+    }
+
+    async fn present(&self, resource: &Resource, id: &ObjectId) -> Result<Option<Metadata>, String> {
+        match self.client.get_metadata(resource, &id.namespace, &id.name).await {
+            Ok(found) => Ok(Some(found.metadata)),
+            Err(error) if is_not_found(&error) => Ok(None),
+            Err(error) => Err(message(&error)),
+        }
+    }
+
+    /// The resource in any version: the one that the file had may no longer be served.
+    async fn find_any(&mut self, id: &ObjectId) -> Result<Option<Resource>, String> {
+        if id.group.is_empty() {
+            return self.find("v1", &id.kind).await;
+        }
+        let group = self.discover(format!("/apis/{}", id.group)).await?.clone();
+        for version in items(&group["versions"]) {
+            if let Some(resource) = self.find(text(&version["groupVersion"]), &id.kind).await? {
+                return Ok(Some(resource));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn find(&mut self, api_version: &str, kind: &str) -> Result<Option<Resource>, String> {
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+        let root = if group.is_empty() { "api" } else { "apis" };
+        let listed = self.discover(format!("/{root}/{api_version}")).await?;
+        let mut resources = items(&listed["resources"]).iter();
+        let found = resources.find(|found| found["kind"] == kind && !text(&found["name"]).contains('/'));
+        Ok(found.map(|found| Resource {
+            group: group.to_owned().into(),
+            version: version.to_owned().into(),
+            plural: text(&found["name"]).to_owned().into(),
+            kind: kind.to_owned().into(),
+            namespaced: found["namespaced"] == true,
+        }))
+    }
+
+    /// A page of the discovery, which is null if it does not exist.
+    async fn discover(&mut self, path: String) -> Result<&Value, String> {
+        // The path comes from a file or from a record, and the client expects a valid one.
+        if !path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/.-".contains(&byte)) {
+            return Err("its apiVersion is invalid".to_owned());
+        }
+        if !self.discovered.contains_key(&path) {
+            let page = match self.client.get_path(&path).await {
+                Err(error) if is_not_found(&error) => Value::Null,
+                page => page.map_err(|error| message(&error))?,
+            };
+            self.discovered.insert(path.clone(), page);
+        }
+        Ok(&self.discovered[&path])
+    }
+}
