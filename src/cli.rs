@@ -22,12 +22,15 @@ mod config;
 mod connection;
 mod controller_flags;
 mod dev;
+mod export;
 mod extras;
 mod get;
 mod history;
 mod images;
+mod import;
 mod install;
 mod keys;
+mod kubeconfig;
 mod local;
 mod log;
 mod member;
@@ -103,6 +106,18 @@ enum Verb {
     Backup(backup::Backup),
     /// Take an object, a namespace or a lost cluster back to a time or a revision.
     Restore(restore::Restore),
+    /// Create the data of a first server from a cluster of kubeadm, k3s, RKE2 or k0s.
+    Import(Box<import::Import>),
+    /// Write the cluster for upstream's control plane, or namespaces as manifests.
+    Export {
+        #[command(subcommand)]
+        verb: export::Export,
+    },
+    /// Create kubeconfigs for other users.
+    Kubeconfig {
+        #[command(subcommand)]
+        verb: kubeconfig::Kubeconfig,
+    },
     /// Replace the key that encrypts Secrets, and encrypt further resources.
     Secrets(secrets::Secrets),
     /// List the changes of an object: when, by whom, and in which fields.
@@ -159,8 +174,8 @@ impl Cli {
         let further = match matches.subcommand() {
             Some((name @ ("server" | "agent"), command)) => configured(name, command)?,
             Some((
-                "backup" | "cert" | "check" | "member" | "recover" | "restore" | "secrets" | "status"
-                | "token" | "upgrade",
+                "backup" | "cert" | "check" | "export" | "import" | "member" | "recover" | "restore"
+                | "secrets" | "status" | "token" | "upgrade",
                 command,
             )) => data_dir(command)?,
             _ => Vec::new(),
@@ -196,6 +211,9 @@ impl Cli {
             Verb::Status(status) => status.run(),
             Verb::Backup(backup) => backup.run(),
             Verb::Restore(restore) => restore.run(),
+            Verb::Import(import) => import.run(&progress),
+            Verb::Export { verb } => verb.run(),
+            Verb::Kubeconfig { verb } => verb.run(),
             Verb::Secrets(secrets) => secrets.run(),
             Verb::History(history) => history.run(),
             Verb::Diff(diff) => diff.run(),

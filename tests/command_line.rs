@@ -1,6 +1,10 @@
 //! The command line as a new user meets it: the settings of a local cluster, sudo, published ports, logs, and what an
 //! error advises.
 
+#[path = "command_line/datastores.rs"]
+mod datastores;
+#[path = "command_line/moving.rs"]
+mod moving;
 #[path = "command_line/operator.rs"]
 mod operator;
 #[path = "command_line/reference.rs"]

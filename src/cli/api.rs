@@ -292,7 +292,7 @@ impl Resource {
         format!("{root}/{}{within}/{}", self.version, self.plural)
     }
 
-    fn is_called(&self, word: &str) -> bool {
+    pub(super) fn is_called(&self, word: &str) -> bool {
         let (name, group) = word.split_once('.').map_or((word, None), |(name, group)| (name, Some(group)));
         (self.plural == name || self.names.iter().any(|own| own == name))
             && group.is_none_or(|group| group == self.group)

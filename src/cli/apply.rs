@@ -1,15 +1,18 @@
 //! `kontiki apply --atomic` and `kontiki undelete`: several objects in one transaction.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use api_objects::tree::{remove, str_at};
 use clap::Args;
 use json_tree::{Value, json};
 use netproxy::views::items;
 
-use super::api::{ApiFlags, ObjectArgs};
+use super::api::{Api, ApiFlags, JSON, ObjectArgs, Resource};
 use super::member::Output;
-use super::table::cell;
+use super::table::{cell, safe};
 use crate::backup::moment::Moment;
+use crate::export::manifests;
 use crate::failure::{Code, Failure, with_causes};
 
 pub(super) const TRANSACTIONS: &str = "/kontiki/v1/transactions";
@@ -24,8 +27,11 @@ pub(super) struct Apply {
     #[arg(long, required = true)]
     atomic: bool,
     /// File or folder with YAML or JSON, or - for standard input. May be given more than once.
-    #[arg(short, long, required = true, value_name = "PATH")]
+    #[arg(short, long, required_unless_present = "kustomize", value_name = "PATH")]
     filename: Vec<PathBuf>,
+    /// Folder with a kustomization.yaml, which kubectl or kustomize builds.
+    #[arg(short, long, value_name = "DIR")]
+    kustomize: Option<PathBuf>,
     /// Also read the folders in a folder.
     #[arg(short = 'R', long)]
     recursive: bool,
@@ -77,16 +83,18 @@ impl Apply {
         for path in &self.filename {
             read(path, if self.recursive { DEPTH_MAX } else { 1 }, &mut objects)?;
         }
+        if let Some(dir) = &self.kustomize {
+            parse(dir, &kustomized(dir)?, &mut objects)?;
+        }
         if objects.is_empty() {
             return Err(Failure::new(Code::Usage, "found no objects")
                 .fix("name files, or folders with .yaml, .yml or .json files"));
         }
-        objects.sort_by_key(|object| {
-            FIRST.iter().position(|kind| object["kind"] == *kind).unwrap_or(FIRST.len())
-        });
-        let body =
-            json!({"items": objects.into_iter().map(|object| json!({"apply": object})).collect::<Value>()});
+        sort(&mut objects);
         self.commit.api.run(async |api| {
+            let objects = without_origin(api, objects).await?;
+            let body =
+                json!({"items": objects.into_iter().map(|object| json!({"apply": object})).collect::<Value>()});
             let query = [
                 ("namespace", self.namespace.as_deref().unwrap_or(api.namespace())),
                 ("fieldManager", &self.field_manager),
@@ -97,6 +105,81 @@ impl Apply {
             self.commit.print(&api.post(TRANSACTIONS, &query, &body).await?)
         })
     }
+}
+
+/// Puts the objects first that admission needs for the others.
+pub(super) fn sort(objects: &mut [Value]) {
+    objects
+        .sort_by_key(|object| FIRST.iter().position(|kind| object["kind"] == *kind).unwrap_or(FIRST.len()));
+}
+
+/// Prepares the output of `kubectl get`. If this cluster has the object that was read, its uid and resourceVersion stay as
+/// preconditions. Otherwise it is a copy, and loses what binds it to its origin.
+async fn without_origin(api: &Api, objects: Vec<Value>) -> Result<Vec<Value>, Failure> {
+    let was_read = |object: &Value| {
+        ["uid", "creationTimestamp"].iter().all(|name| object["metadata"][*name].is_string())
+    };
+    let resources = if objects.iter().any(was_read) { api.resources().await? } else { Vec::new() };
+    let (mut prepared, mut copies) = (Vec::new(), 0);
+    for mut object in objects {
+        if was_read(&object) && is_stored(api, &resources, &object).await? {
+            remove(&mut object, "metadata.managedFields");
+        } else if was_read(&object) {
+            if let Some(reason) = manifests::omission(&object) {
+                eprintln!(
+                    "warning: left out {}/{}: {reason}",
+                    cell(&object["kind"]),
+                    cell(&object["metadata"]["name"])
+                );
+                continue;
+            }
+            manifests::clean(&mut object);
+            copies += 1;
+        }
+        prepared.push(object);
+    }
+    if copies > 0 {
+        eprintln!(
+            "warning: this cluster has no objects with the uids of {copies} objects; applying them as copies"
+        );
+    }
+    Ok(prepared)
+}
+
+/// Whether the cluster has the object with this uid.
+async fn is_stored(api: &Api, resources: &[Resource], object: &Value) -> Result<bool, Failure> {
+    let group = str_at(object, "apiVersion").split_once('/').map_or("", |(group, _)| group);
+    let word = format!("{}.{group}", str_at(object, "kind").to_lowercase());
+    let Some(resource) = resources.iter().find(|resource| resource.is_called(&word)) else {
+        return Ok(false);
+    };
+    let (path, name) = (resource.path(str_at(object, "metadata.namespace")), str_at(object, "metadata.name"));
+    match api.quietly(&format!("{path}/{name}"), &[], JSON).await {
+        Err(failure) if failure.code() == Code::NotFound as u8 => Ok(false),
+        found => Ok(found?["metadata"]["uid"] == object["metadata"]["uid"]),
+    }
+}
+
+/// The output of the first program that is installed.
+fn kustomized(dir: &Path) -> Result<String, Failure> {
+    let failure = || Failure::new(Code::Usage, format!("cannot build {}", dir.display()));
+    for (program, verb) in [("kubectl", "kustomize"), ("kustomize", "build")] {
+        let output = match Command::new(program).args([verb, "--"]).arg(dir).output() {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            output => output.map_err(|error| failure().why(format!("cannot run {program}: {error}")))?,
+        };
+        let complaint = String::from_utf8_lossy(&output.stderr);
+        if !output.status.success() {
+            return Err(failure()
+                .why(complaint.trim())
+                .fix(format!("correct it until `{program} {verb}` accepts it")));
+        }
+        complaint.lines().for_each(|line| eprintln!("{}", safe(line)));
+        return String::from_utf8(output.stdout).map_err(|error| failure().why(error));
+    }
+    Err(failure()
+        .why("neither kubectl nor kustomize is in PATH")
+        .fix("install one of them, or pass its output with -f"))
 }
 
 /// Adds the objects of a file, or of the manifests in a folder.
@@ -111,9 +194,12 @@ fn read(path: &Path, depth: usize, objects: &mut Vec<Value>) -> Result<(), Failu
         return paths.iter().try_for_each(|path| read(path, depth - 1, objects));
     }
     let text = access::text_file::read(if path == "-" { Path::new("/dev/stdin") } else { path });
-    for object in
-        apiserver::documents(&text.map_err(|error| invalid(with_causes(&error)))?).map_err(invalid)?
-    {
+    parse(path, &text.map_err(|error| invalid(with_causes(&error)))?, objects)
+}
+
+fn parse(path: &Path, text: &str, objects: &mut Vec<Value>) -> Result<(), Failure> {
+    let invalid = |why: String| Failure::new(Code::Usage, format!("cannot use {}", path.display())).why(why);
+    for object in apiserver::documents(text).map_err(invalid)? {
         if ![&object["apiVersion"], &object["kind"], &object["metadata"]["name"]]
             .iter()
             .all(|field| field.is_string())

@@ -1,0 +1,147 @@
+//! `kontiki export`: the whole cluster for upstream's control plane, or namespaces as manifests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
+use std::path::PathBuf;
+
+use api_objects::tree::{at, list_at, str_at};
+use clap::Subcommand;
+use json_tree::{Value, json};
+
+use super::api::{Api, ApiFlags, Resource};
+use super::member::Output;
+use super::table::safe;
+use crate::etcd::encryption::Encryption;
+use crate::export::{self, Report, manifests};
+use crate::failure::{Code, Failure, Step};
+use crate::local::quoted;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Export {
+    /// Write the data of a stopped server as a snapshot of etcd, with the authorities and keys.
+    Etcd {
+        /// Folder to create. It grants full control of the cluster.
+        dir: PathBuf,
+        /// Data directory of the stopped server.
+        #[arg(long, default_value = "/var/lib/kontiki")]
+        data_dir: PathBuf,
+        /// The EncryptionConfiguration that kube-apiserver will have. Without it, Secrets are not encrypted.
+        #[arg(long, value_name = "FILE")]
+        encryption_config: Option<PathBuf>,
+        /// Output format.
+        #[arg(short, long, value_enum, default_value_t = Output::Table)]
+        output: Output,
+    },
+    /// Print the objects of namespaces, with their Secrets, as YAML that another cluster accepts.
+    Manifests {
+        /// Namespace to export. May be given more than once.
+        #[arg(short, long, required = true, value_delimiter = ',', value_parser = namespace)]
+        namespace: Vec<String>,
+        #[command(flatten)]
+        api: ApiFlags,
+    },
+}
+
+pub(super) fn namespace(text: &str) -> Result<String, String> {
+    apiserver::label_names::subdomain_problems(text).into_iter().next().map_or(Ok(text.to_owned()), Err)
+}
+
+impl Export {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        match self {
+            Self::Etcd { dir, data_dir, encryption_config, output } => {
+                let encryption =
+                    encryption_config.as_deref().map(Encryption::read).transpose()?.unwrap_or_default();
+                let dir: PathBuf = dir.components().collect();
+                let report = export::to_etcd(&data_dir.join("server"), &dir, &encryption)?;
+                output.print(&json!(report), &described(&report, &quoted(&dir.display().to_string())))
+            }
+            Self::Manifests { namespace, api } => api.run(async |api| {
+                let text = documents(api, BTreeSet::from_iter(namespace)).await?;
+                // The encoder has escaped what could control a terminal, and the text must not change.
+                std::io::stdout().write_all(text.as_bytes()).step("cannot write to stdout")
+            }),
+        }
+    }
+}
+
+fn described(report: &Report, dir: &str) -> String {
+    let Report { objects, revision, api_server_flags, controller_manager_flags, warnings } = report;
+    let warnings: String = warnings.iter().map(|warning| format!("! {warning}\n")).collect();
+    format!(
+        "wrote {objects} objects of revision {revision} to {dir}\n{warnings}next:\n  \
+         etcdutl snapshot restore {dir}/{} --data-dir /var/lib/etcd\n  \
+         give kube-apiserver the keys in {dir}/pki, and: {}\n  \
+         give kube-controller-manager: {}",
+        export::SNAPSHOT,
+        api_server_flags.join(" "),
+        controller_manager_flags.join(" "),
+    )
+}
+
+/// Reports on stderr what is left out.
+async fn documents(api: &Api, namespaces: BTreeSet<String>) -> Result<String, Failure> {
+    let mut resources = api.resources().await?;
+    resources.retain(|resource| {
+        resource.namespaced && resource.plural != "events" && resource.group != "metrics.k8s.io"
+    });
+    let (mut objects, mut custom) = (Vec::new(), BTreeSet::<String>::new());
+    for namespace in &namespaces {
+        let found = api.quietly(&format!("/api/v1/namespaces/{namespace}"), &[], super::api::JSON).await;
+        let is_missing = |failure: &Failure| failure.code() == Code::NotFound as u8;
+        objects.push(found.map_err(|failure| match is_missing(&failure) {
+            true => failure.fix("list them with: kubectl get namespaces"),
+            false => failure,
+        })?);
+        for resource in &resources {
+            let listed = list(api, resource, namespace).await?;
+            let is_custom =
+                !listed.is_empty() && !apiserver::has_resource(&resource.group, &resource.version, None);
+            custom.extend(is_custom.then(|| resource.qualified()));
+            objects.extend(listed);
+        }
+    }
+    let selecting =
+        objects.iter().filter(|object| object["kind"] == "Service" && at(object, "spec.selector").is_some());
+    let selecting: BTreeSet<(String, String)> = selecting.map(name).collect();
+    // Older controllers do not label the Endpoints that they write.
+    objects.retain(|object| object["kind"] != "Endpoints" || !selecting.contains(&name(object)));
+    let mut omitted: BTreeMap<&str, usize> = BTreeMap::new();
+    objects.retain(|object| {
+        manifests::omission(object).inspect(|reason| *omitted.entry(*reason).or_default() += 1).is_none()
+    });
+    omitted.iter().for_each(|(reason, count)| eprintln!("left out {count} objects: {reason}"));
+    custom
+        .iter()
+        .for_each(|name| eprintln!("warning: the other cluster needs the definition of {}", safe(name)));
+    if objects.iter().any(|object| object["kind"] == "PersistentVolumeClaim") {
+        eprintln!("warning: claims get new, empty volumes on the other cluster");
+    }
+    super::apply::sort(&mut objects);
+    objects.iter_mut().for_each(manifests::clean);
+    Ok(objects.iter().map(|object| format!("---\n{}", apiserver::transfer::yaml(object))).collect())
+}
+
+fn name(object: &Value) -> (String, String) {
+    (str_at(object, "metadata.namespace").to_owned(), str_at(object, "metadata.name").to_owned())
+}
+
+/// The objects of a resource, each with its API version and kind.
+async fn list(api: &Api, resource: &Resource, namespace: &str) -> Result<Vec<Value>, Failure> {
+    let (mut objects, mut token) = (Vec::new(), String::new());
+    loop {
+        let query = [("limit", "250"), ("continue", token.as_str())];
+        let page = api.quietly(&resource.path(namespace), &query, super::api::JSON).await?;
+        for mut object in list_at(&page, "items").iter().filter(|item| item.is_object()).cloned() {
+            if object["kind"].is_null() {
+                object["apiVersion"] = page["apiVersion"].clone();
+                object["kind"] = str_at(&page, "kind").strip_suffix("List").unwrap_or_default().into();
+            }
+            objects.push(object);
+        }
+        token = str_at(&page, "metadata.continue").to_owned();
+        if token.is_empty() {
+            return Ok(objects);
+        }
+    }
+}

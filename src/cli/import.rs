@@ -1,0 +1,175 @@
+//! `kontiki import`: the data of a first server from a cluster of kubeadm, k3s, RKE2 or k0s.
+
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args};
+use json_tree::{Value, json};
+
+use super::member::Output;
+use super::table::{safe, table};
+use crate::config::cluster::ClusterFlags;
+use crate::etcd::encryption::Encryption;
+use crate::failure::{Code, Failure, with_causes};
+use crate::import::{self, Finding, Level, Pki, Report, Request, Source};
+use crate::kubeconfig::{Overrides, Remote};
+use crate::local::quoted;
+use crate::progress::Progress;
+
+const K3S_CONFIG: &str = "/etc/rancher/k3s/config.yaml";
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("source").required(true).args(["file", "kubeconfig"])))]
+pub(super) struct Import {
+    /// A snapshot of etcd, or the SQLite file of k3s (server/db/state.db).
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Read the running cluster of this kubeconfig instead of a file.
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Context in the kubeconfig; by default its current one.
+    #[arg(long, conflicts_with = "file")]
+    context: Option<String>,
+    /// Folder with the authorities of the source and its key for tokens, so that kubeconfigs, kubelets and pods keep their access.
+    #[arg(long, value_name = "DIR")]
+    pki: Option<PathBuf>,
+    /// The EncryptionConfiguration of the source.
+    #[arg(long, value_name = "FILE")]
+    encryption_config: Option<PathBuf>,
+    /// Only read the source, and report what would not carry over.
+    #[arg(long)]
+    check: bool,
+    /// Import although the report lists losses.
+    #[arg(long)]
+    accept_losses: bool,
+    /// A setting of the running cluster, in place of what the source shows. May be given more than once.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
+    set: Vec<(String, String)>,
+    /// Configuration of k3s that --check translates; by default /etc/rancher/k3s/config.yaml if the source is k3s.
+    #[arg(long, value_name = "FILE", requires = "check")]
+    k3s_config: Option<PathBuf>,
+    /// Directory in which the data of the first server is created.
+    #[arg(long, default_value = "/var/lib/kontiki")]
+    data_dir: PathBuf,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+fn setting(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    apiserver::check_setting(name, value).map(|()| (name.to_owned(), value.to_owned()))
+}
+
+impl Import {
+    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+        if !self.check {
+            import::check_vacant(&self.data_dir)?;
+        }
+        let read = import::Import::read(self.request()?, progress)?;
+        let (mut json, mut text) = (json!(read.report), described(&read.report));
+        if let Some(translated) = self.translated(&read.report)? {
+            text += &format!(
+                "\n\n# The configuration of k3s as /etc/kontiki/config.yaml:\n{}",
+                translated.trim_end()
+            );
+            json["configuration"] = translated.into();
+        }
+        let losses = read.report.findings.iter().filter(|finding| finding.level == Level::Loss).count();
+        if losses > 0 && !self.accept_losses {
+            self.output.print(&json, &text)?;
+            return Err(Failure::new(Code::Conflict, "the import would lose data; nothing was changed")
+                .why(format!("the report has {losses} entries with LOSS"))
+                .fix("resolve them on the source, or pass --accept-losses"));
+        }
+        if self.check {
+            progress.step("checking").done("the source can be imported; nothing was changed");
+            return self.output.print(&json, &text);
+        }
+        let step = progress.step("writing the store");
+        let revision = match read.write(&self.data_dir) {
+            Ok(revision) => revision,
+            Err(failure) => {
+                step.failed();
+                return Err(failure);
+            }
+        };
+        step.done("wrote the store and read it back");
+        json["revision"] = revision.into();
+        let dir = quoted(&self.data_dir.display().to_string());
+        text += &format!(
+            "\n\nimported to {dir}/server at revision {revision}\n\
+             next: stop the old control plane, and start at its address: kontiki server --no-agent --data-dir {dir}\n\
+             undo: stop this server, and start the old control plane"
+        );
+        self.output.print(&json, &text)
+    }
+
+    fn request(&self) -> Result<Request, Failure> {
+        let source = match (&self.file, &self.kubeconfig) {
+            (Some(file), _) => Source::File(file.clone()),
+            (None, kubeconfig) => {
+                let overrides = Overrides { context: self.context.as_deref(), server: None };
+                Source::Api(Box::new(Remote::read(kubeconfig.as_slice(), overrides)?))
+            }
+        };
+        Ok(Request {
+            source,
+            encryption: self
+                .encryption_config
+                .as_deref()
+                .map(Encryption::read)
+                .transpose()?
+                .unwrap_or_default(),
+            pki: self.pki.as_deref().map(Pki::read).transpose()?,
+            cluster: self.cluster.clone(),
+            settings: self.set.iter().cloned().collect(),
+        })
+    }
+
+    /// The configuration of k3s, with the files of its folder `.d`, as one of Kontiki.
+    fn translated(&self, report: &Report) -> Result<Option<String>, Failure> {
+        let usual = Some(Path::new(K3S_CONFIG)).filter(|path| self.check && report.is_k3s && path.exists());
+        let Some(path) = self.k3s_config.as_deref().or(usual) else { return Ok(None) };
+        let further = std::fs::read_dir(path.with_added_extension("d")).into_iter().flatten().flatten();
+        let mut further: Vec<PathBuf> = further.map(|entry| entry.path()).collect();
+        further.retain(|path| {
+            path.extension().is_some_and(|extension| extension == "yaml" || extension == "yml")
+        });
+        further.sort();
+        let files =
+            std::iter::once(path).chain(further.iter().map(PathBuf::as_path)).map(apiserver::read_yaml);
+        let files: Vec<Value> = files.collect::<Result<_, _>>().map_err(|error| {
+            Failure::new(Code::Usage, "cannot read the configuration of k3s")
+                .why(with_causes(&error))
+                .fix("name the file with --k3s-config")
+        })?;
+        Ok(Some(crate::config::k3s::translate(&files).to_string()))
+    }
+}
+
+fn described(report: &Report) -> String {
+    let Report { release, source_revision, resources, cluster, settings, findings, .. } = report;
+    let objects: usize = resources.values().sum();
+    let head = format!(
+        "Kubernetes {release} at revision {source_revision}: {objects} objects of {} resources",
+        resources.len()
+    );
+    let fixed = cluster.named().into_iter().map(|(name, value)| vec![name.to_owned(), value]);
+    let rows = fixed.chain(settings.iter().map(|(name, value)| vec![name.clone(), value.clone()]));
+    let parts = [safe(&head), table(&["SETTING", "VALUE"], rows)];
+    parts.into_iter().chain(findings.iter().map(finding)).collect::<Vec<_>>().join("\n\n")
+}
+
+/// Texts and names contain what users wrote.
+fn finding(Finding { level, topic, text, count, objects }: &Finding) -> String {
+    let level = match level {
+        Level::Loss => "LOSS",
+        Level::Action => "ACTION",
+        Level::Note => "note",
+    };
+    let more = (*count > objects.len()).then(|| format!("and {} more", count - objects.len()));
+    let names = objects.iter().cloned().chain(more).map(|name| format!("\n          {}", safe(&name)));
+    format!("{level:<7} {topic}: {}{}", safe(text), String::from_iter(names))
+}
