@@ -8,18 +8,6 @@ mkdir "$HOME/cell" && cd "$HOME/cell"
 trap 'echo "${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND failed"' ERR
 trap '[ $? = 0 ] || { timeout 10 kubectl get nodes,pods -o wide; timeout 10 kubectl events | tail; tail -n 12 ./k*.log | cut -c 1-300; }' EXIT
 
-# shows PATTERN COMMAND…: repeats the command until its whole output matches the pattern, for PATIENCE seconds at most.
-shows() {
-    local output end=$((SECONDS + ${PATIENCE:-120}))
-    # shellcheck disable=SC2053
-    until output=$("${@:2}" 2>&1 || true) && [[ $output == $1 ]]; do
-        [ "$SECONDS" -lt "$end" ] || { printf '%s\nwanted: %s\ngot: %s\n' "${*:2}" "$1" "$output"; exit 1; }
-        # A component that has ended will not make it true.
-        cat ./*.pid | xargs kill -0
-        sleep 0.3
-    done
-}
-
 # settles COUNT: waits until the Service has this number of ready pods, and there are no others.
 settles() {
     shows "$1 $1 $1" kubectl get deployment web -o 'jsonpath={.status.replicas} {.status.updatedReplicas} {.status.availableReplicas}'

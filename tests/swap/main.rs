@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, Result, ensure};
-use tests::cluster::{kontiki, kubectl};
+use tests::cluster::{cache, kontiki, kubectl};
 use tests::hosts::Hosts;
 use tests::local::Local;
 
@@ -28,6 +28,10 @@ use Source::{BuiltIn, Separate, Upstream};
 const PARTS: [&str; 5] = ["API", "CONTROLLERS", "SCHEDULER", "AGENT", "PROXY"];
 
 fn play(sources: [Source; 5]) -> Result<()> {
+    play_script("cell.sh", sources)
+}
+
+fn play_script(name: &str, sources: [Source; 5]) -> Result<()> {
     // The hosts of a process have the same names.
     static ALONE: Mutex<()> = Mutex::new(());
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
@@ -54,6 +58,7 @@ fn play(sources: [Source; 5]) -> Result<()> {
         .env("ADDRESS", "10.0.0.11")
         .envs([
             ("HOME", work.path().join("home")),
+            ("HELM", cache()?.join("clients/helm-4")),
             ("REPOSITORY", tests.join("..")),
             ("KONTIKI", std::path::absolute(kontiki()?)?),
             ("UPSTREAM", std::path::absolute(upstream.unwrap_or(".".into()))?),
@@ -62,7 +67,7 @@ fn play(sources: [Source; 5]) -> Result<()> {
         .stdout(Stdio::piped())
         .spawn()?;
     let script = work.path().join("start");
-    std::fs::write(&script, "exec bash tests/swap/cell.sh >&2\n")?;
+    std::fs::write(&script, format!("exec bash tests/swap/{name} >&2\n"))?;
     writeln!(machine.stdin.take().context("a piped stdin")?, "{}", script.display())?;
     let answer = machine.wait_with_output()?.stdout;
     ensure!(answer == b"ready\nexit 0\n", "the cell failed: {}", String::from_utf8_lossy(&answer));
@@ -79,6 +84,11 @@ fn all_components_run_in_processes_of_their_own() -> Result<()> {
 #[test]
 fn upstream_alone() -> Result<()> {
     play([Upstream; 5])
+}
+
+#[test]
+fn a_running_cluster_moves_in_and_out() -> Result<()> {
+    play_script("moving.sh", [Upstream; 5])
 }
 
 mod upstream_in_kontiki {

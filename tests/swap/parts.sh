@@ -7,11 +7,25 @@ NODE=$ADDRESS
 [ "$AGENT" = built-in ] || NODE=10.0.0.12
 # The tests share the disk of the machine, which may be nearly full.
 NO_EVICTION=$REPOSITORY/tests/docs/kubelet.yaml
+# Further flags of kube-apiserver.
+API_FLAGS=()
 
 # start NAME COMMAND…: runs a command in the background, with NAME.log and NAME.pid.
 start() {
     "${@:2}" >>"$1.log" 2>&1 &
     echo $! >"$1.pid"
+}
+
+# shows PATTERN COMMAND…: repeats the command until its whole output matches the pattern, for PATIENCE seconds at most.
+shows() {
+    local output end=$((SECONDS + ${PATIENCE:-120}))
+    # shellcheck disable=SC2053
+    until output=$("${@:2}" 2>&1 || true) && [[ $output == $1 ]]; do
+        [ "$SECONDS" -lt "$end" ] || { printf '%s\nwanted: %s\ngot: %s\n' "${*:2}" "$1" "$output"; exit 1; }
+        # A component that has ended will not make it true.
+        cat ./*.pid | xargs kill -0
+        sleep 0.3
+    done
 }
 
 # key NAME: an RSA key in the format that kubeadm writes.
@@ -44,18 +58,22 @@ start_runtime() {
     for image in busybox pause; do shows '*done*' ctr -n k8s.io images import $image.tar; done
 }
 
+start_upstream_api() {
+    start etcd "$UPSTREAM/etcd" --data-dir /var/lib/etcd
+    start kube-apiserver "$UPSTREAM/kube-apiserver" --etcd-servers http://127.0.0.1:2379 --advertise-address "$ADDRESS" \
+        --tls-cert-file api.crt --tls-private-key-file api.key --client-ca-file ca.crt --service-cluster-ip-range 10.96.0.0/16 \
+        --kubelet-client-certificate api.crt --kubelet-client-key api.key --kubelet-preferred-address-types InternalIP \
+        --authorization-mode Node,RBAC --enable-admission-plugins NodeRestriction --service-account-issuer "$SERVER" \
+        --service-account-key-file accounts.key --service-account-signing-key-file accounts.key "${API_FLAGS[@]}"
+}
+
 start_api() {
     if [ "$API" = upstream ]; then
         key ca
         key accounts
         openssl req -x509 -key ca.key -subj /CN=kubernetes -out ca.crt
         issue api /O=system:masters/CN=kube-apiserver
-        start etcd "$UPSTREAM/etcd" --data-dir /var/lib/etcd
-        start kube-apiserver "$UPSTREAM/kube-apiserver" --etcd-servers http://127.0.0.1:2379 --advertise-address "$ADDRESS" \
-            --tls-cert-file api.crt --tls-private-key-file api.key --client-ca-file ca.crt --service-cluster-ip-range 10.96.0.0/16 \
-            --kubelet-client-certificate api.crt --kubelet-client-key api.key --kubelet-preferred-address-types InternalIP \
-            --authorization-mode Node,RBAC --enable-admission-plugins NodeRestriction --service-account-issuer "$SERVER" \
-            --service-account-key-file accounts.key --service-account-signing-key-file accounts.key
+        start_upstream_api
     else
         local flags=(--kubelet-config "$NO_EVICTION") keys=/var/lib/kontiki/server/pki
         [ "$AGENT" = built-in ] || flags+=(--no-agent)
