@@ -186,7 +186,7 @@ impl Manifests {
                 problems = self.apply(&mut writer, &mut record, records, &manifest.objects).await;
                 if problems.is_empty() {
                     record.applied.clone_from(&checksum);
-                    is_waiting = self.prune(&mut writer, &mut record, manifest.is_terminated).await?;
+                    is_waiting = self.prune(&mut writer, &mut record).await?;
                 }
             }
             Err(why) => problems.push(why),
@@ -248,12 +248,7 @@ impl Manifests {
     }
 
     /// Deletes the objects that the file no longer has. Returns whether only the time is missing for that.
-    async fn prune(
-        &mut self,
-        writer: &mut Writer,
-        record: &mut Record,
-        is_terminated: bool,
-    ) -> Result<bool, kube::Error> {
+    async fn prune(&mut self, writer: &mut Writer, record: &mut Record) -> Result<bool, kube::Error> {
         record.held.clear();
         for id in record.kept.clone() {
             if writer.is_gone(&id).await {
@@ -272,7 +267,7 @@ impl Manifests {
             return Ok(true);
         }
         let present = records(&self.client).await?;
-        if let Some(doubt) = record.doubt(&present, is_terminated) {
+        if let Some(doubt) = record.doubt(&present) {
             record.held = doubt;
             return Ok(false);
         }

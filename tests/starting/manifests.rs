@@ -74,11 +74,13 @@ async fn manifests_are_applied_and_pruned_only_without_doubt() -> Result<()> {
     status_has(&site, &["Manifests     1 of 1 applied"]).await?;
     get(&site, "/apis/test.example/v1/namespaces/shop/things/one").await?;
 
-    // A start undoes a deletion. Then the folders differ.
+    // A start undoes a deletion. Then a file is cut off, and the folders differ.
     call(&site.admin("a")?, Method::DELETE, &format!("{MAPS}/stays"), None).await?;
     a.stop()?;
     let _a = site.start("a", 11, &[])?;
     has_maps(&site, "dropped=one moved=one stays=one").await?;
+    write(&site, "a", "shop.yaml", maps("stays", "cut").trim_end())?;
+    status_has(&site, &["shop.yaml: it no longer ends with a line break"]).await?;
     write(&site, "b", "shop.yaml", &maps("stays", "two"))?;
     write(&site, "b", "other.yaml", "{apiVersion: v1, kind: Con")?;
     let _b =

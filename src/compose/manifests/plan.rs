@@ -38,7 +38,7 @@ pub(super) struct Manifest {
     /// In the order in which they are applied.
     pub(super) objects: Vec<Value>,
     /// Whether the text ends as a complete file does.
-    pub(super) is_terminated: bool,
+    is_terminated: bool,
 }
 
 /// An object in any version. The namespace is `default` if the file names none, and has no meaning for some kinds.
@@ -65,6 +65,8 @@ pub(super) struct Record {
     pub(super) attempted: String,
     pub(super) applied: String,
     pub(super) objects: BTreeSet<ObjectId>,
+    /// Whether the listed version ends as a complete file does.
+    is_terminated: bool,
     /// The objects of earlier versions that are still to be deleted, and why that has not happened.
     pub(super) dropped: BTreeSet<ObjectId>,
     pub(super) held: String,
@@ -187,6 +189,10 @@ impl Record {
 
     /// Takes the objects of a version, and notes those that it no longer has.
     pub(super) fn list(&mut self, checksum: &str, manifest: &Manifest) -> Result<(), String> {
+        // An object that is cut off would lose the fields after the cut.
+        if self.is_terminated && !manifest.is_terminated {
+            return Err("it no longer ends with a line break, and may be incomplete".to_owned());
+        }
         let objects: BTreeSet<ObjectId> = manifest.objects.iter().map(ObjectId::of).collect();
         let dropped: BTreeSet<ObjectId> = &(&self.objects | &self.dropped) - &objects;
         if objects.len() > OBJECTS_MAX || dropped.len() > OBJECTS_MAX {
@@ -195,6 +201,7 @@ impl Record {
         if self.listed != checksum {
             self.kept.clear();
         }
+        self.is_terminated = manifest.is_terminated;
         (self.listed, self.objects, self.dropped) = (checksum.to_owned(), objects, dropped);
         Ok(())
     }
@@ -223,8 +230,8 @@ impl Record {
     }
 
     /// Why nothing of this file may be deleted now. `present` are all records as they are stored.
-    pub(super) fn doubt(&self, present: &BTreeMap<String, Self>, is_terminated: bool) -> Option<String> {
-        if !is_terminated {
+    pub(super) fn doubt(&self, present: &BTreeMap<String, Self>) -> Option<String> {
+        if !self.is_terminated {
             return Some("the file does not end with a line break, and may be incomplete".to_owned());
         }
         if present.get(&self.file).is_none_or(|stored| stored.listed != self.listed) {
@@ -391,10 +398,11 @@ mod tests {
             ("n", "o", true, Some("b may have them"), "pending"),
             ("n", "!", true, Some("b may have them"), "pending"),
         ] {
-            let records = [record("a", &["Pod//a", "Pod//b"], own), record("b", &["Pod//c"], other)];
+            let mut records = [record("a", &["Pod//a", "Pod//b"], own), record("b", &["Pod//c"], other)];
             let present: BTreeMap<_, _> =
                 records.iter().map(|record| (record.file.clone(), record.clone())).collect();
-            let found = records[0].doubt(&present, is_terminated);
+            records[0].is_terminated = is_terminated;
+            let found = records[0].doubt(&present);
             assert_eq!(found.is_some(), doubt.is_some(), "{own} {other}: {found:?}");
             assert!(found.unwrap_or_default().starts_with(doubt.unwrap_or_default()), "{own} {other}");
             assert_eq!(records[0].state().state, state, "{own} {other}");
