@@ -39,11 +39,12 @@ before, after = ({(item['kind'], item['metadata'].get('namespace'), item['metada
 def is_of_control_plane(key, item):
     return ('kubernetes.io/bootstrapping' in item['metadata'].get('labels', {})
             or key[1] == 'kube-system' and key[2].startswith(('extension-apiserver-authentication', 'kontiki-', 'bootstrap-token-', 'front-proxy-ca')))
-# The controllers of 1.35 and later add a field to the status that an earlier source lacks.
+# Only the controllers of 1.35 and later write this field, and UPSTREAM may have an earlier release.
 for key in before.keys() & after.keys():
-    if 'terminatingReplicas' in after[key].get('status', {}).keys() - before[key].get('status', {}).keys():
-        del after[key]['status']['terminatingReplicas']
-        for metadata in before[key]['metadata'], after[key]['metadata']:
+    if 'terminatingReplicas' in after[key].get('status', {}).keys() ^ before[key].get('status', {}).keys():
+        for item in before[key], after[key]:
+            item['status'].pop('terminatingReplicas', None)
+            metadata = item['metadata']
             del metadata['resourceVersion']
             metadata['managedFields'] = [entry for entry in metadata['managedFields'] if entry.get('subresource') != 'status']
 compared = {key: item for key, item in before.items() if not is_of_control_plane(key, item)}
