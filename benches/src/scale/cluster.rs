@@ -1,6 +1,7 @@
 //! A control plane with simulated nodes, and the steps of the load. It works with any API server.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -24,19 +25,32 @@ const WATCHES_A_NODE: usize = 2;
 const STALL_MAX: Duration = Duration::from_secs(300);
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
+#[derive(Clone, Copy)]
+pub(super) struct Load {
+    pub(super) nodes: usize,
+    /// The number of namespaces whose pods are replaced and deleted; `None` for all.
+    pub(super) namespaces: Option<NonZeroUsize>,
+}
+
 pub(super) struct Cluster {
     /// A server that runs, with the administrator's credentials.
     pub(super) admin: Target,
     pub(super) tally: Arc<Tally>,
     nodes: JoinSet<()>,
     applications: Vec<Application>,
+    /// The number of applications at the start of that list that are replaced and deleted.
+    changing: usize,
 }
 
 impl Cluster {
     /// Starts the nodes, which share the `servers`, and creates the namespaces.
-    pub(super) async fn start(admin: Target, servers: Arc<[Target]>, nodes: usize) -> Result<Self> {
+    pub(super) async fn start(admin: Target, servers: Arc<[Target]>, load: Load) -> Result<Self> {
+        let nodes = load.nodes;
         let applications = workload::applications(nodes * PODS_A_NODE);
-        let mut cluster = Self { admin, tally: Arc::default(), nodes: JoinSet::new(), applications };
+        let namespaces = applications.chunk_by(|one, next| one.namespace == next.namespace);
+        let changing = namespaces.take(load.namespaces.map_or(usize::MAX, usize::from)).map(<[_]>::len).sum();
+        let mut cluster =
+            Self { admin, tally: Arc::default(), nodes: JoinSet::new(), applications, changing };
         for number in 0..nodes {
             cluster.nodes.spawn(Node::new(number, cluster.tally.clone()).run(servers.clone()));
             if (nodes - 1 - number).is_multiple_of(JOINING_MAX) {
@@ -59,25 +73,33 @@ impl Cluster {
         until("open watches", self.nodes.len() * WATCHES_A_NODE, || self.tally.watching.load(Relaxed)).await
     }
 
-    /// Creates all Deployments and Services at once, and waits until their pods run.
-    pub(super) async fn deploy(&self) -> Result<()> {
+    /// Creates all Deployments and Services at once, and waits until their pods run. Returns their number.
+    pub(super) async fn deploy(&self) -> Result<usize> {
         self.send(self.applications.iter().flat_map(Application::create).collect()).await?;
-        until("running pods", [self.pods(), 0], || self.running()).await
+        until("running pods", [self.pods(), 0], || self.running()).await?;
+        Ok(self.pods())
     }
 
-    /// Replaces all pods.
-    pub(super) async fn roll_out(&self) -> Result<()> {
-        self.send(self.applications.iter().map(Application::roll_out).collect()).await?;
-        until("old and new pods", [0, self.pods()], || self.running()).await
+    /// Replaces pods, and returns their number.
+    pub(super) async fn roll_out(&self) -> Result<usize> {
+        self.send(self.applications[..self.changing].iter().map(Application::roll_out).collect()).await?;
+        let replaced = self.pods() - self.lasting_pods();
+        until("old and new pods", [self.lasting_pods(), replaced], || self.running()).await?;
+        Ok(replaced)
     }
 
-    /// Deletes the namespaces, and waits until they are gone.
+    fn lasting_pods(&self) -> usize {
+        self.applications[self.changing..].iter().map(|one| one.replicas).sum()
+    }
+
+    /// Deletes the namespaces of the replaced pods, and waits until they are gone.
     pub(super) async fn delete(&self) -> Result<()> {
-        let names: BTreeSet<_> = self.applications.iter().map(|one| &one.namespace).collect();
+        let names: BTreeSet<_> =
+            self.applications[..self.changing].iter().map(|one| &one.namespace).collect();
         let paths = Vec::from_iter(names.into_iter().map(|name| format!("/api/v1/namespaces/{name}")));
         let delete = |path: &String| Call::with_body(http::Method::DELETE, path, "application/json", "{}");
         self.send(paths.iter().map(delete).collect()).await?;
-        until("pods", [0, 0], || self.running()).await?;
+        until("pods", [self.lasting_pods(), 0], || self.running()).await?;
         let mut connection = self.admin.connect().await?;
         for path in paths {
             let began = Instant::now();

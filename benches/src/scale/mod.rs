@@ -9,6 +9,7 @@ mod watch;
 mod workload;
 
 use std::io::Write as _;
+use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
@@ -19,7 +20,7 @@ use tests::hosts::Hosts;
 use tests::meter::{Meter, rss_mb};
 use tests::upstream::Upstream;
 
-use self::cluster::{Cluster, get, retry, until};
+use self::cluster::{Cluster, Load, get, retry, until};
 use self::servers::Servers;
 use crate::client::{Call, Target};
 use crate::kubeconfig::{self, Access};
@@ -37,6 +38,9 @@ pub(crate) struct Size {
     /// Number of servers. With three, a fourth joins during the rollout.
     #[arg(long, default_value = "1", value_parser = ["1", "3"])]
     servers: String,
+    /// Replace and delete the pods of only so many namespaces, which have 3,000 pods each. It shortens the test of a large cluster.
+    #[arg(long)]
+    namespaces: Option<NonZeroUsize>,
 }
 
 /// The results of one cluster, in the order of their measurement.
@@ -63,14 +67,12 @@ pub(crate) fn run(size: &Size, program: &Path, upstream: Option<&Path>) -> Resul
     let (_, files_max) = nix::sys::resource::getrlimit(files)?;
     nix::sys::resource::setrlimit(files, files_max, files_max)?;
     let mut columns = Vec::new();
+    let load = |nodes: &u16| Load { nodes: usize::from(*nodes), namespaces: size.namespaces };
     for nodes in &size.nodes {
-        columns.push((
-            format!("{nodes} nodes"),
-            of_kontiki(program, size.servers.parse()?, usize::from(*nodes))?,
-        ));
+        columns.push((format!("{nodes} nodes"), of_kontiki(program, size.servers.parse()?, load(nodes))?));
     }
     if let (Some(binaries), Some(nodes)) = (upstream, size.nodes.first()) {
-        columns.push((format!("Upstream, {nodes} nodes"), of_upstream(binaries, usize::from(*nodes))?));
+        columns.push((format!("Upstream, {nodes} nodes"), of_upstream(binaries, load(nodes))?));
     }
     let (titles, figures): (Vec<String>, Vec<Figures>) = columns.into_iter().unzip();
     let mut out = std::io::stdout();
@@ -82,12 +84,12 @@ pub(crate) fn run(size: &Size, program: &Path, upstream: Option<&Path>) -> Resul
     Ok(())
 }
 
-fn of_upstream(binaries: &Path, nodes: usize) -> Result<Figures> {
-    let upstream = Upstream::for_scale(binaries, &node::token_file(nodes))?;
+fn of_upstream(binaries: &Path, load: Load) -> Result<Figures> {
+    let upstream = Upstream::for_scale(binaries, &node::token_file(load.nodes))?;
     let (admin, anonymous) = targets(kubeconfig::read(&upstream.kubeconfig)?)?;
     runtime()?.block_on(async {
         let (cluster, mut figures) =
-            (Cluster::start(admin, [anonymous].into(), nodes).await?, Figures::default());
+            (Cluster::start(admin, [anonymous].into(), load).await?, Figures::default());
         measure(&cluster, &upstream.processes(), "deployment", cluster.deploy(), &mut figures).await?;
         measure(&cluster, &upstream.processes(), "rollout", cluster.roll_out(), &mut figures).await?;
         add_tally(&cluster, &mut figures);
@@ -95,12 +97,12 @@ fn of_upstream(binaries: &Path, nodes: usize) -> Result<Figures> {
     })
 }
 
-fn of_kontiki(program: &Path, count: usize, nodes: usize) -> Result<Figures> {
-    let mut servers = Servers::new(program, count + 1, &node::token_file(nodes))?;
+fn of_kontiki(program: &Path, count: usize, load: Load) -> Result<Figures> {
+    let mut servers = Servers::new(program, count + 1, &node::token_file(load.nodes))?;
     // A thread of its own, because it stays in the network of the clients.
     let played = std::thread::scope(|scope| {
         scope
-            .spawn(|| servers.enter().and_then(|()| runtime()?.block_on(play(&mut servers, count, nodes))))
+            .spawn(|| servers.enter().and_then(|()| runtime()?.block_on(play(&mut servers, count, load))))
             .join()
     });
     played.unwrap_or_else(|panic| std::panic::resume_unwind(panic)).with_context(|| {
@@ -110,13 +112,13 @@ fn of_kontiki(program: &Path, count: usize, nodes: usize) -> Result<Figures> {
     })
 }
 
-async fn play(servers: &mut Servers, count: usize, nodes: usize) -> Result<Figures> {
+async fn play(servers: &mut Servers, count: usize, load: Load) -> Result<Figures> {
     let (mut anonymous, mut figures) = (Vec::new(), Figures::default());
     for host in 0..count {
         start(servers, host).await?;
         anonymous.push(servers.targets(host)?.1);
     }
-    let mut cluster = Cluster::start(servers.targets(0)?.0, anonymous.into(), nodes).await?;
+    let mut cluster = Cluster::start(servers.targets(0)?.0, anonymous.into(), load).await?;
     let (pids, stored) = (servers.pids(), stored_kb(&cluster).await?);
     measure(&cluster, &pids, "deployment", cluster.deploy(), &mut figures).await?;
     figures
@@ -156,11 +158,11 @@ async fn measure(
     cluster: &Cluster,
     pids: &[u32],
     name: &str,
-    load: impl Future<Output = Result<()>>,
+    step: impl Future<Output = Result<usize>>,
     figures: &mut Figures,
 ) -> Result<()> {
-    let (revision, meter, pods) = (cluster.revision().await?, Meter::start(pids)?, real(cluster.pods()));
-    load.await?;
+    let (revision, meter) = (cluster.revision().await?, Meter::start(pids)?);
+    let pods = real(step.await?);
     figures.add(&format!("{name}: seconds"), meter.read()?.wall.as_secs_f64());
     cluster.settle().await?;
     cluster.verify().await?;
@@ -246,7 +248,7 @@ fn the_work_for_a_small_cluster_is_bounded() -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
-    let figures = of_kontiki(&tests::cluster::kontiki()?, 1, 3)?;
+    let figures = of_kontiki(&tests::cluster::kontiki()?, 1, Load { nodes: 3, namespaces: None })?;
     let bounds = [
         ("deployment: writes per pod", 14.0),
         // More than in a large cluster, because all Deployments have only five pods.
