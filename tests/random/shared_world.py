@@ -23,6 +23,8 @@ NODE_TTL = 'node.alpha.kubernetes.io/ttl'
 # A label that only makes a controller look at its object again.
 RESYNC = 'resync'
 VOLATILE = re.compile(f'"(?:{"|".join(TIMES)})": [^,}}]*')
+# The scheduler writes this message again whenever another play adds or changes a node. It is not compared either.
+NODE_COUNTS = re.compile(r'0/\d+ nodes are available(\\.|[^"\\])*')
 PROBE_PAUSE_SECONDS = 0.5
 # Each probe that began and ended after the last change of a play counts for at most this much quiet time.
 PROBE_WORTH_SECONDS = 0.8
@@ -45,7 +47,7 @@ class Scope(World):
         for part, name in (('annotations', TRIGGER_TIME), ('annotations', NODE_TTL), ('labels', RESYNC)):
             if o['metadata'].get(part, {}).pop(name, None) is not None and not o['metadata'][part]:
                 del o['metadata'][part]
-        text = VOLATILE.sub('', json.dumps(o))
+        text = NODE_COUNTS.sub('', VOLATILE.sub('', json.dumps(o)))
         with self.lock:
             key, uid = self.key(kind, o), o['metadata']['uid']
             self.history[uid] = self.history.get(uid, (int(o['metadata']['resourceVersion']),))[0], o
