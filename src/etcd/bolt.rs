@@ -140,15 +140,18 @@ fn leaf(page: &[u8], offset: u64, visitor: &mut Visitor<'_>) -> io::Result<()> {
     Ok(())
 }
 
+/// A key and its value.
+type Element = (Vec<u8>, Vec<u8>);
+
 /// Writes a new database, one bucket after the other.
 pub(super) struct Writer {
     file: File,
     /// The first free page.
     next: u64,
     /// The buckets that are complete, with their roots.
-    buckets: Vec<(Vec<u8>, Vec<u8>)>,
+    buckets: Vec<Element>,
     /// The elements of the open leaf, and their size.
-    open: (Vec<(Vec<u8>, Vec<u8>)>, usize),
+    open: (Vec<Element>, usize),
     /// The first key and the page of each leaf of the open bucket.
     leaves: Vec<(Vec<u8>, u64)>,
 }

@@ -25,6 +25,9 @@ const REVISION_GAP: u64 = 1_000_000_000;
 /// Clients parse revisions as signed numbers of 64 bits, and the cluster needs room above those of the source.
 const REVISION_MAX: u64 = 1 << 62;
 
+/// The settings of the running cluster, by their names.
+type Settings = BTreeMap<String, String>;
+
 pub(super) struct Objects {
     pub(super) survey: Survey,
     pub(super) findings: Findings,
@@ -94,9 +97,9 @@ impl Objects {
     pub(super) fn finish(
         mut self,
         source_revision: u64,
-        mut settings: BTreeMap<String, String>,
+        mut settings: Settings,
         front_proxy: Option<Value>,
-    ) -> Result<(Frozen, BTreeMap<String, String>, Vec<Finding>), Failure> {
+    ) -> Result<(Frozen, Settings, Vec<Finding>), Failure> {
         let given = settings.remove("encrypt-resources").unwrap_or_default();
         given.split(',').map(str::trim).filter(|name| !name.is_empty()).for_each(|name| self.encrypt(name));
         if !self.encrypted.is_empty() {
