@@ -18,19 +18,22 @@ lacks() { ! grep -r "$@"; }
 
 # The proxy (3128) and a mirror (5000) log each request with the login for the proxy, and refuse it.
 python3 -u - >/run/asked.log 2>&1 <<'END' &
-import base64, http.server, threading
+import base64, http.server, socketserver, threading
 class Refusing(http.server.BaseHTTPRequestHandler):
     def refuse(self):
         login = base64.b64decode(self.headers.get("Proxy-Authorization", "Basic ")[6:]).decode()
-        print(self.server.server_port, self.command, self.path, login)
+        print(self.server.server_address[1], self.command, self.path, login)
         self.send_error(403)
     do_CONNECT = do_GET = do_HEAD = refuse
     def log_message(self, *_): pass
+# An HTTPServer would first look up the name of its host, which can take seconds here.
 for port in 3128, 5000:
-    threading.Thread(target=http.server.ThreadingHTTPServer(("", port), Refusing).serve_forever).start()
+    threading.Thread(target=socketserver.ThreadingTCPServer(("", port), Refusing).serve_forever).start()
+print("listening")
 END
 mocks=$!
 trap 'kill $mocks' EXIT
+until_true grep -x listening /run/asked.log
 
 mkdir -p /etc/kontiki /var/lib/kontiki/images
 echo "mirrors: {registry.invalid: {endpoint: ['http://$ADDRESS:5000']}}" >/etc/kontiki/registries.yaml
