@@ -83,7 +83,7 @@ impl JoinTarget {
             skew::check(JoiningRole::Node, &self.server, &version.git_version)?;
         }
         let api = runtime::Client::new(api);
-        let settings = self.settings(&api).await?;
+        let settings = self.settings(&api, &servers).await?;
         let data = settings.data.unwrap_or_default();
         if let Some(taken) =
             node_name::taken(&api, name, address).await.map_err(|error| self.refused(&error))?
@@ -142,18 +142,13 @@ impl JoinTarget {
     }
 
     /// Reads the settings of the cluster. A server that has just started may not have created the token and its permissions
-    /// yet, so a refusal is final only after a while.
-    async fn settings(&self, api: &runtime::Client) -> Result<ConfigMap, Failure> {
-        let deadline = tokio::time::Instant::now() + STARTING_MAX;
+    /// yet.
+    async fn settings(&self, api: &runtime::Client, servers: &Servers) -> Result<ConfigMap, Failure> {
         let resource = Resource::of::<ConfigMap>();
-        loop {
-            let found = api.get::<ConfigMap>(&resource, "kube-system", joining::CONFIG_MAP);
-            match found.await {
-                Ok(settings) => return Ok(settings),
-                Err(error) if tokio::time::Instant::now() >= deadline => return Err(self.refused(&error)),
-                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
-            }
-        }
+        let read = || api.get::<ConfigMap>(&resource, "kube-system", joining::CONFIG_MAP);
+        repeat_while_starting(read, || servers.may_be_starting(&self.server))
+            .await
+            .map_err(|error| self.refused(&error))
     }
 
     /// Waits until the server is ready.
@@ -233,4 +228,44 @@ fn certificate_problem(error: &std::io::Error) -> Option<&CertificateError> {
         TlsError::InvalidCertificate(problem) => Some(problem),
         _ => None,
     }
+}
+
+/// Repeats a request until it succeeds. A failure is final a while after the server has started, or after [`ANSWER_MAX`].
+async fn repeat_while_starting<T, E, Answer, Starting>(
+    request: impl Fn() -> Answer,
+    is_starting: impl Fn() -> Starting,
+) -> Result<T, E>
+where
+    Answer: Future<Output = Result<T, E>>,
+    Starting: Future<Output = bool>,
+{
+    let began = tokio::time::Instant::now();
+    let mut starting_at = began;
+    loop {
+        let answer = request().await;
+        if answer.is_ok() || began.elapsed() >= ANSWER_MAX {
+            return answer;
+        }
+        if is_starting().await {
+            starting_at = tokio::time::Instant::now();
+        } else if starting_at.elapsed() >= STARTING_MAX {
+            return answer;
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// A slow server needed more than five seconds for its first objects, and a node that joined gave up its valid token.
+#[tokio::test(start_paused = true)]
+async fn a_refusal_is_final_only_when_the_server_has_started() {
+    let seconds = async |started: u64, accepted: u64| {
+        let began = tokio::time::Instant::now();
+        let now = || began.elapsed().as_secs();
+        let request = || std::future::ready(if now() >= accepted { Ok(()) } else { Err(()) });
+        (repeat_while_starting(request, || std::future::ready(now() < started)).await.is_ok(), now())
+    };
+    assert_eq!(seconds(20, 21).await, (true, 21));
+    assert_eq!(seconds(0, u64::MAX).await, (false, 5));
+    assert_eq!(seconds(u64::MAX, u64::MAX).await, (false, 60));
+    assert_eq!(seconds(u64::MAX, 0).await, (true, 0));
 }

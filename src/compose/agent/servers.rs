@@ -163,6 +163,12 @@ impl Servers {
         self.probe(address, probe).await == Health::Ready
     }
 
+    /// Whether a server may still be creating its first objects. Until its roles exist, it forbids the question.
+    pub(super) async fn may_be_starting(&self, address: &str) -> bool {
+        let answer = tokio::time::timeout(CHECK_MAX, self.ask(address, &mut None)).await;
+        !matches!(answer, Ok(Ok(status)) if status != StatusCode::FORBIDDEN && !status.is_server_error())
+    }
+
     /// Asks a server whether it is ready. `probe` keeps the connection for the next time.
     pub(in crate::compose) async fn probe(&self, address: &str, probe: &mut Probing) -> Health {
         match tokio::time::timeout(CHECK_MAX, self.ask(address, probe)).await {
