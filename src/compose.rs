@@ -195,10 +195,7 @@ pub struct Server {
 /// # Errors
 /// The runtime cannot start, or the future fails.
 pub fn run<T>(server: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .on_thread_park(allocator::release_unused)
-        .build();
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.step("cannot start the runtime")?;
     let ended = runtime.block_on(server);
     // After a panic in one component, another one may wait for it forever.

@@ -6,34 +6,11 @@
 #![expect(unsafe_code, reason = "an allocator has no safe interface")]
 
 use std::alloc::{GlobalAlloc, Layout};
-use std::cell::Cell;
-use std::time::{Duration, Instant};
 
 use libmimalloc_sys as mi;
 
 /// The size of each block is a multiple of a word, and so is its address.
 const ALIGNED: usize = size_of::<usize>();
-
-/// A release reads all pages of the thread, and the memory that it returns may soon be needed again.
-const RELEASE_PAUSE: Duration = Duration::from_secs(5);
-
-// The bindings have this function only with a feature that needs another crate.
-unsafe extern "C" {
-    safe fn mi_collect(force: bool);
-}
-
-/// Returns unused memory to the kernel, unless this thread has just done so. A thread calls it when it has no work.
-///
-/// mimalloc does this only while a thread allocates. Until then, a page stays with its thread even if other threads have freed
-/// all its blocks, so a process that is idle after a burst would keep most of its memory.
-pub fn release_unused() {
-    thread_local!(static RELEASED: Cell<Option<Instant>> = const { Cell::new(None) });
-    let now = Instant::now();
-    if RELEASED.get().is_none_or(|at| now - at >= RELEASE_PAUSE) {
-        RELEASED.set(Some(now));
-        mi_collect(true);
-    }
-}
 
 /// The allocator that a binary declares as `#[global_allocator]`.
 pub struct Mimalloc;
@@ -99,21 +76,6 @@ mod tests {
         check(7_u64);
         check(7_u128);
         check(Wide(7));
-    }
-
-    #[test]
-    fn memory_that_another_thread_has_freed_returns_to_the_kernel() {
-        let resident_kib = || {
-            let status = std::fs::read_to_string("/proc/self/status").unwrap();
-            let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
-            line.split_whitespace().next().unwrap().parse::<usize>().unwrap()
-        };
-        let before = resident_kib();
-        let blocks = vec![vec![7_u8; 4096]; 32 << 10];
-        assert!(resident_kib() > before + (100 << 10));
-        std::thread::spawn(|| drop(blocks)).join().expect("no panic");
-        super::release_unused();
-        assert!(resident_kib() < before + (32 << 10));
     }
 
     #[test]
