@@ -114,7 +114,7 @@ pub(super) fn sort(objects: &mut [Value]) {
 }
 
 /// Prepares the output of `kubectl get`. If this cluster has the object that was read, its uid and resourceVersion stay as
-/// preconditions. Otherwise it is a copy, and loses what binds it to its origin.
+/// preconditions. If it has none of that name, the object is a copy, and loses what binds it to its origin.
 async fn without_origin(api: &Api, objects: Vec<Value>) -> Result<Vec<Value>, Failure> {
     let was_read = |object: &Value| {
         ["uid", "creationTimestamp"].iter().all(|name| object["metadata"][*name].is_string())
@@ -122,7 +122,8 @@ async fn without_origin(api: &Api, objects: Vec<Value>) -> Result<Vec<Value>, Fa
     let resources = if objects.iter().any(was_read) { api.resources().await? } else { Vec::new() };
     let (mut prepared, mut copies) = (Vec::new(), 0);
     for mut object in objects {
-        if was_read(&object) && is_stored(api, &resources, &object).await? {
+        let stored = if was_read(&object) { stored_uid(api, &resources, &object).await? } else { None };
+        if stored.as_ref() == Some(&object["metadata"]["uid"]) {
             remove(&mut object, "metadata.managedFields");
         } else if was_read(&object) {
             if let Some(reason) = manifests::omission(&object) {
@@ -132,6 +133,12 @@ async fn without_origin(api: &Api, objects: Vec<Value>) -> Result<Vec<Value>, Fa
                     cell(&object["metadata"]["name"])
                 );
                 continue;
+            }
+            if stored.is_some() {
+                let name = format!("{}/{}", cell(&object["kind"]), cell(&object["metadata"]["name"]));
+                return Err(Failure::new(Code::Conflict, format!("the cluster has another {name}"))
+                    .why("its uid is not the one in the file, so it was created anew or the file is from another cluster")
+                    .fix("read it again, delete it, or remove uid and resourceVersion from the file to overwrite it"));
             }
             manifests::clean(&mut object);
             copies += 1;
@@ -146,17 +153,17 @@ async fn without_origin(api: &Api, objects: Vec<Value>) -> Result<Vec<Value>, Fa
     Ok(prepared)
 }
 
-/// Whether the cluster has the object with this uid.
-async fn is_stored(api: &Api, resources: &[Resource], object: &Value) -> Result<bool, Failure> {
+/// The uid of the cluster's object of this name.
+async fn stored_uid(api: &Api, resources: &[Resource], object: &Value) -> Result<Option<Value>, Failure> {
     let group = str_at(object, "apiVersion").split_once('/').map_or("", |(group, _)| group);
     let word = format!("{}.{group}", str_at(object, "kind").to_lowercase());
     let Some(resource) = resources.iter().find(|resource| resource.is_called(&word)) else {
-        return Ok(false);
+        return Ok(None);
     };
     let (path, name) = (resource.path(str_at(object, "metadata.namespace")), str_at(object, "metadata.name"));
     match api.quietly(&format!("{path}/{name}"), &[], JSON).await {
-        Err(failure) if failure.code() == Code::NotFound as u8 => Ok(false),
-        found => Ok(found?["metadata"]["uid"] == object["metadata"]["uid"]),
+        Err(failure) if failure.code() == Code::NotFound as u8 => Ok(None),
+        found => Ok(Some(found?["metadata"]["uid"].take())),
     }
 }
 

@@ -452,6 +452,9 @@ fn manifests_move_to_another_cluster() -> Result<()> {
 
     site.run("kubectl --kubeconfig other -n shop delete deployment/web service/web")?;
     site.run("kubectl -n shop get all,configmap -o yaml --show-managed-fields >list.yaml")?;
+    // The uid in the file protects an object that only has the same name.
+    site.refuses("kontiki apply --atomic -f list.yaml --kubeconfig other", 7, "has another Job/once")?;
+    site.run("kubectl --kubeconfig other -n shop delete configmap/text job/once")?;
     let applied = site.run("kontiki apply --atomic -f list.yaml --kubeconfig other")?;
     assert!(applied.contains("deployment/web created") && !applied.contains("pod/"), "{applied}");
     // In its own cluster, the resourceVersion is a precondition.
