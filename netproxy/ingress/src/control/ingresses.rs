@@ -60,7 +60,10 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &Object) -> Plan {
     if !is_ours(context, ingress) {
         return Plan { warnings: Vec::from_iter(missing_class(context, ingress)), ..Plan::default() };
     }
-    let (restrictions, ignored) = of_traefik(ingress);
+    let (mut restrictions, mut ignored) = of_traefik(ingress);
+    if !restrictions.is_empty() && !has_added_traefik(context) {
+        ignored.append(&mut restrictions);
+    }
     if !restrictions.is_empty() {
         let why = format!(
             "this Ingress is not served, because it may rely on {} for its protection and Kontiki is not Traefik; remove the annotation, or install Traefik",
@@ -116,6 +119,13 @@ fn missing_class(context: &PlanContext<'_>, ingress: &Object) -> Option<Problem>
         "the IngressClass {name:.253} does not exist, so this Ingress may not be served; use the class {CLASS}, or {fix}"
     );
     Some(("IngressClassNotFound", why))
+}
+
+/// Whether the class `traefik` is from the setting `k3s-classes`. The Ingresses of one that a user has made stay served.
+fn has_added_traefik(context: &PlanContext<'_>) -> bool {
+    context.get(Kind::IngressClass, &Key::new("", TRAEFIK)).is_some_and(|class| {
+        class.metadata.labels.get("app.kubernetes.io/managed-by").is_some_and(|manager| manager == "kontiki")
+    })
 }
 
 /// The annotations of Traefik on an Ingress of that class: those that may restrict the access, and the others.

@@ -90,7 +90,10 @@ fn an_ingress_for_traefik_is_served_on_request_and_never_without_its_protection(
     };
     assert_eq!(check(&mut cluster, "router.tls", "true"), "none IngressClassNotFound");
     let mut class = ingress_class();
-    class["metadata"]["name"] = json!("traefik");
+    class["metadata"] = json!({"name": "traefik"});
+    cluster.apply(&class);
+    assert_eq!(check(&mut cluster, "router.middlewares", "a-login@kubernetescrd"), "a IgnoredAnnotation");
+    class["metadata"]["labels"] = json!({"app.kubernetes.io/managed-by": "kontiki"});
     cluster.apply(&class);
     for (annotation, value, expected) in [
         ("router.entrypoints", "web, websecure", "a IgnoredAnnotation"),
