@@ -50,8 +50,9 @@ impl Writer {
         applied.map(drop).map_err(|error| message(&error))
     }
 
-    /// Deletes an object that its file no longer has, or returns `true` if it must stay. `is_listed` is told whether the kind has
-    /// namespaces, and says whether a file has the object.
+    /// Deletes an object that was removed from its file. Returns `true` if the object is protected and stays.
+    ///
+    /// `is_listed` returns whether any file still has the object. Its argument is `true` for a namespaced kind.
     pub(super) async fn prune(
         &mut self,
         id: &ObjectId,
