@@ -237,7 +237,17 @@ impl Routes {
             return Ok(false);
         }
         let wanted = self.wanted_routes();
-        Ok(wanted.is_empty() || wanted.is_subset(&Table::open(self.devices)?.list()?.into_iter().collect()))
+        if wanted.is_empty() {
+            return Ok(true);
+        }
+        let mut table = self.table()?;
+        let present = &wanted & &BTreeSet::from_iter(table.list()?);
+        Ok(present == table.permitted(wanted)?)
+    }
+
+    /// A server without a node may share its host with a kubelet, whose pods depend on the routes of their network plugin.
+    fn table(&self) -> io::Result<Table> {
+        Ok(Table::open(self.devices)?.sharing(if self.own.is_none() { &self.ranges } else { &[] }))
     }
 
     fn wanted_routes(&self) -> BTreeSet<Route> {
@@ -381,8 +391,8 @@ impl Routes {
             prepared => prepared?,
         };
         self.prepare_wireguard().await?;
-        let wanted = self.wanted_routes();
-        let mut table = Table::open(self.devices)?;
+        let mut table = self.table()?;
+        let wanted = yielded(&mut table, self.wanted_routes())?;
         let stale: Vec<Route> = table.list()?.into_iter().filter(|route| !wanted.contains(route)).collect();
         rejected = rejected.or(tolerated(table.change(&stale, &Vec::from_iter(wanted)))?);
         if self.own.is_some() {
@@ -469,7 +479,9 @@ impl Routes {
         let only = |one: &NodeRouting, other: &NodeRouting| -> Vec<Route> {
             one.routes.iter().filter(|route| !other.routes.contains(route)).copied().collect()
         };
-        let changed = Table::open(self.devices)?.change(&only(before, after), &only(after, before));
+        let mut table = self.table()?;
+        let added = yielded(&mut table, BTreeSet::from_iter(only(after, before)))?;
+        let changed = table.change(&only(before, after), &Vec::from_iter(added));
         rejected = rejected.or(tolerated(changed)?);
         if before.peer != after.peer
             && let Some(wireguard) = &self.wireguard
@@ -512,6 +524,16 @@ impl Routes {
             }
         }
     }
+}
+
+/// Returns the routes that this host may set, and logs that it leaves the others out.
+fn yielded(table: &mut Table, wanted: BTreeSet<Route>) -> io::Result<BTreeSet<Route>> {
+    let permitted = table.permitted(wanted.clone())?;
+    if let Some(Route { to, prefix, .. }) = wanted.difference(&permitted).next() {
+        let (count, first) = (wanted.len() - permitted.len(), format!("{to}/{prefix}"));
+        tracing::warn!(count, %first, "another program has routes to the pods of nodes; keeping them instead of setting others");
+    }
+    Ok(permitted)
 }
 
 /// Separates a rejected route or entry, which may be the fault of one node, from a failure that concerns all of them.

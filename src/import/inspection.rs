@@ -128,7 +128,8 @@ pub(super) fn of_object(key: &Key, tree: &Value, findings: &mut Findings) {
                 name.contains("ingress.kubernetes.io/") || name.contains("haproxy")
             };
             if entries_at(tree, "metadata.annotations").iter().any(is_of_controller) {
-                let text = "Kontiki's ingress ignores the annotations of other controllers, also those for authentication. \
+                let text = "Kontiki's ingress ignores the annotations of other controllers, also those for authentication, \
+                            until you set ingress-annotations=apply; it then applies the common ones of ingress-nginx. \
                             Keep your controller, and start all hosts with --disable ingress.";
                 add(Level::Action, "annotations", text);
             }
@@ -199,11 +200,6 @@ pub(super) fn of_cluster(survey: &Survey, pki: Option<&Pki>, findings: &mut Find
     if survey.has_unsigned_kubelets {
         let text = "Kontiki verifies the certificates of nodes, so logs and exec fail for kubelets that sign their own. Set \
                     serverTLSBootstrap: true, or replace the nodes.";
-        add(Level::Action, "nodes", text);
-    }
-    if survey.nodes > 0 {
-        let text = "A server replaces its host's routes to the pod ranges of other nodes. Start it on a host that is no old \
-                    node, unless the pod network routes without tunnels.";
         add(Level::Action, "nodes", text);
     }
 }

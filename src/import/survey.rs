@@ -46,7 +46,6 @@ pub(super) struct Survey {
     /// The range of all pods as kube-proxy knows it.
     pub(super) proxy_range: String,
     pub(super) node_ranges: Vec<String>,
-    pub(super) nodes: usize,
     /// The authorities that pods trust, in PEM format.
     pub(super) authorities: String,
     /// Whether the kubelets of kubeadm sign their own serving certificates.
@@ -132,7 +131,6 @@ impl Survey {
     }
 
     fn note_node(&mut self, node: &Value) {
-        self.nodes += 1;
         self.node_ranges.extend(strings_at(node, "spec.podCIDRs").into_iter().map(str::to_owned));
         let version = str_at(node, "status.nodeInfo.kubeletVersion");
         self.kubelet_minor_max = self.kubelet_minor_max.max(minor(version).unwrap_or(0));

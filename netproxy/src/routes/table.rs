@@ -1,6 +1,7 @@
 //! The kernel's routing table, over rtnetlink. The routes of this module carry their own protocol number, so that others are
-//! never changed.
+//! never deleted. A node replaces a route of another program to the same range; a host without a node keeps it.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
@@ -8,12 +9,14 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 
 use super::reach::{Route, Transport};
 use crate::kernel::netlink::{Body, Netlink, Request, attribute, number};
+use crate::model::Range;
 
 const NEW_ROUTE: u16 = 24;
 const DELETE_ROUTE: u16 = 25;
 const GET_ROUTE: u16 = 26;
 const CREATE: u16 = 0x400;
 const REPLACE: u16 = 0x100;
+const EXCLUSIVE: u16 = 0x200;
 const TO: u16 = 1;
 const DEVICE: u16 = 4;
 const GATEWAY: u16 = 5;
@@ -38,6 +41,8 @@ pub(super) struct Table {
     route: Netlink,
     number: u8,
     devices: Devices,
+    /// The ranges within which the routes of other programs take precedence.
+    shared: Vec<Range>,
 }
 
 /// The indexes of the devices that routes lead through, as far as they exist.
@@ -65,26 +70,59 @@ impl Table {
 
     /// Opens the table with this number.
     pub(super) fn open_as(number: u8, devices: Devices) -> io::Result<Self> {
-        Ok(Self { route: Netlink::open(NETLINK_ROUTE)?, number, devices })
+        Ok(Self { route: Netlink::open(NETLINK_ROUTE)?, number, devices, shared: Vec::new() })
+    }
+
+    /// Keeps the routes that other programs have within these ranges.
+    pub(super) fn sharing(self, ranges: &[Range]) -> Self {
+        Self { shared: ranges.to_vec(), ..self }
+    }
+
+    /// Leaves out the routes that would replace or hide one of another program in the shared ranges.
+    pub(super) fn permitted(&mut self, mut routes: BTreeSet<Route>) -> io::Result<BTreeSet<Route>> {
+        if self.shared.is_empty() || routes.is_empty() {
+            return Ok(routes);
+        }
+        let mut taken = BTreeSet::new();
+        for (range, leads_somewhere) in
+            self.dump()?.iter().filter_map(|message| foreign(message, self.number))
+        {
+            if !self
+                .shared
+                .iter()
+                .any(|shared| shared.contains(range.first()) && shared.bits() <= range.bits())
+            {
+                continue;
+            }
+            let first =
+                Route { to: range.first(), prefix: range.bits(), via: None, transport: Transport::Direct };
+            let covered = routes.range(first..).take_while(|route| range.contains(route.to));
+            // A wider route that drops packets is meant for the addresses that have no other route.
+            taken.extend(covered.filter(|route| leads_somewhere || route.prefix == range.bits()).copied());
+        }
+        routes.retain(|route| !taken.contains(route));
+        Ok(routes)
+    }
+
+    fn dump(&mut self) -> io::Result<Vec<Vec<u8>>> {
+        self.route.query(&Request { kind: GET_ROUTE, flags: 0, body: vec![0; HEADER] }, true)
     }
 
     /// The routes that this module has created.
     pub(super) fn list(&mut self) -> io::Result<Vec<Route>> {
-        let request = Request { kind: GET_ROUTE, flags: 0, body: vec![0; HEADER] };
-        let answers = self.route.query(&request, true)?;
-        Ok(answers.iter().filter_map(|answer| decode(answer, self.number, self.devices)).collect())
+        Ok(self.dump()?.iter().filter_map(|answer| decode(answer, self.number, self.devices)).collect())
     }
 
     /// Removes and adds routes. All of them are tried, also after a failure.
     pub(super) fn change(&mut self, removed: &[Route], added: &[Route]) -> io::Result<()> {
+        // Another program may have added its route since the last look at the table.
+        let mode = if self.shared.is_empty() { REPLACE } else { EXCLUSIVE };
         let mut requests: Vec<Request> = removed
             .iter()
             .map(|route| request(DELETE_ROUTE, 0, route, (self.number, self.devices)))
             .collect();
         requests.extend(
-            added
-                .iter()
-                .map(|route| request(NEW_ROUTE, CREATE | REPLACE, route, (self.number, self.devices))),
+            added.iter().map(|route| request(NEW_ROUTE, CREATE | mode, route, (self.number, self.devices))),
         );
         let outcomes = self.route.send_requests(&requests)?;
         let failed =
@@ -93,6 +131,7 @@ impl Table {
             match outcome {
                 // The interface was removed, and its routes with it.
                 Err(error) if is_removed && error.raw_os_error() == Some(nix::libc::ESRCH) => {}
+                Err(error) if mode == EXCLUSIVE && error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => {
                     let Route { to, prefix, transport, via } = route;
                     let via = via.map_or_else(|| format!("{transport:?}"), |via| via.to_string());
@@ -140,15 +179,25 @@ fn octets(address: IpAddr) -> Vec<u8> {
     }
 }
 
+fn address(attributes: &[u8], kind: u16) -> Option<IpAddr> {
+    match attribute(attributes, kind)? {
+        bytes @ [_, _, _, _] => Some(IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?)),
+        bytes => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?)),
+    }
+}
+
+/// The destination of a route of another program, and whether the route delivers packets.
+fn foreign(message: &[u8], table: u8) -> Option<(Range, bool)> {
+    let (header, attributes) = message.split_at_checked(HEADER)?;
+    let to = address(attributes, TO).filter(|_| header[4] == table && header[5] != PROTOCOL)?;
+    Some((Range::parse(&format!("{to}/{}", header[1]))?, header[7] == UNICAST))
+}
+
 fn decode(message: &[u8], table: u8, devices: Devices) -> Option<Route> {
     let (header, attributes) = message.split_at_checked(HEADER)?;
     if header[4] != table || header[5] != PROTOCOL {
         return None;
     }
-    let address = |kind| match attribute(attributes, kind)? {
-        bytes @ [_, _, _, _] => Some(IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?)),
-        bytes => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?)),
-    };
     let device = number(attributes, DEVICE);
     let is_through = |transport: &Transport| device.is_some() && device == devices.of(*transport);
     let transport = match header[7] {
@@ -157,7 +206,12 @@ fn decode(message: &[u8], table: u8, devices: Devices) -> Option<Route> {
             [Transport::Vxlan, Transport::WireGuard].into_iter().find(is_through).unwrap_or(Transport::Direct)
         }
     };
-    Some(Route { to: address(TO)?, prefix: header[1], via: address(GATEWAY), transport })
+    Some(Route {
+        to: address(attributes, TO)?,
+        prefix: header[1],
+        via: address(attributes, GATEWAY),
+        transport,
+    })
 }
 
 #[cfg(test)]

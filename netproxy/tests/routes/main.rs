@@ -128,6 +128,42 @@ fn a_server_without_a_node_reaches_pods() {
     assert_eq!(net.run("two", "nft", "list ruleset"), "", "no pod's packets leave this host");
 }
 
+#[test]
+fn a_server_without_a_node_keeps_the_routes_of_another_program() {
+    let Some(net) = Net::new("keep", Underlay::Both) else { return };
+    let ip = |words: &str| net.run("two", "ip", words);
+    let repair = |server: &mut Routes| {
+        net.inside("two", || local_runtime().block_on(server.repair())).expect("the kernel accepts it")
+    };
+    ip("route add blackhole 10.244.0.0/16 metric 9");
+    ip("route add 10.0.0.0/8 via 10.0.1.254");
+    for (family, route) in [
+        ("-4", "10.244.1.0/24 via 10.0.1.254"),
+        ("-4", "10.244.1.0/24 via 10.0.1.254 metric 50"),
+        ("-4", "10.244.0.0/16 via 10.0.1.254"),
+        ("-4", "blackhole 10.244.1.0/24"),
+        ("-6", "fd00:244:0:1::/64 via fd00:1::fe"),
+    ] {
+        let (mut server, one) = (net.routes("two", false), || net.node("one"));
+        let listed = |protocol: &str| ip(&format!("{family} route show proto {protocol}"));
+        ip(&format!("{family} route add {route}"));
+        let kept = (listed("boot"), String::new());
+        for event in [Event::Listed(vec![one()]), Event::Deleted(one()), Event::Applied(one())] {
+            net.tell("two", &mut server, event);
+            assert!(!repair(&mut server), "{route}");
+            assert_eq!((listed("boot"), listed("107")), kept, "{route}");
+        }
+        ip(&format!("{family} route del {route}"));
+        assert!(repair(&mut server), "{route} is gone");
+        assert!(net.ask("two", net.address("pod-one", family == "-4")).is_some(), "{route} is gone");
+        ip(&format!("{family} route replace {route}"));
+        repair(&mut server);
+        assert_eq!((listed("boot"), listed("107")), kept, "{route} is back");
+        ip(&format!("{family} route del {route}"));
+        net.tell("two", &mut server, Event::Deleted(one()));
+    }
+}
+
 /// Only the server is in another network. The nodes learn its address from the endpoints of the `kubernetes` Service. The
 /// answers of pods pass the router, although it drops packets with their addresses.
 #[test]
