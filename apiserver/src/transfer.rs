@@ -115,7 +115,10 @@ impl Converter {
         let kind = self.built_in(&envelope.api_version, &envelope.kind)?;
         let kind = kind.ok_or_else(|| unserved(&envelope.api_version, &envelope.kind))?;
         let tree = schema::protobuf::decode(&kind.schema.name, envelope.raw).map_err(invalid)?;
-        self.complete(kind, tree)
+        let unknown = schema::protobuf::unknown_fields(&kind.schema.name, envelope.raw);
+        let mut decoded = self.complete(kind, tree)?;
+        decoded.unknown.extend(unknown);
+        Ok(decoded)
     }
 
     /// Like [`Self::decode`], for an object with `apiVersion` and `kind`.

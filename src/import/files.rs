@@ -18,9 +18,8 @@ use crate::etcd::snapshot::{self, Snapshot};
 use crate::failure::{Code, Failure};
 
 /// The beginnings of keys that belong to the programs of the source, and that no client can read.
-const INTERNAL: [&str; 11] = [
+const INTERNAL: [&str; 10] = [
     "/bootstrap/",
-    "/registry/health",
     "/registry/masterleases/",
     "/registry/peerserverleases/",
     "/registry/ranges/",
@@ -45,6 +44,9 @@ pub(super) fn read(path: &Path, encryption: &Encryption, objects: &mut Objects) 
     File::open(path).and_then(|file| file.take(64).read_to_end(&mut start)).map_err(failed)?;
     if sqlite::has_magic(&start) {
         let datastore = Datastore::open(path).map_err(failed)?;
+        if let Some((level, text)) = sqlite::doubt_about_log(path, &start).map_err(failed)? {
+            objects.findings.add(level, "source", text, None);
+        }
         let get = |key: &str| datastore.get(key).map_err(failed);
         return each(datastore.keys().collect(), &get, encryption, objects).map(|()| datastore.revision);
     }
@@ -82,6 +84,8 @@ fn each(
                 objects.survey.allocated_addresses.push(range(&get(key)?.value))
             }
             "/registry/ranges/servicenodeports" => objects.survey.allocated_ports = range(&get(key)?.value),
+            // The keys of a group such as health.example.com begin with this key of k3s.
+            "/registry/health" => {}
             _ if INTERNAL.iter().any(|start| key.starts_with(start)) => {}
             _ if !key.starts_with(PREFIX) => {
                 let text = "Another program than Kubernetes keeps these keys in the datastore. Give it an etcd of its own.";
@@ -97,7 +101,19 @@ fn each(
             }
         }
     }
+    report_other_datastores(objects);
     Ok(())
+}
+
+/// An API server can keep resources in further clusters of etcd. Each item of its flag is `GROUP/RESOURCE#URLS`.
+fn report_other_datastores(Objects { survey, findings, .. }: &mut Objects) {
+    let flags = survey.flags.iter().filter(|((_, name), _)| name == "etcd-servers-overrides");
+    let items = flags.flat_map(|(_, values)| values).flat_map(|value| value.split(','));
+    for (resource, _) in items.filter_map(|item| item.split_once('#')) {
+        let level = if resource == "/events" { Level::Note } else { Level::Loss };
+        let text = "The source keeps these resources in another etcd, so the file lacks them.";
+        findings.add(level, "source", text, Some(resource.trim_start_matches('/')));
+    }
 }
 
 /// The range in the record of an allocator; empty if it has none.

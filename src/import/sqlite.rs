@@ -3,12 +3,14 @@
 //! Upstream: `github.com/k3s-io/kine/pkg/drivers/generic`.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
+use super::findings::Level;
 use crate::etcd::Record;
 
 /// An open file. All reads are in one transaction, so they see one state although k3s may be running.
@@ -22,6 +24,36 @@ pub(super) struct Datastore {
 /// Whether a file with this beginning is a database of SQLite.
 pub(super) fn has_magic(start: &[u8]) -> bool {
     start.starts_with(b"SQLite format 3\0")
+}
+
+/// Whether the write-ahead log of a database with this beginning is missing or cut off. SQLite then shows an earlier state
+/// without an error.
+pub(super) fn doubt_about_log(path: &Path, start: &[u8]) -> io::Result<Option<(Level, &'static str)>> {
+    const LOG_HEAD_BYTES: u64 = 32;
+    const FRAME_HEAD_BYTES: u64 = 24;
+    const MISSING: &str = "No file with the ending -wal is beside the database. If the source has one, copy it too: it \
+                           contains the last writes.";
+    const DAMAGED: &str = "The file with the ending -wal is truncated or damaged, so the last writes may be missing. Stop k3s, \
+                           and copy both files again.";
+    let mut name = path.canonicalize()?.into_os_string();
+    name.push("-wal");
+    let uses_log = start.get(18) == Some(&2);
+    let log = match File::open(name) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            return Ok(uses_log.then_some((Level::Action, MISSING)));
+        }
+        log => log?,
+    };
+    let (length, mut head) = (log.metadata()?.len(), Vec::new());
+    log.take(LOG_HEAD_BYTES).read_to_end(&mut head)?;
+    // The head begins with a magic number, a version and the size of a page.
+    let is_whole = match head.as_chunks().0 {
+        [[0x37, 0x7f, 0x06, 0x82 | 0x83], _, page, ..] if length >= LOG_HEAD_BYTES => {
+            (length - LOG_HEAD_BYTES).is_multiple_of(u64::from(u32::from_be_bytes(*page)) + FRAME_HEAD_BYTES)
+        }
+        _ => length == 0,
+    };
+    Ok((!is_whole).then_some((Level::Loss, DAMAGED)))
 }
 
 impl Datastore {

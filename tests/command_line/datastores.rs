@@ -14,7 +14,7 @@ pub type Write = (String, Option<Vec<u8>>);
 
 /// A protobuf field with a length.
 pub fn field(number: u8, content: &[u8]) -> Vec<u8> {
-    [&[(number << 3) | 2][..], &varint(content.len() as u64), content].concat()
+    [&varint((u64::from(number) << 3) | 2)[..], &varint(content.len() as u64), content].concat()
 }
 
 fn varint(number: u64) -> Vec<u8> {

@@ -339,6 +339,58 @@ fn unfit_sources_are_refused_with_the_cause() -> Result<()> {
 }
 
 #[test]
+fn nothing_is_dropped_without_a_report() -> Result<()> {
+    let site = Site::new()?;
+    let check = |more: Vec<Write>| {
+        site.write(&[cluster("v1.30.0"), more].concat())?;
+        site.json("kontiki import snapshot.db --check --accept-losses -o json")
+    };
+    let refuses = |cause| site.refuses("kontiki import state.db --data-dir new", 7, cause);
+    // Go wrote the removed field `clusterName` (15) into every object. 1.31 removed the `source` (2) of a pod's claim (39).
+    let pod = |source: &[u8]| {
+        let metadata = [field(1, b"a"), field(3, b"shop"), field(5, b"uid-a"), field(15, b"")].concat();
+        let spec = field(39, &[field(1, b"gpu"), field(2, &field(1, source))].concat());
+        let value = enveloped("v1", "Pod", &[field(1, &metadata), field(2, &spec)].concat());
+        vec![("/registry/pods/shop/a".to_owned(), Some(value))]
+    };
+    assert_ne!(check(pod(b""))?["findings"][0]["level"], "loss");
+    assert_eq!(check(pod(b"mine"))?["findings"][0]["objects"], json!(["pods/shop/a"]));
+    refuses("spec.resourceClaims.#2")?;
+
+    let renamed = |text: &str| text.replace("example.com", "health.example.com");
+    let rename = |(key, value): Write| {
+        (renamed(&key), value.map(|value| renamed(&String::from_utf8_lossy(&value)).into_bytes()))
+    };
+    let health = ("/registry/health".to_owned(), Some(br#"{"health":"true"}"#.to_vec()));
+    let report = check(shop().into_iter().map(rename).chain([health]).collect())?;
+    assert_eq!(report["resources"]["carts.health.example.com"], 1);
+    assert_ne!(report["findings"][0]["level"], "loss");
+
+    let command = ["kube-apiserver", "--etcd-servers-overrides=/events#http://a,apps/deployments#http://b"];
+    let api = json!({"metadata": {"labels": {"component": "kube-apiserver"}}, "spec": {"containers": [{"command": command}]}});
+    let report = check(vec![stored(("pods", "kube-system", "api"), "v1 Pod", api)])?;
+    assert_eq!(report["findings"][0]["objects"], json!(["apps/deployments"]));
+    refuses("another etcd")
+}
+
+#[test]
+fn the_log_of_sqlite_is_read_and_its_loss_is_reported() -> Result<()> {
+    let site = Site::new()?;
+    site.write(&[cluster("v1.33.0"), shop()].concat())?;
+    let k3s = rusqlite::Connection::open(site.file("state.db"))?;
+    k3s.execute_batch("PRAGMA journal_mode = WAL; DELETE FROM kine WHERE deleted")?;
+    let check = "kontiki import copy.db --check -o json";
+    let report = site.json(&format!("cp state.db copy.db; {check}"))?;
+    assert_eq!(report["resources"]["configmaps"], 1);
+    assert!(report.to_string().contains("No file with the ending -wal"), "{report:#}");
+    let report = site.json(&format!("cp state.db-wal copy.db-wal; {check}"))?;
+    assert_eq!(report["resources"]["configmaps"], 2);
+    assert!(!report.to_string().contains("-wal"), "{report:#}");
+    site.run("cmp state.db copy.db; cmp state.db-wal copy.db-wal")?;
+    site.refuses(&format!("truncate -s -100 copy.db-wal; {check}"), 7, "truncated or damaged")
+}
+
+#[test]
 fn a_check_reports_what_does_not_carry_over() -> Result<()> {
     let site = Site::new()?;
     let command = [

@@ -8,7 +8,7 @@ use super::{ProtobufError, scalar};
 use crate::budget::{Budget, DOCUMENT, MAP};
 
 /// Maximum nesting depth of messages. The built-in kinds need about 20.
-const DEPTH_MAX: usize = 64;
+pub(super) const DEPTH_MAX: usize = 64;
 
 /// Decodes the message of a definition (`io.k8s.api.core.v1.Pod`). The tree has no kind and no apiVersion, because
 /// these are in the envelope.

@@ -15,11 +15,13 @@ mod envelope;
 mod message;
 mod scalar;
 mod text;
+mod unknown;
 pub(crate) mod wire;
 
 pub use decode::decode;
 pub use encode::{Encoder, encode};
 pub use envelope::{Envelope, MAGIC, unwrap, wrap, wrap_parts};
+pub use unknown::unknown_fields;
 
 /// The reason why bytes cannot be decoded or encoded.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
