@@ -13,6 +13,6 @@ mod tests;
 mod tls;
 
 pub use connections::{Busy, Connection, Connections, share_of_files};
-pub use serving::{Limits, serve, serve_http1};
+pub use serving::{Limits, serve, serve_http1, serve_with};
 pub use socket::Socket;
 pub use tls::{expiry, forbid_resumption};

@@ -61,7 +61,23 @@ pub async fn serve<S, F, B>(
     F: Future<Output = Response<B>> + Send + 'static,
     B: Body<Data = Bytes, Error: Into<Failure>> + Unpin + Send + 'static,
 {
-    let (mut builder, requests) = (auto::Builder::new(TokioExecutor::new()), Requests::of(connection));
+    serve_with(auto::Builder::new(TokioExecutor::new()), stream, connection, limits, stop, answer).await;
+}
+
+/// Like [`serve`], with further options of the protocols.
+pub async fn serve_with<S, F, B>(
+    mut builder: auto::Builder<TokioExecutor>,
+    stream: S,
+    connection: &Connection,
+    limits: Limits,
+    stop: &CancellationToken,
+    answer: impl Fn(Request<Incoming>) -> F + Send + 'static,
+) where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    F: Future<Output = Response<B>> + Send + 'static,
+    B: Body<Data = Bytes, Error: Into<Failure>> + Unpin + Send + 'static,
+{
+    let requests = Requests::of(connection);
     builder.http1().max_buf_size(limits.head_bytes);
     builder.http2().max_concurrent_streams(limits.streams).max_header_list_size(limits.http2_head_bytes);
     let service = service_fn(move |request| requests.count(answer(request)));

@@ -1,16 +1,18 @@
 //! The compiled configuration: what one Ingress, Gateway or route contributes to the proxies. Nodes of other versions read this
 //! format, so every field has a default and keeps its serialized name.
 
+mod policy;
+
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use netproxy::views::Object;
 use runtime::Resource;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::CertifiedKey;
 use serde::{Deserialize, Serialize};
+
+pub use netproxy::challenges::PATH as ACME_PATH;
+pub use policy::*;
 
 pub const SECRETS: Resource = Resource::namespaced("", "v1", "secrets", "Secret");
 /// The key of a configuration in its Secret.
@@ -20,7 +22,7 @@ pub const INGRESS: &str = "ingress";
 
 /// Bytes of JSON in a configuration, which is the limit of a Secret.
 pub const BYTES_MAX: usize = 1 << 20;
-/// Limit of [`CompiledConfig::matches`]. Each takes 24 bytes on every node. A route with 16 hosts and 128 matches, the limits of the
+/// Limit of [`CompiledConfig::matches`]. Each takes about 150 bytes on every node. A route with 16 hosts and 128 matches, the limits of the
 /// Gateway API, fits on two Gateways with 64 listeners.
 pub const MATCHES_MAX: usize = 1 << 18;
 
@@ -42,6 +44,16 @@ pub struct CompiledConfig {
     /// Whether a request for one of its hosts never goes to a rule of another namespace, such as one without a host.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_exclusive: bool,
+    /// The routes of TLS connections that are passed on without being decrypted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub streams: Vec<Route>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub policy: Policy,
+    #[serde(skip_serializing_if = "is_default")]
+    pub settings: ListenerSettings,
+    /// Whether the Ingress is served although a protecting annotation is not applied.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_unprotected: bool,
 }
 
 /// A host is a name, `*.` and a domain, or empty for all names.
@@ -70,6 +82,8 @@ pub struct Route {
     /// The listeners and hosts for which the rules apply.
     pub places: Vec<(Listener, String)>,
     pub rules: Vec<Rule>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_auth: Option<Arc<ClientAuth>>,
 }
 
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
@@ -83,6 +97,29 @@ pub struct Rule {
     pub rewrite: Option<UrlChange>,
     /// How long a backend may take to begin its response; 0 for no limit.
     pub timeout_ms: Option<u64>,
+    /// The backends after [`Rule::withhold`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub withheld: Option<Vec<Backend>>,
+    /// Whether it answers 503, because it cannot be served as its object demands.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_closed: bool,
+    /// Whether the policy and the client certificates do not apply.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_exempt: bool,
+    /// Whether the rewrite of the policy does not apply.
+    #[serde(skip_serializing_if = "is_default")]
+    pub keeps_path: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub redirects_to_https: bool,
+    /// A template of the path to which all requests are redirected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub app_root: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub canary: Option<Box<Canary>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cors: Option<Box<Cors>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub mirrors: Vec<(Backend, Fraction)>,
 }
 
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
@@ -94,6 +131,13 @@ pub struct Match {
     pub method: Option<String>,
     pub headers: Vec<Pair>,
     pub query: Vec<Pair>,
+    /// A pattern for the path, and the length of a prefix with the same precedence. It replaces `kind` and `path`, which are then
+    /// an approximation for nodes of earlier versions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pattern: Option<(String, usize)>,
+    /// Whether a prefix may end within a segment.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_partial: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,6 +156,8 @@ pub enum PathKind {
 pub struct Pair {
     pub name: String,
     pub value: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_pattern: bool,
 }
 
 /// Changes of headers, as in the Gateway API.
@@ -134,7 +180,7 @@ pub struct UrlChange {
     pub status_code: Option<u16>,
 }
 
-#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Backend {
     /// `NAMESPACE/NAME`, or empty if the reference is invalid.
@@ -143,6 +189,36 @@ pub struct Backend {
     pub port: String,
     pub weight: u32,
     pub is_http2: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls: Option<Box<BackendTls>>,
+    /// A host and a port that replace the endpoints.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external: Option<(String, u16)>,
+}
+
+impl Match {
+    /// The sources of its patterns.
+    pub fn patterns(&self) -> impl Iterator<Item = &String> {
+        let pairs = self.headers.iter().chain(&self.query).filter(|pair| pair.is_pattern);
+        pairs.map(|pair| &pair.value).chain(self.pattern.iter().map(|(source, _)| source))
+    }
+}
+
+impl Rule {
+    /// Whether a node that ignores unknown fields would send requests that must not be sent.
+    pub fn needs_this_version(&self) -> bool {
+        self.is_closed
+            || self.matches.iter().any(|wanted| wanted.patterns().next().is_some())
+            || self.backends.iter().any(|backend| backend.tls.is_some() || backend.external.is_some())
+    }
+
+    /// Hides the backends from nodes of earlier versions. These still select the rule, so that no wider one takes its requests,
+    /// and answer as for a missing Service.
+    pub fn withhold(&mut self) {
+        let backends =
+            std::mem::replace(&mut self.backends, vec![Backend { weight: 1, ..Backend::default() }]);
+        self.withheld.get_or_insert(backends);
+    }
 }
 
 impl CompiledConfig {
@@ -162,7 +238,21 @@ impl CompiledConfig {
         let of_route = |route: &Route| {
             route.places.len().saturating_mul(route.rules.iter().map(|rule| rule.matches.len()).sum())
         };
-        self.routes.iter().map(of_route).fold(0, usize::saturating_add)
+        self.routes.iter().chain(&self.streams).map(of_route).fold(0, usize::saturating_add)
+    }
+
+    /// Makes all rules answer 503.
+    pub fn closed(mut self) -> Self {
+        for rule in self.routes.iter_mut().flat_map(|route| &mut route.rules) {
+            let backends = vec![Backend { weight: 1, ..Backend::default() }];
+            *rule = Rule {
+                matches: std::mem::take(&mut rule.matches),
+                backends,
+                is_closed: true,
+                ..Rule::default()
+            };
+        }
+        Self { streams: Vec::new(), policy: Policy::default(), is_unprotected: false, ..self }
     }
 
     pub fn encode(&self) -> String {
@@ -174,14 +264,6 @@ impl CompiledConfig {
     }
 }
 
-/// Reads the pair of a [`Certificate`].
-pub fn certified([chain, key]: &[String; 2]) -> Result<Arc<CertifiedKey>, String> {
-    let [chain, key] = [chain, key].map(|text| STANDARD.decode(text).unwrap_or_default());
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(&chain).collect::<Result<_, _>>().unwrap_or_default();
-    if chain.is_empty() {
-        return Err("tls.crt contains no certificate in PEM".to_owned());
-    }
-    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_| "tls.key contains no private key in PEM")?;
-    let certified = CertifiedKey::from_der(chain, key, &rustls::crypto::aws_lc_rs::default_provider());
-    certified.map(Arc::new).map_err(|error| format!("tls.key cannot be used with tls.crt: {error}"))
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

@@ -3,7 +3,9 @@
 //!
 //! A key of the work queue has the object's kind as its namespace, and the object's key as its name.
 
+mod annotations;
 mod attach;
+mod backend_tls;
 mod budget;
 mod claims;
 mod context;
@@ -12,9 +14,12 @@ mod ingresses;
 mod plan;
 mod planner;
 mod routes;
+mod settings;
 mod write;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -28,11 +33,14 @@ use runtime::{
 };
 use tokio_util::sync::CancellationToken;
 
+use crate::config::{CompiledConfig, SECRETS};
 use context::GATEWAY_GROUP;
 pub(crate) use context::{CachedObject, Kind};
+#[cfg(test)]
+pub(crate) use plan::name_of;
 use plan::{CLASS, CONTROLLER};
 pub(crate) use planner::{ObjectPlan, Planner};
-use write::Writer;
+use write::{PROTECTION, SOURCE, Writer};
 
 const DEFINITIONS: Resource =
     Resource::cluster("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition");
@@ -59,6 +67,47 @@ pub async fn remove(client: Client) {
     }
 }
 
+/// The Ingress of a stored configuration, and its hosts that no other namespace has.
+pub fn held_hosts(secret: &Object) -> Option<(Key, BTreeSet<String>)> {
+    Some((ingress_of(secret)?, claims::held(&CompiledConfig::decode(secret)?)))
+}
+
+/// Describes the Ingresses with a protecting annotation that is not applied, each kind of them with its fix.
+pub async fn unprotected(client: &Client) -> Result<Vec<(String, &'static str)>, kube::Error> {
+    const NAMES_MAX: usize = 5;
+    let mut findings = Vec::new();
+    for (state, what, fix) in [
+        (
+            "ignored",
+            "are served without the protection that their annotations ask for",
+            "read docs/operate/ingress-annotations.md, then run: kontiki config set ingress-annotations=apply",
+        ),
+        (
+            "closed",
+            "answer 503, because an annotation or a path cannot be applied",
+            "see their events: kubectl describe ingress",
+        ),
+    ] {
+        let (selector, limit) = (format!("{PROTECTION}={state}"), (NAMES_MAX + 1).to_string());
+        let list = client
+            .list::<Object>(&SECRETS, INGRESS_NAMESPACE, &[("labelSelector", &selector), ("limit", &limit)])
+            .await?;
+        let names: Vec<_> =
+            list.items.iter().filter_map(ingress_of).take(NAMES_MAX).map(|key| key.to_string()).collect();
+        let more = if list.items.len() > NAMES_MAX { " and others" } else { "" };
+        findings.extend(
+            (!names.is_empty()).then(|| (format!("Ingresses {what}: {}{more}", names.join(", ")), fix)),
+        );
+    }
+    Ok(findings)
+}
+
+fn ingress_of(secret: &Object) -> Option<Key> {
+    let (namespace, name) =
+        secret.metadata.annotations.get(SOURCE)?.strip_prefix("Ingress/")?.split_once('/')?;
+    Some(Key::new(namespace, name))
+}
+
 /// Waits until one of the sources has an object.
 async fn first_of(client: &Client, sources: Vec<Source>) {
     let mut caches = Caches::new(client.clone());
@@ -78,12 +127,29 @@ async fn run(client: Client, stop: CancellationToken) {
     .await;
     let queue = Queue::with_retry_max(RETRY * 5);
     let recorder = Recorder::start(client.clone(), "ingress-controller", Style::Count, stop.clone());
-    let controller = Arc::new(Controller { client: client.clone(), recorder, planner: Planner::new(&queue) });
+    let undefined = Kind::OPTIONAL.map(|kind| (kind, AtomicBool::new(false))).into();
+    let controller =
+        Arc::new(Controller { client: client.clone(), recorder, undefined, planner: Planner::new(&queue) });
     let follow =
         |kind: Kind| controller.planner.caches[&kind].follow(client.clone(), kind.source(), stop.clone());
+    let (shared, follow) = (&*controller, &follow);
+    let follow_optional = |kind: Kind| async move {
+        shared.until_defined(kind).await;
+        let authorities = async {
+            if kind == Kind::BackendTlsPolicy {
+                first_of(&shared.client, vec![kind.source()]).await;
+                follow(Kind::ConfigMap).await;
+            }
+        };
+        tokio::join!(follow(kind), authorities);
+    };
     let custom = async {
         first_of(&client, vec![defined]).await;
-        tokio::join!(join_all(Kind::CUSTOM.map(follow)), create_class(&client));
+        tokio::join!(
+            join_all(Kind::CUSTOM.map(follow)),
+            join_all(Kind::OPTIONAL.map(follow_optional)),
+            create_class(&client)
+        );
     };
     let working = runtime::shell::run(controller.clone(), queue, WORKERS, Vec::new(), stop.clone());
     tokio::join!(join_all(Kind::BUILT_IN.map(follow)), custom, working);
@@ -105,6 +171,25 @@ struct Controller {
     client: Client,
     recorder: Recorder,
     planner: Planner,
+    /// Whether the API is known not to serve each optional kind. Plans then do not wait for its cache.
+    undefined: BTreeMap<Kind, AtomicBool>,
+}
+
+impl Controller {
+    async fn until_defined(&self, kind: Kind) {
+        let (resource, mut caches) = (kind.resource(), Caches::new(self.client.clone()));
+        let name = format!("metadata.name={}.{GATEWAY_GROUP}", resource.plural);
+        let definitions = caches.follow::<Object>(Source::metadata(&DEFINITIONS).fields(&name), |_| true);
+        caches.listed().await;
+        while let Err(error) = self.client.list_metadata(&resource, INGRESS_NAMESPACE).await {
+            self.undefined[&kind].store(failure::is_not_found(&error), SeqCst);
+            tokio::select! {
+                () = caches.changed() => {}
+                () = tokio::time::sleep(RETRY), if definitions.count() > 0 || !failure::is_not_found(&error) => {}
+            }
+        }
+        self.undefined[&kind].store(false, SeqCst);
+    }
 }
 
 impl Reconcile for Controller {
@@ -115,7 +200,8 @@ impl Reconcile for Controller {
     async fn reconcile(&self, queued: &Key) -> Result<Next, kube::Error> {
         let is_filled =
             |(kind, cache): (&Kind, &Cache<CachedObject>)| cache.synced().now_or_never().map(|()| *kind);
-        let filled: Vec<Kind> = self.planner.caches.iter().filter_map(is_filled).collect();
+        let undefined = self.undefined.iter().filter(|(_, is)| is.load(SeqCst)).map(|(kind, _)| *kind);
+        let filled: Vec<Kind> = self.planner.caches.iter().filter_map(is_filled).chain(undefined).collect();
         let Some(ObjectPlan { kind, name, plan, present, is_complete }) = self.planner.plan(queued, &filled)
         else {
             return Ok(Next::Change);

@@ -9,11 +9,14 @@
 //!
 //! Upstream: `k8s.io/api/networking/v1`, `sigs.k8s.io/gateway-api/apis/v1`.
 
+mod certificates;
 mod config;
 mod control;
 mod offline;
+mod passwords;
 mod proxy;
+mod template;
 
-pub use control::{control, ingress_class, remove};
+pub use control::{control, held_hosts, ingress_class, remove, unprotected};
 pub use offline::{Offline, Outcome};
 pub use proxy::{Options, serve};

@@ -1,6 +1,7 @@
 //! The controller and the table of a proxy without an API server and without sockets, for tests and fuzzing.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use json_tree::Value;
@@ -19,7 +20,7 @@ mod tests;
 pub struct Offline {
     planner: Planner,
     queue: Queue,
-    table: Table,
+    pub(crate) table: Arc<Table>,
     revision: u64,
     /// The result of the last plan of each object, by `KIND/NAMESPACE/NAME`.
     pub outcomes: BTreeMap<String, Outcome>,
@@ -42,7 +43,7 @@ impl Default for Offline {
         Self {
             planner: Planner::new(&queue),
             queue,
-            table: Table::default(),
+            table: Arc::default(),
             revision: 0,
             outcomes: BTreeMap::new(),
             plans: 0,
@@ -57,7 +58,12 @@ impl Offline {
     /// The controller does not read its kind, or its metadata is invalid.
     pub fn apply(&mut self, object: &Value) {
         let decoded = runtime::client::decode(&object.to_string()).expect("an object");
-        self.insert(kind(text(&object["kind"])), decoded);
+        match kind(text(&object["kind"])) {
+            Kind::Settings if object["metadata"]["namespace"] != "kube-system" => {
+                self.insert(Kind::ConfigMap, decoded)
+            }
+            kind => self.insert(kind, decoded),
+        }
     }
 
     /// Deletes an object.
@@ -95,8 +101,8 @@ impl Offline {
     /// The Service that a request to the entrance of the Ingresses goes to, as `NAMESPACE/NAME`.
     pub fn backend(&self, host: &str, path: &str) -> Option<String> {
         let (request, ()) = http::Request::get(path).body(()).ok()?.into_parts();
-        let (rule, _) = self.table.rule(&(INGRESS.to_owned(), 80), host, &request)?;
-        Some(rule.0.backends.first()?.service.clone())
+        let (rule, _) = self.table.rule(&(INGRESS.to_owned(), 80), host, path, &request)?;
+        Some(rule.backends.first()?.config.service.clone())
     }
 
     fn insert(&mut self, kind: Kind, mut object: Object) {
@@ -132,6 +138,5 @@ impl Offline {
 }
 
 fn kind(name: &str) -> Kind {
-    let mut all = Kind::BUILT_IN.into_iter().chain(Kind::CUSTOM);
-    all.find(|kind| kind.resource().kind == name).expect("a kind that the controller reads")
+    Kind::all().find(|kind| kind.resource().kind == name).expect("a kind that the controller reads")
 }

@@ -1,18 +1,32 @@
-//! The HTTP proxy of a node. This file watches the API. `accept` serves connections, `table` finds the rule of a request,
+//! The HTTP proxy of a node. This file watches the API. `accept` serves connections on the `workers`, `table` finds the rule of a request,
 //! `relay` applies the rule with the help of `edit`, and `pool` sends the request to one of the `endpoints`.
 //!
 //! It uses hyper without axum: its routes are data, and it passes bodies on unread.
 
 mod accept;
+mod backend_tls;
+mod basic_auth;
 mod body;
+mod client_tls;
+mod cors;
 mod counts;
+mod drain;
 mod edit;
 mod endpoints;
+mod forwarded;
+mod http1;
+mod limits;
+mod opening;
 mod pool;
+mod refusal;
 mod relay;
+mod resolver;
+mod rule;
+mod stream;
 pub(crate) mod table;
 #[cfg(test)]
 mod tests;
+mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -22,10 +36,12 @@ use futures::future::BoxFuture;
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{Caches, Object, SERVICES, SLICES, Slice, items, port};
 use runtime::{Client, Source};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::{CompiledConfig, ListenerAddress, SECRETS};
 use relay::Proxy;
+use workers::Workers;
 
 /// The configuration of the proxy.
 pub struct Options {
@@ -39,20 +55,34 @@ pub struct Options {
     pub metrics: netproxy::Metrics,
 }
 
-/// Runs the proxy until the result is dropped.
-pub fn serve(client: Client, options: Options) -> BoxFuture<'static, ()> {
-    Box::pin(run(client, options))
+/// What outlasts the watch of the API while the connections are drained.
+#[derive(Default)]
+struct Serving {
+    listeners: BTreeMap<(u16, ListenerAddress), AbortOnDropHandle<()>>,
+    workers: Option<Arc<Workers>>,
 }
 
-async fn run(client: Client, options: Options) {
+/// Runs the proxy until `stop`, and then lets the requests in progress finish.
+pub fn serve(client: Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (proxy, mut serving) =
+            (Arc::new(Proxy::new(Arc::default(), options.logs_requests)), Serving::default());
+        stop.run_until_cancelled(run(client, options, &proxy, &mut serving)).await;
+        proxy.drain.run(serving.listeners, drain::DRAIN_MAX).await;
+        drop(serving.workers);
+    })
+}
+
+async fn run(client: Client, options: Options, proxy: &Arc<Proxy>, serving: &mut Serving) {
     let mut caches = Caches::new(client);
     let entrances = caches.follow::<Object>(Source::all(&SERVICES).namespace(INGRESS_NAMESPACE), |_| true);
     // Before the first entrance, nodes may not read configurations.
     caches.changed().await;
-    let proxy = Arc::new(Proxy::new(options.logs_requests));
+    let workers = serving.workers.insert(start_workers().await);
     let (counted, configured, located) = (proxy.clone(), proxy.clone(), proxy.clone());
     options.metrics.include(Box::new(move |out| counted.counts.write(out)));
     caches.follow::<Object>(Source::all(&SECRETS).namespace(INGRESS_NAMESPACE), move |change| {
+        configured.challenges.on_change(change);
         let [old, new] = [change.old, change.new]
             .map(|secret| secret.and_then(|secret| CompiledConfig::decode(secret)).unwrap_or_default());
         configured.table.replace(&change.latest().metadata.name, &old, new);
@@ -67,16 +97,17 @@ async fn run(client: Client, options: Options) {
         false
     });
     caches.listed().await;
-    let (mut open, mut sweeps) = (BTreeMap::new(), tokio::time::interval(pool::IDLE_MAX));
+    let (open, mut sweeps) = (&mut serving.listeners, tokio::time::interval(pool::SWEEP));
     loop {
         let wanted: BTreeSet<(u16, ListenerAddress)> =
             entrances.all().iter().flat_map(|service| listener_addresses(service)).collect();
         open.retain(|address, _| wanted.contains(address));
         for (node_port, address) in wanted {
-            let (proxy, entry) = (proxy.clone(), open.entry((node_port, address.clone())));
+            let (shared, entry) =
+                ((proxy.clone(), workers.clone()), open.entry((node_port, address.clone())));
             let ranges = options.node_ports.clone();
             let serving = async move {
-                accept::serve(netproxy::listen::on(node_port, true, "ingress").await, ranges, proxy, address)
+                accept::serve(netproxy::listen::on(node_port, true, "ingress").await, ranges, shared, address)
                     .await
             };
             entry.or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(serving)));
@@ -84,10 +115,20 @@ async fn run(client: Client, options: Options) {
         tokio::select! {
             () = caches.changed() => {}
             _ = sweeps.tick() => {
-                proxy.pool.close_idle();
+                proxy.resolver.forget_expired();
                 proxy.counts.retain(|service| proxy.endpoints.has(service));
             }
         }
+    }
+}
+
+async fn start_workers() -> Arc<Workers> {
+    loop {
+        match Workers::start().await {
+            Ok(workers) => return Arc::new(workers),
+            Err(error) => tracing::warn!(%error, "cannot start the threads of the ingress proxy, retrying"),
+        }
+        tokio::time::sleep(pool::SWEEP).await;
     }
 }
 

@@ -42,7 +42,8 @@ pub fn ingress_rules(numbers: &mut Numbers) {
 }
 
 fn cluster(numbers: &mut Numbers) -> Vec<Value> {
-    let data = json!({"ingress-shared-hosts": pick(numbers, &["warn", "refuse"])});
+    let data =
+        json!({"ingress-shared-hosts": pick(numbers, &["warn", "refuse"]), "ingress-annotations": "apply"});
     let mut objects = vec![
         ingress::ingress_class(),
         json!({"kind": "ConfigMap", "metadata": {"namespace": "kube-system", "name": "kontiki-settings"}, "data": data}),
@@ -57,12 +58,15 @@ fn cluster(numbers: &mut Numbers) -> Vec<Value> {
                 PAIR[0].clone() + &"#".repeat(pick(numbers, &[0, 0, 0, 0, 20_000, 20_000, 300_000, 900_000]));
             let mut secret = object("Secret", namespace, name, Value::Null);
             secret["data"] = json!({"tls.crt": STANDARD.encode(chain), "tls.key": STANDARD.encode(&PAIR[1])});
+            secret["data"]["ca.crt"] = STANDARD.encode(&PAIR[0]).into();
             objects.push(secret);
         }
     }
     if numbers.below(2) == 0 {
         for at in 0..=numbers.below(3) {
-            objects.push(object("Ingress", pick(numbers, &NAMESPACES), &format!("i{at}"), ingress(numbers)));
+            let mut made = object("Ingress", pick(numbers, &NAMESPACES), &format!("i{at}"), ingress(numbers));
+            made["metadata"]["annotations"] = annotations(numbers);
+            objects.push(made);
         }
         return objects;
     }
@@ -116,6 +120,22 @@ fn ingress(numbers: &mut Numbers) -> Value {
         json!({"secretName": format!("s{}", entry % 3), "hosts": hosts})
     });
     json!({"rules": rules, "tls": tls, "defaultBackend": (numbers.below(2) == 0).then(|| backend(0))})
+}
+
+/// Annotations of ingress-nginx, most of them with a valid value.
+fn annotations(numbers: &mut Numbers) -> Value {
+    let all = "canary=true canary-weight=5 rewrite-target=/$1 app-root=/a auth-type=basic auth-secret=s0 auth-tls-secret=s0 \
+        auth-url=http://web.a.svc:1/$uri backend-protocol=HTTPS proxy-ssl-secret=s1 ssl-passthrough=true limit-rpm=7 \
+        whitelist-source-range=10.0.0.0/8 proxy-body-size=8m enable-cors=true cors-allow-origin=https://*.a affinity=cookie";
+    let odd = ["", "0", "4294967295", "99999999999g", "é$", "${", "b/s0", "https://[", ",", "a\r\nb"];
+    let (mut annotations, rarity) = (json!({}), pick(numbers, &[2, 6, 100]));
+    for (name, valid) in all.split_whitespace().filter_map(|pair| pair.split_once('=')) {
+        if numbers.below(rarity) == 0 {
+            let value = if numbers.below(4) == 0 { pick(numbers, &odd) } else { valid };
+            annotations[format!("nginx.ingress.kubernetes.io/{name}").as_str()] = value.into();
+        }
+    }
+    annotations
 }
 
 fn gateway(numbers: &mut Numbers) -> Value {

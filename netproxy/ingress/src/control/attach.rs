@@ -9,7 +9,7 @@ use super::context::{GATEWAY_GROUP, Kind, PlanContext};
 use super::plan::{self, CONTROLLER, Problem};
 use crate::config::Listener;
 
-pub const ROUTES: [Kind; 2] = [Kind::HttpRoute, Kind::GrpcRoute];
+pub const ROUTES: [Kind; 3] = [Kind::HttpRoute, Kind::GrpcRoute, Kind::TlsRoute];
 
 pub fn is_ours(context: &PlanContext<'_>, gateway: &Object) -> bool {
     let class = context.get(Kind::GatewayClass, &Key::new("", text(&gateway.spec["gatewayClassName"])));
@@ -27,14 +27,25 @@ pub fn is_http(listener: &Value) -> bool {
     matches!(text(&listener["protocol"]), "HTTP" | "HTTPS")
 }
 
+pub fn is_passthrough(listener: &Value) -> bool {
+    listener["protocol"] == "TLS" && listener["tls"]["mode"] == "Passthrough"
+}
+
+/// Whether another listener has the port of this one. HTTPS and TLS can share a port if their hosts differ.
+pub fn conflicts(gateway: &Object, listener: &Value) -> bool {
+    let mut others = items(&gateway.spec["listeners"])
+        .iter()
+        .filter(|other| is_http(other) && other["port"] == listener["port"]);
+    match is_passthrough(listener) {
+        true => others.any(|other| other["protocol"] == "HTTP" || other["hostname"] == listener["hostname"]),
+        false => is_http(listener) && others.any(|other| other["protocol"] != listener["protocol"]),
+    }
+}
+
 pub fn compiled(gateway: &Object, listener: &Value) -> Listener {
     let address =
         (plan::name_of(Kind::Gateway, &gateway.metadata.key()), port(&listener["port"]).unwrap_or_default());
-    Listener {
-        address,
-        host: text(&listener["hostname"]).to_owned(),
-        is_tls: listener["protocol"] == "HTTPS",
-    }
+    Listener { address, host: text(&listener["hostname"]).to_owned(), is_tls: listener["protocol"] != "HTTP" }
 }
 
 /// The kinds of routes that a listener takes.
@@ -45,7 +56,9 @@ pub fn kinds(listener: &Value) -> Vec<Kind> {
             .iter()
             .any(|wanted| wanted["group"] == GATEWAY_GROUP && wanted["kind"] == *kind.resource().kind)
     };
-    ROUTES.into_iter().filter(|kind| is_http(listener) && (wanted.is_empty() || is_wanted(kind))).collect()
+    let fits =
+        |kind: &Kind| if *kind == Kind::TlsRoute { is_passthrough(listener) } else { is_http(listener) };
+    ROUTES.into_iter().filter(|kind| fits(kind) && (wanted.is_empty() || is_wanted(kind))).collect()
 }
 
 /// Returns the listeners that one reference of a route selects, and that have one of its hosts.
@@ -67,7 +80,10 @@ pub fn attach<'a>(
     let mut known = context.admitted.borrow_mut();
     let admitted = known.entry((gateway.metadata.key(), namespace.clone()));
     let admitted = admitted.or_insert_with(|| {
-        all.iter().map(|listener| admits(context, gateway, listener, namespace)).collect()
+        let is_open = |listener| !(is_passthrough(listener) && conflicts(gateway, listener));
+        all.iter()
+            .map(|listener| is_open(listener) && admits(context, gateway, listener, namespace))
+            .collect()
     });
     listeners.retain(|(at, listener)| admitted[*at] && kinds(listener).contains(&kind));
     if listeners.is_empty() {

@@ -32,7 +32,7 @@ pub struct Claims {
 }
 
 /// The wildcard that matches a name.
-fn wildcard(host: &str) -> Option<String> {
+pub fn wildcard(host: &str) -> Option<String> {
     host.split_once('.').filter(|(label, _)| *label != "*").map(|(_, domain)| format!("*.{domain}"))
 }
 
@@ -59,6 +59,11 @@ fn claims_of(config: &CompiledConfig) -> BTreeMap<String, Claim> {
         claims.insert(host.clone(), Claim { is_contested, by: Arc::clone(&by) });
     }
     claims
+}
+
+/// The hosts of a configuration that no other namespace has.
+pub fn held(config: &CompiledConfig) -> BTreeSet<String> {
+    claims_of(config).into_iter().filter(|(_, claim)| !claim.is_contested).map(|(host, _)| host).collect()
 }
 
 impl Claims {

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use json_tree::Value;
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{self, NAMESPACES, Object, SERVICES, items, text};
@@ -12,18 +14,24 @@ use runtime::{Cache, Key, Metadata, Resource, Source, View};
 use serde::Deserialize;
 
 use super::claims::{self, Claim, Claims};
-use crate::config::{self, SECRETS};
+use crate::certificates;
+use crate::config::{KEY, SECRETS};
 
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 /// The ConfigMap in kube-system with the settings of the cluster.
 pub const SETTINGS: &str = "kontiki-settings";
+/// The prefix of the annotations of ingress-nginx.
+pub const NGINX: &str = "nginx.ingress.kubernetes.io/";
+/// The keys of Secrets and ConfigMaps that plans read. Other values are cached only if they can be the hash of a password.
+const READ_KEYS: [&str; 6] = ["auth", "ca.crl", "ca.crt", "tls.crt", "tls.key", KEY];
+const HASH_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Settings,
     Namespace,
     Service,
-    Certificate,
+    Secret,
     CompiledConfig,
     IngressClass,
     Ingress,
@@ -32,6 +40,9 @@ pub enum Kind {
     HttpRoute,
     GrpcRoute,
     Grant,
+    TlsRoute,
+    BackendTlsPolicy,
+    ConfigMap,
 }
 
 impl Kind {
@@ -39,15 +50,19 @@ impl Kind {
         Self::Settings,
         Self::Namespace,
         Self::Service,
-        Self::Certificate,
+        Self::Secret,
         Self::CompiledConfig,
         Self::IngressClass,
         Self::Ingress,
     ];
     pub const CUSTOM: [Self; 5] =
         [Self::GatewayClass, Self::Gateway, Self::HttpRoute, Self::GrpcRoute, Self::Grant];
+    /// The kinds that older releases of the Gateway API lack.
+    pub const OPTIONAL: [Self; 2] = [Self::TlsRoute, Self::BackendTlsPolicy];
     /// The kinds whose objects have a plan.
-    pub const PLANNED: [Self; 6] = [
+    pub const PLANNED: [Self; 8] = [
+        Self::TlsRoute,
+        Self::BackendTlsPolicy,
         Self::IngressClass,
         Self::Ingress,
         Self::GatewayClass,
@@ -56,12 +71,16 @@ impl Kind {
         Self::GrpcRoute,
     ];
 
+    pub fn all() -> impl Iterator<Item = Self> {
+        Self::BUILT_IN.into_iter().chain(Self::CUSTOM).chain(Self::OPTIONAL).chain([Self::ConfigMap])
+    }
+
     pub fn resource(self) -> Resource {
         match self {
-            Self::Settings => Resource::namespaced("", "v1", "configmaps", "ConfigMap"),
+            Self::Settings | Self::ConfigMap => Resource::namespaced("", "v1", "configmaps", "ConfigMap"),
             Self::Namespace => NAMESPACES,
             Self::Service => SERVICES,
-            Self::Certificate | Self::CompiledConfig => SECRETS,
+            Self::Secret | Self::CompiledConfig => SECRETS,
             Self::IngressClass => {
                 Resource::cluster("networking.k8s.io", "v1", "ingressclasses", "IngressClass")
             }
@@ -70,6 +89,10 @@ impl Kind {
             Self::Gateway => Resource::namespaced(GATEWAY_GROUP, "v1", "gateways", "Gateway"),
             Self::HttpRoute => Resource::namespaced(GATEWAY_GROUP, "v1", "httproutes", "HTTPRoute"),
             Self::GrpcRoute => Resource::namespaced(GATEWAY_GROUP, "v1", "grpcroutes", "GRPCRoute"),
+            Self::TlsRoute => Resource::namespaced(GATEWAY_GROUP, "v1", "tlsroutes", "TLSRoute"),
+            Self::BackendTlsPolicy => {
+                Resource::namespaced(GATEWAY_GROUP, "v1", "backendtlspolicies", "BackendTLSPolicy")
+            }
             Self::Grant => {
                 Resource::namespaced(GATEWAY_GROUP, "v1beta1", "referencegrants", "ReferenceGrant")
             }
@@ -80,14 +103,14 @@ impl Kind {
         let all = Source::all(&self.resource());
         match self {
             Self::Settings => views::settings(SETTINGS),
-            Self::Certificate => all.fields("type=kubernetes.io/tls"),
+            Self::Secret => all.fields("type!=helm.sh/release.v1,type!=kubernetes.io/service-account-token"),
             Self::CompiledConfig => all.namespace(INGRESS_NAMESPACE),
             _ => all,
         }
     }
 }
 
-/// An object in a cache, indexed by its namespace, and a route also by its Gateways. It memoizes the values that each of
+/// An object in a cache, indexed by its namespace, and by the objects and hosts that it affects. It memoizes the values that each of
 /// thousands of references to the object would otherwise compute again.
 #[derive(Debug, Deserialize)]
 #[serde(from = "Object")]
@@ -99,7 +122,13 @@ pub struct CachedObject {
 }
 
 impl From<Object> for CachedObject {
-    fn from(object: Object) -> Self {
+    fn from(mut object: Object) -> Self {
+        object.metadata.annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
+        if object.metadata.name != SETTINGS {
+            object
+                .data
+                .retain(|key, value| value.len() <= HASH_BYTES_MAX || READ_KEYS.contains(&key.as_str()));
+        }
         Self { object, ports: OnceLock::new(), key_problem: OnceLock::new() }
     }
 }
@@ -120,6 +149,17 @@ impl CachedObject {
         all.get(*positions.get(&port.to_string())?)
     }
 
+    /// The oldest object has the lowest.
+    pub fn age(&self) -> (Option<jiff::Timestamp>, String) {
+        (self.metadata.creation_timestamp, self.metadata.name.clone())
+    }
+
+    /// A value of a Secret; empty if it is missing.
+    pub fn decoded(&self, key: &str) -> String {
+        let bytes = self.data.get(key).and_then(|value| STANDARD.decode(value).ok());
+        String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
+    }
+
     /// The chain and the key in a Secret.
     pub fn pair(&self) -> [&str; 2] {
         ["tls.crt", "tls.key"].map(|name| self.data.get(name).map_or("", String::as_str))
@@ -127,7 +167,9 @@ impl CachedObject {
 
     /// Why the pair of a Secret cannot be used.
     pub fn key_problem(&self) -> Option<&str> {
-        self.key_problem.get_or_init(|| config::certified(&self.pair().map(str::to_owned)).err()).as_deref()
+        self.key_problem
+            .get_or_init(|| certificates::certified(&self.pair().map(str::to_owned)).err())
+            .as_deref()
     }
 }
 
@@ -147,7 +189,26 @@ impl View for CachedObject {
     fn groups(&self) -> Vec<String> {
         let parents =
             items(&self.spec["parentRefs"]).iter().map(|parent| format!("parent={}", target(parent, self)));
-        parents.chain([format!("namespace={}", self.metadata.namespace)]).collect()
+        let (namespace, rules) = (&self.metadata.namespace, items(&self.spec["rules"]));
+        let mut groups: BTreeSet<String> = parents.chain([format!("namespace={namespace}")]).collect();
+        let backends = rules.iter().flat_map(|rule| items(&rule["backendRefs"]));
+        groups.extend(backends.map(|backend| format!("backend={}", target(backend, self))));
+        for service in items(&self.spec["targetRefs"]).iter().filter(|found| found["kind"] == "Service") {
+            groups.insert(format!(
+                "target={namespace}/{}/{}",
+                text(&service["name"]),
+                text(&service["sectionName"])
+            ));
+        }
+        let names = self.metadata.annotations.keys().filter_map(|name| name.strip_prefix(NGINX));
+        for name in names.filter(|name| matches!(*name, "canary" | "auth-tls-secret")) {
+            let hosts = rules
+                .iter()
+                .map(|rule| text(&rule["host"]))
+                .chain(self.spec["defaultBackend"].is_object().then_some(""));
+            groups.extend(hosts.map(|host| format!("{name}={namespace}/{host}")));
+        }
+        groups.into_iter().collect()
     }
 }
 
@@ -195,6 +256,13 @@ impl PlanContext<'_> {
 
     pub fn group(&self, kind: Kind, group: &str) -> Vec<Arc<CachedObject>> {
         self.cache(kind, group.to_owned()).group(group)
+    }
+
+    /// Whether some object is wanted. While one is, changes of the others do not repeat the plan.
+    pub fn any(&self, kind: Kind, is_wanted: impl Fn(&Object) -> bool) -> bool {
+        let found = self.caches[&kind].all().into_iter().find(|object| is_wanted(object));
+        self.cache(kind, found.as_ref().map(|object| object.metadata.key().to_string()).unwrap_or_default());
+        found.is_some()
     }
 
     pub fn all(&self, kind: Kind) -> Vec<Arc<CachedObject>> {

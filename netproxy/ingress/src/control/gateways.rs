@@ -10,6 +10,7 @@ use super::attach::{self, ROUTES};
 use super::budget::Budget;
 use super::context::{CachedObject, GATEWAY_GROUP, Kind, PlanContext, target};
 use super::plan::{self, CONTROLLER, Plan, Problem, condition, stated};
+use super::settings;
 use crate::config::{Certificate, CompiledConfig, Listener};
 
 pub fn class(context: &PlanContext<'_>, class: &Object) -> Plan {
@@ -47,6 +48,7 @@ pub fn gateway(context: &PlanContext<'_>, gateway: &Object) -> Plan {
     }
     let (refusal, counts) = (refusal(gateway), attached(context, gateway));
     let mut built = (CompiledConfig::of(gateway), Budget::default());
+    built.0.settings = settings::of_listeners(context);
     // The fields around the lists.
     let _ = built.1.take(&built.0);
     let mut listeners = Vec::new();
@@ -122,23 +124,26 @@ fn listener(
     config: Option<&mut (CompiledConfig, Budget)>,
 ) -> Value {
     let (compiled, kinds) = (attach::compiled(gateway, given), attach::kinds(given));
-    let mut others = items(&gateway.spec["listeners"])
-        .iter()
-        .filter(|other| attach::is_http(other) && attach::is_http(given));
-    let conflicts =
-        others.any(|other| other["port"] == given["port"] && other["protocol"] != given["protocol"]);
-    let refusal = match attach::is_http(given) {
-        true => conflicts.then(|| ("ProtocolConflict", "HTTP and HTTPS cannot share a port".to_owned())),
-        false => Some(("UnsupportedProtocol", "only HTTP and HTTPS are supported".to_owned())),
+    let conflicts = attach::conflicts(gateway, given);
+    let refusal = match attach::is_http(given) || attach::is_passthrough(given) {
+        true => conflicts
+            .then(|| ("ProtocolConflict", "a listener with another protocol has this port".to_owned())),
+        false if given["protocol"] == "TLS" => {
+            Some(("UnsupportedValue", "TLS is supported only with the mode Passthrough".to_owned()))
+        }
+        false => Some(("UnsupportedProtocol", "only HTTP, HTTPS and TLS are supported".to_owned())),
     };
-    let secret = compiled
-        .is_tls
+    let secret = (given["protocol"] == "HTTPS")
         .then(|| certificate(context, gateway, &given["tls"]["certificateRefs"][0]))
         .transpose();
     let has_other_kinds = items(&given["allowedRoutes"]["kinds"]).len() > kinds.len();
     let unresolved = secret.clone().err().or_else(|| {
-        has_other_kinds
-            .then(|| ("InvalidRouteKinds", "only HTTPRoute and GRPCRoute are supported".to_owned()))
+        has_other_kinds.then(|| {
+            (
+                "InvalidRouteKinds",
+                "HTTP and HTTPS take HTTPRoute and GRPCRoute, and TLS takes TLSRoute".to_owned(),
+            )
+        })
     });
     let mut unprogrammed = Some(("Invalid", "see the other conditions".to_owned()));
     if let (Some(config), None, Ok(secret), false) = (config, &refusal, secret, kinds.is_empty()) {

@@ -1,20 +1,23 @@
 //! Plans Ingresses, and the entrance that they share.
 
+mod rules;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use json_tree::{Value, json};
+use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{Object, items, text};
 use runtime::Key;
 
+use super::annotations::{Annotations, Reader, traffic};
 use super::budget::{self, Budget};
-use super::context::{Kind, PlanContext, SETTINGS};
+use super::context::{Kind, PlanContext};
 use super::plan::{self, CLASS, CONTROLLER, Plan, Problem};
-use crate::config::{Backend, Certificate, CompiledConfig, INGRESS, Listener, Match, PathKind, Route, Rule};
+use super::settings::{self, SHARED_HOSTS};
+use crate::config::{Certificate, CompiledConfig, INGRESS, Listener};
 
 /// The annotation with the seconds that a backend may take to begin its response.
 const TIMEOUT: &str = "kontiki.local/timeout-seconds";
-/// The setting of the cluster for hosts that Ingresses of several namespaces name: `warn` or `refuse`.
-const SHARED_HOSTS: &str = "ingress-shared-hosts";
 /// The class of k3s, which Kontiki serves on request.
 const TRAEFIK: &str = "traefik";
 /// Number of warnings about the references and hosts of one Ingress. Each becomes an event.
@@ -45,10 +48,12 @@ fn is_ours(context: &PlanContext<'_>, ingress: &Object) -> bool {
 
 /// The ports 80 and 443 are taken only while an Ingress needs them.
 pub fn entrance(context: &PlanContext<'_>) -> Plan {
-    if !context.all(Kind::Ingress).iter().any(|ingress| is_ours(context, ingress)) {
+    if !context.any(Kind::Ingress, |ingress| is_ours(context, ingress)) {
         return Plan::default();
     }
-    let config = CompiledConfig { listeners: listeners().into(), ..CompiledConfig::default() };
+    let mut settings = settings::of_listeners(context);
+    settings.has_fallback_certificate = settings::applies_annotations(context);
+    let config = CompiledConfig { listeners: listeners().into(), settings, ..CompiledConfig::default() };
     Plan {
         config: Some(config),
         ports: listeners().map(|listener| listener.address.1).into(),
@@ -60,11 +65,8 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &Object) -> Plan {
     if !is_ours(context, ingress) {
         return Plan { warnings: Vec::from_iter(missing_class(context, ingress)), ..Plan::default() };
     }
-    let (mut restrictions, mut ignored) = of_traefik(ingress);
-    if !restrictions.is_empty() && !has_added_traefik(context) {
-        ignored.append(&mut restrictions);
-    }
-    if !restrictions.is_empty() {
+    let restrictions = restrictions_of_traefik(ingress);
+    if !restrictions.is_empty() && !settings::applies_annotations(context) && has_added_traefik(context) {
         let why = format!(
             "this Ingress is not served, because it may rely on {} for its protection and Kontiki is not Traefik; remove the annotation, or install Traefik",
             restrictions.join(" and ")
@@ -73,15 +75,20 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &Object) -> Plan {
         return Plan { status, warnings: vec![("UnsupportedAnnotation", why)], ..Plan::default() };
     }
     let mut compiler = Compiler::new(context, ingress);
-    for name in ignored {
-        let why = format!("{name} has no effect; Kontiki serves this Ingress on the ports 80 and 443");
-        compiler.warn(("IgnoredAnnotation", why));
-    }
     let config = compiler.config();
     // An Ingress that has grown too large keeps its earlier rules, unless these may be for a host of another namespace.
-    let keeps_config = config.is_err() && compiler.refused.is_empty();
+    let mut keeps_config = config.is_err() && compiler.refused.is_empty();
     let mut warnings = compiler.warnings;
     warnings.splice(..0, config.as_ref().err().cloned());
+    warnings.extend(summarized(compiler.annotation_warnings));
+    let mut config = config.ok();
+    // The earlier rules may lack a protection that the Ingress has now.
+    if keeps_config && compiler.applies_annotations && Reader::of(ingress).protections().next().is_some() {
+        let name = plan::name_of(Kind::Ingress, &ingress.metadata.key());
+        let stored = context.get(Kind::CompiledConfig, &Key::new(INGRESS_NAMESPACE, name));
+        config = stored.and_then(|secret| budget::checked(CompiledConfig::decode(&secret)?.closed()).ok());
+        keeps_config = false;
+    }
     let balancer = match plan::addresses(context, INGRESS) {
         Ok(entries) => {
             let shown = |entry: &Value| {
@@ -98,13 +105,22 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &Object) -> Plan {
             json!({"ingress": []})
         }
     };
-    Plan {
-        config: config.ok(),
-        keeps_config,
-        status: json!({"loadBalancer": balancer}),
-        warnings,
-        ..Plan::default()
+    Plan { config, keeps_config, status: json!({"loadBalancer": balancer}), warnings, ..Plan::default() }
+}
+
+/// The recorder merges ten events with one reason and different messages, so the last warning of a long list names the rest.
+fn summarized(mut warnings: Vec<Problem>) -> Vec<Problem> {
+    const SINGLE_MAX: usize = 8;
+    if warnings.len() > SINGLE_MAX + 1 {
+        let rest = warnings.split_off(SINGLE_MAX);
+        let names: Vec<_> =
+            rest.iter().filter_map(|(_, why)| why.split_once('/')?.1.split(' ').next()).collect();
+        warnings.push((
+            "IgnoredAnnotation",
+            format!("{} further annotations are not applied: {:.900}", rest.len(), names.join(", ")),
+        ));
     }
+    warnings
 }
 
 /// The warning for an Ingress whose class does not exist.
@@ -113,6 +129,7 @@ fn missing_class(context: &PlanContext<'_>, ingress: &Object) -> Option<Problem>
         class_of(ingress).filter(|name| context.get(Kind::IngressClass, &Key::new("", *name)).is_none())?;
     let fix = match name {
         TRAEFIK => "run `kontiki config set k3s-classes=true`",
+        "nginx" => "create this class with the controller kontiki.local/ingress",
         _ => "install its controller",
     };
     let why = format!(
@@ -128,21 +145,12 @@ fn has_added_traefik(context: &PlanContext<'_>) -> bool {
     })
 }
 
-/// The annotations of Traefik on an Ingress of that class: those that may restrict the access, and the others.
-fn of_traefik(ingress: &Object) -> (Vec<&str>, Vec<&str>) {
-    let (mut restrictions, mut others) = (Vec::new(), Vec::new());
-    for (name, value) in ingress.metadata.annotations.iter().filter(|_| class_of(ingress) == Some(TRAEFIK)) {
-        let is_restriction = match name.strip_prefix("traefik.ingress.kubernetes.io/") {
-            Some("router.middlewares" | "router.tls.options") => !value.trim().is_empty(),
-            Some("router.entrypoints") => {
-                value.split(',').any(|port| !matches!(port.trim(), "web" | "websecure"))
-            }
-            Some(_) => false,
-            None => continue,
-        };
-        if is_restriction { &mut restrictions } else { &mut others }.push(name.as_str());
-    }
-    (restrictions, others)
+/// The annotations of Traefik that may restrict the access to an Ingress of that class.
+fn restrictions_of_traefik(ingress: &Object) -> Vec<&str> {
+    let is_of_router = |name: &&str| {
+        class_of(ingress) == Some(TRAEFIK) && name.starts_with("traefik.ingress.kubernetes.io/router.")
+    };
+    Reader::of(ingress).protections().map(|(name, _)| name).filter(is_of_router).collect()
 }
 
 /// Compiles one Ingress.
@@ -151,6 +159,13 @@ struct Compiler<'a> {
     ingress: &'a Object,
     budget: Budget,
     timeout_ms: Option<u64>,
+    applies_annotations: bool,
+    annotations: Annotations,
+    siblings: rules::Siblings,
+    /// Whether all rules answer 503.
+    is_closed: bool,
+    patterns: BTreeSet<String>,
+    annotation_warnings: Vec<Problem>,
     /// The hosts that are left out because other namespaces have them.
     refused: BTreeSet<&'a str>,
     warnings: Vec<Problem>,
@@ -167,19 +182,45 @@ impl<'a> Compiler<'a> {
             ingress,
             budget: Budget::default(),
             timeout_ms,
+            applies_annotations: settings::applies_annotations(context),
+            annotations: Annotations::default(),
+            siblings: rules::Siblings::default(),
+            is_closed: false,
+            patterns: BTreeSet::new(),
+            annotation_warnings: Vec::new(),
             refused: BTreeSet::new(),
             warnings: Vec::from_iter(invalid),
         }
     }
 
     fn config(&mut self) -> Result<CompiledConfig, Problem> {
-        let settings = self.context.get(Kind::Settings, &Key::new("kube-system", SETTINGS));
-        let is_exclusive = settings
-            .is_some_and(|found| found.data.get(SHARED_HOSTS).is_some_and(|value| value.trim() != "warn"));
-        let contested = self.contested(is_exclusive);
-        let (routes, certificates) = (self.routes()?, self.certificates()?);
+        let is_exclusive = settings::refuses_shared_hosts(self.context);
+        let (contested, mut reader) = (self.contested(is_exclusive), Reader::of(self.ingress));
+        let is_canary = self.applies_annotations && traffic::canary(&mut reader).is_some();
+        if is_canary {
+            reader.ignore_unread("a canary has the annotations of the Ingress with the same host and path");
+        } else if self.applies_annotations {
+            self.annotations =
+                traffic::read(self.context, &mut reader, class_of(self.ingress) != Some(TRAEFIK));
+            reader.report_unread();
+            self.is_closed = reader.lacks_protection;
+        } else {
+            // The solvers of cert-manager have this annotation, and allow all addresses.
+            reader.skip_open_ranges();
+            reader.ignore_unread(
+                "the Ingress is served without it until `kontiki config set ingress-annotations=apply`",
+            );
+        }
+        self.annotation_warnings = reader.warnings;
+        if is_canary {
+            return Ok(CompiledConfig::of(self.ingress));
+        }
+        let (certificates, streams) = (self.certificates()?, self.streams(&contested)?);
         budget::checked(CompiledConfig {
-            routes,
+            routes: self.routes(&certificates)?,
+            streams,
+            policy: std::mem::take(&mut self.annotations.policy),
+            is_unprotected: reader.lacks_protection && !self.is_closed,
             certificates,
             contested,
             is_exclusive,
@@ -209,49 +250,6 @@ impl<'a> Compiler<'a> {
             self.warn(conflict(host, &rival.by.namespace, (yields, refuses)));
         }
         contested
-    }
-
-    fn routes(&mut self) -> Result<Vec<Route>, Problem> {
-        let (spec, mut routes, mut hosts) = (&self.ingress.spec, Vec::new(), Vec::new());
-        for given in items(&spec["rules"]) {
-            let host = text(&given["host"]);
-            if self.refused.contains(host) {
-                continue;
-            }
-            let places = self.places(host)?;
-            let rules = items(&given["http"]["paths"]).iter().map(|path| match text(&path["pathType"]) {
-                "Exact" => self.rule(PathKind::Exact, text(&path["path"]), &path["backend"]),
-                _ => self.rule(PathKind::Prefix, text(&path["path"]).trim_end_matches('/'), &path["backend"]),
-            });
-            routes.push(Route { places: places.into(), rules: rules.collect::<Result<_, _>>()? });
-            hosts.push(host);
-        }
-        if let given @ Value::Object(_) = &spec["defaultBackend"] {
-            hosts.extend((!self.refused.contains("")).then_some(""));
-            let mut places = Vec::new();
-            for host in hosts.into_iter().collect::<BTreeSet<_>>() {
-                places.extend(self.places(host)?);
-            }
-            routes.push(Route { places, rules: vec![self.rule(PathKind::Fallback, "", given)?] });
-        }
-        Ok(routes)
-    }
-
-    fn places(&mut self, host: &str) -> Result<[(Listener, String); 2], Problem> {
-        self.budget.take(listeners().map(|listener| (listener, host.to_owned())))
-    }
-
-    fn rule(&mut self, kind: PathKind, path: &str, given: &Value) -> Result<Rule, Problem> {
-        let backend = backend(self.context, self.ingress, &given["service"]).unwrap_or_else(|problem| {
-            self.warn(problem);
-            Backend { weight: 1, ..Backend::default() }
-        });
-        self.budget.take(Rule {
-            matches: vec![Match { kind, path: path.to_owned(), ..Match::default() }],
-            backends: vec![backend],
-            timeout_ms: self.timeout_ms,
-            ..Rule::default()
-        })
     }
 
     /// One for each Secret, however often it is named. The first usable Secret of a host counts.
@@ -315,11 +313,4 @@ fn conflict(host: &str, namespace: &str, (yields, refuses): (bool, bool)) -> Pro
             ),
         ),
     }
-}
-
-fn backend(context: &PlanContext<'_>, ingress: &Object, service: &Value) -> Result<Backend, Problem> {
-    let name =
-        service["name"].as_str().ok_or(("InvalidKind", "only a Service can be a backend".to_owned()))?;
-    let port = service["port"].get("name").unwrap_or(&service["port"]["number"]);
-    plan::backend(context, &Key::new(&ingress.metadata.namespace, name), port)
 }

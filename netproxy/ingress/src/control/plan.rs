@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use json_tree::Value;
+use json_tree::{Value, json};
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{self, Object, items, text};
 use runtime::Key;
 use sha2::{Digest as _, Sha256};
 
 use super::context::{CachedObject, GATEWAY_GROUP, Kind, PlanContext};
+use super::settings;
 use crate::config::{Backend, CompiledConfig, INGRESS};
 
 /// The controller in the classes that Kontiki serves.
@@ -55,31 +56,60 @@ pub fn addresses(context: &PlanContext<'_>, entrance: &str) -> Result<Vec<Value>
 
 /// Resolves a Service and the name or number of a port.
 pub fn backend(context: &PlanContext<'_>, key: &Key, port: &Value) -> Result<Backend, Problem> {
-    let missing = |why: &str| ("BackendNotFound", format!("the Service {key} {why}"));
-    let service = context.get(Kind::Service, key).ok_or_else(|| missing("does not exist"))?;
-    if service.spec["type"] == "ExternalName" {
-        return Err(missing(
-            "has the type ExternalName, which is not supported; use a Service with an EndpointSlice",
-        ));
+    let service = context.get(Kind::Service, key).ok_or_else(|| missing(key, "does not exist"))?;
+    if service.spec["type"] != "ExternalName" {
+        return backend_at(&service, port);
     }
-    let found = service.tcp_port(port).ok_or_else(|| missing(&format!("has no TCP port {port}")))?;
+    settings::check_external_names(context)
+        .map_err(|why| missing(key, &format!("has the type ExternalName, {why}")))?;
+    let number = service.tcp_port(port).map_or(port, |found| match &found["targetPort"] {
+        target if views::port(target).is_some() => target,
+        _ => &found["port"],
+    });
+    let number = views::port(number).ok_or_else(|| missing(key, &format!("has no TCP port {port}")))?;
+    let name = text(&service.spec["externalName"]);
+    if let Some(other) = service_of(name) {
+        // A Service of another namespace would be published without the restrictions of its own Ingresses.
+        let found = (other.namespace == key.namespace).then(|| context.get(Kind::Service, &other)).flatten();
+        let found = found.ok_or_else(|| {
+            missing(key, &format!("names {other}, which is not a Service of its namespace"))
+        })?;
+        return backend_at(&found, &number.into());
+    }
+    let declared = backend_at(&service, port).unwrap_or_default();
+    Ok(Backend { service: key.to_string(), weight: 1, external: Some((name.to_owned(), number)), ..declared })
+}
+
+fn backend_at(service: &CachedObject, port: &Value) -> Result<Backend, Problem> {
+    let key = service.metadata.key();
+    let found = service.tcp_port(port).ok_or_else(|| missing(&key, &format!("has no TCP port {port}")))?;
     let protocol = text(&found["appProtocol"]).to_lowercase();
-    if matches!(protocol.as_str(), "https" | "kubernetes.io/wss") {
-        return Err((
-            "UnsupportedProtocol",
-            format!("port {port} of the Service {key} needs TLS, which is not supported for backends"),
-        ));
-    }
-    let is_http2 = matches!(protocol.as_str(), "kubernetes.io/h2c" | "grpc");
-    Ok(Backend { service: key.to_string(), port: text(&found["name"]).to_owned(), weight: 1, is_http2 })
+    Ok(Backend {
+        service: key.to_string(),
+        port: text(&found["name"]).to_owned(),
+        weight: 1,
+        is_http2: matches!(protocol.as_str(), "kubernetes.io/h2c" | "grpc"),
+        tls: matches!(protocol.as_str(), "https" | "kubernetes.io/wss").then(Box::default),
+        external: None,
+    })
+}
+
+fn missing(service: &Key, why: &str) -> Problem {
+    ("BackendNotFound", format!("the Service {service} {why}"))
+}
+
+/// The Service behind a name of the cluster's DNS, which the resolver of a node does not know.
+pub fn service_of(host: &str) -> Option<Key> {
+    let host = host.trim_end_matches('.');
+    let (name, namespace) =
+        host.strip_suffix(".cluster.local").unwrap_or(host).strip_suffix(".svc")?.split_once('.')?;
+    Some(Key::new(namespace, name))
 }
 
 /// Resolves a Secret with a certificate and its key.
 pub fn certificate(context: &PlanContext<'_>, key: &Key) -> Result<Arc<CachedObject>, Problem> {
     let invalid = |why: &str| ("InvalidCertificateRef", format!("cannot use the Secret {key}: {why}"));
-    let secret = context
-        .get(Kind::Certificate, key)
-        .ok_or_else(|| invalid("it does not exist with the type kubernetes.io/tls"))?;
+    let secret = context.get(Kind::Secret, key).ok_or_else(|| invalid("it does not exist"))?;
     secret.key_problem().map(invalid).map_or(Ok(secret), Err)
 }
 
@@ -113,6 +143,33 @@ pub fn permitted(
         "RefNotPermitted",
         format!("no ReferenceGrant lets a {kind} in {namespace} refer to the {to_kind} {to}"),
     ))
+}
+
+/// The status of a route or a policy, or null if it has it already. Each parent comes with the reason why the route is not attached to it.
+pub fn status_by_parent(
+    context: &PlanContext<'_>,
+    route: &Object,
+    [list, reference]: [&str; 2],
+    parents: Vec<(&Value, Option<Problem>)>,
+    [refusal, unresolved]: [Option<Problem>; 2],
+) -> Value {
+    let (old, mut own) = (items(&route.status[list]), Vec::new());
+    for (parent, detached) in parents {
+        let is_same =
+            |status: &&Value| status["controllerName"] == CONTROLLER && status[reference] == *parent;
+        let before = (route, old.iter().find(is_same).unwrap_or(&Value::Null));
+        let conditions = [
+            condition(context, before, "Accepted", detached.as_ref().or(refusal.as_ref())),
+            condition(context, before, "ResolvedRefs", unresolved.as_ref()),
+        ];
+        own.push(json!({(reference): parent, "controllerName": CONTROLLER, "conditions": conditions}));
+    }
+    // Other controllers have their own entries, and may sort the list.
+    let (ours, others): (Vec<Value>, Vec<Value>) =
+        old.iter().cloned().partition(|status| status["controllerName"] == CONTROLLER);
+    let is_shown = ours.len() == own.len() && own.iter().all(|status| ours.contains(status));
+    let parents = [others, own].concat();
+    if is_shown { Value::Null } else { json!({(list): parents}) }
 }
 
 /// A condition of `object` that is true unless there is a problem. `old` is the status that contains it now.

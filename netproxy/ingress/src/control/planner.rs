@@ -10,7 +10,7 @@ use super::claims::Claims;
 use super::context::{CachedObject, Kind, PlanContext, Readers};
 use super::plan::{self, CLASS, Plan};
 use super::write::SOURCE;
-use super::{gateways, ingresses, routes};
+use super::{backend_tls, gateways, ingresses, routes};
 use crate::config::{CompiledConfig, INGRESS};
 
 pub struct Planner {
@@ -41,7 +41,7 @@ impl Planner {
     pub fn new(queue: &Queue) -> Self {
         let (mut caches, indexes) = (BTreeMap::new(), Arc::<Mutex<Indexes>>::default());
         queue.add(queued(Kind::IngressClass, &Key::default()));
-        for kind in Kind::BUILT_IN.into_iter().chain(Kind::CUSTOM) {
+        for kind in Kind::all() {
             let (cache, queue, indexes) = (Cache::new(), queue.clone(), Arc::clone(&indexes));
             cache.on_change(move |change| {
                 concerned(kind, change, &indexes).into_iter().for_each(|key| queue.add(key))
@@ -73,14 +73,15 @@ impl Planner {
             context.get(Kind::Service, &own),
             context.get(Kind::CompiledConfig, &own),
         ];
-        let plan = match (kind, &present[0]) {
+        let plan = values::compilation::within(|| match (kind, &present[0]) {
             (Kind::IngressClass, _) => Some(ingresses::entrance(&context)),
             (_, None) => None,
             (Kind::Ingress, Some(object)) => Some(ingresses::ingress(&context, object)),
             (Kind::GatewayClass, Some(object)) => Some(gateways::class(&context, object)),
             (Kind::Gateway, Some(object)) => Some(gateways::gateway(&context, object)),
+            (Kind::BackendTlsPolicy, Some(object)) => Some(backend_tls::policy(&context, object)),
             (_, Some(object)) => Some(routes::route(&context, kind, object)),
-        };
+        });
         let read = context.read.into_inner();
         let is_complete = !context.has_gap.get() && read.iter().all(|(kind, _)| filled.contains(kind));
         readers.set(queued, if plan.is_some() { read } else { BTreeSet::new() });

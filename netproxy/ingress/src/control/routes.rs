@@ -1,15 +1,15 @@
-//! Plans HTTPRoutes and GRPCRoutes. A route that asks for something unsupported is refused as a whole, because a filter that is
+//! Plans HTTPRoutes, GRPCRoutes and TLSRoutes. A route that asks for something unsupported is refused as a whole, because a filter that is
 //! skipped could be one that protects a backend.
 
-use json_tree::{Value, json};
+use json_tree::Value;
 use netproxy::views::{Object, items, text};
 use serde::de::DeserializeOwned;
 
-use super::attach;
 use super::budget::{self, Budget};
 use super::context::{Kind, PlanContext, target};
-use super::plan::{self, CONTROLLER, Plan, Problem, condition};
-use crate::config::{Backend, CompiledConfig, Match, Pair, PathKind, Route, Rule};
+use super::plan::{self, Plan, Problem};
+use super::{attach, backend_tls};
+use crate::config::{Backend, CompiledConfig, Cors, Fraction, Match, Pair, PathKind, Route, Rule};
 
 pub fn route(context: &PlanContext<'_>, kind: Kind, route: &Object) -> Plan {
     let mut unresolved = None;
@@ -42,44 +42,17 @@ pub fn route(context: &PlanContext<'_>, kind: Kind, route: &Object) -> Plan {
     }
     // A route that has become too large loses its configuration, which may rely on a ReferenceGrant that no longer exists.
     let config = rules.and_then(|rules| {
-        budget::checked(CompiledConfig {
-            routes: vec![Route { places: places?, rules }],
-            ..CompiledConfig::of(route)
+        let (routes, config) =
+            (vec![Route { places: places?, rules, client_auth: None }], CompiledConfig::of(route));
+        budget::checked(match kind {
+            Kind::TlsRoute => CompiledConfig { streams: routes, ..config },
+            _ => CompiledConfig { routes, ..config },
         })
     });
     let refusal = config.as_ref().err().map(|(_, why)| ("UnsupportedValue", why.clone()));
-    let status = status(context, route, parents, [refusal, unresolved]);
-    Plan {
-        config: config.ok().filter(|config| !config.routes[0].places.is_empty()),
-        status,
-        ..Plan::default()
-    }
-}
-
-/// The status of a route, or null if it has it already. Each parent comes with the reason why the route is not attached to it.
-fn status(
-    context: &PlanContext<'_>,
-    route: &Object,
-    parents: Vec<(&Value, Option<Problem>)>,
-    [refusal, unresolved]: [Option<Problem>; 2],
-) -> Value {
-    let (old, mut own) = (items(&route.status["parents"]), Vec::new());
-    for (parent, detached) in parents {
-        let is_same =
-            |status: &&Value| status["controllerName"] == CONTROLLER && status["parentRef"] == *parent;
-        let before = (route, old.iter().find(is_same).unwrap_or(&Value::Null));
-        let conditions = [
-            condition(context, before, "Accepted", detached.as_ref().or(refusal.as_ref())),
-            condition(context, before, "ResolvedRefs", unresolved.as_ref()),
-        ];
-        own.push(json!({"parentRef": parent, "controllerName": CONTROLLER, "conditions": conditions}));
-    }
-    // Other controllers have their own entries, and may sort the list.
-    let (ours, others): (Vec<Value>, Vec<Value>) =
-        old.iter().cloned().partition(|status| status["controllerName"] == CONTROLLER);
-    let is_shown = ours.len() == own.len() && own.iter().all(|status| ours.contains(status));
-    let parents = [others, own].concat();
-    if is_shown { Value::Null } else { json!({"parents": parents}) }
+    let status =
+        plan::status_by_parent(context, route, ["parents", "parentRef"], parents, [refusal, unresolved]);
+    Plan { config: config.ok().filter(|config| config.matches() > 0), status, ..Plan::default() }
 }
 
 fn backend(context: &PlanContext<'_>, from: (Kind, &Object), reference: &Value) -> Result<Backend, Problem> {
@@ -88,7 +61,20 @@ fn backend(context: &PlanContext<'_>, from: (Kind, &Object), reference: &Value) 
     }
     let key = target(reference, from.1);
     plan::permitted(context, from, ("Service", &key))?;
-    plan::backend(context, &key, &reference["port"])
+    let found = plan::backend(context, &key, &reference["port"])?;
+    if from.0 == Kind::TlsRoute {
+        return Ok(Backend { tls: None, ..found });
+    }
+    match backend_tls::of_port(context, &key, &found.port) {
+        Some(Ok(tls)) => Ok(Backend { tls: Some(Box::new(tls)), ..found }),
+        // The status of the policy says why.
+        Some(Err(_)) => Ok(Backend::default()),
+        None if found.tls.is_some() => Err((
+            "UnsupportedProtocol",
+            format!("the port of the Service {key} needs TLS; create a BackendTLSPolicy for it"),
+        )),
+        None => Ok(found),
+    }
 }
 
 fn unsupported(what: impl std::fmt::Display) -> Problem {
@@ -113,7 +99,7 @@ fn rule(given: &Value, resolve: &mut dyn FnMut(&Value) -> Backend) -> Result<Rul
         .filter_map(|name| text(&given["timeouts"][name]).parse::<jiff::SignedDuration>().ok());
     let mut rule = Rule {
         matches: matches.iter().map(matched).collect::<Result<_, _>>()?,
-        backends: references.iter().map(resolve).collect(),
+        backends: references.iter().map(&mut *resolve).collect(),
         timeout_ms: timeouts
             .filter_map(|timeout| u64::try_from(timeout.as_millis()).ok())
             .min_by_key(|ms| (*ms == 0, *ms)),
@@ -125,10 +111,15 @@ fn rule(given: &Value, resolve: &mut dyn FnMut(&Value) -> Backend) -> Result<Rul
             "ResponseHeaderModifier" => rule.response_headers = read(&filter["responseHeaderModifier"])?,
             "RequestRedirect" => rule.redirect = read(&filter["requestRedirect"])?,
             "URLRewrite" => rule.rewrite = read(&filter["urlRewrite"])?,
+            "CORS" => rule.cors = Some(Box::new(cors(&filter["cors"]))),
+            "RequestMirror" => {
+                let mirror = &filter["requestMirror"];
+                rule.mirrors.push((resolve(&mirror["backendRef"]), share(mirror)));
+            }
             other => return Err(unsupported(format_args!("the filter {other}"))),
         }
     }
-    for Pair { name, value } in [&rule.request_headers, &rule.response_headers]
+    for Pair { name, value, .. } in [&rule.request_headers, &rule.response_headers]
         .iter()
         .flat_map(|edits| edits.set.iter().chain(&edits.add))
     {
@@ -137,29 +128,80 @@ fn rule(given: &Value, resolve: &mut dyn FnMut(&Value) -> Backend) -> Result<Rul
             return Err(unsupported(format_args!("this value of the header {name}")));
         }
     }
+    if rule.needs_this_version() {
+        rule.withhold();
+    }
     Ok(rule)
+}
+
+fn cors(given: &Value) -> Cors {
+    let joined = |name: &str| items(&given[name]).iter().map(text).collect::<Vec<_>>().join(", ");
+    let origin = |origin: &Value| {
+        let origin = text(origin).to_ascii_lowercase();
+        let usual_port = if origin.starts_with("https:") { ":443" } else { ":80" };
+        origin.strip_suffix(usual_port).unwrap_or(&origin).to_owned()
+    };
+    Cors {
+        origins: items(&given["allowOrigins"]).iter().map(origin).collect(),
+        methods: joined("allowMethods"),
+        headers: joined("allowHeaders"),
+        exposed: joined("exposeHeaders"),
+        allows_credentials: given["allowCredentials"] == true,
+        age_seconds: given["maxAge"].as_u64().unwrap_or(5),
+        is_of_gateway: true,
+    }
+}
+
+fn share(mirror: &Value) -> Fraction {
+    let number = |value: &Value| value.as_u64().and_then(|number| u32::try_from(number).ok());
+    let numerator = number(&mirror["fraction"]["numerator"]).or(number(&mirror["percent"]));
+    (numerator.unwrap_or(100), number(&mirror["fraction"]["denominator"]).unwrap_or(100))
+}
+
+/// A pattern that matches whole texts.
+fn anchored(source: &str) -> Result<String, Problem> {
+    let whole = format!("^(?:{source})$");
+    let checked = values::patterns::check(&whole);
+    checked
+        .map(|()| whole)
+        .map_err(|error| unsupported(format_args!("the regular expression {source}: {error}")))
+}
+
+fn pair(given: &Value) -> Result<Pair, Problem> {
+    let (value, is_pattern) = (text(&given["value"]), given["type"] == "RegularExpression");
+    let value = if is_pattern { anchored(value)? } else { value.to_owned() };
+    Ok(Pair { name: text(&given["name"]).to_owned(), value, is_pattern })
 }
 
 /// In an HTTPRoute `method` is a string, and in a GRPCRoute an object that stands for a path.
 fn matched(given: &Value) -> Result<Match, Problem> {
     let (path, method, headers, query) =
         (&given["path"], &given["method"], items(&given["headers"]), items(&given["queryParams"]));
-    if headers.iter().chain(query).chain([path, method]).any(|part| part["type"] == "RegularExpression") {
-        return Err(unsupported("regular expressions"));
-    }
+    let source = match (text(&path["type"]), text(&method["type"])) {
+        ("RegularExpression", _) => Some(text(&path["value"]).to_owned()),
+        (_, "RegularExpression") => Some(
+            ["service", "method"]
+                .map(|part| format!("/(?:{})", method[part].as_str().unwrap_or("[^/]+")))
+                .concat(),
+        ),
+        _ => None,
+    };
     let (kind, path) = match (method["service"].as_str(), method["method"].as_str()) {
+        _ if source.is_some() => (PathKind::Exact, String::new()),
         (Some(service), Some(method)) => (PathKind::Exact, format!("/{service}/{method}")),
         (Some(service), None) => (PathKind::Prefix, format!("/{service}")),
         (None, Some(method)) => (PathKind::Suffix, format!("/{method}")),
         (None, None) if path["type"] == "Exact" => (PathKind::Exact, text(&path["value"]).to_owned()),
         (None, None) => (PathKind::Prefix, text(&path["value"]).trim_end_matches('/').to_owned()),
     };
-    let pairs = |given: &[Value]| given.iter().map(read).collect::<Result<_, _>>();
+    let pairs = |given: &[Value]| given.iter().map(pair).collect::<Result<_, _>>();
     Ok(Match {
         kind,
         path,
         method: method.as_str().map(str::to_owned),
         headers: pairs(headers)?,
         query: pairs(query)?,
+        pattern: source.map(|source| anchored(&source).map(|whole| (whole, source.len()))).transpose()?,
+        is_partial: false,
     })
 }

@@ -12,6 +12,8 @@ use crate::config::{CompiledConfig, KEY, SECRETS};
 
 /// The annotation with the object that a configuration or an entrance was made for.
 pub const SOURCE: &str = "kontiki.local/source";
+/// The label of a configuration with a protection that is not applied: `ignored` if its rules are served, or `closed`.
+pub const PROTECTION: &str = "kontiki.local/protection";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
 type WriteResult = Result<(), kube::Error>;
@@ -61,12 +63,12 @@ impl Writer<'_> {
             _ if plan.keeps_config => Ok(()),
             wanted if wanted.as_ref() == present.and_then(|secret| secret.data.get(KEY)) => Ok(()),
             Some(wanted) => {
-                self.apply(
-                    &SECRETS,
-                    self.name,
-                    json!({"metadata": {"annotations": {SOURCE: self.source}}, "data": {KEY: wanted}}),
-                )
-                .await
+                let mut secret =
+                    json!({"metadata": {"annotations": {SOURCE: self.source}}, "data": {KEY: wanted}});
+                if let Some(state) = plan.config.as_ref().and_then(protection) {
+                    secret["metadata"]["labels"] = json!({PROTECTION: state});
+                }
+                self.apply(&SECRETS, self.name, secret).await
             }
             None => delete(self.client, &SECRETS, self.name).await,
         }
@@ -113,6 +115,11 @@ impl Writer<'_> {
 pub async fn delete(client: &Client, resource: &Resource, name: &str) -> WriteResult {
     let deleted = client.delete(resource, INGRESS_NAMESPACE, name, &DeleteOptions::default()).await;
     deleted.or_else(|error| if failure::is_not_found(&error) { Ok(()) } else { Err(error) })
+}
+
+fn protection(config: &CompiledConfig) -> Option<&'static str> {
+    let is_closed = config.routes.iter().flat_map(|route| &route.rules).any(|rule| rule.is_closed);
+    is_closed.then_some("closed").or(config.is_unprotected.then_some("ignored"))
 }
 
 /// Whether a merge patch would change nothing.

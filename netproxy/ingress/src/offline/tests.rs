@@ -9,6 +9,31 @@ use crate::control::ingress_class;
 
 const GROUP: &str = "gateway.networking.k8s.io";
 
+impl Offline {
+    /// Like [`Offline::backend`], on a node that knows only the fields of the first version.
+    pub(crate) fn backend_of_earlier_version(&self, host: &str, path: &str) -> Option<String> {
+        fn strip(value: &mut serde_json::Value) {
+            let known = "age listeners routes door host is_tls places rules matches backends kind path service port weight";
+            if let Some(fields) = value.as_object_mut() {
+                fields.retain(|name, _| known.split(' ').any(|known| known == name));
+                fields.values_mut().for_each(strip);
+            }
+            value.as_array_mut().into_iter().flatten().for_each(strip);
+        }
+        let earlier = Self::default();
+        for secret in self.planner.caches[&Kind::CompiledConfig].all() {
+            let mut stored = serde_json::from_str(&secret.decoded(KEY)).unwrap();
+            strip(&mut stored);
+            earlier.table.replace(
+                &secret.metadata.name,
+                &CompiledConfig::default(),
+                serde_json::from_value(stored).unwrap(),
+            );
+        }
+        earlier.backend(host, path)
+    }
+}
+
 /// A cluster with the Service `web` in the namespaces `a`, `b` and `c`.
 fn cluster(shared_hosts: &str) -> Offline {
     let mut cluster = Offline::default();
@@ -276,4 +301,17 @@ fn a_route_that_multiplies_too_far_is_refused_and_loses_its_rules() {
         assert_eq!((cluster.table.size().0, accepted["status"] == "True"), (entries, message.is_empty()));
         assert!(text(&accepted["message"]).contains(message), "{accepted}");
     }
+}
+
+#[test]
+fn a_certificate_of_version_1_is_served_only_with_its_own_key() {
+    let [made, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed([]).unwrap());
+    // Sets the version to 1. The proxy does not check the signature.
+    let mut old = made.cert.der().to_vec();
+    let at = old.windows(5).position(|field| field == [0xa0, 3, 2, 1, 2]).unwrap();
+    old[at + 4] = 0;
+    let pem = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", STANDARD.encode(old));
+    let is_served =
+        |key: String| crate::certificates::certified(&[&pem, &key].map(|text| STANDARD.encode(text))).is_ok();
+    assert_eq!([made, other].map(|pair| is_served(pair.signing_key.serialize_pem())), [true, false]);
 }

@@ -1,25 +1,35 @@
 //! The connections of clients: TLS, the version of HTTP, and the limits of time and size.
 
-use std::io::{self, IoSlice};
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::io;
+use std::net::IpAddr;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use futures::FutureExt as _;
+use bytes::BytesMut;
+use hyper_util::rt::TokioExecutor;
+use hyper_util::server::conn::auto;
 use listener::{Connection, Limits, Socket};
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::ServerConfig;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, NoClientAuth, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
+use super::client_tls::PresentedChain;
+use super::forwarded::Client;
 use super::relay::{Proxy, Session};
+use super::rule::ActiveRule;
+use super::stream::{ClientStream, Replayed, Stream};
+use super::table::Table;
+use super::workers::Workers;
+use super::{opening, pool};
+use crate::certificates::PROVIDER;
 use crate::config::ListenerAddress;
 
-/// Time for the first byte, or for the TLS handshake.
+/// Time for the first byte, the header of the PROXY protocol and the TLS handshake.
 const OPENING_MAX: Duration = Duration::from_secs(10);
 const LIMITS: Limits = Limits {
     first_head: Duration::from_secs(75),
@@ -28,144 +38,158 @@ const LIMITS: Limits = Limits {
     http2_head_bytes: 64 << 10,
     streams: 128,
 };
-/// A connection without a byte in either direction is closed after this time, or twice this time at the latest.
-const SILENCE_MAX: Duration = Duration::from_secs(600);
+
+/// The certificate for names without one. Load balancers that encrypt without verifying rely on it.
+static FALLBACK: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
+    let (key, mut fields) = (
+        rcgen::KeyPair::generate().ok()?,
+        rcgen::CertificateParams::new(["ingress.invalid".to_owned()]).ok()?,
+    );
+    fields.distinguished_name.push(rcgen::DnType::CommonName, "Kontiki has no certificate for this host");
+    let chain = vec![fields.self_signed(&key).ok()?.der().clone()];
+    CertifiedKey::from_der(chain, key.serialize_der().try_into().ok()?, &PROVIDER).ok().map(Arc::new)
+});
 
 /// Serves one listener address. Its connections outlast it.
 pub async fn serve(
     listener: TcpListener,
     ranges: netproxy::model::OpenRanges,
-    proxy: Arc<Proxy>,
+    (proxy, workers): (Arc<Proxy>, Arc<Workers>),
     address: ListenerAddress,
 ) {
-    let mut config =
-        rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("the provider supports the default versions")
-            .with_no_client_auth()
-            .with_cert_resolver(Arc::new(Certificates(proxy.clone(), address.clone())));
-    config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
-    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let tls = Arc::new(tls_config(
+        Arc::new(Certificates(proxy.table.clone(), address.clone())),
+        Arc::new(NoClientAuth),
+    ));
     loop {
         let (stream, from) = netproxy::listen::accept_within(&listener, &ranges).await;
-        let Some(is_tls) = proxy.table.is_tls(&address) else { continue };
-        let Some(connection) = proxy.connections.admit(from.ip()) else { continue };
-        let client = from.ip().to_canonical().to_string().parse().expect("an address is a valid header");
+        let Some((is_tls, settings)) = proxy.table.listener(&address) else { continue };
+        let (Some(connection), Ok(stream)) = (proxy.connections.admit(from.ip()), stream.into_std()) else {
+            continue;
+        };
+        let (worker, generation) = (workers.least_busy(), proxy.drain.generation());
         let session = Session {
             proxy: proxy.clone(),
+            worker: worker.clone(),
             address: address.clone(),
-            scheme: if is_tls { "https" } else { "http" },
-            client,
+            peer: Client::new(from.ip(), is_tls, &settings.trusted_proxies),
+            settings,
+            chain: (!is_tls).then(PresentedChain::default),
+            state: Arc::default(),
         };
         let serving =
-            serve_connection(stream, is_tls.then(|| acceptor.clone()), Arc::new(session), connection);
-        tokio::spawn(async move {
+            serve_connection(stream, tls.clone(), session, connection, generation.closing.child_token());
+        let reporting = async move {
             if let Err(error) = serving.await {
                 tracing::debug!(client = %from, %error, "connection to the ingress proxy failed");
             }
-        });
+        };
+        generation.connections.spawn_on(reporting, &worker.runtime);
     }
 }
 
 async fn serve_connection(
-    stream: TcpStream,
-    tls: Option<TlsAcceptor>,
-    session: Arc<Session>,
+    stream: std::net::TcpStream,
+    tls: Arc<ServerConfig>,
+    mut session: Session,
     connection: Connection,
+    closing: CancellationToken,
 ) -> io::Result<()> {
-    let stream: Pin<Box<dyn Stream>> = match tls {
-        Some(tls) => {
-            Box::pin(tokio::time::timeout(OPENING_MAX, tls.accept(Socket::new(stream, &connection))).await??)
+    let (deadline, mut ahead) = (Instant::now() + OPENING_MAX, BytesMut::new());
+    let opened =
+        closing.run_until_cancelled(Socket::opened(TcpStream::from_std(stream)?, &connection, OPENING_MAX));
+    let mut socket = opened.await.ok_or(io::ErrorKind::ConnectionAborted)??;
+    if session.settings.proxy_protocol.contains(session.peer.address)
+        && let Some(address) = timeout_at(deadline, opening::proxy_header(&mut socket, &mut ahead)).await??
+    {
+        session.peer = Client::new(address, session.peer.is_https, &session.settings.trusted_proxies);
+    }
+    let stream: Box<dyn Stream> = if session.peer.is_https {
+        let name = timeout_at(deadline, Box::pin(opening::server_name(&mut socket, &mut ahead))).await??;
+        let socket = Replayed::new(ahead.freeze(), socket);
+        if let Some(rule) = session.proxy.table.stream(&session.address, &name) {
+            let _busy = connection.busy();
+            session
+                .state
+                .silence_seconds
+                .store(rule.policy.config.read_seconds.unwrap_or(0), std::sync::atomic::Ordering::Relaxed);
+            let stream = ClientStream::new(Box::new(socket), session.state.clone());
+            return Box::pin(pass_through(&session.proxy, &rule, session.peer.address, stream)).await;
         }
-        None => Box::pin(Socket::opened(stream, &connection, OPENING_MAX).await?),
+        timeout_at(deadline, Box::pin(handshake(&mut session, tls, &name, socket))).await??
+    } else {
+        Box::new(Replayed::new(ahead.freeze(), socket))
     };
-    let mut checks = tokio::time::interval_at(Instant::now() + SILENCE_MAX, SILENCE_MAX);
-    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let answer = move |request| {
-        let session = session.clone();
-        async move { session.answer(request).await }
-            .map(|response| values::http_date::dated(response, jiff::Timestamp::now()))
-    };
-    let stream = IdleTimeoutStream { stream, checks, has_moved: false };
-    listener::serve(stream, &connection, LIMITS, &CancellationToken::new(), answer).await;
+    let (stream, session) = (ClientStream::new(stream, session.state.clone()), Arc::new(session));
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().title_case_headers(true);
+    let answer = move |request| session.answer(request);
+    listener::serve_with(builder, stream, &connection, LIMITS, &closing, answer).await;
     Ok(())
 }
 
+async fn handshake(
+    session: &mut Session,
+    tls: Arc<ServerConfig>,
+    name: &str,
+    socket: impl Stream,
+) -> io::Result<Box<dyn Stream>> {
+    let Some(verifier) = session.proxy.table.verifier(&session.address, name) else {
+        return Ok(Box::new(TlsAcceptor::from(tls).accept(socket).await?));
+    };
+    let mut config = tls_config(tls.cert_resolver.clone(), verifier);
+    listener::forbid_resumption(&mut config);
+    let stream = TlsAcceptor::from(Arc::new(config)).accept(socket).await?;
+    session.chain = Some(PresentedChain::new(stream.get_ref().1.peer_certificates().unwrap_or_default()));
+    Ok(Box::new(stream))
+}
+
+pub fn tls_config(
+    certificates: Arc<dyn ResolvesServerCert>,
+    verifier: Arc<dyn ClientCertVerifier>,
+) -> ServerConfig {
+    let mut config = ServerConfig::builder_with_provider(PROVIDER.clone())
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports the default versions")
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(certificates);
+    config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into(), b"http/1.0".into()];
+    config
+}
+
+/// Connects a client with a backend that terminates TLS itself.
+async fn pass_through(
+    proxy: &Proxy,
+    rule: &ActiveRule,
+    client: IpAddr,
+    mut stream: ClientStream,
+) -> io::Result<()> {
+    if rule.config.is_closed || !rule.policy.config.access.admits(client) {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
+    let backend = rule.choose(&http::HeaderMap::new()).ok_or(io::ErrorKind::NotFound)?;
+    let addresses = proxy.addresses(backend).await.ok_or(io::ErrorKind::NotFound)?;
+    for address in addresses.in_turn().take(pool::ATTEMPTS_MAX) {
+        if let Ok(Ok(mut backend)) = timeout(pool::CONNECT_MAX, pool::connect(address)).await {
+            return tokio::io::copy_bidirectional(&mut stream, &mut backend).await.map(drop);
+        }
+    }
+    Err(io::ErrorKind::NotConnected.into())
+}
+
 /// Each handshake reads the table, so a renewed certificate is used at once.
-struct Certificates(Arc<Proxy>, ListenerAddress);
+struct Certificates(Arc<Table>, ListenerAddress);
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.0.table.certificate(&self.1, hello.server_name().unwrap_or_default())
+        let found =
+            self.0.certificate(&self.1, hello.server_name().unwrap_or_default().trim_end_matches('.'));
+        found.or_else(|| self.0.listener(&self.1)?.1.has_fallback_certificate.then(|| FALLBACK.clone())?)
     }
 }
 
 impl std::fmt::Debug for Certificates {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.1.fmt(out)
-    }
-}
-
-trait Stream: AsyncRead + AsyncWrite + Send {}
-impl<T: AsyncRead + AsyncWrite + Send> Stream for T {}
-
-/// A connection that fails when it has been silent for too long, whichever protocol it carries.
-struct IdleTimeoutStream {
-    stream: Pin<Box<dyn Stream>>,
-    checks: Interval,
-    has_moved: bool,
-}
-
-impl IdleTimeoutStream {
-    fn watch<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        self.has_moved |= polled.is_ready();
-        while polled.is_pending() && self.checks.poll_tick(context).is_ready() {
-            if !std::mem::take(&mut self.has_moved) {
-                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-            }
-        }
-        polled
-    }
-}
-
-impl AsyncRead for IdleTimeoutStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let polled = self.stream.as_mut().poll_read(context, buffer);
-        self.watch(context, polled)
-    }
-}
-
-impl AsyncWrite for IdleTimeoutStream {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let polled = self.stream.as_mut().poll_write_vectored(context, parts);
-        self.watch(context, polled)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.stream.as_mut().poll_flush(context) {
-            Poll::Pending => self.watch(context, Poll::Pending),
-            flushed => flushed,
-        }
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let polled = self.stream.as_mut().poll_shutdown(context);
-        self.watch(context, polled)
     }
 }

@@ -1,52 +1,231 @@
-//! The body of a request or of a response that passes through the proxy. It is never collected.
+//! The bodies of requests and responses that pass through the proxy. They are never collected.
 
+use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::task::{Context, Poll};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
-use http_body::{Frame, SizeHint};
+use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, Sleep};
 
-#[derive(Default)]
-pub struct Body {
-    pub relayed: Option<Incoming>,
-    /// The body if nothing is relayed.
-    pub text: &'static str,
-    /// Set with each frame.
-    pub moved: Option<Arc<AtomicBool>>,
-    /// What is in use until the body has ended.
-    pub held: Option<Box<dyn Send + Sync>>,
+/// Number of frames by which a mirror may lag before it loses the request.
+const MIRRORED_FRAMES_MAX: usize = 32;
+
+pub type PolledFrame = Poll<Option<io::Result<Frame<Bytes>>>>;
+
+pub enum Body {
+    Whole(Bytes),
+    Received(Incoming),
+    Streamed(Box<dyn Frames>),
+}
+
+/// A source of frames.
+pub trait Frames: Send {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame;
+
+    /// The bytes that are still to come, if that is known.
+    fn remaining(&self) -> Option<u64>;
+}
+
+/// The body of a request, on its way to a backend.
+pub struct Upload {
+    body: Body,
+    allowed_bytes: u64,
+    progress: Arc<Progress>,
+    /// `None` marks the end, so that a mirror never takes a part of the body for the whole.
+    mirrors: Vec<mpsc::Sender<Option<Bytes>>>,
+}
+
+/// The state of an upload, and the time of its last frame.
+pub struct Progress(Mutex<(UploadState, Instant)>);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum UploadState {
+    Running,
+    Complete,
+    TooLarge,
+    /// The client has left, or has sent a malformed body.
+    Broken,
+}
+
+struct Holding<T>(Body, Option<T>);
+
+struct Mirrored(mpsc::Receiver<Option<Bytes>>, Option<u64>);
+
+struct Timed {
+    body: Body,
+    pause_max: Duration,
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl Default for Body {
+    fn default() -> Self {
+        Self::Whole(Bytes::new())
+    }
+}
+
+impl Body {
+    fn is_complete(&self) -> bool {
+        matches!(self, Self::Whole(_)) || self.is_end_stream()
+    }
+
+    /// Keeps a value until the body has ended.
+    pub fn holding(self, held: impl Send + 'static) -> Self {
+        if self.is_complete() { self } else { Self::Streamed(Box::new(Holding(self, Some(held)))) }
+    }
+
+    /// Makes the body fail if its sender pauses for too long.
+    pub fn timed(self, pause_max: Option<Duration>) -> Self {
+        match pause_max.filter(|_| !self.is_complete()) {
+            Some(pause_max) => Self::Streamed(Box::new(Timed { body: self, pause_max, timer: None })),
+            None => self,
+        }
+    }
+}
+
+impl Frames for Body {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
+        match self {
+            Self::Whole(bytes) => {
+                Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))))
+            }
+            Self::Received(body) => Pin::new(body).poll_frame(context).map_err(io::Error::other),
+            Self::Streamed(frames) => frames.poll_next(context),
+        }
+    }
+
+    fn remaining(&self) -> Option<u64> {
+        match self {
+            Self::Whole(bytes) => Some(bytes.len() as u64),
+            Self::Received(body) => body.size_hint().exact(),
+            Self::Streamed(frames) => frames.remaining(),
+        }
+    }
 }
 
 impl http_body::Body for Body {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = io::Error;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        let Some(relayed) = &mut self.relayed else {
-            let text = std::mem::take(&mut self.text);
-            return Poll::Ready((!text.is_empty()).then(|| Ok(Frame::data(text.into()))));
-        };
-        let frame = std::task::ready!(Pin::new(relayed).poll_frame(context));
-        if let Some(moved) = &self.moved {
-            moved.store(true, Relaxed);
-        }
-        if frame.is_none() {
-            self.held.take();
-        }
-        Poll::Ready(frame)
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> PolledFrame {
+        self.poll_next(context)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.relayed.as_ref().map_or(self.text.is_empty(), Incoming::is_end_stream)
+        match self {
+            Self::Whole(bytes) => bytes.is_empty(),
+            Self::Received(body) => body.is_end_stream(),
+            Self::Streamed(_) => false,
+        }
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.relayed.as_ref().map_or(SizeHint::with_exact(self.text.len() as u64), Incoming::size_hint)
+        self.remaining().map(SizeHint::with_exact).unwrap_or_default()
+    }
+}
+
+impl Upload {
+    pub fn new(body: Incoming, bytes_max: Option<u64>) -> Self {
+        let progress = Arc::new(Progress(Mutex::new((UploadState::Running, Instant::now()))));
+        Self {
+            body: Body::Received(body),
+            allowed_bytes: bytes_max.unwrap_or(u64::MAX),
+            progress,
+            mirrors: Vec::new(),
+        }
+    }
+
+    pub fn progress(&self) -> Arc<Progress> {
+        self.progress.clone()
+    }
+
+    /// Returns a copy that never slows the original.
+    pub fn mirror(&mut self) -> Body {
+        let (sender, receiver) = mpsc::channel(MIRRORED_FRAMES_MAX);
+        self.mirrors.push(sender);
+        Body::Streamed(Box::new(Mirrored(receiver, self.remaining())))
+    }
+}
+
+impl Frames for Upload {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
+        let frame = ready!(self.body.poll_next(context));
+        let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+        let allowed = self.allowed_bytes.checked_sub(data.map_or(0, Bytes::len) as u64);
+        let state = match &frame {
+            _ if allowed.is_none() => UploadState::TooLarge,
+            Some(Err(_)) => UploadState::Broken,
+            _ if data.is_none() || self.body.remaining() == Some(0) => UploadState::Complete,
+            _ => UploadState::Running,
+        };
+        *self.progress.0.lock().unwrap_or_else(PoisonError::into_inner) = (state, Instant::now());
+        let Some(allowed) = allowed else {
+            return Poll::Ready(Some(Err(io::ErrorKind::FileTooLarge.into())));
+        };
+        self.allowed_bytes = allowed;
+        self.mirrors.retain(|mirror| {
+            let mut messages =
+                data.cloned().map(Some).into_iter().chain((state == UploadState::Complete).then_some(None));
+            messages.all(|message| mirror.try_send(message).is_ok())
+        });
+        Poll::Ready(frame)
+    }
+
+    fn remaining(&self) -> Option<u64> {
+        self.body.remaining()
+    }
+}
+
+impl Progress {
+    pub fn get(&self) -> (UploadState, Instant) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<T: Send> Frames for Holding<T> {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
+        let frame = ready!(self.0.poll_next(context));
+        self.1.take_if(|_| frame.is_none());
+        Poll::Ready(frame)
+    }
+
+    fn remaining(&self) -> Option<u64> {
+        self.0.remaining()
+    }
+}
+
+impl Frames for Mirrored {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
+        let data = ready!(self.0.poll_recv(context)).ok_or(io::Error::from(io::ErrorKind::BrokenPipe))?;
+        self.1 = self.1.map(|bytes| bytes.saturating_sub(data.as_ref().map_or(0, Bytes::len) as u64));
+        Poll::Ready(data.map(|data| Ok(Frame::data(data))))
+    }
+
+    fn remaining(&self) -> Option<u64> {
+        self.1
+    }
+}
+
+impl Frames for Timed {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
+        if let polled @ Poll::Ready(_) = self.body.poll_next(context) {
+            self.timer = None;
+            return polled;
+        }
+        ready!(
+            self.timer
+                .get_or_insert_with(|| Box::pin(tokio::time::sleep(self.pause_max)))
+                .as_mut()
+                .poll(context)
+        );
+        Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())))
+    }
+
+    fn remaining(&self) -> Option<u64> {
+        self.body.remaining()
     }
 }

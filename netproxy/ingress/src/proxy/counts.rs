@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use values::metrics::{Histogram, MILLISECONDS, Text};
 
+/// Five minutes, which is more than the interval of scrapes.
+const UNUSED_SWEEPS_MAX: u16 = 60;
+
 #[derive(Default)]
 pub struct Counts(Mutex<Services>);
 
-/// The requests by status code, and their durations.
-type Services = HashMap<String, (BTreeMap<u16, u64>, Histogram)>;
+/// The requests by status code, their durations, and the number of sweeps since the last one.
+type Services = HashMap<String, (BTreeMap<u16, u64>, Histogram, u16)>;
 
 impl Counts {
     fn services(&self) -> MutexGuard<'_, Services> {
@@ -19,32 +22,38 @@ impl Counts {
 
     pub fn answered(&self, service: &str, code: u16, took: Duration) {
         let mut services = self.services();
-        let (codes, durations) = match services.get_mut(service) {
+        let (codes, durations, sweeps) = match services.get_mut(service) {
             Some(counts) => counts,
-            None => {
-                services.entry(service.to_owned()).or_insert((BTreeMap::new(), Histogram::new(&MILLISECONDS)))
-            }
+            None => services.entry(service.to_owned()).or_insert((
+                BTreeMap::new(),
+                Histogram::new(&MILLISECONDS),
+                0,
+            )),
         };
         *codes.entry(code).or_default() += 1;
+        *sweeps = 0;
         durations.observe(took);
     }
 
-    /// Forgets deleted Services.
+    /// Forgets the Services that have had neither endpoints nor requests for a while. An external name never has endpoints.
     pub fn retain(&self, exists: impl Fn(&str) -> bool) {
-        self.services().retain(|service, _| service.is_empty() || exists(service));
+        self.services().retain(|service, (.., sweeps)| {
+            *sweeps = (*sweeps + 1) % UNUSED_SWEEPS_MAX;
+            *sweeps > 0 || service.is_empty() || exists(service)
+        });
     }
 
     pub fn write(&self, out: &mut Text) {
         let (services, name) = (self.services(), "kontiki_ingress_requests_total");
         out.family(name, "counter", "Requests to Ingresses and Gateways.");
-        for (service, (codes, _)) in services.iter() {
+        for (service, (codes, ..)) in services.iter() {
             codes.iter().for_each(|(code, count)| {
                 out.sample(name, &format!("service={service:?},code=\"{code}\""), count)
             });
         }
         let name = "kontiki_ingress_request_duration_seconds";
         out.family(name, "histogram", "Time until the response begins.");
-        services.iter().for_each(|(service, (_, durations))| {
+        services.iter().for_each(|(service, (_, durations, _))| {
             durations.write(name, &format!("service={service:?}"), out)
         });
     }

@@ -1,32 +1,55 @@
 //! Changes the headers and URLs of messages.
 
-use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE};
+use std::borrow::Cow;
+
+use http::header::{CONTENT_LENGTH, COOKIE, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 
 use crate::config::{HeaderEdits, Match, Pair, UrlChange};
+use crate::template::unescaped;
 
 /// Removes the headers that concern one connection (RFC 9110, section 7.6.1). gRPC needs `TE: trailers`.
 pub fn remove_hop_headers(headers: &mut HeaderMap) {
-    let listed =
-        headers.get_all(CONNECTION).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    for name in listed.filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok()).collect::<Vec<_>>() {
+    let mut names = Vec::new();
+    for (name, value) in &*headers {
+        match name.as_str() {
+            "connection" => {
+                let listed = items(value).filter(|item| !item.eq_ignore_ascii_case(b"keep-alive"));
+                names.extend(
+                    listed.filter_map(|item| HeaderName::from_bytes(item).ok()).filter(|name| name != HOST),
+                );
+            }
+            "transfer-encoding" => names.push(CONTENT_LENGTH),
+            "te" if value != "trailers" => {}
+            "upgrade" | "proxy-authorization" | "keep-alive" | "proxy-connection" => {}
+            _ => continue,
+        }
+        names.push(name.clone());
+    }
+    names.into_iter().for_each(|name| drop(headers.remove(name)));
+}
+
+pub fn remove_where(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
+    for name in headers.keys().filter(|name| is_unwanted(name.as_str())).cloned().collect::<Vec<_>>() {
         headers.remove(name);
     }
-    if headers.remove(TRANSFER_ENCODING).is_some() {
-        headers.remove(CONTENT_LENGTH);
-    }
-    if headers.get(TE).is_some_and(|value| value != "trailers") {
-        headers.remove(TE);
-    }
-    for name in [
-        CONNECTION,
-        UPGRADE,
-        PROXY_AUTHORIZATION,
-        HeaderName::from_static("keep-alive"),
-        HeaderName::from_static("proxy-connection"),
-    ] {
-        headers.remove(name);
-    }
+}
+
+/// Whether two names of headers become the same variable in CGI, PHP or WSGI.
+pub fn is_spelling_of(name: &str, other: &str) -> bool {
+    let plain = |byte: u8| if byte.is_ascii_alphanumeric() { byte } else { b'-' };
+    name.len() == other.len() && name.bytes().map(plain).eq(other.bytes().map(plain))
+}
+
+/// The items of a list with commas.
+pub fn items(value: &HeaderValue) -> impl DoubleEndedIterator<Item = &[u8]> {
+    value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
+}
+
+pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a [u8]> {
+    let mut pairs =
+        headers.get_all(COOKIE).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
+    pairs.find_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
 }
 
 /// HTTP/2 can have one header for each cookie, and HTTP/1.1 only one for all.
@@ -53,28 +76,14 @@ pub fn apply(edits: &HeaderEdits, headers: &mut HeaderMap) {
     }
 }
 
-/// Replaces the escapes of the wanted bytes.
-pub fn unescaped(text: &str, is_wanted: fn(u8) -> bool) -> String {
-    let mut pieces = text.split('%');
-    let mut bytes = Vec::from(pieces.next().unwrap_or_default());
-    for piece in pieces {
-        match piece
-            .get(..2)
-            .and_then(|digits| u8::from_str_radix(digits, 16).ok())
-            .filter(|byte| is_wanted(*byte))
-        {
-            Some(byte) => bytes.extend([byte].iter().chain(&piece.as_bytes()[2..])),
-            None => bytes.extend(b"%".iter().chain(piece.as_bytes())),
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
-}
-
 /// Returns path and query in normal form (RFC 3986, section 6.2.2), so that rules see the path that a backend will see. A path
 /// is refused if a backend could still find `..` in it.
 pub fn normalized(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
-    if !path.contains('%') && !path.contains("/.") && !path.contains("..") {
+    if !path.starts_with('/') {
+        return None;
+    }
+    if !path.as_bytes().windows(2).any(|pair| matches!(pair, [b'%', _] | [b'/' | b'.', b'.'])) {
         return uri.path_and_query().cloned().map(Uri::from);
     }
     let path = unescaped(path, |byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte));
@@ -83,14 +92,45 @@ pub fn normalized(uri: &Uri) -> Option<Uri> {
         match segment {
             "." => {}
             ".." => drop(segments.pop()),
-            _ if unescaped(segment, |_| true).split(['/', '\\', ';']).any(|piece| piece == "..") => {
-                return None;
-            }
+            _ if climbs(segment) || segment.contains("%00") => return None,
             _ => segments.push(segment),
         }
     }
     segments.extend((path.ends_with("/.") || path.ends_with("/..")).then_some(""));
     with_query(&segments.join("/"), uri).parse().ok()
+}
+
+/// Whether a backend could find `..` in a path.
+pub fn climbs(path: &str) -> bool {
+    unescaped(path, |_| true).split(['/', '\\', ';']).any(|piece| piece == "..")
+}
+
+/// Replaces repeated slashes by one, as nginx and Traefik do to select a rule.
+pub fn merged(path: &str) -> Cow<'_, str> {
+    if !path.as_bytes().windows(2).any(|pair| pair == b"//") {
+        return Cow::Borrowed(path);
+    }
+    let mut previous = ' ';
+    path.chars().filter(|next| std::mem::replace(&mut previous, *next) != '/' || *next != '/').collect()
+}
+
+/// The paths that backends may take a normalized path for. The first only has no escapes. The others also have no parameters of
+/// segments, as in Java, or no backslashes, as in Windows and Node.js.
+pub fn other_readings(path: &str) -> Vec<String> {
+    if !path.bytes().any(|byte| matches!(byte, b'%' | b';' | b'\\')) {
+        return Vec::new();
+    }
+    let each_segment =
+        |path: &str, change: fn(&str) -> &str| path.split('/').map(change).collect::<Vec<_>>().join("/");
+    let bare = |path: &str| each_segment(path, |segment| segment.split(';').next().unwrap_or_default());
+    let decoded = unescaped(path, |_| true);
+    let slashed = decoded.replace('\\', "/");
+    let all = [&decoded, &unescaped(&bare(path), |_| true), &slashed, &bare(&slashed)];
+    let mut readings = Vec::from(all.map(|path| {
+        merged(&each_segment(path, |segment| if segment == "." { "" } else { segment })).into_owned()
+    }));
+    readings.dedup();
+    readings
 }
 
 fn with_query(path: &str, uri: &Uri) -> String {
@@ -100,7 +140,9 @@ fn with_query(path: &str, uri: &Uri) -> String {
 
 /// The path and query after a redirect or a rewrite.
 pub fn replaced(target: &UrlChange, matched: &Match, uri: &Uri) -> String {
-    let rest = uri.path().strip_prefix(&matched.path).unwrap_or_default();
+    let merged = merged(uri.path());
+    let rest =
+        uri.path().strip_prefix(&matched.path).or(merged.strip_prefix(&matched.path)).unwrap_or_default();
     let prefixed = target.path["replacePrefixMatch"]
         .as_str()
         .map(|prefix| format!("{}{rest}", prefix.trim_end_matches('/')));

@@ -24,6 +24,38 @@ struct Service {
     turn: AtomicUsize,
 }
 
+/// The addresses of a backend, and the position of the one whose turn it is.
+pub struct Addresses(Arc<[SocketAddr]>, usize);
+
+/// The value of an affinity cookie for an endpoint. It is FNV-1a, so that all nodes and versions agree.
+pub fn fingerprint(backend: &Backend, address: SocketAddr) -> u64 {
+    let octets = match address.ip() {
+        IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
+        IpAddr::V6(address) => address.octets(),
+    };
+    let bytes = octets.into_iter().chain(address.port().to_be_bytes()).chain(backend.service.bytes());
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+}
+
+impl Addresses {
+    pub fn new(all: Arc<[SocketAddr]>, turn: usize) -> Option<Self> {
+        turn.checked_rem(all.len()).map(|first| Self(all, first))
+    }
+
+    /// Begins with the endpoint that has this [`fingerprint`], if there is one.
+    pub fn beginning_at(self, backend: &Backend, wanted: u64) -> Option<Self> {
+        self.0
+            .iter()
+            .position(|address| fingerprint(backend, *address) == wanted)
+            .map(|first| Self(self.0, first))
+    }
+
+    /// The addresses without an end.
+    pub fn in_turn(&self) -> impl Iterator<Item = SocketAddr> {
+        (self.1..).map(|turn| self.0[turn % self.0.len()])
+    }
+}
+
 impl Service {
     /// Terminating endpoints are used only for a port without ready ones.
     fn compute_ports(&mut self) {
@@ -62,15 +94,10 @@ impl Endpoints {
         self.0.read().expect("no writer panics").contains_key(service)
     }
 
-    /// The addresses of a backend without an end, beginning with the one whose turn it is.
-    pub fn of(&self, backend: &Backend) -> Option<impl Iterator<Item = SocketAddr> + use<>> {
+    pub fn of(&self, backend: &Backend) -> Option<Addresses> {
         let services = self.0.read().expect("no writer panics");
         let service = services.get(&backend.service)?;
-        let addresses = service.ports.get(&backend.port)?.clone();
-        Some(
-            (service.turn.fetch_add(1, Relaxed) % addresses.len()..)
-                .map(move |turn| addresses[turn % addresses.len()]),
-        )
+        Addresses::new(service.ports.get(&backend.port)?.clone(), service.turn.fetch_add(1, Relaxed))
     }
 }
 

@@ -4,64 +4,93 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use http::{Request, Response};
-use hyper::body::Incoming;
-use hyper::client::conn::{http1, http2};
+use http::header::HOST;
+use http::request::Parts;
+use http::{Request, Response, StatusCode, Version};
+use http_body::Body as _;
+use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::net::TcpStream;
 
+use super::backend_tls::Connector;
 use super::body::Body;
+use super::endpoints::Addresses;
+use super::http1;
+use super::stream::Stream;
 
-/// An unused connection is closed after this time, or twice this time at the latest.
-pub const IDLE_MAX: Duration = Duration::from_secs(30);
-const CONNECT_MAX: Duration = Duration::from_secs(5);
-/// Unused connections to one address.
+/// Time between two calls of [`Pool::close_idle`], and the number of calls after which an unused connection is closed.
+pub const SWEEP: Duration = Duration::from_secs(5);
+const IDLE_SWEEPS_MAX: u8 = 7;
+pub const CONNECT_MAX: Duration = Duration::from_secs(5);
+/// Unused connections of one thread to one address.
 const KEPT_MAX: usize = 256;
-const ATTEMPTS_MAX: usize = 3;
+pub const ATTEMPTS_MAX: usize = 3;
 
-/// Unused connections, by address and whether they speak HTTP/2. Each carries one request at a time, so that long streams
-/// never make others wait for a backend's limit.
+/// The unused connections of one thread. Each carries one request at a time, so that long streams never make others wait for a
+/// backend's limit.
 #[derive(Default, Clone)]
 pub struct Pool(Arc<Mutex<IdleConnections>>);
 
-type IdleConnections = HashMap<(SocketAddr, bool), Vec<(Sender, Instant)>>;
+type IdleConnections = HashMap<PoolKey, Vec<(Sender, u8)>>;
+
+/// The address, whether it is HTTP/2, and the number of the [`Connector`]. So a rule never gets a connection that was verified
+/// or authenticated for another one.
+type PoolKey = (SocketAddr, bool, Option<u64>);
+
+/// How a backend is reached.
+pub struct Transport<'a> {
+    pub is_http2: bool,
+    pub tls: Option<&'a Connector>,
+    pub connect_max: Duration,
+}
+
+pub struct BackendResponse {
+    pub response: Response<Body>,
+    pub address: SocketAddr,
+    /// The connection, if the status is 101.
+    pub upgraded: Option<Box<http1::Connection>>,
+}
 
 enum Sender {
-    One(http1::SendRequest<Body>),
+    One(Box<http1::Connection>),
     Two(http2::SendRequest<Body>),
 }
 
-/// A connection in use. It returns to the pool when this is dropped.
-pub struct PooledConnection {
-    pool: Pool,
-    address: SocketAddr,
-    sender: Option<Sender>,
+/// A connection of HTTP/2 in use. It returns to the pool when this is dropped.
+struct Borrowed(Pool, PoolKey, http2::SendRequest<Body>);
+
+pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = netproxy::policy::connect_as_ingress(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }
 
 impl Sender {
-    async fn connect(address: SocketAddr, is_http2: bool) -> io::Result<Self> {
-        let stream = tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await??;
-        stream.set_nodelay(true)?;
-        if is_http2 {
+    async fn connect(address: SocketAddr, transport: &Transport<'_>) -> io::Result<Self> {
+        let connecting = async {
+            let stream = connect(address).await?;
+            let stream: Box<dyn Stream> = match transport.tls {
+                Some(tls) => Box::new(tls.connect(stream, transport.is_http2).await?),
+                None => Box::new(stream),
+            };
+            if !transport.is_http2 {
+                return Ok(Self::One(http1::Connection::new(stream)));
+            }
             let mut builder = http2::Builder::new(TokioExecutor::new());
-            let (sender, connection) = builder
-                .timer(TokioTimer::new())
-                .handshake(TokioIo::new(stream))
-                .await
-                .map_err(io::Error::other)?;
+            builder.timer(TokioTimer::new()).max_header_list_size(http1::HEAD_BYTES_MAX as u32);
+            let (sender, connection) =
+                builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
             tokio::spawn(connection);
-            return Ok(Self::Two(sender));
-        }
-        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        tokio::spawn(connection.with_upgrades());
-        Ok(Self::One(sender))
+            Ok(Self::Two(sender))
+        };
+        tokio::time::timeout(transport.connect_max, connecting).await?
     }
 
-    fn is_ready(&self) -> bool {
+    fn is_usable(&mut self) -> bool {
         match self {
-            Self::One(sender) => sender.is_ready(),
+            Self::One(connection) => connection.is_quiet(),
             Self::Two(sender) => !sender.is_closed(),
         }
     }
@@ -72,15 +101,24 @@ impl Pool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take(&self, address: SocketAddr, is_http2: bool) -> Option<Sender> {
+    fn take(&self, key: &PoolKey) -> Option<Sender> {
         let mut kept = self.kept();
-        let senders = kept.get_mut(&(address, is_http2))?;
-        Some(senders.remove(senders.iter().rposition(|(sender, _)| sender.is_ready())?).0)
+        let senders = kept.get_mut(key)?;
+        std::iter::from_fn(|| senders.pop()).find_map(|(mut sender, _)| sender.is_usable().then_some(sender))
+    }
+
+    fn keep(&self, key: PoolKey, sender: Sender) {
+        let mut kept = self.kept();
+        let senders = kept.entry(key).or_default();
+        senders.extend((senders.len() < KEPT_MAX).then_some((sender, 0)));
     }
 
     pub fn close_idle(&self) {
         self.kept().retain(|_, senders| {
-            senders.retain(|(_, since)| since.elapsed() < IDLE_MAX);
+            senders.retain_mut(|(sender, sweeps)| {
+                *sweeps += 1;
+                *sweeps < IDLE_SWEEPS_MAX && sender.is_usable()
+            });
             !senders.is_empty()
         });
     }
@@ -88,54 +126,85 @@ impl Pool {
     /// Sends a request to the first address. It goes to the next one if it was not sent, or if it is safe and has no body.
     pub async fn send(
         &self,
-        addresses: impl Iterator<Item = SocketAddr>,
-        is_http2: bool,
-        mut request: Request<Body>,
-    ) -> io::Result<(Response<Incoming>, PooledConnection)> {
-        let mut failure = io::ErrorKind::NotConnected.into();
-        for address in addresses.take(ATTEMPTS_MAX) {
-            let mut sender = match self.take(address, is_http2) {
-                Some(sender) => sender,
-                None => match Box::pin(Sender::connect(address, is_http2)).await {
-                    Ok(sender) => sender,
-                    Err(error) => {
-                        failure = error;
-                        continue;
+        addresses: &Addresses,
+        transport: &Transport<'_>,
+        head: &Parts,
+        body: Body,
+    ) -> io::Result<BackendResponse> {
+        let is_repeatable = head.method.is_safe() && body.is_end_stream();
+        let (mut failure, mut unsent) = (None, Some(body));
+        for address in addresses.in_turn().take(ATTEMPTS_MAX) {
+            let key = (address, transport.is_http2, transport.tls.map(|tls| tls.number));
+            // After a failure, the other unused connections may be just as stale.
+            let sender = match failure.is_none().then(|| self.take(&key)).flatten() {
+                Some(sender) => Ok(sender),
+                None => Box::pin(Sender::connect(address, transport)).await,
+            };
+            failure = Some(match sender {
+                Ok(Sender::One(mut connection)) => {
+                    match connection.send(head, unsent.take().unwrap_or_default()).await {
+                        Ok(response) => return Ok(self.received(key, connection, response)),
+                        Err(error) => error,
                     }
-                },
-            };
-            let (head, body) = request.into_parts();
-            let copy = (head.method.is_safe() && body.relayed.is_none())
-                .then(|| Request::from_parts(head.clone(), Body::default()));
-            let sent = match &mut sender {
-                Sender::One(sender) => sender.try_send_request(Request::from_parts(head, body)).await,
-                Sender::Two(sender) => sender.try_send_request(Request::from_parts(head, body)).await,
-            };
-            let mut error = match sent {
-                Ok(response) => {
-                    return Ok((
-                        response,
-                        PooledConnection { pool: self.clone(), address, sender: Some(sender) },
-                    ));
+                }
+                Ok(Sender::Two(sender)) => {
+                    match Box::pin(self.send_http2(key, sender, head, &mut unsent)).await {
+                        Ok(response) => return Ok(BackendResponse { response, address, upgraded: None }),
+                        Err(error) => error,
+                    }
                 }
                 Err(error) => error,
-            };
-            let again = error.take_message().or(copy);
-            failure = io::Error::other(error.into_error());
-            let Some(again) = again else { break };
-            request = again;
+            });
+            if unsent.is_none() && !is_repeatable {
+                break;
+            }
         }
-        Err(failure)
+        Err(failure.unwrap_or(io::ErrorKind::NotConnected.into()))
+    }
+
+    fn received(
+        &self,
+        key: PoolKey,
+        connection: Box<http1::Connection>,
+        head: Response<()>,
+    ) -> BackendResponse {
+        let pool = self.clone();
+        let (body, upgraded) = match head.status() {
+            StatusCode::SWITCHING_PROTOCOLS => (Body::default(), Some(connection)),
+            _ => (connection.into_body(move |connection| pool.keep(key, Sender::One(connection))), None),
+        };
+        BackendResponse { response: head.map(|()| body), address: key.0, upgraded }
+    }
+
+    /// Leaves the body in `unsent` if the request was not sent.
+    async fn send_http2(
+        &self,
+        key: PoolKey,
+        mut sender: http2::SendRequest<Body>,
+        head: &Parts,
+        unsent: &mut Option<Body>,
+    ) -> io::Result<Response<Body>> {
+        let (mut head, scheme) = (head.clone(), if key.2.is_some() { "https" } else { "http" });
+        let host = head.headers.remove(HOST).ok_or(io::ErrorKind::InvalidInput)?;
+        let uri = http::Uri::builder()
+            .scheme(scheme)
+            .authority(host.as_bytes())
+            .path_and_query(head.uri.to_string());
+        (head.uri, head.version) = (uri.build().map_err(io::Error::other)?, Version::HTTP_2);
+        match sender.try_send_request(Request::from_parts(head, unsent.take().unwrap_or_default())).await {
+            Ok(response) => {
+                Ok(response.map(|body| Body::Received(body).holding(Borrowed(self.clone(), key, sender))))
+            }
+            Err(mut error) => {
+                *unsent = error.take_message().map(Request::into_body);
+                Err(io::Error::other(error.into_error()))
+            }
+        }
     }
 }
 
-impl Drop for PooledConnection {
+impl Drop for Borrowed {
     fn drop(&mut self) {
-        let (Some(sender), mut kept) = (self.sender.take(), self.pool.kept()) else { return };
-        let senders = kept.entry((self.address, matches!(sender, Sender::Two(_)))).or_default();
-        if senders.len() == KEPT_MAX {
-            senders.remove(0);
-        }
-        senders.push((sender, Instant::now()));
+        self.0.keep(self.1, Sender::Two(self.2.clone()));
     }
 }

@@ -1,22 +1,24 @@
 //! The listeners, certificates and rules of all configurations, by listener address and host. The cost of a change depends only
 //! on the number of hosts that the changed configuration names.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap};
+mod host;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, LazyLock, PoisonError, RwLock, RwLockReadGuard};
 
 use http::request::Parts;
 use rustls::sign::CertifiedKey;
 
-use super::edit;
-use crate::config::{
-    self, CompiledConfig, INGRESS, ListenerAddress, MATCHES_MAX, Match, PathKind, Route, Rule,
-};
+use super::client_tls::ClientVerifier;
+use super::rule::{ActiveRule, RuleBuilder};
+use crate::certificates;
+use crate::config::{CompiledConfig, INGRESS, ListenerAddress, ListenerSettings, MATCHES_MAX, Route};
+use host::HostRules;
 
-/// A rule, and the number of its requests.
-pub type CountedRule = (Rule, AtomicU64);
+/// The positions in [`AddressTable::rules`].
+const REQUESTS: usize = 0;
+const STREAMS: usize = 1;
 
 #[derive(Default)]
 pub struct Table(RwLock<HashMap<ListenerAddress, AddressTable>>);
@@ -27,12 +29,13 @@ struct AddressTable {
     /// Whether each listener has TLS.
     listeners: HashMap<String, bool>,
     certificates: HashMap<String, Vec<Entry<Arc<CertifiedKey>>>>,
-    /// By listener, then by the host of the route.
-    rules: HashMap<String, HashMap<String, Vec<Entry<MatchedRule>>>>,
+    settings: Arc<ListenerSettings>,
+    /// For requests and for TLS connections. By listener, then by the host of the route.
+    rules: [HashMap<String, HashMap<String, Box<HostRules>>>; 2],
 }
 
 /// A rule and the index of one of its matches.
-pub type MatchedRule = (Arc<CountedRule>, usize);
+pub type MatchedRule = (Arc<ActiveRule>, usize);
 
 struct Entry<T> {
     owner: Arc<Owner>,
@@ -41,11 +44,39 @@ struct Entry<T> {
 
 /// The configuration of an entry. The oldest is the lowest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Owner {
+pub struct Owner {
     age: String,
     name: String,
     namespace: String,
     is_exclusive: bool,
+}
+
+/// The address, the listener and the host of a route.
+type RouteKey<'a> = (&'a ListenerAddress, &'a str, &'a str);
+
+impl Owner {
+    fn of(name: &str, config: &CompiledConfig) -> Self {
+        let (age, namespace) = (config.age.clone(), config.namespace().to_owned());
+        Self { age, name: name.to_owned(), namespace, is_exclusive: config.is_exclusive }
+    }
+}
+
+impl AddressTable {
+    /// The rules for a host, the most specific first. Only the routes of the most specific listener count.
+    fn hosts<'a>(
+        &'a self,
+        layer: usize,
+        address: &ListenerAddress,
+        host: &'a str,
+    ) -> impl Iterator<Item = &'a HostRules> + use<'a> {
+        let listener = if address.0 == INGRESS {
+            Some("")
+        } else {
+            keys(address, host).find(|key| self.listeners.contains_key(*key))
+        };
+        let hosts = listener.and_then(|listener| self.rules[layer].get(listener));
+        keys(address, host).filter_map(move |key| hosts?.get(key).map(Box::as_ref))
+    }
 }
 
 fn key(host: &str) -> String {
@@ -88,26 +119,22 @@ impl Table {
                 "the rules of a route have too many matches, leaving them out"
             );
             new.routes.clear();
+            new.streams.clear();
         }
-        let owner = Arc::new(Owner {
-            age: new.age.clone(),
-            name: name.to_owned(),
-            namespace: new.namespace().to_owned(),
-            is_exclusive: new.is_exclusive,
-        });
+        let (owner, settings) = (Arc::new(Owner::of(name, &new)), Arc::new(new.settings));
+        let mut builder = RuleBuilder::new(new.policy, owner.namespace.clone());
+        let layers = [&mut new.routes, &mut new.streams].map(|routes| matches_by_place(routes, &mut builder));
         let certified: Vec<_> = new
             .certificates
             .iter()
-            .filter_map(|given| Some((given, config::certified(&given.pair).ok()?)))
+            .filter_map(|given| Some((given, certificates::certified(&given.pair).ok()?)))
             .collect();
         let mut tables = self.0.write().unwrap_or_else(PoisonError::into_inner);
         remove(&mut tables, name, old);
         for listener in new.listeners {
-            tables
-                .entry(listener.address)
-                .or_default()
-                .listeners
-                .insert(key(&listener.host), listener.is_tls);
+            let table = tables.entry(listener.address).or_default();
+            table.listeners.insert(key(&listener.host), listener.is_tls);
+            table.settings = settings.clone();
         }
         for (given, value) in certified {
             for host in &given.hosts {
@@ -121,38 +148,35 @@ impl Table {
                 entries.insert(at, Entry { owner: owner.clone(), value: value.clone() });
             }
         }
-        for route in &mut new.routes {
-            let mut found = Vec::new();
-            for rule in route.rules.drain(..).map(|rule| Arc::<CountedRule>::new((rule, 0.into()))) {
-                found.extend((0..rule.0.matches.len()).map(|index| (rule.clone(), index)));
+        let contested: BTreeSet<&str> = new.contested.iter().map(String::as_str).collect();
+        for (layer, places) in layers.into_iter().enumerate() {
+            for ((address, listener, host), matches) in places {
+                let hosts =
+                    tables.entry(address.clone()).or_default().rules[layer].entry(key(listener)).or_default();
+                hosts.entry(key(host)).or_default().insert(&owner, matches, !contested.contains(host));
             }
-            for (listener, host) in &route.places {
-                let entries = found.iter().map(|value| Entry { owner: owner.clone(), value: value.clone() });
-                entries_at(&mut tables, (&listener.address, &listener.host, host)).extend(entries);
-            }
-        }
-        let rank = |Entry { value: (rule, index), .. }: &Entry<MatchedRule>| {
-            Reverse(precedence(&rule.0.matches[*index]))
-        };
-        for place in places(&new.routes) {
-            entries_at(&mut tables, place)
-                .sort_by(|one, other| rank(one).cmp(&rank(other)).then_with(|| one.owner.cmp(&other.owner)));
         }
     }
 
     /// The number of entries for rules, and for certificates.
     pub fn size(&self) -> (usize, usize) {
         let tables = self.read();
-        let rules = tables.values().flat_map(|table| table.rules.values()).flat_map(HashMap::values);
+        let rules = tables
+            .values()
+            .flat_map(|table| &table.rules)
+            .flat_map(HashMap::values)
+            .flat_map(HashMap::values);
         (
-            rules.map(Vec::len).sum(),
+            rules.map(|rules| rules.size()).sum(),
             tables.values().flat_map(|table| table.certificates.values()).map(Vec::len).sum(),
         )
     }
 
-    /// Whether a listener address has TLS; `None` if it has no listener.
-    pub fn is_tls(&self, address: &ListenerAddress) -> Option<bool> {
-        self.read().get(address)?.listeners.values().next().copied()
+    /// Whether a listener address has TLS, and its settings; `None` if it has no listener.
+    pub fn listener(&self, address: &ListenerAddress) -> Option<(bool, Arc<ListenerSettings>)> {
+        self.read()
+            .get(address)
+            .and_then(|table| Some((*table.listeners.values().next()?, table.settings.clone())))
     }
 
     pub fn certificate(&self, address: &ListenerAddress, host: &str) -> Option<Arc<CertifiedKey>> {
@@ -161,53 +185,81 @@ impl Table {
             .find_map(|key| Some(tables.get(address)?.certificates.get(key)?.first()?.value.clone()))
     }
 
-    /// Finds the rule of a request. Only the routes of the most specific listener count.
-    pub fn rule(&self, address: &ListenerAddress, host: &str, request: &Parts) -> Option<MatchedRule> {
+    /// Whether an Ingress of a namespace has a certificate for exactly this host.
+    pub fn is_secured(&self, host: &str, namespace: &str) -> bool {
+        static HTTPS: LazyLock<ListenerAddress> = LazyLock::new(|| (INGRESS.to_owned(), 443));
+        let tables = self.read();
+        let first = tables.get(&*HTTPS).and_then(|table| table.certificates.get(host)?.first());
+        first.is_some_and(|entry| entry.owner.namespace == namespace)
+    }
+
+    /// What asks for a client's certificate in a handshake for this host.
+    pub fn verifier(&self, address: &ListenerAddress, host: &str) -> Option<Arc<ClientVerifier>> {
+        self.read().get(address)?.hosts(REQUESTS, address, host).next()?.verifier().cloned()
+    }
+
+    /// The rule that passes on the TLS connections for a host. The wildcard of an Ingress takes no name that has its own rules.
+    pub fn stream(&self, address: &ListenerAddress, host: &str) -> Option<Arc<ActiveRule>> {
         let tables = self.read();
         let table = tables.get(address)?;
-        let hosts = table.rules.get(keys(address, host).find(|key| table.listeners.contains_key(*key))?)?;
-        let (mut fallback, mut keeper) = (None, None);
-        for Entry { owner, value } in keys(address, host).filter_map(|key| hosts.get(key)).flatten() {
-            if keeper.is_some_and(|namespace| namespace != &owner.namespace) {
-                continue;
+        let (rule, _) = table.hosts(STREAMS, address, host).next()?.first()?;
+        let names = |layer: usize| table.rules[layer].get("").is_some_and(|hosts| hosts.contains_key(host));
+        (address.0 != INGRESS || names(STREAMS) || !names(REQUESTS)).then(|| rule.clone())
+    }
+
+    /// Finds the rule of a request with one reading of its path.
+    pub fn rule(
+        &self,
+        address: &ListenerAddress,
+        host: &str,
+        path: &str,
+        request: &Parts,
+    ) -> Option<MatchedRule> {
+        let (tables, mut fallback, mut keeper) = (self.read(), None, None);
+        for rules in tables.get(address)?.hosts(REQUESTS, address, host) {
+            keeper = keeper.or(rules.keeper());
+            if let Some(found) = rules.find(keeper, path, request) {
+                return Some(found.clone());
             }
-            keeper = keeper.or(owner.is_exclusive.then_some(&owner.namespace));
-            let wanted = &value.0.0.matches[value.1];
-            if wanted.kind == PathKind::Fallback {
-                fallback.get_or_insert(value);
-            } else if matches(wanted, request) {
-                return Some(value.clone());
-            }
+            fallback = fallback.or(rules.fallback(keeper));
         }
         fallback.cloned()
     }
 }
 
-/// The addresses, listeners and hosts of routes. Each comes once, because thousands of routes can have the same.
-fn places(routes: &[Route]) -> BTreeSet<(&ListenerAddress, &str, &str)> {
-    let places = routes.iter().flat_map(|route| &route.places);
-    places.map(|(listener, host)| (&listener.address, listener.host.as_str(), host.as_str())).collect()
+/// Takes the rules out of routes.
+fn matches_by_place<'a>(
+    routes: &'a mut [Route],
+    builder: &mut RuleBuilder,
+) -> BTreeMap<RouteKey<'a>, Vec<MatchedRule>> {
+    let mut found = BTreeMap::<_, Vec<_>>::new();
+    for route in routes {
+        let rules = builder.rules(route);
+        let matches =
+            rules.iter().flat_map(|rule| (0..rule.config.matches.len()).map(|index| (rule.clone(), index)));
+        for (listener, host) in route.places.iter().filter(|_| !rules.is_empty()) {
+            found
+                .entry((&listener.address, listener.host.as_str(), host.as_str()))
+                .or_default()
+                .extend(matches.clone());
+        }
+    }
+    found
 }
 
-fn entries_at<'a>(
-    tables: &'a mut HashMap<ListenerAddress, AddressTable>,
-    (address, listener, host): (&ListenerAddress, &str, &str),
-) -> &'a mut Vec<Entry<MatchedRule>> {
-    tables
-        .entry(address.clone())
-        .or_default()
-        .rules
-        .entry(key(listener))
-        .or_default()
-        .entry(key(host))
-        .or_default()
+/// The addresses, listeners and hosts of routes. Each comes once, because thousands of routes can have the same.
+fn places(routes: &[Route]) -> BTreeSet<RouteKey<'_>> {
+    let places = routes.iter().flat_map(|route| &route.places);
+    places.map(|(listener, host)| (&listener.address, listener.host.as_str(), host.as_str())).collect()
 }
 
 fn remove(tables: &mut HashMap<ListenerAddress, AddressTable>, name: &str, old: &CompiledConfig) {
     let mut change = |address: &ListenerAddress, change: &dyn Fn(&mut AddressTable)| {
         prune(tables, address, |table| {
             change(table);
-            table.listeners.is_empty() && table.certificates.is_empty() && table.rules.is_empty()
+            table.listeners.is_empty()
+                && table.certificates.is_empty()
+                && table.rules.iter().all(HashMap::is_empty)
         });
     };
     for listener in &old.listeners {
@@ -220,46 +272,15 @@ fn remove(tables: &mut HashMap<ListenerAddress, AddressTable>, name: &str, old: 
             });
         }
     }
-    for (address, listener, host) in places(&old.routes) {
-        change(address, &|table| {
-            prune(&mut table.rules, &key(listener), |hosts| {
-                prune(hosts, &key(host), |entries| without(entries, name));
-                hosts.is_empty()
+    let owner = Owner::of(name, old);
+    for (layer, routes) in [(REQUESTS, &old.routes), (STREAMS, &old.streams)] {
+        for (address, listener, host) in places(routes) {
+            change(address, &|table| {
+                prune(&mut table.rules[layer], &key(listener), |hosts| {
+                    prune(hosts, &key(host), |rules| rules.remove(&owner));
+                    hosts.is_empty()
+                });
             });
-        });
-    }
-}
-
-/// The order that the Gateway API prescribes, which includes that of Ingresses. Higher values come first.
-fn precedence(wanted: &Match) -> [usize; 5] {
-    let kind = match wanted.kind {
-        PathKind::Exact => 3,
-        PathKind::Prefix if !wanted.path.is_empty() => 2,
-        PathKind::Suffix => 1,
-        PathKind::Prefix | PathKind::Fallback => 0,
-    };
-    [kind, wanted.path.len(), wanted.method.iter().len(), wanted.headers.len(), wanted.query.len()]
-}
-
-fn matches(wanted: &Match, request: &Parts) -> bool {
-    let path = request.uri.path();
-    let has_path = match wanted.kind {
-        PathKind::Exact => path == wanted.path,
-        PathKind::Prefix | PathKind::Fallback => {
-            path.strip_prefix(&wanted.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         }
-        PathKind::Suffix => path.ends_with(&wanted.path),
-    };
-    let parameter = |name: &str| {
-        let value =
-            request.uri.query()?.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
-        Some(edit::unescaped(value, |_| true))
-    };
-    has_path
-        && wanted.method.as_ref().is_none_or(|method| method == request.method.as_str())
-        && wanted
-            .headers
-            .iter()
-            .all(|pair| request.headers.get(&pair.name).is_some_and(|value| *value == pair.value))
-        && wanted.query.iter().all(|pair| parameter(&pair.name).as_ref() == Some(&pair.value))
+    }
 }

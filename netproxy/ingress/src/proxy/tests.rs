@@ -1,5 +1,12 @@
 //! Sends requests through the proxy to a backend, both on the loopback interface.
 
+mod access;
+mod cluster;
+mod connections;
+mod gateways;
+mod nginx;
+mod traffic;
+
 use std::convert::Infallible;
 use std::net::SocketAddr;
 
@@ -66,7 +73,7 @@ async fn start() -> SocketAddr {
             json!({"rewrite": {"path": {"replacePrefixMatch": "/"}}, "request_headers": {"set": [{"name": "A", "value": "b"}]}}),
         ),
     ];
-    let (proxy, listener) = (Arc::new(Proxy::new(false)), json!({"door": ["gateway", 80]}));
+    let (proxy, listener) = (Arc::new(Proxy::new(Arc::default(), false)), json!({"door": ["gateway", 80]}));
     let config =
         json!({"listeners": [listener], "routes": [{"places": [[listener, "*.example"]], "rules": rules}]});
     proxy.table.replace("part", &CompiledConfig::default(), json_tree::from_value(config).expect("a part"));
@@ -79,7 +86,7 @@ async fn start() -> SocketAddr {
     tokio::spawn(accept::serve(
         front,
         netproxy::model::OpenRanges::default(),
-        proxy,
+        (proxy, start_workers().await),
         ("gateway".to_owned(), 80),
     ));
     address
@@ -100,7 +107,7 @@ async fn ask(stream: &mut TcpStream, path: &str, host_and_headers: &str) -> Stri
 async fn requests_follow_the_rules() {
     let address = start().await;
     for (path, headers, right) in [
-        ("/app?a=%2e", "A.b.Example.:80", "seen: HTTP/1.1 /app?a=%2e {"),
+        ("/app?a=%2e", "A.b.Example.:80", "Seen: HTTP/1.1 /app?a=%2e {"),
         ("/app/", "a.example|x-forwarded-for: 192.0.2.1", "x-forwarded-for: 127.0.0.1,"),
         ("/app", "a.example|cookie: a|cookie: b", "cookie: a; b"),
         ("/app", "a.example|connection: host, x-real-ip", "x-real-ip: 127.0.0.1"),
@@ -118,7 +125,7 @@ async fn requests_follow_the_rules() {
         ("/app/empty/", "a.example", "200 OK"),
         ("/app/invalid", "a.example", "500 Internal"),
         ("/slow", "a.example", "504 Gateway"),
-        ("/old/a?b", "a.example", "location: https://a.example/new/a?b\r"),
+        ("/old/a?b", "a.example", "Location: https://a.example/new/a?b\r"),
         ("/strip?b", "a.example", "HTTP/1.1 /?b {"),
         ("/strip/a", "a.example|a: old", " a: b"),
     ] {
@@ -131,7 +138,7 @@ async fn requests_follow_the_rules() {
 async fn a_websocket_carries_bytes_in_both_directions() {
     let mut stream = TcpStream::connect(start().await).await.expect("connects");
     let head = ask(&mut stream, "/app", "a.example|connection: keep-alive, Upgrade|upgrade: WebSocket").await;
-    assert!(head.starts_with("HTTP/1.1 101") && head.contains("upgrade: websocket\r"), "{head}");
+    assert!(head.starts_with("HTTP/1.1 101") && head.contains("Upgrade: WebSocket\r"), "{head}");
     stream.write_u64(7).await.expect("sends");
     assert_eq!(stream.read_u64().await.ok(), Some(7));
 }

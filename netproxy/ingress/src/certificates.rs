@@ -1,0 +1,58 @@
+//! Reads certificates, keys and authorities, for the controller that checks them and the proxy that uses them.
+
+use std::sync::{Arc, LazyLock};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use rustls::RootCertStore;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::CertifiedKey;
+
+use crate::config::ClientAuth;
+
+pub static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+
+/// Reads a chain and its key, which are PEM in base64. The check of rustls is not used, because it refuses version 1 of X.509.
+pub fn certified([chain, key]: &[String; 2]) -> Result<Arc<CertifiedKey>, String> {
+    let [chain, key] = [chain, key].map(|text| STANDARD.decode(text).unwrap_or_default());
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(&chain).collect::<Result<_, _>>().unwrap_or_default();
+    let first = chain.first().ok_or("tls.crt contains no certificate in PEM")?.clone();
+    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_| "tls.key contains no private key in PEM")?;
+    let key = PROVIDER
+        .key_provider
+        .load_private_key(key)
+        .map_err(|error| format!("tls.key must be RSA with at least 2048 bits, ECDSA or Ed25519: {error}"))?;
+    let both = x509_parser::parse_x509_certificate(&first).ok().zip(key.public_key());
+    let is_pair = both.is_some_and(|((_, first), public)| first.public_key().raw == &*public);
+    let certified = CertifiedKey::new(chain, key);
+    if !is_pair {
+        certified.keys_match().map_err(|error| format!("tls.key cannot be used with tls.crt: {error}"))?;
+    }
+    Ok(Arc::new(certified))
+}
+
+pub fn authorities(pem: &str) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok));
+    if roots.is_empty() { Err("ca.crt contains no certificate in PEM".to_owned()) } else { Ok(roots) }
+}
+
+pub fn client_verifier(auth: &ClientAuth) -> Result<Arc<dyn ClientCertVerifier>, String> {
+    let lists = CertificateRevocationListDer::pem_slice_iter(auth.revoked.as_bytes());
+    let lists: Vec<_> = lists.collect::<Result<_, _>>().unwrap_or_default();
+    if lists.is_empty() && !auth.revoked.is_empty() {
+        return Err("ca.crl contains no revocation list in PEM".to_owned());
+    }
+    let builder =
+        WebPkiClientVerifier::builder_with_provider(authorities(&auth.authorities)?.into(), PROVIDER.clone());
+    builder
+        .with_crls(lists)
+        .enforce_revocation_expiration()
+        .build()
+        .map_err(|error| format!("cannot use ca.crl: {error}"))
+}

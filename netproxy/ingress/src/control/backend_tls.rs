@@ -1,0 +1,95 @@
+//! BackendTLSPolicies: which one applies to the port of a Service, and their status.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use json_tree::{Value, json};
+use netproxy::views::{Object, items, text};
+use runtime::Key;
+
+use super::attach::{self, ROUTES};
+use super::context::{CachedObject, GATEWAY_GROUP, Kind, PlanContext, target};
+use super::plan::{self, Plan, Problem};
+use crate::certificates;
+use crate::config::BackendTls;
+
+/// The limit of the API.
+const ANCESTORS_MAX: usize = 16;
+
+/// The TLS for a port of a Service, if it has a policy.
+pub fn of_port(context: &PlanContext<'_>, service: &Key, port: &str) -> Option<Result<BackendTls, Problem>> {
+    let policy = oldest(context, service, port).or_else(|| oldest(context, service, ""))?;
+    Some(compiled(context, &policy))
+}
+
+pub fn policy(context: &PlanContext<'_>, policy: &Object) -> Plan {
+    let (mut gateways, mut refusal) = (BTreeSet::new(), None);
+    for reference in
+        items(&policy.spec["targetRefs"]).iter().filter(|reference| reference["kind"] == "Service")
+    {
+        let service = Key::new(&policy.metadata.namespace, text(&reference["name"]));
+        for route in ROUTES.into_iter().flat_map(|kind| context.group(kind, &format!("backend={service}"))) {
+            gateways.extend(attach::parents(&route).map(|parent| target(parent, &route)));
+        }
+        let first = oldest(context, &service, text(&reference["sectionName"]));
+        if let Some(first) = first.filter(|first| first.metadata.name != policy.metadata.name) {
+            refusal = Some((
+                "Conflicted",
+                format!("the older policy {} applies to {service}", first.metadata.name),
+            ));
+        }
+    }
+    gateways.retain(|key| {
+        context.get(Kind::Gateway, key).is_some_and(|gateway| attach::is_ours(context, &gateway))
+    });
+    let ancestors: Vec<Value> = gateways
+        .iter()
+        .take(ANCESTORS_MAX)
+        .map(|key| json!({"group": GATEWAY_GROUP, "kind": "Gateway", "namespace": key.namespace, "name": key.name}))
+        .collect();
+    let unresolved = compiled(context, policy).err();
+    let refusal = refusal.or(unresolved.clone().map(|(_, why)| ("NoValidCACertificate", why)));
+    let ancestors = ancestors.iter().map(|ancestor| (ancestor, None)).collect();
+    let status = plan::status_by_parent(
+        context,
+        policy,
+        ["ancestors", "ancestorRef"],
+        ancestors,
+        [refusal, unresolved],
+    );
+    Plan { status, ..Plan::default() }
+}
+
+fn oldest(context: &PlanContext<'_>, service: &Key, section: &str) -> Option<Arc<CachedObject>> {
+    let policies = context.group(Kind::BackendTlsPolicy, &format!("target={service}/{section}"));
+    policies.into_iter().min_by_key(|policy| policy.age())
+}
+
+fn compiled(context: &PlanContext<'_>, policy: &Object) -> Result<BackendTls, Problem> {
+    let (validation, mut authorities) = (&policy.spec["validation"], String::new());
+    for reference in items(&validation["caCertificateRefs"]) {
+        if reference["group"] != "" || reference["kind"] != "ConfigMap" {
+            return Err(("InvalidKind", "caCertificateRefs must name ConfigMaps".to_owned()));
+        }
+        let key = Key::new(&policy.metadata.namespace, text(&reference["name"]));
+        let invalid =
+            |why: &str| ("InvalidCACertificateRef", format!("cannot use the ConfigMap {key}: {why}"));
+        let found = context.get(Kind::ConfigMap, &key).ok_or_else(|| invalid("it does not exist"))?;
+        let pem = found.data.get("ca.crt").map_or("", String::as_str);
+        certificates::authorities(pem).map_err(|why| invalid(&why))?;
+        authorities.extend([pem, "\n"]);
+    }
+    if authorities.is_empty() && validation["wellKnownCACertificates"] != "System" {
+        return Err((
+            "InvalidCACertificateRef",
+            "set caCertificateRefs, or wellKnownCACertificates: System".to_owned(),
+        ));
+    }
+    let name = |entry: &Value| text(entry.get("uri").unwrap_or(&entry["hostname"])).to_owned();
+    Ok(BackendTls {
+        name: text(&validation["hostname"]).to_owned(),
+        authorities: Some(authorities),
+        alternatives: items(&validation["subjectAltNames"]).iter().map(name).collect(),
+        pair: None,
+    })
+}

@@ -1,0 +1,177 @@
+//! The certificates of clients. A handshake only proves that the client has the key. The rule of each request then verifies the
+//! chain with its own authorities, so the name in the handshake cannot select weaker ones.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::HeaderMap;
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use values::patterns::{self, Pattern};
+use x509_parser::objects::{oid_registry, oid2abbrev};
+use x509_parser::x509::{AttributeTypeAndValue, X509Name};
+
+use super::refusal::{self, Refusal};
+use crate::certificates::{self, PROVIDER};
+use crate::config::ClientAuth;
+use crate::template;
+
+/// The chain of a connection is verified again after this time, because it can expire.
+const VERIFIED_FOR: Duration = Duration::from_secs(60);
+
+/// The headers for the backend.
+type Verdict = Result<HeaderMap, Refusal>;
+
+#[derive(Debug)]
+pub struct ClientVerifier {
+    pub config: Arc<ClientAuth>,
+    chains: Arc<dyn ClientCertVerifier>,
+    subject: Option<Arc<Pattern>>,
+}
+
+/// What a client has presented, and its latest verification.
+#[derive(Default)]
+pub struct PresentedChain {
+    chain: Vec<CertificateDer<'static>>,
+    latest: Mutex<Option<(Arc<ClientVerifier>, Instant, Verdict)>>,
+}
+
+impl PresentedChain {
+    pub fn new(chain: &[CertificateDer<'static>]) -> Self {
+        Self { chain: chain.to_vec(), latest: Mutex::default() }
+    }
+
+    pub fn verified_by(&self, verifier: &Arc<ClientVerifier>) -> Verdict {
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.take_if(|(by, at, _)| !Arc::ptr_eq(by, verifier) || at.elapsed() >= VERIFIED_FOR);
+        latest
+            .get_or_insert_with(|| (verifier.clone(), Instant::now(), verifier.verify(&self.chain)))
+            .2
+            .clone()
+    }
+}
+
+impl ClientVerifier {
+    pub fn new(config: &Arc<ClientAuth>) -> Result<Self, String> {
+        let subject = config
+            .subject
+            .as_deref()
+            .map(patterns::compile)
+            .transpose()
+            .map_err(|error| error.to_string())?;
+        Ok(Self { config: config.clone(), chains: certificates::client_verifier(config)?, subject })
+    }
+
+    fn verify(&self, chain: &[CertificateDer<'_>]) -> Verdict {
+        let (mut values, mut subject) = (Vec::new(), String::new());
+        if let [own, intermediates @ ..] = chain {
+            let intermediates = &intermediates[..intermediates.len().min(self.config.intermediates_max)];
+            let result = match self.chains.verify_client_cert(own, intermediates, UnixTime::now()) {
+                Ok(_) => "SUCCESS",
+                Err(Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer))
+                    if self.config.admits_invalid =>
+                {
+                    "FAILED:unknown issuer"
+                }
+                Err(_) => return Err(refusal::CERTIFICATE),
+            };
+            let (_, parsed) = x509_parser::parse_x509_certificate(own).map_err(|_| refusal::CERTIFICATE)?;
+            subject = distinguished(parsed.subject());
+            values.push(("ssl-client-verify", result.to_owned()));
+            values.push(("ssl-client-subject-dn", subject.clone()));
+            values.push(("ssl-client-issuer-dn", distinguished(parsed.issuer())));
+            values.extend(self.config.passes_certificate.then(|| ("ssl-client-cert", escaped_pem(own))));
+        } else if self.config.admits_missing {
+            values.push(("ssl-client-verify", "NONE".to_owned()));
+        } else {
+            return Err(refusal::CERTIFICATE);
+        }
+        if self.subject.as_ref().is_some_and(|pattern| !pattern.is_match(&subject)) {
+            return Err(refusal::FORBIDDEN);
+        }
+        let header = |(name, value): (&'static str, String)| {
+            Some((http::HeaderName::from_static(name), value.try_into().ok()?))
+        };
+        values.into_iter().map(header).collect::<Option<_>>().ok_or(refusal::CERTIFICATE)
+    }
+}
+
+/// A name as in RFC 4514. Separators in values are escaped, so that one attribute cannot pass for two.
+fn distinguished(name: &X509Name<'_>) -> String {
+    let attribute = |attribute: &AttributeTypeAndValue<'_>| {
+        let kind = attribute.attr_type();
+        let kind = oid2abbrev(kind, oid_registry())
+            .map_or_else(|_| kind.to_id_string(), |name| name.replace("Email", "emailAddress"));
+        let value = attribute.as_slice().iter().map(|byte| match char::from(*byte) {
+            special @ (',' | '+' | '"' | '\\' | '<' | '>' | ';' | '=') => format!("\\{special}"),
+            plain @ ' '..='~' => plain.to_string(),
+            _ => format!("\\{byte:02X}"),
+        });
+        format!("{kind}={}", value.collect::<String>())
+    };
+    let mut parts: Vec<_> =
+        name.iter().map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+")).collect();
+    parts.reverse();
+    parts.join(",")
+}
+
+fn escaped_pem(certificate: &[u8]) -> String {
+    let (lines, mut escaped): (String, _) =
+        (certificate.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect(), String::new());
+    template::escape(
+        &format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n"),
+        b"-",
+        &mut escaped,
+    );
+    escaped
+}
+
+/// The part of the handshake.
+impl ClientCertVerifier for ClientVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    /// Browsers offer only the certificates of these authorities. A long list would not fit into the message.
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        let names = self.chains.root_hint_subjects();
+        let bytes: usize = names.iter().map(|name| name.as_ref().len()).sum();
+        if self.config.admits_invalid || bytes > 16 << 10 { &[] } else { names }
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signed, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signed, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        PROVIDER.signature_verification_algorithms.supported_schemes()
+    }
+}

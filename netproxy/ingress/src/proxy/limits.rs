@@ -1,0 +1,93 @@
+//! The rate limits of one Ingress on one node.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use netproxy::model::Range;
+
+use crate::config::Rate;
+
+/// A client is forgotten after this number of other clients, or twice this number at the latest.
+const CLIENTS_MAX: usize = 8192;
+
+#[derive(Default)]
+pub struct Limiter(Arc<Mutex<Clients>>);
+
+#[derive(Default)]
+struct Clients {
+    /// For each rate, the time at which the next request of a client is not early. The recent clients are in the first map.
+    due: [HashMap<IpAddr, [Instant; 2]>; 2],
+    running: HashMap<IpAddr, u32>,
+}
+
+/// Counts a request until it is dropped.
+pub struct RunningRequest(Limiter, IpAddr);
+
+impl Limiter {
+    fn clients(&self) -> MutexGuard<'_, Clients> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a request is within the rates, of which there are two at most. A refused request does not count.
+    pub fn admits(&self, client: IpAddr, rates: &[Rate], now: Instant) -> bool {
+        let (client, mut clients) = (network(client), self.clients());
+        let [recent, earlier] = &mut clients.due;
+        if recent.len() >= CLIENTS_MAX {
+            *earlier = std::mem::take(recent);
+        }
+        let due = recent.entry(client).or_insert_with(|| earlier.remove(&client).unwrap_or([now; 2]));
+        let is_within = |(rate, due): (&Rate, &Instant)| {
+            due.saturating_duration_since(now)
+                <= Duration::from_nanos(rate.interval_ns.saturating_mul(rate.burst))
+        };
+        let admits = rates.iter().zip(&*due).all(is_within);
+        for (rate, due) in rates.iter().zip(due).filter(|_| admits) {
+            *due = now.max(*due) + Duration::from_nanos(rate.interval_ns);
+        }
+        admits
+    }
+
+    pub fn begin(&self, client: IpAddr, requests_max: u32) -> Option<RunningRequest> {
+        let (client, mut clients) = (network(client), self.clients());
+        *Some(clients.running.entry(client).or_default()).filter(|count| **count < requests_max)? += 1;
+        Some(RunningRequest(Self(self.0.clone()), client))
+    }
+}
+
+impl Drop for RunningRequest {
+    fn drop(&mut self) {
+        let running = &mut self.0.clients().running;
+        let others = running.remove(&self.1).filter(|count| *count > 1);
+        running.extend(others.map(|count| (self.1, count - 1)));
+    }
+}
+
+/// One client of IPv6 has a whole network.
+fn network(client: IpAddr) -> IpAddr {
+    if client.is_ipv4() { client } else { Range::around(client, 64).first() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_gets_its_burst_and_then_its_rate_among_many_others() {
+        let (limiter, rates, start) =
+            (Limiter::default(), [Rate { interval_ns: 500_000_000, burst: 10 }], Instant::now());
+        let admitted = |seconds| {
+            let hosts = (0..50).map(|host| IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, host]));
+            hosts
+                .filter(|client| limiter.admits(*client, &rates, start + Duration::from_secs(seconds)))
+                .count()
+        };
+        assert_eq!([0, 0, 1, 100].map(admitted), [11, 0, 2, 11]);
+        for other in 0..30_000_u32 {
+            assert!(limiter.admits(other.to_be_bytes().into(), &rates, start));
+            assert!(other % 5000 > 0 || admitted(100) == 0);
+        }
+        assert!(limiter.clients().due.iter().all(|clients| clients.len() <= CLIENTS_MAX));
+    }
+}

@@ -1,0 +1,155 @@
+//! The restrictions of a rule: client certificates, rate limits, addresses, passwords and authentication services.
+
+use std::time::{Duration, Instant};
+
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, EXPECT, SET_COOKIE, WWW_AUTHENTICATE};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+
+use super::{Exchange, forward};
+use crate::config::{BasicAuth, ExternalAuth};
+use crate::proxy::body::Body;
+use crate::proxy::edit;
+use crate::proxy::limits::RunningRequest;
+use crate::proxy::refusal::{FORBIDDEN, LIMITED, MISDIRECTED, Refusal, UNAUTHORIZED, UNDECIDED};
+
+/// The default of nginx.
+const AUTHENTICATION_MAX: Duration = Duration::from_secs(60);
+
+impl Exchange<'_, '_> {
+    pub(super) fn check_certificate(&mut self) -> Result<(), Refusal> {
+        let Some(verifier) = &self.rule.verifier else { return Ok(()) };
+        // Browsers use a connection for all hosts of its certificate, and open another one after this status.
+        let headers = self.session.chain.as_ref().ok_or(MISDIRECTED)?.verified_by(verifier)?;
+        edit::remove_where(&mut self.head.headers, |name| name.starts_with("ssl-client-"));
+        self.head.headers.extend(headers);
+        Ok(())
+    }
+
+    pub(super) async fn admit(&mut self) -> Result<Option<RunningRequest>, Refusal> {
+        let (access, running) = (&self.rule.policy.config.access, self.count()?);
+        // Only the authentication service can set these, also if it is not asked.
+        for reserved in access.external.iter().flat_map(|auth| &auth.headers) {
+            edit::remove_where(&mut self.head.headers, |name| {
+                name != "authorization" && edit::is_spelling_of(name, reserved)
+            });
+        }
+        let mut verdict = match access.admits(self.client.address) {
+            true => access.allowed.as_ref().map(|_| Ok(())),
+            false => Some(Err(FORBIDDEN)),
+        };
+        let is_open = |verdict: Option<Result<(), Refusal>>| {
+            verdict.is_none_or(|last| last.is_ok() != access.satisfies_any)
+        };
+        if let Some(auth) = access.basic.as_ref().filter(|_| is_open(verdict)) {
+            verdict = Some(self.check_password(auth).await);
+        }
+        let mut granted = HeaderMap::new();
+        if let Some(auth) = access.external.as_ref().filter(|_| is_open(verdict)) {
+            let asked = self.check_externally(auth).await.map(|headers| granted = headers);
+            // A browser asks for the password only after 401.
+            verdict =
+                verdict.filter(|earlier| *earlier == Err(UNAUTHORIZED) && asked.is_err()).or(Some(asked));
+        }
+        verdict.transpose()?;
+        if access.basic.is_some()
+            || access.external.iter().flat_map(|auth| &auth.headers).any(|name| name == "authorization")
+        {
+            self.head.headers.remove(AUTHORIZATION);
+        }
+        self.head.headers.extend(granted);
+        self.added.remove(WWW_AUTHENTICATE);
+        Ok(running)
+    }
+
+    fn count(&self) -> Result<Option<RunningRequest>, Refusal> {
+        let (access, limiter, client) =
+            (&self.rule.policy.config.access, &self.rule.policy.limiter, self.client.address);
+        if access.unlimited.contains(client) {
+            return Ok(None);
+        }
+        if !access.rates.is_empty() && !limiter.admits(client, &access.rates, Instant::now()) {
+            return Err(LIMITED);
+        }
+        access.requests_max.map(|limit| limiter.begin(client, limit).ok_or(LIMITED)).transpose()
+    }
+
+    async fn check_password(&mut self, auth: &BasicAuth) -> Result<(), Refusal> {
+        let checked = self.rule.policy.logins.check(auth, self.head.headers.get(AUTHORIZATION)).await;
+        checked.inspect_err(|_| {
+            let challenge =
+                format!("Basic realm=\"{}\"", auth.realm.replace('\\', "\\\\").replace('"', "\\\""));
+            self.added.extend(HeaderValue::try_from(challenge).ok().map(|value| (WWW_AUTHENTICATE, value)));
+        })
+    }
+
+    /// Returns the headers for the backend. The client never sees the body of the service's response.
+    async fn check_externally(&mut self, auth: &ExternalAuth) -> Result<HeaderMap, Refusal> {
+        let response =
+            tokio::time::timeout(AUTHENTICATION_MAX, self.ask(auth)).await.ok().flatten().ok_or(UNDECIDED)?;
+        let copy = |name: HeaderName, to: &mut HeaderMap| {
+            to.extend(response.headers().get_all(&name).iter().map(|value| (name.clone(), value.clone())));
+        };
+        let verdict = match response.status().as_u16() {
+            200..300 => Ok(()),
+            401 => Err(UNAUTHORIZED),
+            403 => Err(FORBIDDEN),
+            _ => return Err(UNDECIDED),
+        };
+        if verdict.is_ok()
+            || auth.always_sets_cookies
+            || (verdict == Err(UNAUTHORIZED) && auth.sign_in.is_some())
+        {
+            copy(SET_COOKIE, &mut self.added);
+        }
+        copy(WWW_AUTHENTICATE, &mut self.added);
+        let mut granted = HeaderMap::new();
+        auth.headers.iter().filter_map(|name| name.parse().ok()).for_each(|name| copy(name, &mut granted));
+        verdict.map(|()| granted)
+    }
+
+    async fn ask(&self, auth: &ExternalAuth) -> Option<Response<Body>> {
+        let (mut head, session) = (self.subrequest(auth)?, self.session);
+        if let Some(backend) = &self.rule.policy.authenticator {
+            return forward::send(&session.proxy, &session.worker, backend, &head, Body::default()).await;
+        }
+        let (rule, index) = session.proxy.table.rule(&session.address, self.host, head.uri.path(), &head)?;
+        let matched = &rule.config.matches[index];
+        // Another namespace must not decide. Nor must an application that gets all paths and answers each with 200.
+        let is_service = rule.policy.namespace == self.rule.policy.namespace
+            && !(matched.path.is_empty()
+                || rule.config.is_closed
+                || rule.policy.config.access.authenticates());
+        let backend = rule.backends.first().filter(|_| is_service)?;
+        let (client, host, added) = (self.client, self.host, HeaderMap::new());
+        Exchange { session, client, head: &mut head, host, rule: &rule, matched, service: "", added }
+            .rewrite()
+            .ok()?;
+        forward::send(&session.proxy, &session.worker, backend, &head, Body::default()).await
+    }
+
+    /// Services read either the headers of nginx or those of Traefik, so a client can choose none of them.
+    fn subrequest(&self, auth: &ExternalAuth) -> Option<Parts> {
+        let request =
+            Request::builder().method(auth.method.as_deref().unwrap_or("GET")).uri(self.expand(&auth.path));
+        let (mut head, ()) =
+            request.body(()).ok().filter(|request| !edit::climbs(request.uri().path()))?.into_parts();
+        head.headers = self.head.headers.clone();
+        edit::remove_where(&mut head.headers, |name| name == CONTENT_LENGTH || name == EXPECT);
+        for (name, template) in [
+            ("host", auth.backend.as_ref().map_or("$http_host", |(_, host)| host)),
+            ("x-forwarded-host", "$http_host"),
+            ("x-auth-request-redirect", auth.return_to.as_deref().unwrap_or("$request_uri")),
+            ("x-forwarded-method", "$request_method"),
+            ("x-forwarded-uri", "$request_uri"),
+            ("x-original-method", "$request_method"),
+            ("x-original-uri", "$request_uri"),
+            ("x-original-url", "$scheme://$http_host$request_uri"),
+            ("x-scheme", "$scheme"),
+        ] {
+            edit::remove_where(&mut head.headers, |present| edit::is_spelling_of(present, name));
+            head.headers.insert(HeaderName::try_from(name).ok()?, self.expand(template).try_into().ok()?);
+        }
+        Some(head)
+    }
+}

@@ -1,0 +1,240 @@
+//! Sends a request to its backend, and copies of it to the mirrors.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use http::header::{CONNECTION, HOST, SET_COOKIE, UPGRADE};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Response};
+use http_body::Body as _;
+use hyper::body::Incoming;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep_until};
+
+use super::{Exchange, Proxy, is_grpc};
+use crate::config::INGRESS;
+use crate::proxy::body::{Body, Frames as _, Progress, Upload, UploadState};
+use crate::proxy::endpoints::{Addresses, fingerprint};
+use crate::proxy::limits::RunningRequest;
+use crate::proxy::pool::{BackendResponse, CONNECT_MAX, Transport};
+use crate::proxy::refusal::{BROKEN, FAILED, LATE, NO_BACKEND, NO_ENDPOINT, Refusal, TOO_LARGE};
+use crate::proxy::rule::ActiveBackend;
+use crate::proxy::workers::Worker;
+use crate::proxy::{edit, http1};
+
+/// How long an upload may pause, and a backend may then take to begin its response, unless the rule says otherwise. Clients of
+/// gRPC set their own deadline. It also limits a mirrored request.
+const RESPONSE_MAX: Duration = Duration::from_secs(60);
+/// Mirrored requests at a time. Each can hold 2 MiB of its body.
+static MIRRORING: Semaphore = Semaphore::const_new(128);
+
+/// The connection of a client that asks for another protocol, and the name of that.
+pub type Upgrade = (OnUpgrade, HeaderValue);
+
+impl<'a> Exchange<'a, '_> {
+    /// Sets the headers for the backend. A connection cannot be upgraded to HTTP or TLS: further requests would bypass the rules.
+    pub(super) fn prepare(&mut self) -> Option<Upgrade> {
+        let carries_requests = |name: &[u8]| {
+            let name = name
+                .split(|byte| matches!(byte, b'/' | b' ' | b'\t' | b';'))
+                .next()
+                .unwrap_or_default()
+                .to_ascii_lowercase();
+            name.starts_with(b"h2") || name == b"http" || name == b"tls"
+        };
+        let headers = &mut self.head.headers;
+        let upgrade = self.head.extensions.remove::<OnUpgrade>().and_then(|client| {
+            Some((
+                client,
+                headers.get(UPGRADE).filter(|names| !edit::items(names).any(carries_requests))?.clone(),
+            ))
+        });
+        edit::remove_hop_headers(headers);
+        edit::join_cookies(headers);
+        let host = headers[HOST].clone();
+        self.client.describe(headers, &host);
+        upgrade
+    }
+
+    pub(super) async fn forward(
+        &mut self,
+        body: Incoming,
+        upgrade: Option<Upgrade>,
+        running: Option<RunningRequest>,
+    ) -> Result<Response<Body>, Refusal> {
+        let (policy, session) = (&self.rule.policy.config, self.session);
+        let (backend, addresses) = self.select().await?;
+        let mut upload = (!body.is_end_stream()).then(|| Box::new(Upload::new(body, policy.body_bytes_max)));
+        self.mirror(upload.as_deref_mut());
+        if let Some((_, protocol)) = &upgrade {
+            name_protocol(&mut self.head.headers, protocol.clone());
+        }
+        if let Some(seconds) = policy.read_seconds.max(policy.send_seconds) {
+            session.state.silence_seconds.fetch_max(seconds, Relaxed);
+        }
+        let transport = Transport {
+            is_http2: (backend.config.is_http2 || is_grpc(self.head)) && upgrade.is_none(),
+            tls: backend.tls.as_deref(),
+            connect_max: duration(policy.connect_seconds).unwrap_or(CONNECT_MAX),
+        };
+        let progress = upload.as_deref().map(Upload::progress);
+        let body = upload.map_or(Body::default(), |upload| Body::Streamed(upload));
+        let sent = tokio::select! {
+            biased;
+            sent = session.worker.pool.send(&addresses, &transport, self.head, body) => sent,
+            () = self.until_late(progress.as_deref()) => return Err(LATE),
+        };
+        let BackendResponse { mut response, address, upgraded } = sent.map_err(|error| {
+            tracing::debug!(service = self.service, %error, "request to a backend failed");
+            match progress.map(|progress| progress.get().0) {
+                Some(UploadState::TooLarge) => TOO_LARGE,
+                Some(UploadState::Broken) => BROKEN,
+                _ => FAILED,
+            }
+        })?;
+        self.set_cookie(backend, address);
+        let agreed = upgraded.as_ref().and_then(|_| response.headers().get(UPGRADE).cloned());
+        edit::remove_hop_headers(response.headers_mut());
+        let Some(connection) = upgraded else {
+            return Ok(response.map(|body| body.timed(duration(policy.read_seconds)).holding(running)));
+        };
+        let (client, asked) = upgrade.ok_or(FAILED)?;
+        name_protocol(response.headers_mut(), agreed.unwrap_or(asked));
+        session.state.may_have_unread.store(false, Relaxed);
+        tokio::spawn(tunnel(client, connection, running));
+        Ok(response)
+    }
+
+    /// The endpoint in the client's cookie precedes the weights. A canary without endpoints gets no requests.
+    async fn select(&mut self) -> Result<(&'a ActiveBackend, Addresses), Refusal> {
+        let (rule, proxy) = (self.rule, &self.session.proxy);
+        let pinned = self.pinned().and_then(|wanted| {
+            let mut backends = rule.backends.iter().chain(rule.canary.as_deref());
+            backends.find_map(|backend| {
+                Some((backend, proxy.endpoints.of(&backend.config)?.beginning_at(&backend.config, wanted)?))
+            })
+        });
+        if let Some((backend, addresses)) = pinned {
+            self.service = &backend.config.service;
+            return Ok((backend, addresses));
+        }
+        // Ingress controllers answer 503 for a missing Service, and the Gateway API prescribes 500.
+        let chosen = rule
+            .choose(&self.head.headers)
+            .filter(|backend| !backend.config.service.is_empty() || self.session.address.0 == INGRESS);
+        self.service = "";
+        for backend in [Some(chosen.ok_or(NO_BACKEND)?), rule.canary.as_ref().and(rule.backends.first())] {
+            let Some(backend) = backend else { break };
+            self.service = &backend.config.service;
+            if let Some(addresses) = proxy.addresses(backend).await {
+                return Ok((backend, addresses));
+            }
+        }
+        Err(NO_ENDPOINT)
+    }
+
+    fn pinned(&self) -> Option<u64> {
+        let value = edit::cookie(&self.head.headers, &self.rule.policy.config.affinity.as_ref()?.cookie)?;
+        u64::from_str_radix(str::from_utf8(value).ok()?, 16).ok()
+    }
+
+    fn set_cookie(&mut self, backend: &ActiveBackend, address: SocketAddr) {
+        let Some(affinity) = &self.rule.policy.config.affinity else { return };
+        let value = fingerprint(&backend.config, address);
+        if self.pinned() != Some(value) {
+            let own = Some(self.matched.path.as_str())
+                .filter(|path| !path.is_empty() && !path.contains(';') && self.matched.pattern.is_none());
+            let path = affinity.path.as_deref().or(own).unwrap_or("/");
+            let secure = if affinity.is_secure || self.client.is_https { "; Secure" } else { "" };
+            let cookie = format!(
+                "{}={value:016x}; Path={path}{}{secure}; HttpOnly",
+                affinity.cookie, affinity.attributes
+            );
+            self.added.extend(HeaderValue::try_from(cookie).ok().map(|cookie| (SET_COOKIE, cookie)));
+        }
+    }
+
+    async fn until_late(&self, progress: Option<&Progress>) {
+        let (policy, began) = (&self.rule.policy.config, Instant::now());
+        // An upload may take longer while it makes progress, unless the rule limits the whole time.
+        let ([sending, reading], progress) = match self.rule.config.timeout_ms {
+            Some(0) => return std::future::pending().await,
+            Some(ms) => ([Duration::from_millis(ms); 2], None),
+            None if policy.read_seconds.is_none() && is_grpc(self.head) => {
+                return std::future::pending().await;
+            }
+            None => {
+                let limits = [policy.send_seconds.or(policy.read_seconds), policy.read_seconds];
+                (limits.map(|seconds| duration(seconds).unwrap_or(RESPONSE_MAX)), progress)
+            }
+        };
+        let mut now = began;
+        loop {
+            let (state, moved) = progress.map_or((UploadState::Complete, began), Progress::get);
+            let deadline = moved + if state == UploadState::Running { sending } else { reading };
+            if deadline <= now {
+                return;
+            }
+            sleep_until(deadline.min(now + reading)).await;
+            now = Instant::now();
+        }
+    }
+
+    fn mirror(&self, mut upload: Option<&mut Upload>) {
+        for (backend, ..) in
+            self.rule.mirrors.iter().filter(|(_, share, sequence)| sequence.is_next_in(*share))
+        {
+            let Ok(permit) = MIRRORING.try_acquire() else { return };
+            let (proxy, worker, backend) =
+                (self.session.proxy.clone(), self.session.worker.clone(), backend.clone());
+            let (head, body) =
+                (self.head.clone(), upload.as_deref_mut().map(Upload::mirror).unwrap_or_default());
+            tokio::spawn(tokio::time::timeout(RESPONSE_MAX, async move {
+                let _permit = permit;
+                let mut body = send(&proxy, &worker, &backend, &head, body)
+                    .await
+                    .map(Response::into_body)
+                    .unwrap_or_default();
+                while let Some(Ok(_)) = std::future::poll_fn(|context| body.poll_next(context)).await {}
+            }));
+        }
+    }
+}
+
+/// Sends a request whose response the client does not get.
+pub async fn send(
+    proxy: &Proxy,
+    worker: &Worker,
+    backend: &ActiveBackend,
+    head: &Parts,
+    body: Body,
+) -> Option<Response<Body>> {
+    let transport = Transport {
+        is_http2: backend.config.is_http2 || is_grpc(head),
+        tls: backend.tls.as_deref(),
+        connect_max: CONNECT_MAX,
+    };
+    let sent = worker.pool.send(&proxy.addresses(backend).await?, &transport, head, body).await;
+    let report = |error: &std::io::Error| tracing::debug!(service = backend.config.service, %error, "request to a backend failed");
+    Some(sent.inspect_err(report).ok()?.response)
+}
+
+fn duration(seconds: Option<u32>) -> Option<Duration> {
+    seconds.map(|seconds| Duration::from_secs(seconds.into()))
+}
+
+fn name_protocol(headers: &mut HeaderMap, protocol: HeaderValue) {
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(UPGRADE, protocol);
+}
+
+async fn tunnel(client: OnUpgrade, backend: Box<http1::Connection>, _running: Option<RunningRequest>) {
+    let backend = tokio::time::timeout(RESPONSE_MAX, backend.into_tunnel());
+    if let (Ok(client), Ok(Ok(mut backend))) = tokio::join!(client, backend) {
+        // Both sides notice the end of their connection.
+        let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut backend).await;
+    }
+}

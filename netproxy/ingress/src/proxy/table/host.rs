@@ -1,0 +1,137 @@
+//! The rules of one host. Paths are looked up, so that only patterns and the conditions of equal paths are tried one by one.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use http::request::Parts;
+
+use super::{Entry, MatchedRule, Owner, prune, without};
+use crate::config::{Match, PathKind};
+use crate::proxy::client_tls::ClientVerifier;
+
+type Entries = Vec<Entry<MatchedRule>>;
+
+#[derive(Default)]
+pub struct HostRules {
+    /// Exact paths and prefixes, by their length.
+    literal: BTreeMap<usize, HashMap<String, Entries>>,
+    /// Patterns and suffixes.
+    scanned: Entries,
+    fallbacks: Entries,
+    /// The matches of each configuration, with which it is removed.
+    owners: BTreeMap<Arc<Owner>, Vec<MatchedRule>>,
+    verifiers: BTreeMap<Arc<Owner>, Arc<ClientVerifier>>,
+}
+
+impl HostRules {
+    /// Adds all matches that a configuration has for this host. It decides about the handshake only if it has the host.
+    pub fn insert(&mut self, owner: &Arc<Owner>, matches: Vec<MatchedRule>, has_host: bool) {
+        for value in &matches {
+            let entries = match (wanted(value), literal(value)) {
+                (_, Some(path)) => {
+                    self.literal.entry(path.len()).or_default().entry(path.clone()).or_default()
+                }
+                (Match { kind: PathKind::Fallback, .. }, _) => &mut self.fallbacks,
+                _ => &mut self.scanned,
+            };
+            let entry = Entry { owner: owner.clone(), value: value.clone() };
+            entries.reserve_exact(usize::from(entries.is_empty()));
+            entries.insert(entries.partition_point(|other| rank(other) <= rank(&entry)), entry);
+        }
+        let verifier = matches.iter().find_map(|(rule, _)| rule.verifier.clone()).filter(|_| has_host);
+        self.verifiers.extend(verifier.map(|verifier| (owner.clone(), verifier)));
+        self.owners.insert(owner.clone(), matches);
+    }
+
+    /// Returns whether no rule is left.
+    pub fn remove(&mut self, owner: &Owner) -> bool {
+        let matches = self.owners.remove(owner).unwrap_or_default();
+        for path in matches.iter().map(literal).collect::<BTreeSet<_>>() {
+            let Some(path) = path else {
+                without(&mut self.scanned, &owner.name);
+                without(&mut self.fallbacks, &owner.name);
+                continue;
+            };
+            let paths = self.literal.entry(path.len()).or_default();
+            prune(paths, path, |entries| without(entries, &owner.name));
+            if paths.is_empty() {
+                self.literal.remove(&path.len());
+            }
+        }
+        self.verifiers.remove(owner);
+        self.owners.is_empty()
+    }
+
+    pub fn size(&self) -> usize {
+        self.literal
+            .values()
+            .flat_map(HashMap::values)
+            .chain([&self.scanned, &self.fallbacks])
+            .map(Vec::len)
+            .sum()
+    }
+
+    /// The namespace that has this host for itself.
+    pub fn keeper(&self) -> Option<&str> {
+        self.owners.keys().next().filter(|owner| owner.is_exclusive).map(|owner| owner.namespace.as_str())
+    }
+
+    pub fn verifier(&self) -> Option<&Arc<ClientVerifier>> {
+        self.verifiers.values().next()
+    }
+
+    /// The first rule that matches, of one namespace or of all.
+    pub fn find(&self, namespace: Option<&str>, path: &str, request: &Parts) -> Option<&MatchedRule> {
+        let fits = |entry: &&Entry<MatchedRule>| {
+            is_of(entry, namespace) && entry.value.0.matches(entry.value.1, path, request)
+        };
+        let lengths = self.literal.range(..=path.len()).rev();
+        let literal =
+            lengths.filter_map(|(length, paths)| paths.get(path.get(..*length)?)).flatten().find(fits);
+        let mut before =
+            self.scanned.iter().take_while(|entry| literal.is_none_or(|literal| rank(entry) < rank(literal)));
+        before.find(fits).or(literal).map(|entry| &entry.value)
+    }
+
+    pub fn fallback(&self, namespace: Option<&str>) -> Option<&MatchedRule> {
+        self.fallbacks.iter().find(|entry| is_of(entry, namespace)).map(|entry| &entry.value)
+    }
+
+    /// The first rule for TLS connections, which have no path.
+    pub fn first(&self) -> Option<&MatchedRule> {
+        self.owners.values().next()?.first()
+    }
+}
+
+fn is_of(entry: &Entry<MatchedRule>, namespace: Option<&str>) -> bool {
+    namespace.is_none_or(|namespace| namespace == entry.owner.namespace)
+}
+
+fn wanted((rule, index): &MatchedRule) -> &Match {
+    &rule.config.matches[*index]
+}
+
+fn literal(value: &MatchedRule) -> Option<&String> {
+    let wanted = wanted(value);
+    (wanted.pattern.is_none() && matches!(wanted.kind, PathKind::Exact | PathKind::Prefix))
+        .then_some(&wanted.path)
+}
+
+/// The order that the Gateway API prescribes, which includes that of Ingresses. As in ingress-nginx, a pattern counts like a
+/// prefix of its length.
+fn rank(entry: &Entry<MatchedRule>) -> (Reverse<[usize; 5]>, &Owner) {
+    let wanted = wanted(&entry.value);
+    let kind = match wanted.kind {
+        _ if wanted.pattern.is_some() => 2,
+        PathKind::Exact => 3,
+        PathKind::Prefix if !wanted.path.is_empty() => 2,
+        PathKind::Suffix => 1,
+        PathKind::Prefix | PathKind::Fallback => 0,
+    };
+    let length = wanted.pattern.as_ref().map_or(wanted.path.len(), |(_, length)| *length);
+    (
+        Reverse([kind, length, wanted.method.iter().len(), wanted.headers.len(), wanted.query.len()]),
+        &entry.owner,
+    )
+}

@@ -1,0 +1,92 @@
+//! Sends odd but ordinary requests through the proxy and through a real nginx, and compares both with `nginx.tsv`.
+
+use std::process::Stdio;
+
+use tokio::net::UnixStream;
+
+use super::cluster::*;
+use super::*;
+use crate::proxy::stream::Stream;
+
+/// The directives of ingress-nginx that concern these requests, with a `proxy-buffer-size` for large headers.
+const SERVER: &str = "proxy_http_version 1.1; proxy_set_header Host x.example; proxy_set_header Proxy '';
+    proxy_set_header Upgrade $http_upgrade; proxy_set_header X-Forwarded-For 127.0.0.1;
+    proxy_buffering off; proxy_buffer_size 128k; proxy_buffers 4 128k;";
+
+/// The rows: the request, what the backend `played` answers, the expected response, and that of nginx.
+fn rows() -> Vec<[String; 4]> {
+    let text =
+        include_str!("nginx.tsv").replace("LONG", &"a".repeat(20_000)).replace("MANY", &"A: b|".repeat(150));
+    let row = |line: &str| {
+        let fields: Vec<_> = line.split('\t').collect();
+        [fields[0], fields[1], fields[2], fields[fields.len() - 1]].map(str::to_owned)
+    };
+    text.lines().filter(|line| !line.starts_with('#')).map(row).collect()
+}
+
+async fn play(mut client: impl Stream, played: &TcpListener, [request, answer, ..]: &[String; 4]) -> String {
+    let request = if request.contains(" HTTP/") {
+        request.replace('|', "\r\n").replace("\\n", "\n")
+    } else {
+        message(request)
+    };
+    client.write_all(request.as_bytes()).await.unwrap();
+    let (mut received, mut response) = (String::new(), std::pin::pin!(rest(client)));
+    loop {
+        let (mut stream, _) = tokio::select! {
+            response = &mut response => return response + &received,
+            accepted = played.accept() => accepted.unwrap(),
+        };
+        received = read_head(&mut stream).await;
+        stream.write_all(answer.replace('|', "\r\n").as_bytes()).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_proxy_answers_as_the_table_says() {
+    let (mut cluster, (played, address)) = (Cluster::start().await, listen().await);
+    cluster.service("a/played", &[address]);
+    cluster.ingress("a/i", "/>web /app/>next /played/>played", "");
+    for row in rows() {
+        expect(&play(cluster.connect(1, 0).await, &played, &row).await, &row[2], &row[..2].join(" "));
+    }
+}
+
+#[tokio::test]
+async fn nginx_answers_as_the_table_says() {
+    let (cluster, (played, address), folder) =
+        (Cluster::start().await, listen().await, tempfile::tempdir().unwrap());
+    let backends = [
+        ("/", cluster.backend("a/web").await),
+        ("/app/", cluster.backend("a/next").await),
+        ("/played/", address),
+    ];
+    let locations = backends
+        .map(|(path, address)| format!("location {path} {{ proxy_pass http://{address}; }}"))
+        .concat();
+    let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|name| format!("{name}_temp_path {name};"))
+        .concat();
+    let socket = folder.path().join("socket");
+    let config = format!(
+        "daemon off; master_process off; pid pid; events {{}}
+        http {{ access_log off; lingering_close off; {folders} server {{ listen unix:{}; {SERVER} {locations} }} }}",
+        socket.display()
+    );
+    std::fs::write(folder.path().join("config"), config).unwrap();
+    let mut command = tokio::process::Command::new("nginx");
+    command
+        .args(["-e", "stderr", "-c", "config", "-p"])
+        .arg(folder.path())
+        .stderr(Stdio::null())
+        .kill_on_drop(true);
+    let Ok(_nginx) = command.spawn() else { return skipped::report!("nginx is not installed") };
+    until(|| std::os::unix::net::UnixStream::connect(&socket).is_ok()).await;
+    for row in rows() {
+        expect(
+            &play(UnixStream::connect(&socket).await.unwrap(), &played, &row).await,
+            &row[3],
+            &row[..2].join(" "),
+        );
+    }
+}

@@ -1,0 +1,59 @@
+//! The threads of the proxy. A connection stays on one thread with the connections to its backends, so that a request wakes no
+//! other thread. The load of the proxy also does not delay the tasks of the store and the node agent.
+
+use std::io;
+use std::sync::Arc;
+
+use tokio::runtime::{Builder, Handle};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::pool::{self, Pool};
+
+/// The proxy takes half of the cores, and leaves the rest to the pods. Each thread has its own unused connections.
+const THREADS_MAX: usize = 16;
+
+/// The threads end with their connections when this is dropped.
+pub struct Workers {
+    all: Vec<Arc<Worker>>,
+    _running: DropGuard,
+}
+
+pub struct Worker {
+    pub runtime: Handle,
+    pub pool: Pool,
+}
+
+impl Workers {
+    pub async fn start() -> io::Result<Self> {
+        let (ended, cores) =
+            (CancellationToken::new(), std::thread::available_parallelism().map_or(1, usize::from));
+        let mut workers = Self { all: Vec::new(), _running: ended.clone().drop_guard() };
+        for _ in 0..cores.div_ceil(2).min(THREADS_MAX) {
+            let (pool, (started, handle)) = (Pool::default(), tokio::sync::oneshot::channel());
+            let sweeping = ended.clone().run_until_cancelled_owned(sweep(pool.clone()));
+            std::thread::Builder::new().name("ingress".to_owned()).spawn(move || {
+                match Builder::new_current_thread().enable_all().build() {
+                    Ok(runtime) => {
+                        drop(started.send(Ok(runtime.handle().clone())));
+                        runtime.block_on(sweeping);
+                    }
+                    Err(error) => drop(started.send(Err(error))),
+                }
+            })?;
+            workers.all.push(Arc::new(Worker { runtime: handle.await.map_err(io::Error::other)??, pool }));
+        }
+        Ok(workers)
+    }
+
+    /// The thread with the fewest connections. Each of them holds its worker.
+    pub fn least_busy(&self) -> Arc<Worker> {
+        self.all.iter().min_by_key(|worker| Arc::strong_count(worker)).expect("there is a core").clone()
+    }
+}
+
+async fn sweep(pool: Pool) {
+    loop {
+        tokio::time::sleep(pool::SWEEP).await;
+        pool.close_idle();
+    }
+}

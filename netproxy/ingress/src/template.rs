@@ -1,0 +1,89 @@
+//! Texts with the variables of nginx, such as `$host` and `$1`, and the escapes of URLs.
+
+use std::fmt::Write as _;
+
+/// The variables besides the groups of a pattern.
+const VARIABLES: [&str; 11] = [
+    "args",
+    "best_http_host",
+    "escaped_request_uri",
+    "host",
+    "http_host",
+    "is_args",
+    "pass_access_scheme",
+    "request_method",
+    "request_uri",
+    "scheme",
+    "uri",
+];
+const BYTES_MAX: usize = 2048;
+/// Each variable can be as long as the head of a request.
+const VARIABLES_MAX: usize = 16;
+
+/// Checks that a template is fit for a URL, and has only known variables.
+pub fn checked(template: &str) -> Result<String, String> {
+    if template.len() > BYTES_MAX || template.matches('$').count() > VARIABLES_MAX {
+        return Err(format!("use at most {BYTES_MAX} bytes and {VARIABLES_MAX} variables"));
+    }
+    if !template.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err("write spaces and characters outside ASCII as %XX".to_owned());
+    }
+    let mut names = template.split('$').skip(1).map(|piece| variable(piece).0);
+    match names.find(|name| !VARIABLES.contains(name) && name.parse::<u8>().is_err()) {
+        Some(name) => {
+            Err(format!("the variable ${name} is unknown; there are $1 to $9, ${}", VARIABLES.join(", $")))
+        }
+        None => Ok(template.to_owned()),
+    }
+}
+
+/// Replaces the variables. `append` gets the name of each, and the text so far.
+pub fn expand(template: &str, mut append: impl FnMut(&str, &mut String)) -> String {
+    let mut pieces = template.split('$');
+    let mut text = pieces.next().unwrap_or_default().to_owned();
+    for (name, rest) in pieces.map(variable) {
+        append(name, &mut text);
+        text.push_str(rest);
+    }
+    text
+}
+
+/// Appends a text with escapes for all but letters, digits and the `kept` bytes.
+pub fn escape(text: &str, kept: &[u8], out: &mut String) {
+    for byte in text.bytes() {
+        match byte.is_ascii_alphanumeric() || kept.contains(&byte) {
+            true => out.push(byte.into()),
+            false => write!(out, "%{byte:02X}").expect("a string grows"),
+        }
+    }
+}
+
+/// Replaces the escapes of the wanted bytes.
+pub fn unescaped(text: &str, is_wanted: fn(u8) -> bool) -> String {
+    let mut pieces = text.split('%');
+    let mut bytes = Vec::from(pieces.next().unwrap_or_default());
+    for piece in pieces {
+        match piece
+            .get(..2)
+            .filter(|digits| !digits.starts_with('+'))
+            .and_then(|digits| u8::from_str_radix(digits, 16).ok())
+            .filter(|byte| is_wanted(*byte))
+        {
+            Some(byte) => bytes.extend([byte].iter().chain(&piece.as_bytes()[2..])),
+            None => bytes.extend(b"%".iter().chain(piece.as_bytes())),
+        }
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Splits what follows a `$` into the name and the rest.
+fn variable(piece: &str) -> (&str, &str) {
+    if let Some(braced) = piece.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
+        return braced;
+    }
+    match piece.starts_with(|first: char| first.is_ascii_digit()) {
+        true => piece.split_at(1),
+        false => piece
+            .split_at(piece.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || *byte == b'_').count()),
+    }
+}
