@@ -33,7 +33,7 @@ pub use config_files::{
     read_yaml,
 };
 pub use filters::audit::{Audit, AuditError, AuditLimits, AuditWebhook, read_audit_policy};
-pub use filters::authentication::{Remotes, RemotesError, RequestHeader, TokenWebhook};
+pub use filters::authentication::{PageRegistration, Remotes, RemotesError, RequestHeader, TokenWebhook};
 pub use filters::authorization::AuthorizationWebhooks;
 pub use filters::metrics::memory::memory_limit_of_host;
 pub use filters::traces::Collector;

@@ -2,10 +2,12 @@
 
 import { query } from "./dom.js";
 
+const DISCOVERY = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+
 /** Receives "ended" when the server no longer accepts the session. */
 export const events = new EventTarget();
 
-let session = JSON.parse(sessionStorage.getItem("session"));
+let session = JSON.parse(sessionStorage.getItem("session") ?? "null");
 export const current = () => session;
 
 function keep(next) {
@@ -13,13 +15,12 @@ function keep(next) {
   sessionStorage.setItem("session", JSON.stringify(next));
 }
 
-/** Exchanges the code from `kontiki ui` for a session. Returns the reason of a failure, or "". */
+/** Exchanges a code that works once for a session. */
 export async function signIn(code) {
-  const response = await fetch("session", { method: "POST", headers: { "kontiki-code": encodeURIComponent(code) } });
-  const answer = await response.json();
-  if (!response.ok) return response.status === 401 ? "This link was used before or is too old." : answer.message;
+  const answer = await anonymous("POST", "session", { "kontiki-code": encodeURIComponent(code) }).catch((error) => {
+    throw error.code === 401 ? new Error("This link was used before or is too old.") : error;
+  });
   keep({ ...answer, edit: false });
-  return "";
 }
 
 export async function signOut() {
@@ -35,42 +36,88 @@ export async function setEdit(edit) {
   keep({ ...session, ...(await send("PUT", "/kontiki/v1/session", { edit })) });
 }
 
-async function request(method, path, parameters = {}, signal) {
-  const headers = { authorization: `Bearer ${session?.token}` };
-  const response = await fetch(`${path}?${query(parameters)}`, { method, headers, signal }).catch(() => {
+/** @type {(url: string, options: RequestInit) => Promise<Response>} */
+async function checked(url, options) {
+  const response = await fetch(url, options).catch(() => {
     throw new Error("The server does not answer.");
   });
   if (response.ok) return response;
-  if (response.status === 401 && session) {
-    keep(null);
-    events.dispatchEvent(new Event("ended"));
-  }
   const status = await response.json().catch(() => ({}));
   throw Object.assign(new Error(status.message ?? `The server answers ${response.status}.`), { code: response.status });
 }
 
-export const send = async (method, path, parameters) => (await request(method, path, parameters)).json();
+/** @type {(method: string, path: string, parameters?: Json, options?: {signal?: AbortSignal, accept?: string}) => Promise<Response>} */
+function request(method, path, parameters, { signal, accept = "*/*" } = {}) {
+  const token = session?.token;
+  // The server would indent its answers for a browser.
+  const url = `${path}?${query({ pretty: false, ...parameters })}`;
+  return checked(url, { method, headers: { authorization: `Bearer ${token}`, accept }, signal }).catch((error) => {
+    if (error.code === 401 && session && session.token === token) {
+      keep(null);
+      events.dispatchEvent(new Event("ended"));
+    }
+    throw error;
+  });
+}
+
+/** @type {(method: string, path: string, headers?: Record<string, string>) => Promise<Json>} */
+export const anonymous = async (method, path, headers) => (await checked(path, { method, headers })).json();
+/** @type {(method: string, path: string, parameters?: Json, accept?: string) => Promise<Json>} */
+export const send = async (method, path, parameters, accept) => (await request(method, path, parameters, { accept })).json();
 export const text = async (path, parameters) => (await request("GET", path, parameters)).text();
 
 /** Reads what this server has, which also works without a quorum. */
 export const get = (path, parameters) => send("GET", path, { resourceVersion: "0", ...parameters });
 
+/** An object, or null if it does not exist. */
+export const optional = (path) => get(path).catch((error) => (error.code === 404 ? null : Promise.reject(error)));
+
+/**
+ * One page of a list or a table. Without a quorum the server sends everything, and `isCut` says that the rest was dropped.
+ * @type {(path: string, parameters: {limit: number} & Json, accept?: string) => Promise<Json>}
+ */
+export async function page(path, parameters, accept) {
+  const list = await send("GET", path, parameters, accept).catch((error) => {
+    if (error.code === 410) throw new Error("This page of the list has expired. Go back to the first one.");
+    if (error.code !== 503 || parameters.continue) throw error;
+    return send("GET", path, { ...parameters, resourceVersion: "0" }, accept);
+  });
+  return { ...list, isCut: (list.rows ?? list.items ?? []).splice(parameters.limit).length > 0 };
+}
+
+/** @param {Uint8Array} bytes */
+export const base64url = (bytes) => btoa(String.fromCharCode(...bytes)).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+
+/** A WebSocket cannot have headers, so the token is one of its subprotocols. */
+export function socket(target, protocol) {
+  const token = base64url(new TextEncoder().encode(session.token));
+  return new WebSocket(location.origin.replace("http", "ws") + target, [protocol, `base64url.bearer.authorization.k8s.io.${token}`]);
+}
+
 /** Calls `receive` with each of the Server-Sent Events of one response. `EventSource` cannot send the token. */
 export async function stream(path, signal, receive) {
-  const reader = (await request("GET", path, { watch: true }, signal)).body.pipeThrough(new TextDecoderStream()).getReader();
+  const { body } = await request("GET", path, { watch: true }, { signal });
+  if (!body) return;
+  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
     const parts = (rest + chunk.value).split("\n\n");
-    rest = parts.pop();
+    rest = parts.pop() ?? "";
     for (const part of parts) receive(JSON.parse(part.slice("data: ".length)));
   }
 }
 
-/** Calls `step` until the signal ends, with a pause between the calls, and not while the tab is hidden. */
+/**
+ * Calls `step` until the signal ends, and not while the tab is hidden. The pause grows with the time of a step, up to ten times
+ * `seconds`, so that an open page does not keep a large cluster busy.
+ * @type {(signal: AbortSignal, seconds: number, step: () => Promise<unknown>, fail: (error: RequestError) => void) => Promise<void>}
+ */
 export async function repeat(signal, seconds, step, fail) {
   while (!signal.aborted) {
+    const began = performance.now();
     if (!document.hidden) await step().catch((error) => signal.aborted || fail(error));
-    await new Promise((wake) => setTimeout(wake, document.hidden ? 500 : seconds * 1000));
+    const pause = Math.max(seconds * 1000, 10 * Math.min(performance.now() - began, seconds * 1000));
+    await new Promise((wake) => setTimeout(wake, document.hidden ? 500 : pause));
   }
 }
 
@@ -80,14 +127,31 @@ export function pathOf(groupVersion, plural, namespace, name) {
   return `/${groupVersion === "v1" ? "api" : "apis"}/${groupVersion}/${parts.map(encodeURIComponent).join("/")}`;
 }
 
-/** The path of an object of a resource such as "deployments.apps". */
-export async function locate({ resource, namespace, name }) {
-  const [plural, ...group] = resource.split(".");
-  if (!group.length) return pathOf("v1", plural, namespace, name);
-  const { preferredVersion, versions } = await send("GET", `/apis/${encodeURIComponent(group.join("."))}`);
-  for (const { groupVersion } of [preferredVersion, ...versions]) {
-    const { resources } = await send("GET", `/apis/${groupVersion}`);
-    if (resources.some((found) => found.name === plural)) return pathOf(groupVersion, plural, namespace, name);
+/** @type {{time: number, all: Resource[]}} */
+let discovered = { time: 0, all: [] };
+
+/** The resources that can be listed, each in its preferred version. */
+export async function resources(secondsMax = 30) {
+  if (Date.now() - discovered.time < secondsMax * 1000) return discovered.all;
+  const roots = await Promise.all(["/api", "/apis"].map((root) => send("GET", root, {}, DISCOVERY)));
+  /** @type {Map<string, Resource>} */
+  const all = new Map();
+  for (const { metadata: { name: group }, versions = [] } of roots.flatMap(({ items }) => items)) {
+    for (const { version, resources } of versions.toReversed()) {
+      for (const { resource: plural, responseKind, scope, verbs } of resources ?? []) {
+        const [resource, groupVersion] = group ? [`${plural}.${group}`, `${group}/${version}`] : [plural, version];
+        if (verbs?.includes("list")) all.set(resource, { resource, plural, groupVersion, kind: responseKind.kind, namespaced: scope === "Namespaced" });
+      }
+    }
   }
-  throw new Error(`The server no longer has the resource ${resource}.`);
+  discovered = { time: Date.now(), all: [...all.values()] };
+  return discovered.all;
+}
+
+/** @param {string} name Such as "deployments.apps". */
+export async function find(name) {
+  const isNamed = ({ resource }) => resource === name;
+  const found = (await resources()).find(isNamed) ?? (await resources(0)).find(isNamed);
+  if (!found) throw new Error(`The server has no resource ${name}.`);
+  return found;
 }

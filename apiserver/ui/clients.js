@@ -14,6 +14,7 @@ const client = ({ user, agent }) => [user, h("br"), quiet(agent)];
 const count = (field) => (row) => number(row[field]);
 const lag = ({ lagSeconds }) => (lagSeconds >= 1 ? mark("warn", duration(lagSeconds)) : "none");
 
+/** @param {Json} report */
 function page({ clients, watches, watchCount, writes }) {
   return [
     h("h1", {}, "Clients and watches"),

@@ -2,9 +2,20 @@
 
 const SVG = "http://www.w3.org/2000/svg";
 
-/** An element. An attribute whose name starts with "on" is a listener. Children that are false or null are left out. */
-export function h(tag, attributes, ...children) {
-  const element = ["svg", "rect"].includes(tag) ? document.createElementNS(SVG, tag) : document.createElement(tag);
+/**
+ * An element. An attribute whose name starts with "on" is a listener. Children that are false or null are left out.
+ * @template {keyof HTMLElementTagNameMap} Tag
+ * @param {Tag} tag
+ * @param {Json} [attributes]
+ * @param {Child[]} children
+ */
+export const h = (tag, attributes, ...children) => filled(document.createElement(tag), attributes, children);
+
+/** @type {(tag: "svg" | "rect" | "path", attributes: Json, ...children: Child[]) => SVGElement} */
+export const svg = (tag, attributes, ...children) => filled(document.createElementNS(SVG, tag), attributes, children);
+
+/** @type {<T extends Element>(element: T, attributes: Json | undefined, children: Child[]) => T} */
+function filled(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes ?? {})) {
     if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
     else if (value !== false && value != null) element.setAttribute(name, value === true ? "" : value);
@@ -19,30 +30,43 @@ const present = (children) => children.flat(Infinity).filter((child) => child !=
 export function show(parent, ...children) {
   const fresh = present(children);
   const selection = getSelection();
-  const isSelected = !selection.isCollapsed && parent.contains(selection.anchorNode);
+  const isSelected = selection && !selection.isCollapsed && parent.contains(selection.anchorNode);
   const isSame = fresh.length === parent.childNodes.length &&
     fresh.every((child, index) => parent.childNodes[index].isEqualNode(child));
   if (isSame || isSelected) return;
   const scrolled = [...parent.querySelectorAll(".scroll, pre")].map((old) => [old.scrollLeft, old.scrollTop]);
-  const focused = parent.contains(document.activeElement) && document.activeElement.href;
+  const focused = parent.contains(document.activeElement) && document.activeElement?.getAttribute("href");
   parent.replaceChildren(...fresh);
   parent.querySelectorAll(".scroll, pre").forEach((box, index) => box.scrollTo(...(scrolled[index] ?? [0, 0])));
-  if (focused) [...parent.querySelectorAll("a")].find((link) => link.href === focused)?.focus({ preventScroll: true });
+  if (focused) [...parent.querySelectorAll("a")].find((link) => link.getAttribute("href") === focused)?.focus({ preventScroll: true });
 }
 
+/** @type {(title: Child, ...children: Child[]) => HTMLElement} */
 export const card = (title, ...children) => h("section", {}, h("h2", {}, title), children);
 export const quiet = (text) => h("span", { class: "quiet" }, text);
 export const code = (text) => h("code", {}, text);
 export const problem = (error) => h("p", { class: "bad", role: "alert" }, error.message);
 
-/** A state. `tone` is good, warn, bad or quiet, and each has its own shape. */
+/**
+ * A state. Each tone has its own shape.
+ * @type {(tone: Tone, text: Child) => HTMLElement}
+ */
 export const mark = (tone, text) => h("span", { class: `mark ${tone}` }, text);
 
 export function tile(label, value, note, tone) {
   return h("div", { class: "tile" }, h("span", {}, label), h("strong", { class: tone }, value), h("span", {}, note));
 }
 
-/** A link to a view of this page. */
+/** @type {(used: number, total: number, format: (value: number) => string) => HTMLElement} */
+export function gauge(used, total, format) {
+  const meter = h("meter", { max: total, value: used, low: total * 0.8, high: total * 0.95, optimum: 0 });
+  return h("span", { class: "gauge" }, meter, `${format(used)} of ${format(total)}`);
+}
+
+/**
+ * A link to a view of this page.
+ * @type {(view: string, parameters: Json, ...children: Child[]) => HTMLElement}
+ */
 export function link(view, parameters, ...children) {
   return h("a", { href: `#${view}?${query(parameters)}` }, children);
 }
@@ -52,7 +76,7 @@ export function query(parameters) {
   return new URLSearchParams(Object.entries(parameters).filter(([, value]) => value != null && value !== ""));
 }
 
-/** A table. A column is [title, function of a row, class], where the class "long" wraps and "number" aligns right. */
+/** @type {(columns: Column[], rows: unknown[], empty?: string) => HTMLElement} */
 export function table(columns, rows, empty) {
   if (!rows.length) return h("p", { class: "quiet" }, empty);
   const head = h("tr", {}, columns.map(([title, , kind]) => h("th", { class: kind, scope: "col" }, title)));
@@ -63,6 +87,14 @@ export function table(columns, rows, empty) {
 export const number = (value) => Math.round(value).toLocaleString("en-US");
 export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
 
+export const cores = (count) => `${+count.toFixed(count < 0.1 ? 3 : 2)} ${count === 1 ? "core" : "cores"}`;
+
+/** The value of a quantity of the API, such as "250m" or "2Gi". */
+export function quantity(text = "0") {
+  const [, digits, prefix = " ", binary] = /^(.*?)(?:([numkKMGTPE])(i)?)?$/.exec(text) ?? [];
+  return Number(digits) * (binary ? 1024 : 1000) ** ("num kMGTPE".indexOf(prefix.replace("K", "k")) - 3);
+}
+
 export function bytes(count) {
   const power = Math.min(4, Math.floor(Math.log2(Math.max(count, 1)) / 10));
   const value = count / 1024 ** power;
@@ -71,7 +103,8 @@ export function bytes(count) {
 
 export function duration(seconds) {
   if (seconds > 0 && seconds < 1) return `${+(seconds * 1000).toPrecision(2)} ms`;
-  const [unit, size] = [["d", 86400], ["h", 3600], ["min", 60]].find(([, size]) => seconds >= 2 * size) ?? ["s", 1];
+  if (seconds < 10) return `${+seconds.toFixed(1)} s`;
+  const [unit, size] = Object.entries({ d: 86400, h: 3600, min: 60 }).find(([, size]) => seconds >= 2 * size) ?? ["s", 1];
   return `${number(Math.floor(seconds / size))} ${unit}`;
 }
 

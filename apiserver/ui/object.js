@@ -1,36 +1,56 @@
-// The history of one object: its versions, a difference, the last writer of each field, and undelete.
+// The history of one object: its versions, a difference, the last writer of each field, revert and undelete.
 
 import * as api from "./api.js";
-import { card, clock, code, counted, h, link, mark, problem, quiet, table } from "./dom.js";
+import { card, clock, counted, h, link, mark, problem, query, quiet, table } from "./dom.js";
+import { paged, qualified } from "./lists.js";
+import { differences, revertCard, value } from "./revert.js";
 
+const VERSIONS_MAX = 100;
 const TONES = { created: "good", updated: "quiet", deleted: "bad" };
 
 export const change = (row) => mark(TONES[row.change], row.change);
 export const writer = ({ user, client }) => (user && client ? `${client} (${user})` : user || client || "the server");
 
-const value = (field) => (field == null ? quiet("unset") : code(typeof field === "string" ? field : JSON.stringify(field)));
+/** Adds the writes of controllers and node agents to the timeline, or to the versions of an object. */
+export function automaticSwitch(parameters) {
+  const onchange = () => (location.hash = `timeline?${query({ ...parameters, all: parameters.all ? "" : "true" })}`);
+  return h("label", {}, h("input", { id: "automatic", type: "checkbox", checked: !!parameters.all, onchange }), " Automatic writes");
+}
 
-export async function object(body, { resource, namespace, name, from, to }) {
-  const target = { resource, namespace, name };
-  body.append(h("p", {}, link("timeline", { namespace }, "All changes")), h("h1", {}, `${resource} ${namespace ? `${namespace}/` : ""}${name}`));
-  const path = await api.locate(target);
-  const { versions, conflicts, since } = await api.get(path, { history: "versions" });
+/** @type {(body: HTMLElement, target: ObjectName, parameters: ViewParameters) => Promise<void>} */
+export async function object(body, target, parameters) {
+  const [{ resource, namespace, name }, { from, to, all, revert }] = [target, parameters];
+  body.append(h("div", { class: "controls" }, h("h1", {}, `${resource} ${qualified(target)}`),
+    link("objects", target, "Manifest"), link("timeline", { namespace }, "All changes"), automaticSwitch({ ...target, all })));
+  const { groupVersion, plural } = await api.find(resource);
+  const path = api.pathOf(groupVersion, plural, namespace, name);
+  const { versions, conflicts, since, hidden, isCut } = await api.get(path, { history: "versions", automatic: !!all, limit: VERSIONS_MAX });
   const isDeleted = versions[0]?.change === "deleted";
   if (isDeleted) body.append(undelete(target, versions[0]));
+  if (revert) body.append(await revertCard(target, revert).catch(problem));
   if (conflicts.length) body.append(conflictsCard(conflicts));
-  if (from) body.append(await api.get(path, { history: "diff", from, to }).then(diffCard, problem));
+  // A revision within a transaction stands for its end, so the state before a change is that of the older version.
+  const before = (row) => versions[versions.indexOf(row) + 1]?.revision ?? row.revision - 1;
+  const first = versions.find((row) => from === `rev:${row.revision - 1}` && row.request === "transactions");
+  if (from) body.append(await api.get(path, { history: "diff", from: first ? `rev:${before(first)}` : from, to }).then(diffCard, problem));
+  const [rows, pager] = paged("timeline", parameters, versions, "page", 10);
   body.append(card("Versions", table([
     ["Time", (row) => clock(row.time)],
-    ["Revision", ({ revision }) => link("timeline", { ...target, from: `rev:${revision - 1}`, to: `rev:${revision}` }, revision), "number"],
+    ["Revision", ({ revision }) => link("timeline", { ...target, all, from: `rev:${revision - 1}`, to: `rev:${revision}` }, revision), "number"],
     ["Change", change],
     ["Writer", writer, "long"],
     ["Fields", (row) => row.fields.slice(0, 5).map((field) => h("div", {}, field.path)).concat(more(row)), "long"],
-  ], versions, `It has not changed since ${clock(since.time)}.`)));
+    ["Revert", (row) => !isDeleted && row.change === "updated" && link("timeline", { ...target, all, revert: before(row) }, "Revert to before")],
+  ], rows, `No change was found. The history reaches back to ${clock(since.time)}.`), pager,
+  h("p", { class: "quiet" }, hidden > 0 && `Not shown: ${counted(hidden, "automatic write")}. `,
+    (isCut || versions.length === VERSIONS_MAX) && "The timeline has the older changes.")));
   if (isDeleted) return;
+  const { fields } = await api.get(path, { history: "blame" });
+  const [lines, linePager] = paged("timeline", parameters, fields.filter((row) => all || !row.path.startsWith("status.")), "fields");
   body.append(card("Last writer of each field", table([
     ["Field", (row) => row.path, "long"], ["Value", (row) => value(row.value), "long"],
     ["Writer", writer, "long"], ["Time", (row) => row.time && clock(row.time)],
-  ], (await api.get(path, { history: "blame" })).fields, "The object has no fields.")));
+  ], lines, "The object has no fields."), linePager));
 }
 
 function more({ fields, moreFields }) {
@@ -43,10 +63,9 @@ function conflictsCard(conflicts) {
   return card(mark("warn", "Writers undo each other's changes"), table([["Field", (row) => row.path, "long"], ["Writers", writers, "long"]], conflicts));
 }
 
+/** @param {Json} report */
 function diffCard({ from, to, fields }) {
-  return card(`Difference between the revisions ${from.revision} and ${to.revision}`, table([
-    ["Field", (row) => row.path, "long"], ["Before", (row) => value(row.from), "long"], ["After", (row) => value(row.to), "long"],
-  ], fields, "No field differs."));
+  return card(`Difference between the revisions ${from.revision} and ${to.revision}`, differences(fields));
 }
 
 /** The first button lists what would come back. The second one, which needs Edit, brings it back. */

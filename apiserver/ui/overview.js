@@ -1,17 +1,20 @@
 // Whether the cluster is healthy, and what to do if it is not: the facts of `kontiki status`.
 
 import * as api from "./api.js";
-import { ago, card, clock, code, counted, duration, h, link, mark, number, problem } from "./dom.js";
-import { quiet, secondsSince, show, table, tile } from "./dom.js";
+import { charts } from "./charts.js";
+import { ago, card, clock, code, counted, duration, h, link, mark, number, quiet, secondsSince, table, tile } from "./dom.js";
+import { live, paged, qualified } from "./lists.js";
 
 const TONES = { healthy: "good", degraded: "warn", unavailable: "bad" };
+const PODS_MAX = 10;
 
-export async function overview(body, _, signal) {
-  const step = async () => show(body, page(await api.get("/kontiki/v1/status")));
-  await api.repeat(signal, 5, step, (error) => show(body, problem(error)));
+/** @type {View} */
+export async function overview(body, parameters, signal) {
+  body.append(live(signal, 5, async () => page(await api.get("/kontiki/v1/status"), parameters)),
+    charts(signal, ["requests", "latency", "writes", "size", "cpu", "memory"]));
 }
 
-function page(status) {
+function page(status, parameters) {
   const failing = status.workers?.failingPods ?? [];
   const listed = new Set(failing.map(qualified));
   const pending = (status.workers?.pendingPods ?? []).filter((pod) => !listed.has(qualified(pod)));
@@ -22,21 +25,17 @@ function page(status) {
     h("h1", {}, mark(TONES[status.health], `The cluster is ${status.health}${but}`)),
     h("div", { class: "tiles" }, tiles(status)),
     findings.length > 0 && card("What to do", h("ul", { class: "findings" }, findings.map(finding))),
-    pods("Failing pods", failing),
+    pods("Failing pods", paged("overview", parameters, failing, "failing", PODS_MAX)),
     card("Servers", members(status)),
-    pods("Pending pods", pending),
+    pods("Pending pods", paged("overview", parameters, pending, "pending", PODS_MAX)),
   ];
 }
 
-function qualified({ namespace, name }) {
-  return `${namespace}/${name}`;
-}
-
-function pods(title, list) {
+function pods(title, [list, pager]) {
   return list.length > 0 && card(title, table([
     ["Pod", (pod) => link("workloads", { namespace: pod.namespace, pod: pod.name }, qualified(pod)), "long"],
     ["Reason", (pod) => pod.reason, "long"],
-  ], list));
+  ], list), pager);
 }
 
 function finding({ health, what, fix }) {

@@ -1,6 +1,7 @@
 // The log and the store of this server, live, and what uses the space.
 
 import * as api from "./api.js";
+import { charts } from "./charts.js";
 import { bytes, card, clock, counted, duration, h, mark, number, problem, show, table, tile } from "./dom.js";
 
 const CAUSES = {
@@ -10,17 +11,19 @@ const CAUSES = {
   lost_leader: "The leader did not answer",
 };
 /** A forecast from a shorter time would follow every single write. */
-const FORECAST_SECONDS_MIN = 30;
+const FORECAST_SECONDS_MIN = 600;
+const FORECAST_SECONDS_MAX = 86400;
 
 export async function store(body, _, signal) {
   const [live, space] = [h("div", { class: "stack" }), h("div", { class: "columns" })];
-  body.append(h("h1", {}, "Store and Raft"), live, space);
+  body.append(h("h1", {}, "Store and Raft"), live, charts(signal, ["writes", "size", "objects"]), space);
   let first;
+  api.get("/kontiki/v1/trends").then(({ server }) => ([first] = server), () => {});
   const names = new Map();
   // Without the permission for the status, followers are shown by their ids.
   api.get("/kontiki/v1/status").then(({ members }) => members.forEach(({ id, name }) => names.set(id, name)), () => {});
-  const receive = (report) => show(live, page(report, (first ??= report), names));
-  api.repeat(signal, 1, () => api.stream("/kontiki/v1/store", signal, receive), (error) => show(live, problem(error)));
+  const receive = (report) => show(live, page(report, first, names));
+  api.repeat(signal, 0.5, () => api.stream("/kontiki/v1/store", signal, receive), (error) => show(live, problem(error)));
   const step = async () => show(space, usage(await api.get("/kontiki/v1/usage")));
   await api.repeat(signal, 60, step, (error) => show(space, problem(error)));
 }
@@ -33,7 +36,7 @@ function page(report, first, names) {
     h("div", { class: "tiles" },
       tile("Revision", number(report.revision), `term ${report.term}, ${role}`),
       tile("Memory", bytes(report.bytes), `of ${bytes(report.limitBytes)}, ${counted(report.objects, "object")}`),
-      tile("Memory is full", ...forecast(report, first)),
+      tile("Room for objects", bytes(Math.max(0, report.limitBytes - report.bytes)), ...forecast(report, first)),
       tile("History reaches back to", clock(history.since.time), `${bytes(history.bytes)} of ${bytes(history.limitBytes)}`),
       tile("Log on disk", bytes(report.logBytes), `snapshot ${bytes(report.snapshotBytes)}`)),
     h("div", { class: "columns" },
@@ -48,7 +51,7 @@ function page(report, first, names) {
         table([
           ["Step", (row) => row.name], ["Count", (row) => number(row.count), "number"],
           ["Median", (row) => duration(row.p50), "number"], ["99 %", (row) => duration(row.p99), "number"],
-        ], [["Disk sync", fsync], ["Replication", replicate]].map(times).filter((row) => row.count), "Nothing was written to a disk.")),
+        ], Object.entries({ "Disk sync": fsync, Replication: replicate }).map(times).filter((row) => row.count), "Nothing was written to a disk.")),
       card("Elections",
         table([
           ["Time", (row) => clock(row.time)], ["Term", (row) => row.term, "number"], ["Cause", (row) => CAUSES[row.cause], "long"],
@@ -56,12 +59,14 @@ function page(report, first, names) {
   ];
 }
 
+/** The growth since the oldest sample. It names a time only if the limit is near. */
 function forecast(report, first) {
-  const seconds = (Date.parse(report.time) - Date.parse(first.time)) / 1000;
-  const rate = (report.bytes - first.bytes) / seconds;
-  if (seconds < FORECAST_SECONDS_MIN) return ["Measuring", `for ${FORECAST_SECONDS_MIN} s`];
-  if (rate <= 0) return ["Not in sight", `no growth in ${duration(seconds)}`];
-  return [`in ${duration(Math.max(0, report.limitBytes - report.bytes) / rate)}`, `at ${bytes(rate * 60)} per minute`];
+  const free = report.limitBytes - report.bytes;
+  if (free <= 0) return ["full: objects cannot grow", "bad"];
+  const seconds = Date.parse(report.time) / 1000 - first?.time;
+  const left = (free * seconds) / (report.bytes - first?.storeBytes);
+  if (seconds >= FORECAST_SECONDS_MIN && left > 0 && left < FORECAST_SECONDS_MAX) return [`lasts ${duration(left)} at the recent growth`, "warn"];
+  return [`${Math.floor((100 * free) / report.limitBytes)} % of the limit`, free < report.limitBytes / 10 && "warn"];
 }
 
 function usage(report) {

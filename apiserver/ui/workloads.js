@@ -1,34 +1,29 @@
 // The pods of a namespace below their owners, and why a pod is not running.
 
 import * as api from "./api.js";
-import { ago, card, code, groups, h, link, mark, problem, query, quiet, show, table } from "./dom.js";
+import { card, groups, h, link, mark, number, problem, quiet, table } from "./dom.js";
+import { eventsOf, eventTable, field, live, namespacePicker, objectLink, paged } from "./lists.js";
+import { reasons } from "./scheduling.js";
 
+/** @type {[string, string][]} */
 const KINDS = [
   ["Deployment", "apps/v1"], ["StatefulSet", "apps/v1"], ["DaemonSet", "apps/v1"], ["CronJob", "batch/v1"],
   ["ReplicaSet", "apps/v1"], ["Job", "batch/v1"], ["Pod", "v1"],
 ];
 /** Number of objects that are shown below one owner. Those with a problem come first. */
-const CHILDREN_MAX = 100;
+const CHILDREN_MAX = 3;
+const ROOTS_MAX = 15;
+const DEPTH_MAX = 4;
 const ORDER = { bad: 0, warn: 1, good: 2, quiet: 3 };
 
-export async function workloads(body, { namespace = "default", pod }, signal) {
-  const [tree, detail] = [h("div"), h("div", { class: "stack" })];
-  const picker = await namespacePicker(namespace, (namespace) => `workloads?${query({ namespace })}`);
-  body.append(h("div", { class: "controls" }, h("h1", {}, "Workloads"), picker), h("div", { class: "columns" }, pod ? [detail, tree] : tree));
-  const step = async () => {
-    const objects = await listAll(namespace);
-    show(tree, card(`Namespace ${namespace}`, roots(objects)));
-    if (pod) show(detail, await podCard(namespace, pod, objects.find((one) => one.kind === "Pod" && one.metadata.name === pod)));
-  };
-  await api.repeat(signal, 5, step, (error) => show(tree, problem(error)));
-}
-
-/** A field for the namespace that suggests those which the user may list. `target` gives the fragment for a namespace. */
-export async function namespacePicker(value, target, placeholder) {
-  const { items } = await api.get("/api/v1/namespaces").catch(() => ({ items: [] }));
-  const onchange = (event) => (location.hash = target(event.target.value.trim()));
-  return h("label", {}, "Namespace ", h("input", { type: "text", list: "namespaces", value, placeholder, size: 16, onchange }),
-    h("datalist", { id: "namespaces" }, items.map(({ metadata }) => h("option", { value: metadata.name }))));
+/** @type {View} */
+export async function workloads(body, given, signal) {
+  const parameters = { namespace: "default", ...given };
+  const kept = { namespace: parameters.namespace, filter: given.filter };
+  const tree = live(signal, 5, async () => card(`Namespace ${kept.namespace}`, roots(await listAll(kept.namespace), parameters)));
+  body.append(
+    h("div", { class: "controls" }, h("h1", {}, "Workloads"), namespacePicker("workloads", kept, "default"), field("workloads", kept, "Name", { id: "filter" })),
+    h("div", { class: "columns" }, given.pod && live(signal, 5, () => podCard(parameters)), tree));
 }
 
 /** A user who may only read pods sees the pods. */
@@ -38,33 +33,40 @@ function listAll(namespace) {
       if (error.code === 403 && kind !== "Pod") return { items: [] };
       throw error;
     });
-    return items.map((item) => ({ ...item, kind, state: kind === "Pod" ? podState(item) : ownerState(kind, item) }));
+    const resource = [`${kind.toLowerCase()}s`, ...version.split("/").slice(0, -1)].join(".");
+    return items.map((item) => ({ ...item, kind, resource, state: kind === "Pod" ? podState(item) : ownerState(kind, item) }));
   };
   return Promise.all(KINDS.map(list)).then((lists) => lists.flat());
 }
 
-function roots(objects) {
+function roots(all, parameters) {
+  const objects = all.filter(({ metadata }) => metadata.name.includes(parameters.filter ?? ""));
   const known = new Set(objects.map((object) => object.metadata.uid));
   const owner = ({ metadata }) => metadata.ownerReferences?.find(({ uid }) => known.has(uid))?.uid;
   const owned = new Map(groups(objects, owner));
-  const level = (uid) => {
+  const below = (uid) => {
     const isPast = ({ kind, spec, metadata }) => uid && kind === "ReplicaSet" && !spec.replicas && !owned.has(metadata.uid);
-    const children = (owned.get(uid) ?? []).filter((child) => !isPast(child));
-    children.sort((one, other) => ORDER[one.state.tone] - ORDER[other.state.tone]);
-    return children.length > 0 && h("ul", { class: "tree" },
-      children.slice(0, CHILDREN_MAX).map((child) => h("li", {}, line(child), level(child.metadata.uid))),
-      children.length > CHILDREN_MAX && h("li", {}, quiet(`and ${children.length - CHILDREN_MAX} more`)));
+    return (owned.get(uid) ?? []).filter((child) => !isPast(child)).sort((one, other) => ORDER[one.state.tone] - ORDER[other.state.tone]);
   };
-  return level(undefined) || h("p", { class: "quiet" }, "This namespace has no workloads.");
+  // Owners can form a circle, which the parameter `owner` could enter.
+  const level = (children, depth, more) => children.length > 0 && h("ul", { class: "tree" }, children.map((child) => {
+    const own = depth < DEPTH_MAX ? below(child.metadata.uid) : [];
+    const rest = own.length > CHILDREN_MAX &&
+      link("workloads", { namespace: parameters.namespace, owner: child.metadata.uid }, `and ${number(own.length - CHILDREN_MAX)} more`);
+    return h("li", {}, line(child), level(own.slice(0, CHILDREN_MAX), depth + 1, rest));
+  }), more && h("li", {}, more));
+  const [shown, pager] = paged("workloads", parameters, below(parameters.owner), "page", ROOTS_MAX);
+  return [level(shown, 1) || h("p", { class: "quiet" }, "No workloads were found."), pager];
 }
 
-function line({ kind, metadata: { namespace, name }, state }) {
+function line({ kind, resource, metadata, state }) {
   return [
-    quiet(`${kind} `), kind === "Pod" ? link("workloads", { namespace, pod: name }, name) : name, " ",
+    quiet(`${kind} `), objectLink(resource, metadata, metadata.name), " ",
     mark(state.tone, state.text), state.why && h("p", { class: "quiet" }, state.why),
   ];
 }
 
+/** @type {(kind: string, owner: Json) => {tone: Tone, text: string, why?: string}} */
 function ownerState(kind, { spec, status = {} }) {
   if (kind === "CronJob") return { tone: "quiet", text: spec.suspend ? "suspended" : spec.schedule };
   const holds = (type, value) => status.conditions?.find((found) => found.type === type && found.status === value);
@@ -76,6 +78,7 @@ function ownerState(kind, { spec, status = {} }) {
   return { tone: ready < wanted ? "warn" : "good", text: `${ready} of ${wanted} ready` };
 }
 
+/** @param {Json} pod */
 const containersOf = ({ status = {} }) => [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])];
 const exit = ({ exitCode, reason }) => `exited with code ${exitCode}${reason ? ` (${reason})` : ""}`;
 
@@ -102,30 +105,27 @@ function podState(pod) {
   return { tone: status.phase === "Running" ? "good" : "warn", text: status.phase };
 }
 
-/** The time at which an event last occurred. */
-export const timeOf = (event) => event.series?.lastObservedTime ?? event.lastTimestamp ?? event.eventTime ?? event.metadata.creationTimestamp;
-
-async function podCard(namespace, name, pod) {
+async function podCard(parameters) {
+  const { namespace, pod: name } = parameters;
   const history = link("timeline", { resource: "pods", namespace, name }, "History of this pod");
+  const pod = await api.optional(api.pathOf("v1", "pods", namespace, name));
   if (!pod) return card(`Pod ${name}`, h("p", {}, "This pod does not exist. ", history));
-  const events = await api.get(api.pathOf("v1", "events", namespace), { fieldSelector: `involvedObject.uid=${pod.metadata.uid}` })
-    .then(({ items }) => items.sort((one, other) => timeOf(other).localeCompare(timeOf(one))), () => []);
-  const warning = pod.state.tone === "warn" && events.find((event) => event.type === "Warning");
+  pod.state = podState(pod);
+  const events = await eventsOf(pod);
+  const warning = pod.state.tone === "warn" && events?.find((event) => event.type === "Warning");
   const containerState = ({ state, ready }) =>
     state.running ? (ready ? "ready" : "not ready") : state.waiting?.reason ?? (state.terminated && exit(state.terminated));
   return card(`Pod ${name}`,
-    h("p", {}, mark(pod.state.tone, pod.state.text), pod.spec.nodeName && ` on node ${pod.spec.nodeName}`),
+    h("p", {}, mark(pod.state.tone, pod.state.text), pod.spec.nodeName && [" on node ", objectLink("nodes", { name: pod.spec.nodeName })]),
     h("p", { id: "why" }, pod.state.why, warning && ` ${warning.message}`),
-    h("p", {}, history),
+    h("p", { class: "controls" }, history, link("objects", { resource: "pods", namespace, name }, "Manifest"),
+      containersOf(pod).some(({ state }) => state.running) && link("terminal", { namespace, pod: name }, "Terminal")),
+    !pod.spec.nodeName && await reasons(parameters),
     h("h3", {}, "Containers"),
     table([["Name", (one) => one.name], ["State", containerState, "long"], ["Restarts", (one) => one.restartCount, "number"]],
       containersOf(pod), "No container has been started."),
     h("h3", {}, "Events"),
-    table([
-      ["Last seen", (event) => ago(timeOf(event))],
-      ["Reason", (event) => mark(event.type === "Warning" ? "warn" : "quiet", event.reason)],
-      ["Message", (event) => event.message, "long"],
-    ], events.slice(0, 20), "There are no recent events."),
+    eventTable(events),
     await log(pod));
 }
 
@@ -138,8 +138,5 @@ async function log(pod) {
   const wanted = { container: container.name, previous: !!container.state.waiting, tailLines: 100, limitBytes: 65536 };
   const lines = await api.text(`${api.pathOf("v1", "pods", namespace, name)}/log`, wanted)
     .then((text) => (text ? h("pre", { tabindex: 0 }, text) : h("p", { class: "quiet" }, "The log is empty.")), problem);
-  return [
-    h("h3", {}, `Log of ${container.name}`), lines,
-    container.state.running && h("p", {}, "For a shell: ", code(`kubectl -n ${namespace} exec -it ${name} -c ${container.name} -- sh`)),
-  ];
+  return [h("h3", {}, `Log of ${container.name}`), lines];
 }

@@ -7,12 +7,13 @@
 
 use crate::filters::authentication::Caller;
 use access::UserInfo;
+use access::authn::{self, Bearer};
 use access::seal::{AssociatedData, Keyring, Random as _, SystemRandom};
 use access::tokens::Signer;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
-use http::header::{AUTHORIZATION, HeaderValue};
+use http::header::{AUTHORIZATION, HeaderValue, SEC_WEBSOCKET_PROTOCOL};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -121,20 +122,23 @@ impl Sessions {
         headers: &mut HeaderMap,
         now: Timestamp,
     ) -> Option<Arc<Session>> {
-        let token = headers.get(AUTHORIZATION)?.as_bytes().strip_prefix(b"Bearer ")?;
+        // A browser can add no header to the request for a WebSocket, and sends the token as a subprotocol.
+        let of_socket = headers.contains_key(SEC_WEBSOCKET_PROTOCOL).then(|| authn::bearer(headers));
+        let token = match &of_socket {
+            Some(Ok(Bearer::Token(token))) => token.as_bytes(),
+            _ => headers.get(AUTHORIZATION)?.as_bytes().strip_prefix(b"Bearer ")?,
+        };
         let session = self.opened(TOKEN, token.strip_prefix(PREFIX.as_bytes())?, now)?;
         if self.known().get(&session.id).is_some_and(|known| known.is_signed_out) {
             return None;
         }
+        authn::strip(headers);
         *caller = match &session.authorization {
             Some(original) => {
                 headers.insert(AUTHORIZATION, HeaderValue::from_str(original).ok()?);
                 Caller::Unknown
             }
-            None => {
-                headers.remove(AUTHORIZATION);
-                Caller::Known(Arc::new(session.user.clone()))
-            }
+            None => Caller::Known(Arc::new(session.user.clone())),
         };
         Some(Arc::new(session))
     }

@@ -121,10 +121,12 @@ pub(crate) async fn answer(server: Arc<State>, origin: Origin, request: Request<
 /// it costs other requests.
 fn own_page(server: &Arc<State>, parts: &Parts, origin: &Origin) -> Option<OwnPage> {
     parts.uri.path().strip_prefix(OWN_PAGES)?;
-    connect::tunnel::page(server, parts, origin).or_else(|| {
-        let page = server.config.own_pages.as_ref()?(parts, origin.peer)?;
-        Some(page.map(|OwnPageResponse { status, text, user }| (reply::text(status, text), user)).boxed())
-    })
+    connect::tunnel::page(server, parts, origin).or_else(|| connect::scheduling::page(server, parts)).or_else(
+        || {
+            let page = server.config.own_pages.as_ref()?(parts, origin.peer)?;
+            Some(page.map(|OwnPageResponse { status, text, user }| (reply::text(status, text), user)).boxed())
+        },
+    )
 }
 
 type OwnPage = BoxFuture<'static, (Reply, Option<UserInfo>)>;

@@ -84,6 +84,8 @@ pub struct Config {
     pub own_pages: Option<OwnPages>,
     /// Reports about the cluster that this server is a member of.
     pub host: Option<Arc<dyn Host>>,
+    /// Asks the scheduler of this process about a pod.
+    pub scheduling: Option<SchedulingReport>,
     /// Whether the web page is served.
     pub has_page: bool,
     /// The receiver of the traces that clients ask for.
@@ -102,6 +104,9 @@ pub trait Host: Send + Sync {
 /// Writes the metrics of a component, given by upstream's name such as `kube-scheduler`. Returns `false` if this process does
 /// not run it.
 pub type ComponentMetrics = Arc<dyn Fn(&str, &mut values::metrics::Text) -> bool + Send + Sync>;
+
+/// Returns the reason against each node for the pod with a namespace and a name; `None` while no scheduler runs. It may block.
+pub type SchedulingReport = Arc<dyn Fn(&str, &str) -> Option<Tree> + Send + Sync>;
 
 /// Returns the addresses of all servers.
 pub type Advertised = Arc<dyn Fn() -> Vec<IpAddr> + Send + Sync>;
@@ -158,6 +163,7 @@ impl Config {
             component_metrics: None,
             own_pages: None,
             host: None,
+            scheduling: None,
             has_page: true,
             collector: None,
             port: 6443,

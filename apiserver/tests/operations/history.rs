@@ -133,3 +133,108 @@ async fn undelete_brings_back_the_state_before_the_deletion_began() {
     assert_ne!(again["metadata"]["uid"], first["metadata"]["uid"]);
     must(&admin, 404, "POST", &format!("{UNDELETE}&resource=configmaps&name=never"), NONE).await;
 }
+
+fn revert(to: u64) -> String {
+    format!("/kontiki/v1/revert?resource=configmaps&namespace=default&name=one&to=rev:{to}")
+}
+
+#[tokio::test]
+async fn a_revert_is_an_update_by_its_user_that_holds_to_its_preview() {
+    let (api, admin) = server().await;
+    let first = revision(&must(&admin, 201, "POST", MAPS, &map("one", "1")).await);
+    let later = json!({"metadata": {"finalizers": ["example.com/hold"]}, "data": {"added": "x"}});
+    must(&admin, 200, "PATCH", ONE, &later).await;
+    let second = set(&admin, "editor", "2").await;
+    for verb in ["get", "update"] {
+        must(&limited(&api, &admin, &[verb]).await, 403, "POST", &revert(first), NONE).await;
+    }
+    let user = limited(&api, &admin, &["get", "update"]).await;
+    let preview = must(&user, 200, "POST", &format!("{}&dryRun=All", revert(first)), NONE).await;
+    assert_eq!(column(&preview["fields"], "/to"), json!([null, "1"]));
+    assert_eq!(get(&admin, ONE).await, second);
+
+    set(&admin, "editor", "3").await;
+    let previewed = format!("{}&from=rev:{}", revert(first), preview["from"]["revision"]);
+    assert_says(&must(&user, 409, "POST", &previewed, NONE).await, "since the preview");
+    set(&admin, "editor", "2").await;
+    must(&user, 200, "POST", &previewed, NONE).await;
+    let now = get(&admin, ONE).await;
+    assert_eq!(now["data"], json!({"value": "1"}));
+    assert_eq!(now["metadata"]["finalizers"], later["metadata"]["finalizers"]);
+    let last = get(&admin, &format!("{ONE}?history=versions")).await["versions"][0].take();
+    assert_eq!([&last["user"], &last["request"]], ["get-update", "revert"]);
+    assert_eq!(must(&user, 200, "POST", &revert(first), NONE).await["items"][0]["result"], "unchanged");
+
+    assert_says(&must(&user, 409, "POST", &revert(first - 1), NONE).await, "did not exist");
+    must(&admin, 200, "PATCH", ONE, &json!({"immutable": true})).await;
+    must(&user, 422, "POST", &revert(first), NONE).await;
+    must(&admin, 200, "DELETE", ONE, NONE).await;
+    assert_says(&must(&user, 409, "POST", &revert(first), NONE).await, "being deleted");
+}
+
+#[tokio::test]
+async fn a_revert_hides_the_values_of_a_secret() {
+    let (_, admin) = server().await;
+    let secret = json!({"metadata": {"name": "one"}, "data": {"word": "Zmlyc3Q="}});
+    let first = revision(&must(&admin, 201, "POST", SECRETS, &secret).await);
+    must(&admin, 200, "PATCH", &format!("{SECRETS}/one"), &json!({"data": {"word": "c2Vjb25k"}})).await;
+    let report = must(&admin, 200, "POST", &revert(first).replace("configmaps", "secrets"), NONE).await;
+    assert_eq!(report["fields"], json!([{"path": "data.word", "from": "(hidden)", "to": "(hidden)"}]));
+    assert_eq!(get(&admin, &format!("{SECRETS}/one")).await["data"], secret["data"]);
+}
+
+#[tokio::test]
+async fn a_time_before_the_history_gets_one_answer() {
+    let (_, admin) = server().await;
+    must(&admin, 201, "POST", MAPS, &map("one", "1")).await;
+    for (method, start) in [
+        ("GET", format!("{ONE}?at=")),
+        ("GET", format!("{ONE}?history=diff&from=")),
+        ("GET", "/kontiki/v1/changes?strict=true&from=".to_owned()),
+        ("POST", format!("{UNDELETE}&resource=configmaps&name=two&at=")),
+        ("POST", revert(0).replace("rev:0", "")),
+    ] {
+        let status = must(&admin, 410, method, &format!("{start}2001-01-01T00:00:00Z"), NONE).await;
+        assert_says(&status, "the history of this server reaches back to");
+    }
+    get(&admin, "/kontiki/v1/changes?from=2001-01-01T00:00:00Z").await;
+}
+
+#[tokio::test]
+async fn status_writes_are_left_out_on_request_and_do_not_count_against_the_limit() {
+    let (_, admin) = server().await;
+    must(&admin, 201, "POST", "/api/v1/nodes", &super::object("Node", "a")).await;
+    for cpu in ["1", "2", "3"] {
+        must(&admin, 200, "PATCH", "/api/v1/nodes/a/status", &json!({"status": {"capacity": {"cpu": cpu}}}))
+            .await;
+    }
+    let versions = "/api/v1/nodes/a?history=versions&limit=1";
+    assert_eq!(get(&admin, versions).await["versions"][0]["request"], "patch status");
+    let report = get(&admin, &format!("{versions}&automatic=false")).await;
+    assert_eq!(json!([report["versions"][0]["request"], report["hidden"]]), json!(["create", 3]));
+    let changes = get(&admin, "/kontiki/v1/changes?automatic=false").await;
+    assert_eq!(column(&changes["changes"], "/name"), json!(["a"]));
+}
+
+#[tokio::test]
+async fn the_endpoints_of_the_page_show_only_what_the_user_may_read() {
+    let (api, admin) = server().await;
+    let user = limited(&api, &admin, &["list"]).await;
+    must(&admin, 201, "POST", SECRETS, &super::object("Secret", "needle")).await;
+    must(&admin, 201, "POST", MAPS, &map("a-needle", "1")).await;
+    for number in 0..25 {
+        let other = map(&format!("needle-{number}"), "1");
+        must(&admin, 201, "POST", &MAPS.replace("default", "kube-system"), &other).await;
+    }
+    let own = get(&user, "/kontiki/v1/search?text=NEEDLE").await;
+    assert_eq!(json!([column(&own["items"], "/name"), own["incomplete"]]), json!([["a-needle"], []]));
+    let all = get(&admin, "/kontiki/v1/search?text=needle").await;
+    assert_eq!(
+        json!([all["items"].as_array().unwrap().len(), all["incomplete"]]),
+        json!([21, ["configmaps"]])
+    );
+    must(&user, 400, "GET", "/kontiki/v1/search", NONE).await;
+    for endpoint in ["scheduling", "claim-usage", "trends"] {
+        must(&user, 403, "GET", &format!("/kontiki/v1/{endpoint}?namespace=default&pod=a"), NONE).await;
+    }
+}

@@ -36,6 +36,8 @@ pub struct Config {
     pub is_elected: bool,
     /// The pods that other parts of this process have decoded.
     pub pods: crate::DecodedPods,
+    /// Gives other parts of this process the reasons for which a pod waits.
+    pub explainer: super::Explainer,
 }
 
 impl Default for Config {
@@ -46,6 +48,7 @@ impl Default for Config {
             backoff: Backoff::default(),
             is_elected: false,
             pods: crate::DecodedPods::default(),
+            explainer: super::Explainer::default(),
         }
     }
 }

@@ -18,6 +18,7 @@ mod cycle;
 mod devices;
 mod evict;
 mod execute;
+mod explain;
 mod extender;
 mod filter;
 mod gang;
@@ -59,6 +60,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::config::Config;
 use self::cycle::{Assignment, Decision, ExtenderResults, schedule, survey};
+pub use self::explain::Explainer;
 use self::extender::Extender;
 pub use self::extender::{Connect, Transport};
 use self::memo::Memo;
@@ -183,6 +185,7 @@ fn start(
             () = cancel.cancelled() => {}
             () = async {
                 futures::future::join_all(synced).await;
+                config.explainer.attach(&scheduler);
                 scheduler.schedule_all().await;
             } => {}
         }

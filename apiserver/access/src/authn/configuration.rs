@@ -74,7 +74,7 @@ pub struct Issuer {
     pub certificate_authority: String,
     /// The accepted audiences. A token must have at least one of them.
     #[serde(default)]
-    pub(crate) audiences: Vec<String>,
+    pub audiences: Vec<String>,
     /// `MatchAny` or empty. It must be set if there are several audiences.
     #[serde(default)]
     pub(crate) audience_match_policy: String,

@@ -11,7 +11,7 @@ use access::authn::jwt::{JwtAuthenticator, JwtError, KeySet};
 use arc_swap::ArcSwapOption;
 use jiff::Timestamp;
 use serde::Deserialize;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -40,12 +40,16 @@ enum FetchError {
 struct Discovery {
     issuer: String,
     jwks_uri: String,
+    authorization_endpoint: Option<String>,
+    token_endpoint: Option<String>,
 }
 
 /// An external token issuer.
 pub(crate) struct Issuer {
     authenticator: JwtAuthenticator,
-    https: Https,
+    pub(super) https: Https,
+    /// The URLs for authorization and for tokens, from the discovery document.
+    pub(super) endpoints: OnceLock<[String; 2]>,
     keys: ArcSwapOption<KeySet>,
     /// URL of the keys and time of the last fetch. The lock allows one fetch at a time.
     source: Mutex<Option<KeySource>>,
@@ -61,7 +65,13 @@ impl Issuer {
     pub(crate) fn new(configuration: JwtConfiguration) -> Result<Self, HttpsError> {
         let https = Https::new(&configuration.issuer.certificate_authority, None)?;
         let authenticator = JwtAuthenticator::new(configuration);
-        Ok(Self { authenticator, https, keys: ArcSwapOption::empty(), source: Mutex::new(None) })
+        Ok(Self {
+            authenticator,
+            https,
+            endpoints: OnceLock::new(),
+            keys: ArcSwapOption::empty(),
+            source: Mutex::new(None),
+        })
     }
 
     /// Retries until the keys of the issuer are fetched.
@@ -78,6 +88,10 @@ impl Issuer {
 
     pub(crate) fn url(&self) -> &str {
         &self.authenticator.configuration().issuer.url
+    }
+
+    pub(super) fn has_audience(&self, audience: &str) -> bool {
+        self.authenticator.configuration().issuer.audiences.iter().any(|own| own == audience)
     }
 
     /// Whether the token names this issuer.
@@ -109,6 +123,9 @@ impl Issuer {
         }
         let mut source = self.source.lock().await;
         self.fetch(&found.jwks_uri).await?;
+        self.endpoints.get_or_init(|| {
+            [found.authorization_endpoint, found.token_endpoint].map(Option::unwrap_or_default)
+        });
         *source = Some(KeySource { url: found.jwks_uri, fetched: Instant::now() });
         Ok(())
     }

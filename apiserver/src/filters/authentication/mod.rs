@@ -6,11 +6,13 @@
 
 mod front_proxy;
 mod issuer;
+mod page_client;
 mod remotes;
 mod webhook;
 
 pub(crate) use front_proxy::FrontProxies;
 pub use front_proxy::RequestHeader;
+pub use page_client::PageRegistration;
 pub use remotes::{Remotes, RemotesError, TokenWebhook};
 
 use crate::filters::authorization::Snapshot;
@@ -162,6 +164,10 @@ impl Identities {
     /// Whether the configuration of this server has an external issuer with this URL.
     pub(crate) fn is_external(&self, issuer: &str) -> bool {
         self.remotes.has_issuer(issuer)
+    }
+
+    pub(crate) fn page_client(&self) -> Option<&page_client::PageClient> {
+        self.remotes.page_client.as_ref()
     }
 
     /// Starts to fetch the keys of external issuers.

@@ -2,6 +2,7 @@
 //! external issuers, and a webhook.
 
 use super::issuer::Issuer;
+use super::page_client::{PageClient, PageRegistration};
 use super::webhook::Webhook;
 use crate::config_files::FileError;
 use crate::remote::{self, HttpsError};
@@ -46,6 +47,7 @@ pub struct Remotes {
     file: TokenFile,
     issuers: Vec<Arc<Issuer>>,
     webhook: Option<Webhook>,
+    pub(super) page_client: Option<PageClient>,
 }
 
 /// A token and the audiences that it must be valid for.
@@ -78,6 +80,7 @@ impl Remotes {
             file: TokenFile::default(),
             issuers: issuers.collect::<Result<_, _>>()?,
             webhook: webhook.transpose()?,
+            page_client: None,
         })
     }
 
@@ -85,6 +88,12 @@ impl Remotes {
     #[must_use]
     pub fn with_file(self, file: TokenFile) -> Self {
         Self { file, ..self }
+    }
+
+    /// Lets users of the web page sign in at the first issuer that has the client as an audience; `None` if none has.
+    pub fn with_page(self, registration: PageRegistration) -> Option<Self> {
+        let issuer = self.issuers.iter().find(|issuer| issuer.has_audience(&registration.client_id))?.clone();
+        Some(Self { page_client: Some(PageClient::new(issuer, registration)), ..self })
     }
 
     pub(super) fn start(&self, stopping: &CancellationToken) {

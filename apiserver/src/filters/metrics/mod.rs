@@ -12,6 +12,7 @@ pub(crate) mod memory;
 pub(crate) mod process;
 pub(crate) mod store;
 pub(crate) mod text;
+pub(crate) mod trends;
 
 pub(crate) use clients::{Clients, CountedRequest, Counts};
 
@@ -207,6 +208,7 @@ pub(crate) struct Metrics {
     pub(crate) admission: admission::AdmissionMetrics,
     pub(crate) activity: activity::Activity,
     pub(crate) health: health::HealthMetrics,
+    pub(crate) trends: trends::Trends,
 }
 
 impl Default for Metrics {
@@ -220,6 +222,7 @@ impl Default for Metrics {
             admission: admission::AdmissionMetrics::default(),
             activity: activity::Activity::default(),
             health: health::HealthMetrics::default(),
+            trends: trends::Trends::default(),
         }
     }
 }

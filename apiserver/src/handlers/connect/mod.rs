@@ -10,6 +10,7 @@ mod links;
 mod location;
 mod log;
 mod proxy;
+pub(crate) mod scheduling;
 mod transport;
 pub(crate) mod tunnel;
 pub(crate) mod usage;

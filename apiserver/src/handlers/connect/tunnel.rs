@@ -156,16 +156,9 @@ impl TunnelledNode {
 
     /// Asks one server for a stream. `None` if it does not answer, has no such tunnel, or is of a version without tunnels.
     async fn ask(&self, agents: &Agents, server: SocketAddr) -> Option<Result<Box<dyn Pipe>, StreamError>> {
-        let stream = TcpStream::connect(server).await.ok()?;
-        stream.set_nodelay(true).ok()?;
-        let name = ServerName::try_from(SERVER_NAME).expect("a valid name");
-        let stream = agents.verified.as_ref()?.connect(name, stream).await.ok()?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
-        tokio::spawn(connection.with_upgrades());
-        let request = Request::post(PATH).header(HOST, SERVER_NAME).header(RELAY, &self.node);
+        let request = Request::post(PATH).header(RELAY, &self.node);
         let request = request.header(CONNECTION, "upgrade").header(UPGRADE, PROTOCOL);
-        let answer = sender.send_request(request.body(Body::empty()).ok()?).await.ok()?;
+        let answer = send_to_server(agents, server, request).await?;
         match answer.status() {
             StatusCode::SWITCHING_PROTOCOLS => {
                 Some(Ok(Box::new(TokioIo::new(hyper::upgrade::on(answer).await.ok()?))))
@@ -175,4 +168,19 @@ impl TunnelledNode {
             _ => None,
         }
     }
+}
+
+/// Sends a request to another server, with the certificate for node agents. `None` if it does not answer.
+pub(super) async fn send_to_server(
+    agents: &Agents,
+    server: SocketAddr,
+    request: http::request::Builder,
+) -> Option<http::Response<hyper::body::Incoming>> {
+    let stream = TcpStream::connect(server).await.ok()?;
+    stream.set_nodelay(true).ok()?;
+    let name = ServerName::try_from(SERVER_NAME).expect("a valid name");
+    let stream = agents.verified.as_ref()?.connect(name, stream).await.ok()?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
+    tokio::spawn(connection.with_upgrades());
+    sender.send_request(request.header(HOST, SERVER_NAME).body(Body::empty()).ok()?).await.ok()
 }

@@ -6,12 +6,14 @@
 //! Upstream: `k8s.io/metrics/pkg/apis/metrics/v1beta1`.
 
 use super::location::agent;
+use crate::filters::metrics::trends::{NODES_MAX, NodeUsage};
 use crate::handlers::registry::propose::linearizable;
 use crate::resources::encoding::negotiate::PLAIN;
 use crate::resources::encoding::reply::{self, Reply};
 use crate::resources::request::options::ListOptions;
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
 use crate::state::context::Context;
+use access::rbac::Attributes;
 use axum::body::Body;
 use futures::StreamExt as _;
 use http::Request;
@@ -56,7 +58,7 @@ pub(crate) async fn serve(context: &Context) -> ApiResult<Reply> {
     };
     let nodes: BTreeSet<String> = objects.iter().map(node_of).filter(|node| !node.is_empty()).collect();
     let asked = futures::stream::iter(nodes).map(|node| async move {
-        let summary = summary(context, &node).await?;
+        let summary = summary(context, &node, SUMMARY).await?;
         Some((node, summary))
     });
     let summaries: BTreeMap<String, Tree> =
@@ -80,6 +82,46 @@ pub(crate) async fn serve(context: &Context) -> ApiResult<Reply> {
         ApiError::not_found(&resource, &info.path_name)
     })?;
     Ok(reply::tree(200, PLAIN, &one))
+}
+
+/// The usage of the first nodes by name, if they are ready and have announced the port of an agent.
+pub(crate) async fn of_nodes(context: &Context) -> BTreeMap<String, NodeUsage> {
+    let asked = futures::stream::iter(measurable(context)).map(|node| async move {
+        let stats = summary(context, &node, SUMMARY).await?;
+        let cores = stats["node"]["cpu"]["usageNanoCores"].as_u64()? as f64 / 1e9;
+        Some((node, NodeUsage { cores, memory_bytes: stats["node"]["memory"]["workingSetBytes"].as_u64()? }))
+    });
+    asked.buffer_unordered(AGENTS_MAX).filter_map(std::future::ready).collect().await
+}
+
+fn measurable(context: &Context) -> Vec<String> {
+    let view = context.server.store.view();
+    let names = view.list("nodes", None, None).take(NODES_MAX).filter_map(|entry| {
+        let node = context.server.codec.stored_tree(&entry.object).ok()?;
+        tree::int_at(&node, "status.daemonEndpoints.kubeletEndpoint.Port").filter(|port| *port > 0)?;
+        let is_ready = |condition: &Tree| condition["type"] == "Ready" && condition["status"] == "True";
+        tree::list_at(&node, "status.conditions")
+            .iter()
+            .any(is_ready)
+            .then(|| entry.object.key.name.to_string())
+    });
+    names.collect()
+}
+
+/// The used space of the claims of a namespace that are mounted on the node of one of its pods.
+pub(crate) async fn of_claims(context: &Context) -> ApiResult<Tree> {
+    let [namespace, name] = ["namespace", "pod"].map(|key| context.query.text(key));
+    context.check(&Attributes::resource("get", "", "pods").in_namespace(namespace).named(name))?;
+    context.check(&Attributes::resource("list", "", "persistentvolumeclaims").in_namespace(namespace))?;
+    let pod = context.objects(&context.server.store.view()).core("pods", namespace, name);
+    let pod = pod.ok_or_else(|| ApiError::not_found(&GroupResource::new("", "pods"), name))?;
+    let stats = summary(context, tree::str_at(&pod, "spec.nodeName"), "/stats/summary").await;
+    let stats = stats.ok_or_else(|| ApiError::Unavailable("the node of this pod does not answer".into()))?;
+    let volumes = tree::list_at(&stats, "pods").iter().flat_map(|pod| tree::list_at(pod, "volume"));
+    let claims = volumes.filter(|volume| volume["pvcRef"]["namespace"] == namespace).map(|volume| {
+        json!({ "name": volume["pvcRef"]["name"], "usedBytes": volume["usedBytes"], "availableBytes": volume["availableBytes"] })
+    });
+    Ok(json!({ "claims": claims.collect::<Tree>() }))
 }
 
 /// The nodes or pods that the request selects.
@@ -107,10 +149,10 @@ async fn chosen(context: &Context) -> ApiResult<Vec<Tree>> {
 }
 
 /// What an agent measures. `None` if it does not answer.
-async fn summary(context: &Context, node: &str) -> Option<Tree> {
+async fn summary(context: &Context, node: &str, path: &'static str) -> Option<Tree> {
     let ask = async {
-        let location = agent(context, node, SUMMARY.to_owned())?;
-        let request = Request::get(SUMMARY).body(Body::empty()).expect("a constant path is valid");
+        let location = agent(context, node, path.to_owned())?;
+        let request = Request::get(path).body(Body::empty()).expect("a constant path is valid");
         let answer = context.server.agents.forward(&location, request).await?;
         let read = axum::body::to_bytes(answer.into_body(), crate::filters::bodies::BYTES_MAX).await;
         read.map_err(|error| ApiError::Internal(error.to_string()))

@@ -2,12 +2,13 @@
 //! docs/reference/endpoints.md describes them. Their requests pass through the whole chain, unlike those for the pages
 //! that accept the join token.
 
+mod search;
 mod store;
 mod unreadable;
 mod usage;
 pub(crate) mod web;
 
-use crate::handlers::{history, transaction};
+use crate::handlers::{connect, history, transaction};
 use crate::resources::encoding::negotiate::PLAIN;
 use crate::resources::encoding::reply::{self, Reply};
 use crate::resources::status::{ApiError, ApiResult};
@@ -20,6 +21,20 @@ use json_tree::json;
 use schema::Tree;
 
 const PREFIX: &str = "/kontiki/v1/";
+/// The endpoints that check the permissions for each object.
+const OF_OBJECTS: [&str; 9] = [
+    "transactions",
+    "undelete",
+    "revert",
+    "changes",
+    "search",
+    "scheduling",
+    "claim-usage",
+    "sign-in",
+    "session",
+];
+/// The endpoints that need the permission for their path.
+const OF_SERVER: [&str; 6] = ["status", "store", "unreadable", "usage", "clients", "trends"];
 
 /// The name of the endpoint that a request is for.
 pub(crate) fn name(context: &Context) -> Option<&str> {
@@ -28,7 +43,7 @@ pub(crate) fn name(context: &Context) -> Option<&str> {
 
 /// Whether every authenticated user may call the endpoint, because it checks the permissions for each object.
 pub(crate) fn checks_for_itself(context: &Context) -> bool {
-    matches!(name(context), Some("transactions" | "undelete" | "changes" | "sign-in" | "session"))
+    name(context).is_some_and(|name| OF_OBJECTS.contains(&name))
         && !context.user.in_group(access::groups::UNAUTHENTICATED)
 }
 
@@ -56,6 +71,11 @@ pub(crate) async fn serve(context: &Context, body: Body) -> ApiResult<Reply> {
     let answer = match (context.method.as_str(), name(context).unwrap_or_default()) {
         ("POST", "transactions") => transaction::serve(context, body).await?,
         ("POST", "undelete") => transaction::undelete(context).await?,
+        ("POST", "revert") => transaction::revert(context).await?,
+        ("GET", "search") => context.scan(search::report).await?,
+        ("GET", "scheduling") => connect::scheduling::report(context).await?,
+        ("GET", "claim-usage") => connect::usage::of_claims(context).await?,
+        ("GET", "trends") => context.server.metrics.trends.report(context.query.text("node")),
         ("GET", "changes") => history::changes(context).await?,
         ("GET", "status") => status(context).await,
         ("GET", "store") if context.query.flag("watch") => return Ok(store::stream(context)),
@@ -65,11 +85,7 @@ pub(crate) async fn serve(context: &Context, body: Body) -> ApiResult<Reply> {
         ("GET", "clients") => context.server.metrics.activity.report(context.now),
         ("POST", "sign-in") => web::sign_in(context).await?,
         ("PUT" | "DELETE", "session") => web::change_session(context)?,
-        (
-            _,
-            "transactions" | "undelete" | "changes" | "status" | "store" | "unreadable" | "usage" | "clients"
-            | "sign-in" | "session",
-        ) => {
+        (_, name) if OF_OBJECTS.contains(&name) || OF_SERVER.contains(&name) => {
             return Err(ApiError::MethodNotAllowed);
         }
         _ => return Err(ApiError::NoSuchPage),

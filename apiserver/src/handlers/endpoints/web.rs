@@ -5,6 +5,7 @@ use crate::filters::sessions::{CODE_LIFE, Session, SignInError, until};
 use crate::resources::clock;
 use crate::resources::encoding::negotiate::PLAIN;
 use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::request::query::Query;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::State;
 use crate::state::context::Context;
@@ -20,18 +21,30 @@ use std::time::Duration;
 /// How long a sign-in waits until it is recorded.
 const RECORD_MAX: Duration = Duration::from_secs(3);
 const SCRIPT: &str = "text/javascript; charset=utf-8";
-const FILES: [(&str, &str, &str); 11] = [
+const FILES: &[(&str, &str, &str)] = &[
     ("", "text/html; charset=utf-8", include_str!("../../../ui/index.html")),
     ("style.css", "text/css; charset=utf-8", include_str!("../../../ui/style.css")),
-    ("main.js", SCRIPT, include_str!("../../../ui/main.js")),
     ("api.js", SCRIPT, include_str!("../../../ui/api.js")),
-    ("dom.js", SCRIPT, include_str!("../../../ui/dom.js")),
-    ("overview.js", SCRIPT, include_str!("../../../ui/overview.js")),
-    ("workloads.js", SCRIPT, include_str!("../../../ui/workloads.js")),
-    ("store.js", SCRIPT, include_str!("../../../ui/store.js")),
+    ("charts.js", SCRIPT, include_str!("../../../ui/charts.js")),
+    ("claims.js", SCRIPT, include_str!("../../../ui/claims.js")),
     ("clients.js", SCRIPT, include_str!("../../../ui/clients.js")),
-    ("timeline.js", SCRIPT, include_str!("../../../ui/timeline.js")),
+    ("dom.js", SCRIPT, include_str!("../../../ui/dom.js")),
+    ("lists.js", SCRIPT, include_str!("../../../ui/lists.js")),
+    ("main.js", SCRIPT, include_str!("../../../ui/main.js")),
+    ("network.js", SCRIPT, include_str!("../../../ui/network.js")),
+    ("nodes.js", SCRIPT, include_str!("../../../ui/nodes.js")),
     ("object.js", SCRIPT, include_str!("../../../ui/object.js")),
+    ("objects.js", SCRIPT, include_str!("../../../ui/objects.js")),
+    ("oidc.js", SCRIPT, include_str!("../../../ui/oidc.js")),
+    ("overview.js", SCRIPT, include_str!("../../../ui/overview.js")),
+    ("revert.js", SCRIPT, include_str!("../../../ui/revert.js")),
+    ("scheduling.js", SCRIPT, include_str!("../../../ui/scheduling.js")),
+    ("screen.js", SCRIPT, include_str!("../../../ui/screen.js")),
+    ("search.js", SCRIPT, include_str!("../../../ui/search.js")),
+    ("store.js", SCRIPT, include_str!("../../../ui/store.js")),
+    ("terminal.js", SCRIPT, include_str!("../../../ui/terminal.js")),
+    ("timeline.js", SCRIPT, include_str!("../../../ui/timeline.js")),
+    ("workloads.js", SCRIPT, include_str!("../../../ui/workloads.js")),
 ];
 
 /// Nothing but these files is loaded, and no text can become markup.
@@ -59,6 +72,10 @@ pub(crate) async fn page(server: &Arc<State>, parts: &Parts) -> Option<Reply> {
             Ok(session) => reply::tree(200, PLAIN, &session),
             Err(error) => reply::failure(&error, ""),
         },
+        (&Method::GET | &Method::POST, "/oidc") => match Box::pin(ask_issuer(server, parts)).await {
+            Ok(answer) => reply::tree(200, PLAIN, &answer),
+            Err(error) => reply::failure(&error, ""),
+        },
         (&Method::GET, _) => {
             let (_, media, content) = FILES.iter().find(|(name, ..)| rest.strip_prefix('/') == Some(name))?;
             reply::bytes(200, media, *content)
@@ -69,6 +86,16 @@ pub(crate) async fn page(server: &Arc<State>, parts: &Parts) -> Option<Reply> {
         reply.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     Some(reply)
+}
+
+/// A GET describes the issuer, and a POST redeems its code. The code is in a header, which no log contains.
+async fn ask_issuer(server: &State, parts: &Parts) -> ApiResult<Tree> {
+    let client = server.identities.page_client().ok_or(ApiError::NoSuchResource)?;
+    if parts.method == Method::GET {
+        return client.describe();
+    }
+    let grant = parts.headers.get("kontiki-grant").and_then(|value| value.to_str().ok());
+    client.redeem(&Query::parse(grant.unwrap_or_default())).await
 }
 
 async fn begin_session(server: &Arc<State>, parts: &Parts) -> ApiResult<Tree> {
@@ -136,7 +163,7 @@ pub(super) fn change_session(context: &Context) -> ApiResult<Tree> {
 pub(crate) fn check_read_only(context: &Context) -> ApiResult<()> {
     let is_allowed = || match super::name(context) {
         Some("session") => true,
-        Some("undelete") => context.query.text("dryRun") == "All",
+        Some("undelete" | "revert") => context.query.text("dryRun") == "All",
         _ => {
             context.method == Method::GET
                 && matches!(&*context.info.subresource, "" | "status" | "scale" | "log")

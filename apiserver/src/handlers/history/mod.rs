@@ -2,6 +2,7 @@
 //! changes of the whole cluster. These reads need the same permissions as reads of the present, and `reach` decides how
 //! far back a permission holds.
 
+mod automatic;
 mod fields;
 mod horizon;
 mod moment;
@@ -11,7 +12,7 @@ mod timeline;
 
 pub(crate) use horizon::Horizon;
 pub(crate) use moment::Moment;
-pub(crate) use object::report;
+pub(crate) use object::{changed_fields, report};
 pub(crate) use timeline::changes;
 
 use crate::resources::status::{ApiError, ApiResult};
@@ -75,7 +76,12 @@ pub(crate) async fn read<T: Send + 'static>(
 }
 
 /// Beyond its reach, a user finds no objects, as before the first namespace of a name.
-fn view_at(reader: &mut Reader, reach: &Reach, scope: Scope<'_>, moment: Moment) -> ApiResult<View> {
+pub(crate) fn view_at(
+    reader: &mut Reader,
+    reach: &Reach,
+    scope: Scope<'_>,
+    moment: Moment,
+) -> ApiResult<View> {
     let revision = revision_of(reader, scope.resource, moment)?;
     let view = reader
         .view_at(&[scope], revision)
@@ -139,6 +145,11 @@ pub(crate) fn described(record: &Record) -> Tree {
         "revision": record.revision.0, "time": time(record.time_us), "change": change,
         "user": *user, "client": *client, "request": reach::shown(&request),
     })
+}
+
+/// Whether the parameter `automatic` asks to leave out the [automatic] writes.
+fn hides_automatic(context: &Context) -> bool {
+    context.query.optional_flag("automatic") == Some(false)
 }
 
 /// The parameter `limit`.

@@ -2,7 +2,7 @@
 
 use super::fields::{self, Difference, FieldWrites, Path};
 use super::reach::Reach;
-use super::{Moment, described, limit, since, unreadable, view_at};
+use super::{Moment, automatic, described, hides_automatic, limit, since, unreadable, view_at};
 use crate::resources::catalog::Kind;
 use crate::resources::encoding::negotiate::PLAIN;
 use crate::resources::encoding::reply::{self, Reply};
@@ -17,6 +17,8 @@ use std::sync::Arc;
 
 const VERSIONS_DEFAULT: usize = 100;
 const VERSIONS_MAX: usize = 1000;
+/// Number of versions that one request decodes, shown or not. A node has 2,000 in a week.
+const EXAMINED_MAX: usize = 10_000;
 /// Number of fields that are listed for one version.
 const FIELDS_MAX: usize = 50;
 
@@ -38,6 +40,17 @@ pub(crate) async fn report(context: &Context, kind: &Arc<Kind>) -> ApiResult<Rep
     Ok(reply::tree(200, PLAIN, &report.await?))
 }
 
+/// The fields in which two versions differ, as reports show them.
+pub(crate) fn changed_fields(kind: &Kind, old: &Tree, new: &Tree) -> Vec<Tree> {
+    fields::differences(&kind.schema, old, new).iter().map(|one| shown(kind, one)).collect()
+}
+
+fn shown(kind: &Kind, Difference { path, from, to }: &Difference) -> Tree {
+    let [from, to] =
+        [from, to].map(|value| fields::shown(value.as_ref(), path, &*kind.stored_as == "secrets"));
+    json!({"path": fields::name(path), "from": from, "to": to})
+}
+
 struct ObjectHistory<'a> {
     context: &'a Context,
     kind: &'a Kind,
@@ -47,18 +60,30 @@ struct ObjectHistory<'a> {
 
 impl ObjectHistory<'_> {
     fn versions(&self, reader: &mut Reader) -> ApiResult<Tree> {
-        let mut versions = Vec::new();
-        let conflicts =
-            self.walk(reader, limit(self.context, VERSIONS_DEFAULT, VERSIONS_MAX)?, &mut |record, found| {
-                let mut version = described(record);
-                version["fields"] = found.iter().take(FIELDS_MAX).map(|one| self.shown(one)).collect();
-                version["moreFields"] = json!(found.len().saturating_sub(FIELDS_MAX));
-                versions.push(version);
-            })?;
+        let (most, hides) =
+            (limit(self.context, VERSIONS_DEFAULT, VERSIONS_MAX)?, hides_automatic(self.context));
+        let (mut versions, mut hidden) = (Vec::new(), 0);
+        let conflicts = self.walk(reader, EXAMINED_MAX, &mut |record, found| {
+            let is_update = record.kind == mvcc::ChangeKind::Updated;
+            if hides && is_update && automatic::in_versions(record.origin.as_deref(), found) {
+                hidden += 1;
+                return true;
+            }
+            let mut version = described(record);
+            version["fields"] = found.iter().take(FIELDS_MAX).map(|one| shown(self.kind, one)).collect();
+            version["moreFields"] = json!(found.len().saturating_sub(FIELDS_MAX));
+            versions.push(version);
+            versions.len() < most
+        })?;
         if versions.is_empty() && reader.now().entry(&self.key).is_none() {
             return Err(self.missing());
         }
-        Ok(json!({"versions": versions, "conflicts": conflicts}))
+        let mut report = json!({"versions": versions, "conflicts": conflicts});
+        if hides {
+            (report["hidden"], report["isCut"]) =
+                (json!(hidden), json!(versions.len() + hidden == EXAMINED_MAX));
+        }
+        Ok(report)
     }
 
     fn diff(&self, reader: &mut Reader) -> ApiResult<Tree> {
@@ -77,7 +102,7 @@ impl ObjectHistory<'_> {
         }
         let found = fields::differences(&self.kind.schema, &old, &new);
         Ok(
-            json!({"from": from, "to": to, "fields": found.iter().map(|one| self.shown(one)).collect::<Tree>()}),
+            json!({"from": from, "to": to, "fields": found.iter().map(|one| shown(self.kind, one)).collect::<Tree>()}),
         )
     }
 
@@ -95,6 +120,7 @@ impl ObjectHistory<'_> {
             if record.revision == entry.created {
                 creator = Some(described(record));
             }
+            true
         })?;
         let object = fields::essence(whole);
         let line = |path: Path| {
@@ -111,12 +137,13 @@ impl ObjectHistory<'_> {
         Ok(json!({"fields": paths.into_iter().map(line).collect::<Tree>(), "conflicts": conflicts}))
     }
 
-    /// Visits the newest changes with the fields that each update has changed. Returns the contested fields.
+    /// Visits the newest changes with the fields that each update has changed, while `visit` returns true. Returns the
+    /// contested fields.
     fn walk(
         &self,
         reader: &mut Reader,
         most: usize,
-        visit: &mut dyn FnMut(&Record, &[Difference]),
+        visit: &mut dyn FnMut(&Record, &[Difference]) -> bool,
     ) -> ApiResult<Tree> {
         let mut newer = self.tree(reader.now().entry(&self.key))?;
         let (mut contests, mut left) = (BTreeMap::<Path, FieldWrites>::new(), most);
@@ -134,9 +161,9 @@ impl ObjectHistory<'_> {
                 let writer = format!("{} ({})", origin.client, origin.user);
                 found.iter().for_each(|one| contests.entry(one.path.clone()).or_default().add(&writer, one));
             }
-            visit(record, &found);
+            let wants_more = visit(record, &found);
             (newer, left) = (older, left - 1);
-            Ok(left > 0)
+            Ok(wants_more && left > 0)
         };
         reader.changes_of(&self.key, &mut step).map_err(unreadable)?;
         let conflict = |(path, contest): (&Path, &FieldWrites)| {
@@ -150,11 +177,6 @@ impl ObjectHistory<'_> {
             || Ok(json!({})),
             |entry| self.context.server.codec.stored_tree(&entry.object).map(fields::essence),
         )
-    }
-
-    fn shown(&self, Difference { path, from, to }: &Difference) -> Tree {
-        let [from, to] = [from, to].map(|value| fields::shown(value.as_ref(), path, self.is_secret()));
-        json!({"path": fields::name(path), "from": from, "to": to})
     }
 
     fn is_secret(&self) -> bool {

@@ -2,7 +2,7 @@
 //! as that permission reaches.
 
 use super::reach::{Reach, granted};
-use super::{Moment, described, limit, revision_of, since, unreadable};
+use super::{Moment, automatic, described, hides_automatic, limit, revision_of, since, too_old, unreadable};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::Context;
 use access::GrantScope;
@@ -27,10 +27,16 @@ pub(crate) async fn changes(context: &Context) -> ApiResult<Tree> {
 
 fn page(context: &Context, reader: &Reader) -> ApiResult<Tree> {
     let until = revision_of(reader, "", Moment::of(context, "to")?.unwrap_or(Moment::Now))?;
+    let (is_strict, hides) = (context.query.flag("strict"), hides_automatic(context));
     let after = match Moment::of(context, "from")?.map(|from| revision_of(reader, "", from)) {
-        None | Some(Err(ApiError::Expired { .. })) => Revision::ZERO,
+        None => Revision::ZERO,
+        Some(Err(ApiError::Expired { .. })) if !is_strict => Revision::ZERO,
         Some(found) => found?,
     };
+    let earliest = if context.query.first("from").is_some() { after.min(until) } else { until };
+    if is_strict && earliest < reader.oldest().revision {
+        return Err(too_old(reader, ""));
+    }
     let (most, namespace) = (limit(context, CHANGES_DEFAULT, CHANGES_MAX)?, context.query.text("namespace"));
     let (mut changes, mut resume, mut examined) = (Vec::new(), None, 0);
     let mut sight = Visibility { context, reader: None, decided: HashMap::new() };
@@ -46,6 +52,7 @@ fn page(context: &Context, reader: &Reader) -> ApiResult<Tree> {
         examined += 1;
         let place = if &**resource == "namespaces" { name } else { own };
         if (namespace.is_empty() || **place == *namespace)
+            && !(hides && automatic::in_timeline(resource, record.origin.as_deref()))
             && sight.includes(record).map_err(std::io::Error::other)?
         {
             let mut change = described(record);

@@ -4,8 +4,10 @@
 
 mod claims;
 mod item;
+mod revert;
 mod undelete;
 
+pub(crate) use revert::revert;
 pub(crate) use undelete::undelete;
 
 use crate::filters::authentication::{Caller, Origin};

@@ -72,17 +72,9 @@ pub(crate) async fn undelete(context: &Context) -> ApiResult<Tree> {
 }
 
 fn find(context: &Context, reader: &mut Reader) -> ApiResult<RestoreSet> {
-    let [resource, namespace, name] = ["resource", "namespace", "name"].map(|name| context.query.text(name));
-    let kind = context
-        .catalog
-        .stored_as(resource)
-        .filter(|kind| !name.is_empty() && kind.resource.namespaced != namespace.is_empty());
-    let kind = kind.ok_or_else(|| {
-        let text = "the parameters resource (such as deployments.apps), name and, if the resource has one, namespace are needed";
-        ApiError::BadRequest(text.into())
-    })?;
+    let (kind, key) = super::revert::addressed(context)?;
+    let (resource, namespace, name) = (&*key.resource, &*key.namespace, &*key.name);
     let reach = Reach::of(context, reader, &permission("get", kind).in_namespace(namespace).named(name))?;
-    let key = Key::new(resource, namespace, name);
     if let Some(entry) = reader.now().entry(&key) {
         let (resource, name) = (kind.group_resource.clone(), name.to_owned());
         return Err(match context.server.codec.deleted(&entry.object)? {

@@ -14,6 +14,7 @@ mod repair;
 pub(crate) mod reseal;
 mod settings;
 mod standalone;
+mod trends;
 
 use crate::handlers::admission;
 use crate::handlers::custom;
@@ -39,6 +40,10 @@ pub(crate) fn start(server: &Arc<State>) {
     spawn(server, "flow-objects", flow_objects::run);
     spawn(server, "address-repair", repair::run);
     spawn(server, "audit-webhook", send_audit);
+    // Without a certificate, the server has no listener and therefore no page.
+    if server.config.has_page && server.config.tls.is_some() {
+        spawn(server, "trends", trends::run);
+    }
     server.has_tasks.store(true, Ordering::Release);
 }
 

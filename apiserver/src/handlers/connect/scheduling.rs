@@ -1,0 +1,93 @@
+//! The scheduler's reason against each node for a pod. The scheduler runs on the leader, so another server checks the
+//! permissions and then asks its peers, with the certificate and the header that it also uses for [tunnels](super::tunnel).
+
+use super::tunnel::{RELAY, send_to_server};
+use crate::filters::authentication::ConnectionInfo;
+use crate::filters::bodies;
+use crate::resources::encoding::negotiate::PLAIN;
+use crate::resources::encoding::reply::{self, Reply};
+use crate::resources::request::query::{Query, escape};
+use crate::resources::status::{ApiError, ApiResult, GroupResource};
+use crate::state::State;
+use crate::state::context::Context;
+use access::rbac::Attributes;
+use access::{UserInfo, users};
+use axum::body::Body;
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use http::Request;
+use http::request::Parts;
+use schema::Tree;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+const PATH: &str = "/kontiki/v1/scheduling";
+/// Time limit for the other servers, of which one may be down.
+const PEERS_MAX: Duration = Duration::from_secs(5);
+
+/// Answers a user who may read the pod and list the nodes.
+pub(crate) async fn report(context: &Context) -> ApiResult<Tree> {
+    let (server, [namespace, name]) =
+        (&context.server, ["namespace", "pod"].map(|key| context.query.text(key)));
+    context.check(&Attributes::resource("get", "", "pods").in_namespace(namespace).named(name))?;
+    context.check(&Attributes::resource("list", "", "nodes"))?;
+    if server.store.view().find("pods", namespace, name).is_none() {
+        return Err(ApiError::not_found(&GroupResource::new("", "pods"), name));
+    }
+    let answer = if server.store.term().is_some() {
+        ask_scheduler(server, context.query.clone()).await
+    } else {
+        let target = format!("{PATH}?namespace={}&pod={}", escape(namespace), escape(name));
+        tokio::time::timeout(PEERS_MAX, ask_peers(server, &target)).await.ok().flatten()
+    };
+    let why =
+        "cannot ask the scheduler: the leader does not answer, runs no scheduler, or has an earlier version";
+    answer.ok_or_else(|| ApiError::Unavailable(why.into()))
+}
+
+/// Answers another server. `None` for every other request.
+pub(crate) fn page(
+    server: &Arc<State>,
+    parts: &Parts,
+) -> Option<BoxFuture<'static, (Reply, Option<UserInfo>)>> {
+    let link = parts.extensions.get::<ConnectionInfo>()?;
+    if parts.uri.path() != PATH || !link.is_server || !parts.headers.contains_key(RELAY) {
+        return None;
+    }
+    let (server, query) = (server.clone(), Query::parse(parts.uri.query().unwrap_or_default()));
+    Some(Box::pin(async move {
+        let answer = ask_scheduler(&server, query).await;
+        let reply = answer.map_or_else(|| reply::empty(404), |answer| reply::tree(200, PLAIN, &answer));
+        (reply, Some(UserInfo::authenticated(users::KUBELET_CLIENT, &[])))
+    }))
+}
+
+async fn ask_scheduler(server: &State, query: Query) -> Option<Tree> {
+    let explain = server.config.scheduling.clone()?;
+    let permit = server.scans.clone().acquire_owned().await;
+    let asking = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        panics::contain("request", PATH, || explain(query.text("namespace"), query.text("pod")))
+    });
+    asking.await.ok().flatten().flatten()
+}
+
+async fn ask_peers(server: &State, target: &str) -> Option<Tree> {
+    let addresses = (server.config.advertised)().into_iter();
+    let mut answers: FuturesUnordered<_> =
+        addresses.map(|address| ask_peer(server, address, target)).collect();
+    loop {
+        if let Some(answer) = answers.next().await? {
+            return Some(answer);
+        }
+    }
+}
+
+async fn ask_peer(server: &State, address: IpAddr, target: &str) -> Option<Tree> {
+    let request = Request::get(target).header(RELAY, "scheduler");
+    let answer = send_to_server(&server.agents, (address, server.config.port).into(), request).await;
+    let body = Body::new(answer.filter(|answer| answer.status().is_success())?.into_body());
+    serde_json::from_slice(&axum::body::to_bytes(body, bodies::BYTES_MAX).await.ok()?).ok()
+}

@@ -1,0 +1,51 @@
+//! Takes the samples for the graphs of the web page.
+
+use crate::filters::metrics::trends::{NODE_SECONDS, RequestTotals, SERVER_SECONDS, ServerSample};
+use crate::handlers::connect::usage;
+use crate::resources::clock;
+use crate::resources::request::info;
+use crate::resources::request::query::Query;
+use crate::state::State;
+use crate::state::context::Context;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Runs until the server stops.
+pub(crate) async fn run(server: Arc<State>) {
+    let both = futures::future::join(sample_server(&server), sample_nodes(&server));
+    server.stopping.run_until_cancelled(both).await;
+}
+
+async fn sample_server(server: &State) {
+    let read = || (Instant::now(), RequestTotals::of(&server.metrics), server.store.view().revision());
+    let mut last = read();
+    loop {
+        sleep(Duration::from_secs(SERVER_SECONDS)).await;
+        let (began, earlier, first) = std::mem::replace(&mut last, read());
+        let ((now, totals, revision), view) = (&last, server.store.view());
+        let elapsed = *now - began;
+        server.metrics.trends.add_server(ServerSample {
+            time: clock::now(&server.seams).as_second(),
+            writes: revision.0.saturating_sub(first.0) as f64 / elapsed.as_secs_f64(),
+            store_bytes: view.bytes(),
+            objects: view.len(),
+            ..totals.since(&earlier, elapsed)
+        });
+    }
+}
+
+async fn sample_nodes(server: &Arc<State>) {
+    if !server.config.resource_metrics {
+        return;
+    }
+    // An agent that starts with this server needs two measurements for its use of CPU.
+    sleep(Duration::from_secs(2 * SERVER_SECONDS)).await;
+    loop {
+        let pause = sleep(Duration::from_secs(NODE_SECONDS));
+        let context = Context::of_server(server, info::parse("GET", "/api/v1/nodes", &Query::default()));
+        server.metrics.trends.add_nodes(context.now.as_second(), usage::of_nodes(&context).await);
+        drop(context);
+        pause.await;
+    }
+}

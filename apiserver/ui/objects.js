@@ -1,0 +1,82 @@
+// The objects of any resource, with the columns that kubectl shows, and the manifest of one object.
+
+import * as api from "./api.js";
+import { card, h, link, query, table } from "./dom.js";
+import { eventsOf, eventTable, field, live, namespacePicker, objectLink, qualified, ROWS_MAX, serverPager } from "./lists.js";
+
+const TABLE = "application/json;as=Table;g=meta.k8s.io;v=v1,application/json";
+
+/** @type {View} */
+export async function objects(body, parameters, signal) {
+  const { resource = "pods", namespace, name, labels } = parameters;
+  const chosen = await api.find(resource);
+  if (name) return body.append(live(signal, 10, () => manifest(chosen, { resource, namespace, name })));
+  const kept = { resource, namespace, labels };
+  const all = (await api.resources()).toSorted((one, other) => one.resource.localeCompare(other.resource));
+  const kinds = h("select", { id: "resource" }, all.map((one) => h("option", { selected: one.resource === resource }, one.resource)));
+  kinds.onchange = () => (location.hash = `objects?${query({ ...kept, resource: kinds.value })}`);
+  body.append(
+    h("div", { class: "controls" }, h("h1", {}, "Objects"), h("label", {}, "Resource ", kinds),
+      chosen.namespaced && namespacePicker("objects", kept), field("objects", kept, "Labels", { id: "labels", placeholder: "app=web" })),
+    live(signal, 5, async () => h("section", {}, await objectTable("objects", parameters, chosen, { labelSelector: labels }))));
+}
+
+/**
+ * One page of objects.
+ * @param {string} view
+ * @param {ViewParameters} parameters
+ * @param {Resource} resource
+ * @param {ViewParameters} selectors
+ */
+export async function objectTable(view, parameters, { resource, groupVersion, plural, namespaced }, selectors) {
+  const path = api.pathOf(groupVersion, plural, namespaced ? parameters.namespace : "");
+  const list = await api.page(path, { ...selectors, limit: ROWS_MAX, continue: parameters.after }, TABLE);
+  // An aggregated server need not offer tables.
+  const rows = list.rows ?? list.items?.map((object) => ({ object })) ?? [];
+  /** @type {Column[]} */
+  const columns = [["Name", ({ object }) => objectLink(resource, object.metadata), "long"]];
+  for (const [at, { name, priority, format }] of (list.columnDefinitions ?? []).entries()) {
+    const text = ({ cells }) => String(cells[at] ?? "");
+    if (!priority && format !== "name") columns.push([name, text, rows.some((row) => text(row).length > 24) ? "long titled" : "titled"]);
+  }
+  return [table(columns, rows, `No ${plural} were found.`), serverPager(view, parameters, list)];
+}
+
+/**
+ * @param {Resource} resource
+ * @param {ObjectName} target
+ */
+async function manifest({ groupVersion, plural, kind }, target) {
+  const { resource, namespace, name } = target;
+  const head = h("div", { class: "controls" }, h("h1", {}, `${kind} ${qualified(target)}`),
+    link("objects", { resource, namespace }, `All ${plural}`), link("timeline", target, "History"));
+  const object = await api.optional(api.pathOf(groupVersion, plural, namespace, name));
+  if (!object) return [head, h("p", {}, "This object does not exist. If it was deleted, its history can bring it back.")];
+  delete object.metadata.managedFields;
+  // kubectl repeats the data of a Secret in an annotation.
+  for (const values of resource === "secrets" ? [object.data, object.metadata.annotations] : []) {
+    for (const key of Object.keys(values ?? {})) values[key] = "(hidden)";
+  }
+  return [head, card("Manifest", h("pre", { class: "tall", tabindex: 0 }, yaml(object).join("\n"))), card("Events", eventTable(await eventsOf(object)))];
+}
+
+/**
+ * The lines of a value as YAML. Text that could be read as anything else has quotes.
+ * @param {any} value
+ * @returns {string[]}
+ */
+function yaml(value) {
+  const isNested = (one) => one && typeof one === "object" && Object.keys(one).length > 0;
+  const indented = (line) => `  ${line}`;
+  if (typeof value === "string") {
+    if (/^[a-z/][\w./-]*$/i.test(value) && !/^(y|n|yes|no|on|off|true|false|null)$/i.test(value)) return [value];
+    if (/^\S[^\r]*[^\r\n]\n$/.test(value)) return ["|", ...value.slice(0, -1).split("\n")];
+  }
+  if (!isNested(value)) return [JSON.stringify(value)];
+  return Object.entries(value).flatMap(([key, item]) => {
+    const [first, ...rest] = yaml(item);
+    if (Array.isArray(value)) return [`- ${first}`, ...rest.map(indented)];
+    const name = key.includes("\n") ? JSON.stringify(key) : yaml(key)[0];
+    return isNested(item) ? [`${name}:`, ...[first, ...rest].map(indented)] : [`${name}: ${first}`, ...rest.map(indented)];
+  });
+}

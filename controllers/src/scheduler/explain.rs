@@ -1,0 +1,74 @@
+//! Reports the reason against each node for a pod. It runs the filters of one cycle on request, and changes nothing.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use json_tree::{Value, json};
+use runtime::Key;
+
+use super::attempt::Attempt;
+use super::filter::untolerated;
+use super::memo::Class;
+use super::plugin::Plugin;
+use super::snapshot::Snapshot;
+use super::view::Pod;
+use super::{Scheduler, State, with_memo};
+
+/// Number of nodes in a report: those of the largest cluster that upstream supports.
+const NODES_MAX: usize = 5000;
+
+/// Asks the scheduler that runs in this process. Clones ask the same one.
+#[derive(Clone, Debug, Default)]
+pub struct Explainer(Arc<Mutex<Weak<Scheduler>>>);
+
+impl Explainer {
+    /// Returns `nodes`, or a `message` that holds for all of them. `None` while no scheduler runs. It blocks for one cycle.
+    pub fn explain(&self, namespace: &str, name: &str) -> Option<Value> {
+        let scheduler = self.0.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
+        let scheduler = scheduler.filter(|scheduler| !scheduler.cancel.is_cancelled())?;
+        let pod = scheduler.pods.get(&Key::new(namespace.to_owned(), name.to_owned()));
+        let Some(pod) = pod.filter(|pod| scheduler.is_schedulable(pod)) else {
+            return Some(for_all("the pod is not in the queue of this scheduler"));
+        };
+        let (profile, _) = scheduler.profile(&pod)?;
+        let State { memo, snapshot, assumed, .. } = &mut *scheduler.lock();
+        if assumed.contains(&pod.metadata.uid) {
+            return Some(for_all("the scheduler has chosen a node, and is binding the pod and its claims"));
+        }
+        let report =
+            with_memo(&pod, memo, |memo| by_node(&pod, memo.class(&pod, profile, snapshot), snapshot));
+        Some(report.unwrap_or_else(|why| for_all(&why)))
+    }
+
+    pub(super) fn attach(&self, scheduler: &Arc<Scheduler>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(scheduler);
+    }
+}
+
+fn for_all(message: &str) -> Value {
+    json!({ "message": message, "nodes": [] })
+}
+
+fn by_node(pod: &Pod, class: &mut Class, snapshot: &Snapshot) -> Value {
+    let mut attempt = match Attempt::new(pod, class, snapshot) {
+        Ok(attempt) => attempt,
+        Err((_, why)) => return for_all(&why),
+    };
+    let nodes = snapshot.nodes().take(NODES_MAX).map(|(node, state)| {
+        let mut row = json!({ "name": node.metadata.name, "reasons": [] });
+        let Some(rejection) = attempt.reject(node, state) else { return row };
+        row["reasons"] = rejection.reasons.iter().collect();
+        if rejection.plugin == Plugin::TaintToleration {
+            row["taint"] =
+                json!(untolerated(pod, node).map(|taint| format!("{}:{}", taint.key, taint.effect)));
+        }
+        if rejection.plugin == Plugin::NodeResourcesFit {
+            let lacking = attempt.class.incoming.request.exact.iter().filter_map(|(name, requested)| {
+                let free = (state.allocatable.get(name) - state.requested.get(name)).max(0);
+                (requested > free).then(|| json!({ "resource": name, "requested": requested, "free": free }))
+            });
+            row["lacking"] = lacking.collect();
+        }
+        row
+    });
+    json!({ "nodes": nodes.collect::<Value>() })
+}
