@@ -5,16 +5,23 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hickory_proto::rr::Name;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::Instant;
 
 use super::custom::Custom;
 
 /// How long to wait for the reply of one resolver.
 const REPLY_MAX: Duration = Duration::from_secs(2);
+/// After this time no resolver is asked a second time: the client has repeated its query by then.
+const REPEATS_MAX: Duration = Duration::from_secs(5);
+/// How long a resolver is asked last after it has failed.
+const AVOIDED_FOR: Duration = Duration::from_secs(30);
+const HEADER_BYTES: usize = 12;
 /// Maximum size of a datagram.
 pub const PACKET_MAX: usize = 4096;
 
@@ -67,26 +74,50 @@ impl Routes {
     }
 }
 
-/// Returns the first reply of `servers`. A query that came as a datagram is sent as one. Others are sent over TCP, because
-/// the client wants more than fits into a datagram; a datagram follows for servers that support nothing else.
-pub async fn ask(servers: &[SocketAddr], query: &[u8], datagram: bool) -> Option<Vec<u8>> {
-    // All pods share the cache, so a client must not know the id that a forged reply would need.
-    let id = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0).to_ne_bytes();
-    let mut reply = first_reply(servers, &[&id[..2], &query[2..]].concat(), datagram).await?;
-    reply[..2].copy_from_slice(&query[..2]);
-    Some(reply)
+/// Sends queries, and remembers when each resolver has last failed.
+#[derive(Debug, Default)]
+pub struct Forwarder(Mutex<BTreeMap<SocketAddr, Instant>>);
+
+impl Forwarder {
+    /// Returns the first reply of `servers`. Those that have failed recently are asked last.
+    pub async fn ask(&self, servers: &[SocketAddr], query: &[u8], datagram: bool) -> Option<Vec<u8>> {
+        // All pods share the cache, so a client must not know the id that a forged reply would need.
+        let id = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0).to_ne_bytes();
+        let (sent, servers, began) =
+            ([&id[..2], &query[2..]].concat(), self.ordered(servers), Instant::now());
+        for (attempt, server) in servers.iter().chain(&servers).enumerate() {
+            if attempt >= servers.len() && began.elapsed() >= REPEATS_MAX {
+                break;
+            }
+            if let Some(mut reply) = exchange(*server, &sent, datagram).await {
+                self.failures().remove(server);
+                reply[..2].copy_from_slice(&query[..2]);
+                return Some(reply);
+            }
+            self.failures().insert(*server, Instant::now());
+        }
+        None
+    }
+
+    fn ordered(&self, servers: &[SocketAddr]) -> Vec<SocketAddr> {
+        let (mut servers, mut failures) = (servers.to_vec(), self.failures());
+        failures.retain(|_, failed| failed.elapsed() < AVOIDED_FOR);
+        servers.sort_by_key(|server| failures.contains_key(server));
+        servers
+    }
+
+    fn failures(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
-async fn first_reply(servers: &[SocketAddr], query: &[u8], datagram: bool) -> Option<Vec<u8>> {
-    for server in servers {
-        if !datagram && let Ok(Ok(reply)) = tokio::time::timeout(REPLY_MAX, over_tcp(*server, query)).await {
-            return Some(reply);
-        }
-        if let Ok(Ok(reply)) = tokio::time::timeout(REPLY_MAX, over_udp(*server, query)).await {
-            return Some(reply);
-        }
+/// A query that came as a datagram is sent as one. Others are sent over TCP, because the client wants more than fits into a
+/// datagram; a datagram follows for servers that support nothing else.
+async fn exchange(server: SocketAddr, query: &[u8], datagram: bool) -> Option<Vec<u8>> {
+    if !datagram && let Ok(Ok(reply)) = tokio::time::timeout(REPLY_MAX, over_tcp(server, query)).await {
+        return Some(reply);
     }
-    None
+    tokio::time::timeout(REPLY_MAX, over_udp(server, query)).await.ok()?.ok()
 }
 
 async fn over_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
@@ -115,5 +146,5 @@ async fn over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 fn answers(reply: &[u8], query: &[u8]) -> bool {
-    reply.len() >= 2 && reply[..2] == query[..2]
+    reply.len() >= HEADER_BYTES && reply[..2] == query[..2]
 }

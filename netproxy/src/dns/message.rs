@@ -174,6 +174,16 @@ pub fn encoded(reply: Message, query: &Message, datagram: bool) -> Outcome {
     fitting(reply, limit).map_or(Outcome::Ignore, Outcome::Reply)
 }
 
+/// Fits the reply of another resolver into a datagram. Some resolvers ignore the size that the client accepts.
+pub fn shortened(reply: &[u8], query: &Message) -> Outcome {
+    let mut empty = failure(query, ResponseCode::NoError);
+    empty.metadata.truncation = true;
+    let edns = empty.edns.clone();
+    let mut reply = Message::from_vec(reply).unwrap_or(empty);
+    reply.edns = edns;
+    encoded(reply, query, true)
+}
+
 fn fitting(mut reply: Message, bytes_max: usize) -> Option<Vec<u8>> {
     let whole = reply.to_vec().ok()?;
     if whole.len() <= bytes_max {

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::cache::Cache;
 use super::clients::Clients;
 use super::counts::Counts;
-use super::forward::{self, PACKET_MAX, Routes};
+use super::forward::{Forwarder, PACKET_MAX, Routes};
 use super::message::{self, Outcome};
 use super::zone::Zone;
 
@@ -36,6 +36,7 @@ pub struct Resolver {
     upstreams: RwLock<Vec<SocketAddr>>,
     routes: RwLock<Routes>,
     cache: RwLock<Cache>,
+    forwarder: Forwarder,
     forwarding: Semaphore,
     counts: Arc<Counts>,
     clients: Clients,
@@ -75,6 +76,7 @@ impl Resolver {
             upstreams: RwLock::new(upstreams),
             routes: RwLock::default(),
             cache: RwLock::default(),
+            forwarder: Forwarder::default(),
             forwarding: Semaphore::new(QUERIES_MAX),
             counts: Arc::default(),
             clients: Clients::All,
@@ -186,11 +188,14 @@ impl Resolver {
             self.routes.read().unwrap_or_else(PoisonError::into_inner).of(&query.queries.first()?.name);
         let servers =
             routed.unwrap_or_else(|| self.upstreams.read().unwrap_or_else(PoisonError::into_inner).clone());
-        let reply = Box::pin(forward::ask(&servers, encoded, datagram)).await?;
+        let reply = Box::pin(self.forwarder.ask(&servers, encoded, datagram)).await?;
         let mut cache = self.cache.write().unwrap_or_else(PoisonError::into_inner);
         cache.put(query, &reply);
         self.counts.entries.store(cache.count() as u64, Relaxed);
-        Some(reply)
+        drop(cache);
+        // A reply that fills the buffer may have lost its end.
+        let fits = reply.len() <= usize::from(query.max_payload()) && reply.len() < PACKET_MAX;
+        if fits || !datagram { Some(reply) } else { bytes(message::shortened(&reply, query)) }
     }
 }
 

@@ -153,3 +153,61 @@ async fn replies_and_denials_are_kept_for_their_time() {
         tokio::time::advance(Duration::from_secs(3)).await;
     }
 }
+
+/// Starts a server that ignores its first queries, and answers the others with this number of records of 113 bytes.
+async fn unreliable(ignored: usize, records: usize) -> SocketAddr {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.expect("binds");
+    let address = socket.local_addr().expect("an address");
+    tokio::spawn(async move {
+        let (mut packet, mut received) = (vec![0; PACKET_MAX], 0);
+        while let Ok((length, from)) = socket.recv_from(&mut packet).await {
+            let mut reply = Message::from_vec(&reply(&packet[..length], &"x".repeat(100))).expect("decodes");
+            reply.answers = vec![reply.answers[0].clone(); records];
+            received += 1;
+            if received > ignored {
+                socket.send_to(&reply.to_vec().expect("encodes"), from).await.expect("sends");
+            }
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_forwarded_reply_is_cut_to_the_size_that_the_client_accepts() {
+    for (records, size, right) in
+        [(4, None, 4), (9, None, 4), (9, Some(600), 4), (20, Some(4096), 20), (50, Some(8192), 0)]
+    {
+        let resolver = Resolver::new(Zone::new("cluster.local"), vec![unreliable(0, records).await]);
+        let mut asked = Message::from_vec(&query("large.example.")).expect("decodes");
+        if let Some(size) = size {
+            asked.edns.get_or_insert_default().set_max_payload(size);
+        }
+        // The second reply can come from the cache.
+        for _ in 0..2 {
+            let bytes = resolver
+                .reply(&asked.to_vec().expect("encodes"), [127, 0, 0, 1].into(), true)
+                .await
+                .expect("a reply");
+            assert!(bytes.len() <= usize::from(size.unwrap_or(512)));
+            let reply = Message::from_vec(&bytes).expect("decodes");
+            assert_eq!((reply.answers.len(), reply.metadata.truncation), (right, right < records));
+            assert_eq!(reply.metadata.id, asked.metadata.id);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_lost_query_is_repeated_and_a_silent_resolver_is_asked_last_for_a_time() {
+    let records = async |resolver: &Resolver, name| {
+        let reply = resolver.reply(&query(name), [127, 0, 0, 1].into(), true).await;
+        Message::from_vec(&reply.expect("a reply")).expect("decodes").answers.len()
+    };
+    let one = Resolver::new(Zone::new("cluster.local"), vec![unreliable(1, 1).await]);
+    let two = Resolver::new(Zone::new("cluster.local"), vec![unreliable(1, 1).await, unreliable(0, 2).await]);
+    assert_eq!(tokio::join!(records(&one, "a.example."), records(&two, "a.example.")), (1, 2));
+    assert_eq!(records(&two, "b.example.").await, 2);
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(30)).await;
+    tokio::time::resume();
+    assert_eq!(records(&two, "c.example.").await, 1);
+}
