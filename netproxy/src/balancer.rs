@@ -10,6 +10,7 @@ mod announce;
 mod assign;
 mod plan;
 mod pool;
+mod sharing;
 
 pub(crate) use announce::{Exposures, TABLE, announce};
 pub use assign::assign;

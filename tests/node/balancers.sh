@@ -11,6 +11,7 @@ holders() {
 
 shows '*default*' kubectl get serviceaccounts
 site web agent-0
+site twin agent-1
 change service/web '{type: LoadBalancer, ipFamilyPolicy: RequireDualStack}'
 shows '172.30.0.101 172.30.0.102 172.30.0.1 fd00:172:30::65 fd00:172:30::66 fd00:172:30::1' addresses web
 shows 'web' fetch 172.30.0.102
@@ -54,5 +55,23 @@ shows '*REMOTE_ADDR=*172.30.0.254*' fetch 172.30.0.210/cgi-bin/env
 port=$(field service/web .spec.healthCheckNodePort)
 shows '*200 OK*"localEndpoints":1*' fetch -i "172.30.0.101:$port"
 shows '*503*"localEndpoints":0*' fetch -i "172.30.0.102:$port"
+# A second Service joins at the address, and keeps it without the first one.
+kubectl annotate service web metallb.universe.tf/allow-shared-ip=web >/dev/null
+apply v1 Service 'joined, annotations: {metallb.io/allow-shared-ip: web}' 'spec: {type: LoadBalancer, externalTrafficPolicy: Local,
+    selector: {run: web}, ports: [{name: a, port: 80, protocol: UDP}, {name: b, port: 82, targetPort: 80}]}'
+shows '172.30.0.210' addresses joined
+shows 'web?web' fetch 172.30.0.210 172.30.0.210:82
 remove service web
+shows '*(7)*' fetch 172.30.0.210
+shows 'web' fetch 172.30.0.210:82
+remove service joined
 shows '' holders 172.30.0.210
+
+# With topology-mode, each node uses the backend of its zone.
+kubectl label node agent-0 topology.kubernetes.io/zone=a >/dev/null
+kubectl label node agent-1 topology.kubernetes.io/zone=b >/dev/null
+kubectl label pod web twin zoned=yes >/dev/null
+apply v1 Service 'zoned, annotations: {service.kubernetes.io/topology-mode: Auto}' \
+    'spec: {type: NodePort, selector: {zoned: "yes"}, ports: [{port: 80, nodePort: 30080}]}'
+backends() { for node in 101 102; do fetch --no-globoff "172.30.0.$node:30080/?[1-20]" --fail-early | sort -u; done; }
+shows 'web?twin' backends

@@ -129,8 +129,10 @@ impl Announcer<'_> {
         let (mut former, heard) = (std::mem::take(&mut self.candidacies), std::mem::take(&mut self.heard));
         let before: BTreeSet<IpAddr> = former.keys().copied().collect();
         self.successors.clear();
-        for exposure in exposed.values() {
-            for address in &exposure.announced {
+        // Services that share an address have their backends on the same nodes. The last one counts, in all versions.
+        let mut planned = BTreeSet::new();
+        for exposure in exposed.values().rev() {
+            for address in exposure.announced.iter().filter(|address| planned.insert(**address)) {
                 let candidates = candidates(*address, exposure, nodes);
                 let Some(place) = candidates.iter().position(|node| node.metadata.name == self.name) else {
                     continue;

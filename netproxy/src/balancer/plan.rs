@@ -8,6 +8,7 @@ use json_tree::Value;
 use runtime::Key;
 
 use super::pool::Pool;
+use super::sharing;
 use crate::model::{BALANCER_CONDITION, Family};
 use crate::views::{Node, Object, items, port, text};
 
@@ -15,6 +16,8 @@ use crate::views::{Node, Object, items, port, text};
 const CLASS: &str = "kontiki.local/load-balancer";
 /// Highest number of nodes in the status of a Service.
 const NODES_MAX: usize = 16;
+/// Highest number of Services at one address. Each is compared with all others.
+const HOLDERS_MAX: usize = 16;
 /// The ports of a node that a Service must not take away: SSH and those of Kontiki.
 const RESERVED: [u16; 8] = [22, 6443, 6444, 8472, 10_053, 10_250, 10_256, 51_820];
 const NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
@@ -61,33 +64,32 @@ pub fn is_ours(service: &Object) -> bool {
 pub fn plan(services: &[Arc<Object>], inputs: &Inputs<'_>) -> BTreeMap<Key, Outcome> {
     let mut services: Vec<&Arc<Object>> = services.iter().collect();
     services.sort_by_cached_key(|service| {
-        (is_ours(service), present(service).next().is_none(), service.metadata.creation_timestamp)
+        (present(service).next().is_none(), service.metadata.creation_timestamp)
     });
-    let of_nodes = inputs
-        .nodes
-        .iter()
-        .flat_map(|node| node.addresses.iter().map(|address| (*address, node.metadata.key())));
-    let mut taken = Allocations { inputs, addresses: of_nodes.collect(), ports: BTreeMap::new() };
-    for service in &services {
+    let (services, foreign): (Vec<_>, Vec<_>) = services.into_iter().partition(|service| is_ours(service));
+    let of_nodes = inputs.nodes.iter().flat_map(|node| node.addresses.iter().copied());
+    let reserved = of_nodes.chain(foreign.iter().flat_map(|service| present(service))).collect();
+    let mut taken = Allocations { inputs, reserved, holders: BTreeMap::new(), ports: BTreeMap::new() };
+    for service in services.iter().copied() {
         for address in present(service) {
-            taken.addresses.entry(address).or_insert_with(|| service.metadata.key());
+            if taken.obstacle(service, address).is_none() {
+                taken.hold(service, address);
+            }
         }
     }
-    services
-        .into_iter()
-        .filter(|service| is_ours(service))
-        .map(|service| (service.metadata.key(), taken.assign(service)))
-        .collect()
+    services.into_iter().map(|service| (service.metadata.key(), taken.assign(service))).collect()
 }
 
 struct Allocations<'a> {
     inputs: &'a Inputs<'a>,
-    addresses: BTreeMap<IpAddr, Key>,
+    /// The addresses of nodes and of other load balancers.
+    reserved: BTreeSet<IpAddr>,
+    holders: BTreeMap<IpAddr, BTreeMap<Key, &'a Object>>,
     ports: BTreeMap<(Family, String, u16), Key>,
 }
 
-impl Allocations<'_> {
-    fn assign(&mut self, service: &Object) -> Outcome {
+impl<'a> Allocations<'a> {
+    fn assign(&mut self, service: &'a Object) -> Outcome {
         let mut all = Vec::new();
         for family in items(&service.spec["ipFamilies"]) {
             let family = if family == "IPv6" { Family::V6 } else { Family::V4 };
@@ -101,31 +103,46 @@ impl Allocations<'_> {
         Ok(all)
     }
 
-    fn of_pool(&mut self, service: &Object, family: Family) -> Outcome {
-        let (key, pool) = (service.metadata.key(), self.inputs.pool);
-        let is_free = |address: &IpAddr| {
-            Family::of(*address) == family
-                && pool.contains(*address)
-                && self.addresses.get(address).is_none_or(|owner| *owner == key)
-        };
-        let address = match text(&service.spec["loadBalancerIP"])
-            .parse()
-            .ok()
-            .filter(|wanted| Family::of(*wanted) == family)
-        {
-            Some(wanted) => Some(wanted).filter(is_free).ok_or_else(|| {
-                ("AddressUnavailable", format!("the loadBalancerIP {wanted} is in use or not in the pool"))
+    fn of_pool(&mut self, service: &'a Object, family: Family) -> Outcome {
+        let wanted = text(&service.spec["loadBalancerIP"]).parse().ok();
+        let address = match wanted.filter(|wanted| Family::of(*wanted) == family) {
+            Some(wanted) => self.obstacle(service, wanted).map_or(Ok(wanted), |why| {
+                Err((
+                    "AddressUnavailable",
+                    format!("the loadBalancerIP {wanted} is in use or not in the pool: {why}"),
+                ))
             }),
-            None => present(service).chain(pool.addresses(family)).find(is_free).ok_or_else(|| {
-                (
-                    "PoolExhausted",
-                    "all addresses are in use; add some to the ConfigMap kube-system/load-balancer"
-                        .to_owned(),
-                )
-            }),
+            None => present(service)
+                .chain(self.holders.keys().copied())
+                .chain(self.inputs.pool.addresses(family))
+                .find(|address| Family::of(*address) == family && self.obstacle(service, *address).is_none())
+                .ok_or_else(|| {
+                    let why = "all addresses are in use; add some to the ConfigMap kube-system/load-balancer";
+                    ("PoolExhausted", why.to_owned())
+                }),
         }?;
-        self.addresses.insert(address, key);
+        self.hold(service, address);
         Ok(vec![(address, "VIP")])
+    }
+
+    /// Returns why a Service cannot have an address of the pool.
+    fn obstacle(&self, service: &Object, address: IpAddr) -> Option<&'static str> {
+        if !self.inputs.pool.contains(address) {
+            return Some("add it to the ConfigMap kube-system/load-balancer");
+        }
+        if self.reserved.contains(&address) {
+            return Some("a node or another load balancer has it");
+        }
+        let holders =
+            self.holders.get(&address).filter(|holders| !holders.contains_key(&service.metadata.key()))?;
+        if holders.len() >= HOLDERS_MAX {
+            return Some("too many Services share it");
+        }
+        holders.values().find_map(|holder| sharing::obstacle(service, holder, address))
+    }
+
+    fn hold(&mut self, service: &'a Object, address: IpAddr) {
+        self.holders.entry(address).or_default().insert(service.metadata.key(), service);
     }
 
     /// The mode `Proxy` keeps other nodes from treating the address of a node as their own.
@@ -176,9 +193,10 @@ mod tests {
 
     use super::*;
 
-    /// Each Service is `PORT`, `PORT=OUR_ADDRESS`, `PORT!FOREIGN_ADDRESS` or `PORT?WANTED_ADDRESS`.
+    /// Each Service is `PORT`, `PORT=OUR_ADDRESS`, `PORT!FOREIGN_ADDRESS` or `PORT?WANTED_ADDRESS`. Options follow after `+`.
     fn check(pool: &str, services: &str, right: &str) {
         let services = services.split(' ').enumerate().map(|(index, words)| {
+            let (words, options) = words.split_once('+').unwrap_or((words, ""));
             let (port, address) = words.split_once(['=', '!', '?']).unwrap_or((words, ""));
             let mut service = Object::default();
             service.metadata.name = index.to_string();
@@ -191,6 +209,7 @@ mod tests {
             if words.contains('=') {
                 service.status["conditions"] = json!([{"type": BALANCER_CONDITION, "message": format!("assigned {address}")}]);
             }
+            options.split_terminator('+').for_each(|option| set(&mut service, option));
             Arc::new(service)
         });
         let nodes = [Arc::new(Node { addresses: vec![[192, 0, 2, 1].into()], ..Node::default() })];
@@ -204,6 +223,38 @@ mod tests {
         let shown = outcomes
             .map(|outcome| outcome.map_or_else(|(reason, _)| reason.to_owned(), |all| all[0].0.to_string()));
         assert_eq!(shown.collect::<Vec<_>>().join(" "), right);
+    }
+
+    fn set(Object { metadata, spec, .. }: &mut Object, option: &str) {
+        match option.split_once(':') {
+            Some(("key", key)) => {
+                drop(metadata.annotations.insert("metallb.io/allow-shared-ip".into(), key.into()))
+            }
+            Some(("in", namespace)) => metadata.namespace = namespace.into(),
+            Some(("local", app)) => {
+                spec["externalTrafficPolicy"] = "Local".into();
+                spec["selector"] = json!({"app": app});
+            }
+            _ => spec["ports"][0]["protocol"] = option.into(),
+        }
+    }
+
+    #[test]
+    fn services_share_an_address_if_both_ask_and_nothing_collides() {
+        check("", "53 53+UDP", "192.0.2.1 192.0.2.1");
+        for (services, right) in [
+            ("53 53+UDP", "@4 @5"),
+            ("53?@6 53?@6+UDP 53?@6+UDP", "@6 @6 AddressUnavailable"),
+            ("53=@6 53?@6+UDP", "@6 AddressUnavailable"),
+            ("53?@6 54?@6+in:other", "@6 AddressUnavailable"),
+            ("53?@6+in:kontiki-ingress 54?@6+in:kontiki-ingress", "@6 AddressUnavailable"),
+            ("53=@6+key:a 53+UDP+key:a 54+key:b 55+key:a+in:other", "@6 @6 @4 @5"),
+            ("53=@6+key:a 54=@6+key:a 53=@6+key:a 55=@7+key:a", "@6 @6 @7 @7"),
+            ("53!@4+key:a 54+key:a", "@5"),
+            ("53+key:a+local:x 54+key:a+local:x 55+key:a+local:y 56+key:a", "@4 @4 @5 @6"),
+        ] {
+            check("192.0.2.4/30", &services.replace('@', "192.0.2."), &right.replace('@', "192.0.2."));
+        }
     }
 
     #[test]
