@@ -35,7 +35,17 @@ shows 'silence' ask far db
 on agent-0 nft flush ruleset
 shows '3' on agent-0 sh -c 'nft list tables | grep -c kontiki'
 shows 'silence' ask near db
+
+# The ingress proxy of another node is let in, but not a client of its node port, even with the proxy's hop limit.
+kubectl create ingress db --rule '/*=db:80' >/dev/null
+change service/db '{type: NodePort, ports: [{port: 80, nodePort: 30080}]}'
+policy db '{podSelector: {matchLabels: {run: db}},
+    ingress: [{from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kontiki-ingress}}}]}]}'
+shows 'db' fetch '[fd00:172:30::1]'
+outside sh -c 'echo 255 | tee /proc/sys/net/ipv6/conf/*/hop_limit' >/dev/null
+shows '*(28)*' fetch -m 1 '[fd00:172:30::1]:30080'
 remove networkpolicy db
+shows 'db' fetch '[fd00:172:30::1]:30080'
 shows 'db' ask far db
 
 # The first packet of a pod, with a policy that is only a moment older. The same pod without the policy gets through.

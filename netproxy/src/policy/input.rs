@@ -1,4 +1,4 @@
-//! The fields of NetworkPolicies and pods that the rules depend on.
+//! The fields of NetworkPolicies, pods and nodes that the rules depend on.
 
 use std::net::IpAddr;
 
@@ -6,12 +6,15 @@ use json_tree::Value;
 use runtime::{LabelSelector, Metadata, Resource, View};
 use serde::Deserialize;
 
-use crate::model::{Protocol, protocol};
+use crate::model::{Protocol, Range, protocol};
 use crate::views::{Object, items, port, text};
 
 /// The resource of [`Policy`].
 pub const POLICIES: Resource =
     Resource::namespaced("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy");
+
+/// Addresses of one node. It reports them itself, and each is an element of a set on all other nodes.
+const SOURCES_MAX: usize = 16;
 
 /// A NetworkPolicy.
 #[derive(Debug, Default, Deserialize)]
@@ -96,6 +99,32 @@ impl Pod {
         let [one, other] = [self, other]
             .map(|pod| (&pod.metadata.uid, &pod.metadata.labels, &pod.node, pod.has_network, &pod.addresses));
         one == other
+    }
+}
+
+/// A node.
+#[derive(Debug, Deserialize)]
+#[serde(from = "Object")]
+pub(super) struct Node {
+    metadata: Metadata,
+    /// The addresses from which it connects to pods. Its tunnels have the first address of its pod range.
+    pub sources: Vec<IpAddr>,
+}
+
+impl From<Object> for Node {
+    fn from(Object { mut metadata, spec, status, .. }: Object) -> Self {
+        (metadata.annotations, metadata.labels) = Default::default();
+        let tunnels =
+            items(&spec["podCIDRs"]).iter().filter_map(|range| Some(Range::parse(text(range))?.first()));
+        let internal = items(&status["addresses"]).iter().filter(|found| found["type"] == "InternalIP");
+        let internal = internal.filter_map(|found| text(&found["address"]).parse().ok());
+        Self { metadata, sources: tunnels.chain(internal).take(SOURCES_MAX).collect() }
+    }
+}
+
+impl View for Node {
+    fn metadata(&self) -> &Metadata {
+        &self.metadata
     }
 }
 

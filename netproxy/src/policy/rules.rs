@@ -12,8 +12,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use json_tree::Value;
-use runtime::LabelSelector;
+use runtime::{LabelSelector, Labels};
 
+use super::ingress;
 use super::input::{Peer, Policy, Rule};
 use crate::compile::nftables::{Syntax, TableObjects, syntax};
 use crate::model::{Family, Protocol, Range, protocol};
@@ -26,7 +27,7 @@ const DIRECTIONS: [(&str, &str); 2] = [("ingress", "saddr"), ("egress", "daddr")
 /// The number of different selectors and port names in one policy. Each is a set that can contain every pod of the cluster.
 const GROUPS_MAX: usize = 1024;
 
-/// Pods that rules refer to. Each group is one set, however many rules use it.
+/// Peers that rules refer to. Each group is one set, however many rules use it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
     /// The addresses of the selected pods in the namespace with this name.
@@ -35,6 +36,8 @@ pub enum Group {
     Namespaces(LabelSelector, LabelSelector),
     /// The addresses and numbers of all ports with this name.
     Port(String, Protocol),
+    /// The addresses from which nodes connect to pods.
+    Nodes,
 }
 
 impl Group {
@@ -111,10 +114,12 @@ pub fn pod(address: IpAddr, policies: &[(&Policy, u64)]) -> TableObjects {
 }
 
 /// Compiles a policy. `set_of` returns the name of a group's set. Groups beyond [`GROUPS_MAX`] allow nothing.
+/// `ingress_namespace` has the labels of the namespace of the ingress proxy, if that exists.
 pub fn policy(
     policy: &Policy,
     number: u64,
     family: Family,
+    ingress_namespace: Option<&Labels>,
     set_of: &mut dyn FnMut(Group) -> String,
 ) -> TableObjects {
     let (ip, mut objects) = (syntax(family).ip, TableObjects::default());
@@ -148,6 +153,12 @@ pub fn policy(
                     None => compiled
                         .extend(set_of(group(policy, peer)).map(|set| format!("{field} @{set} {verdict}"))),
                 }
+            }
+            let selects_proxy = |labels| rule.peers.iter().any(|peer| ingress::is_selected(peer, labels));
+            if direction == "ingress" && ingress_namespace.is_some_and(selects_proxy) {
+                let packets = ingress::packets(family);
+                compiled
+                    .extend(set_of(Group::Nodes).map(|set| format!("{field} @{set} {packets} {verdict}")));
             }
             compiled.extend(rule.peers.is_empty().then_some(verdict));
         }
@@ -216,7 +227,7 @@ mod tests {
         let large =
             json!({"metadata": {"name": "p"}, "spec": {"policyTypes": ["Ingress"], "ingress": rules}});
         let (large, mut groups) = (json_tree::from_value(large).expect("a policy"), BTreeSet::new());
-        let objects = policy(&large, 1, Family::V4, &mut |group| {
+        let objects = policy(&large, 1, Family::V4, None, &mut |group| {
             groups.insert(group);
             "set".to_owned()
         });

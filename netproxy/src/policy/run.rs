@@ -1,4 +1,4 @@
-//! Follows policies, and while there are any also pods and namespaces. The rules stay in the kernel when the process ends.
+//! Follows policies, and while there are any also pods, nodes and namespaces. The rules stay in the kernel when the process ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,13 +11,13 @@ use runtime::{Cache, Change, Client, Key, Resource, Source, View};
 use tokio::sync::mpsc;
 
 use super::gate::{Arrival, Gate};
-use super::input::{POLICIES, Pod, Policy};
+use super::input::{Node, POLICIES, Pod, Policy};
 use super::rules::{self, TABLE};
 use super::state::State;
 use crate::compile::nftables::Transaction;
 use crate::kernel::{Nft, Presence, Tables, settings};
 use crate::model::Family;
-use crate::views::{Caches, NAMESPACES, Object};
+use crate::views::{Caches, NAMESPACES, NODES, Object};
 
 const PODS: Resource = Resource::namespaced("", "v1", "pods", "Pod");
 const ARRIVALS_MAX: usize = 256;
@@ -103,6 +103,9 @@ impl Enforcer {
         let pods = TrackedCache::new(&mut caches, Source::all(&PODS), Pod::is_like);
         let namespaces =
             TrackedCache::<Object>::new(&mut caches, Source::metadata(&NAMESPACES), |_, _| false);
+        let nodes = TrackedCache::<Node>::new(&mut caches, Source::all(&NODES), |old, new| {
+            old.sources == new.sources
+        });
         caches.listed().await;
         let (mut tables, mut transaction) = (Tables::open()?, self.prepare().await);
         let mut states: Vec<State> =
@@ -120,6 +123,10 @@ impl Enforcer {
                 let namespace = namespaces.cache.get(&key);
                 let labels = namespace.as_ref().map(|namespace| &*namespace.metadata.labels);
                 states.iter_mut().for_each(|state| state.set_namespace(&key.name, labels));
+            }
+            for key in nodes.take() {
+                let sources = nodes.cache.get(&key).map(|node| node.sources.clone()).unwrap_or_default();
+                states.iter_mut().for_each(|state| state.set_node(&key.name, &sources));
             }
             for key in policies.take() {
                 states.iter_mut().for_each(|state| state.set_policy(&key, policies.cache.get(&key)));

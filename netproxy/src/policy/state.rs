@@ -12,7 +12,7 @@ use runtime::Key;
 use super::input::{Pod, Policy};
 use super::rules::{self, Group};
 use crate::compile::nftables::{Element, Field, TableObjects, Transaction};
-use crate::model::Family;
+use crate::model::{Family, INGRESS_NAMESPACE};
 
 type Labels = BTreeMap<String, String>;
 
@@ -40,6 +40,9 @@ struct Cluster {
     /// The status of a pod can still show an address that a newer one has got. The newest pod is the last, unless this
     /// node has one: another node could otherwise lift its policies by reporting its address.
     holders: BTreeMap<IpAddr, Vec<Arc<Pod>>>,
+    nodes: BTreeMap<String, BTreeSet<IpAddr>>,
+    /// The number of nodes that report each address.
+    node_addresses: BTreeMap<IpAddr, usize>,
 }
 
 /// A policy that the kernel has.
@@ -64,13 +67,17 @@ impl Cluster {
 
     /// The key of an address in the set of a group, if it is a member.
     fn member(&self, group: &Group, address: IpAddr) -> Option<Vec<Field>> {
-        let Pod { metadata, ports, .. } = &**self.pod(address)?;
+        let Some(Pod { metadata, ports, .. }) = self.pod(address).map(Arc::as_ref) else {
+            let is_node = *group == Group::Nodes && self.node_addresses.contains_key(&address);
+            return is_node.then(|| vec![Field::Address(address)]);
+        };
         let is_member = match group {
             Group::Namespace(name, pods) => *name == metadata.namespace && pods.matches(&metadata.labels),
             Group::Namespaces(namespaces, pods) => {
                 pods.matches(&metadata.labels)
                     && namespaces.matches(self.namespaces.get(&metadata.namespace)?)
             }
+            Group::Nodes => false,
             Group::Port(name, protocol) => {
                 let (.., number) = ports.iter().find(|port| port.0 == *name && port.1 == *protocol)?;
                 return Some(vec![Field::Address(address), Field::Port(*number)]);
@@ -89,6 +96,10 @@ impl Cluster {
                 .map(|(name, _)| name)
                 .collect(),
             Group::Port(..) => self.namespaces.keys().collect(),
+            Group::Nodes => {
+                let nodes = self.node_addresses.keys();
+                return nodes.filter_map(|address| Some((*address, self.member(group, *address)?))).collect();
+            }
         };
         let pods = namespaces.into_iter().flat_map(|namespace| within(&self.addresses, namespace));
         pods.filter_map(|(_, address)| Some((*address, self.member(group, *address)?))).collect()
@@ -124,7 +135,24 @@ impl State {
         };
         if old.as_ref() != labels {
             self.changed_addresses.extend(within(&self.cluster.addresses, name).map(|(_, address)| address));
+            if name == INGRESS_NAMESPACE {
+                self.changed_policies.extend(self.active.keys().cloned());
+            }
         }
+    }
+
+    /// Sets the addresses from which a node connects to pods. A removed node has none.
+    pub fn set_node(&mut self, name: &str, sources: &[IpAddr]) {
+        let new: BTreeSet<IpAddr> =
+            sources.iter().copied().filter(|address| Family::of(*address) == self.family).collect();
+        let old = self.cluster.nodes.remove(name).unwrap_or_default();
+        for address in old.symmetric_difference(&new) {
+            let count = self.cluster.node_addresses.remove(address).unwrap_or(0);
+            let count = if new.contains(address) { count + 1 } else { count - 1 };
+            self.cluster.node_addresses.extend((count > 0).then_some((*address, count)));
+            self.changed_addresses.insert(*address);
+        }
+        self.cluster.nodes.extend((!new.is_empty()).then(|| (name.to_owned(), new)));
     }
 
     /// Adds or replaces a pod; `None` removes it.
@@ -231,7 +259,8 @@ impl State {
     fn activate(&mut self, key: Key, pods: usize, new: &mut TableObjects) {
         let (policy, number) = self.policies.get(&key).expect("a removed policy selects no pod");
         let mut groups = Vec::new();
-        let objects = rules::policy(policy, *number, self.family, &mut |group| {
+        let ingress_namespace = self.cluster.namespaces.get(INGRESS_NAMESPACE);
+        let objects = rules::policy(policy, *number, self.family, ingress_namespace, &mut |group| {
             let set = self.sets.entry(group.clone()).or_insert_with(|| {
                 self.last_number += 1;
                 let (name, members) = (format!("group-{}", self.last_number), self.cluster.members(&group));

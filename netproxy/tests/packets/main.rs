@@ -95,6 +95,12 @@ fn ipvs_and_nftables_forward_sctp() {
 }
 
 #[test]
+fn a_policy_selects_the_ingress_proxy_of_another_node() {
+    let Some(net) = Net::new("front", &["ip", "nft", "conntrack"]) else { return };
+    net.inside("node", || policies::check_ingress(&net));
+}
+
+#[test]
 fn cost_of_a_policy_depends_only_on_the_change() {
     let Some(net) = Net::new("costp", &["ip", "nft"]) else { return };
     let [few, many] = [10, 1000].map(|size| net.inside("node", || policies::measure(size)));

@@ -4,11 +4,12 @@
 //! is called `web`, except on `c`. The policy selects `a`, which is the backend of the Service unless it is the sender.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use json_tree::{Value, json};
 use netproxy::compile::nftables::Transaction;
 use netproxy::kernel::Tables;
-use netproxy::policy::{State, TABLE, base};
+use netproxy::policy::{State, TABLE, base, connect_as_ingress};
 use runtime::Key;
 
 use crate::cases::differences;
@@ -139,6 +140,54 @@ pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<Strin
         table.lines().filter(|line| line.contains("group-") || line.contains("gress-")).map(str::to_owned),
     );
     wrong
+}
+
+/// The host `client` is another node here, and the pod `c` imitates its ingress proxy.
+pub fn check_ingress(net: &Net) {
+    let mut enforced = Enforced::new();
+    let check = |enforced: &mut Enforced, title: &str, from: &str, is_allowed: bool| {
+        enforced.commit();
+        let patience = Duration::from_millis(if is_allowed { 10_000 } else { 200 });
+        let connects = |family| async move {
+            let connecting = connect_as_ingress(net.destination("a", family));
+            matches!(tokio::time::timeout(patience, connecting).await, Ok(Ok(_)))
+        };
+        let seen = net
+            .inside(from, || planes::runtime().block_on(futures::future::join_all(FAMILIES.map(connects))));
+        assert_eq!(seen, [is_allowed; 2], "{title}");
+    };
+    let addresses = json!(FAMILIES.map(|family| json!({"ip": net.address("a", family)})));
+    enforced.namespace("x", "x");
+    enforced.pod(&Key::new("x", "a"), "a", true, &addresses);
+    check(&mut enforced, "no policy", "c", true);
+    let sources = FAMILIES.map(|family| net.address("client", family));
+    for node in ["one", "two"] {
+        enforced.states.iter_mut().for_each(|state| state.set_node(node, &sources));
+    }
+    enforced.policy("a", "Ingress", "{'from': [{'namespaceSelector': {'matchLabels': {'name': 'front'}}}]}");
+    for (label, is_allowed) in [("front", true), ("other", false)] {
+        enforced.namespace("kontiki-ingress", label);
+        check(&mut enforced, label, "client", is_allowed);
+    }
+    for (rule, is_allowed) in [
+        ("{'from': [{'podSelector': {}}]}", false),
+        ("{'from': [{'namespaceSelector': {}}], 'ports': [{'port': 81}]}", false),
+        ("{'from': [{'namespaceSelector': {}, 'podSelector': {'matchLabels': {'app': 'b'}}}]}", false),
+        (
+            "{'from': [{'namespaceSelector': {}, 'podSelector': {'matchLabels': {'app.kubernetes.io/name': 'kontiki-ingress'}}}]}",
+            true,
+        ),
+        ("{'from': [{'namespaceSelector': {}}], 'ports': [{'port': 'web'}]}", true),
+    ] {
+        enforced.policy("a", "Ingress", rule);
+        check(&mut enforced, rule, "client", is_allowed);
+    }
+    check(&mut enforced, "a sender that is not a node", "c", false);
+    assert_eq!(differences(net, "another program of the node", ("client", "a"), ["silence"; 2]), [""; 0]);
+    for (node, is_allowed) in [("one", true), ("two", false)] {
+        enforced.states.iter_mut().for_each(|state| state.set_node(node, &[]));
+        check(&mut enforced, "a removed node", "client", is_allowed);
+    }
 }
 
 /// Returns the bytes for a changed policy and for a changed peer among this number of policies and pods, of which a tenth is on

@@ -1,0 +1,43 @@
+//! Lets policies select the ingress proxy as if it were a pod in its namespace.
+//!
+//! The address of a node does not identify its proxy: connections through a node port have that address too. The proxy therefore
+//! sends with the highest hop limit, which a packet that the node has forwarded cannot have (RFC 5082). Nodes are one hop apart,
+//! directly or through a tunnel. The address stays as it is, because an `ipBlock` or a backend may rely on it.
+
+use std::io;
+use std::net::SocketAddr;
+
+use nix::sys::socket::{setsockopt, sockopt};
+use runtime::Labels;
+use tokio::net::{TcpSocket, TcpStream};
+
+use super::input::Peer;
+use crate::model::{Family, INGRESS_NAMESPACE};
+
+const HOP_LIMIT: i32 = 255;
+
+/// Opens a connection that the policies of other nodes recognize as one of the ingress proxy.
+///
+/// # Errors
+/// The connection failed.
+pub async fn connect_as_ingress(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    match address {
+        SocketAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4Ttl, &HOP_LIMIT),
+        SocketAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6Ttl, &HOP_LIMIT),
+    }?;
+    socket.connect(address).await
+}
+
+/// Whether a peer selects the proxy, whose namespace has these labels.
+pub(super) fn is_selected(peer: &Peer, namespace: &Labels) -> bool {
+    let labels = Labels::from([("app.kubernetes.io/name".to_owned(), INGRESS_NAMESPACE.to_owned())]);
+    peer.namespace_selector.as_ref().is_some_and(|selector| selector.matches(namespace))
+        && peer.pod_selector.as_ref().is_none_or(|selector| selector.matches(&labels))
+}
+
+/// Matches the proxy's packets among those from other nodes, after this node has forwarded them.
+pub(super) fn packets(family: Family) -> String {
+    let field = if family == Family::V4 { "ip ttl" } else { "ip6 hoplimit" };
+    format!("{field} {}", HOP_LIMIT - 1)
+}
