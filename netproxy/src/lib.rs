@@ -15,6 +15,7 @@
 //! | `host` | prepares the kernel and the firewall, and decides whether a fault makes the node NotReady |
 //! | `policy` | enforces NetworkPolicies |
 //! | `balancer` | gives addresses to Services of type LoadBalancer |
+//! | `challenges` | passes the challenges of ACME from the leader to the ingress proxies |
 //! | `vip` | holds an address that moves between hosts |
 //! | `health` | answers health checks |
 //!
@@ -23,6 +24,7 @@
 //! Upstream: `pkg/proxy`.
 
 pub mod balancer;
+pub mod challenges;
 pub mod compile;
 pub mod diff;
 pub mod dns;

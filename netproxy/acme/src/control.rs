@@ -1,0 +1,260 @@
+//! Executes the plan of each Secret, and reports the outcome as events of its Ingresses.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use instant_acme::Account;
+use jiff::Timestamp;
+use netproxy::views::Caches;
+use runtime::events::Style;
+use runtime::{Client, Key, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Severity, failure};
+use tokio_util::sync::CancellationToken;
+
+use crate::certificate::{Certificate, Pair};
+use crate::inputs::{Authority, INGRESSES, Inputs, SECRETS};
+use crate::ledger::Entry;
+use crate::order::{self, OrderError};
+use crate::plan::{self, SecretView};
+use crate::state::{State, read_secret};
+use crate::transport::{HttpProxy, Transport, causes};
+
+/// The ledger and the Secret with the challenges have one writer.
+const WORKERS: usize = 1;
+/// The longest time between two plans of a Secret. Events expire, and timers do not follow a step of the clock.
+const RECHECK: Duration = Duration::from_secs(600);
+/// The pause after a failure. The ledger prolongs it for orders.
+const RETRY: Duration = Duration::from_secs(60);
+/// Attempts to store an issued certificate, one in a second. Each new one counts against a rate limit.
+const WRITES_MAX: usize = 10;
+
+/// Runs the controller until `stop`. It must run only once in a cluster.
+pub fn control(client: Client, proxy: Option<HttpProxy>, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::pin(stop.clone().run_until_cancelled_owned(run(client, proxy, stop)).map(drop))
+}
+
+async fn run(client: Client, proxy: Option<HttpProxy>, stop: CancellationToken) {
+    let (mut caches, queue) = (Caches::new(client.clone()), Queue::with_retry_max(RETRY));
+    let inputs = Inputs::follow(&mut caches, &queue).await;
+    let recorder = Recorder::start(client.clone(), "acme", Style::Count, stop.clone());
+    let controller = Controller { client, proxy, recorder, inputs, outage: Mutex::default() };
+    runtime::shell::run(Arc::new(controller), queue, WORKERS, Vec::new(), stop).await;
+}
+
+struct Controller {
+    client: Client,
+    proxy: Option<HttpProxy>,
+    recorder: Recorder,
+    inputs: Inputs,
+    outage: Mutex<Option<Outage>>,
+}
+
+/// A failure to open the account. It delays the orders of all Secrets.
+#[derive(Clone)]
+struct Outage {
+    authority: Authority,
+    until: Timestamp,
+    why: String,
+}
+
+impl Reconcile for Controller {
+    fn name(&self) -> &'static str {
+        "acme"
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        let ingresses = &self.inputs.ingresses.group(&key.to_string());
+        if ingresses.iter().all(|ingress| ingress.request.is_none()) {
+            return Ok(Next::Change);
+        }
+        let Some(authority) = self.inputs.authority() else {
+            self.warn(
+                key,
+                "CertificateRefused",
+                "the cluster has no authority; run `kontiki config set acme=URL`",
+            );
+            return Ok(Next::After(RECHECK));
+        };
+        let (secret, now) = (read_secret(&self.client, key).await?, Timestamp::now());
+        let view = SecretView {
+            key,
+            secret: secret.as_ref(),
+            ingresses,
+            held: &self.inputs.held,
+            directory: &authority.directory,
+        };
+        let plan = plan::plan(&view, now);
+        if let Some(why) = &plan.refusal {
+            self.warn(key, "CertificateRefused", why);
+        }
+        if plan.order.is_empty() {
+            return Ok(plan.renewal.filter(|renewal| now < *renewal).map_or(Next::After(RECHECK), next_at));
+        }
+        let is_renewal = plan.renewal.is_some_and(|renewal| renewal <= now);
+        Ok(self.order(&view, &authority, &plan.order, is_renewal).await.unwrap_or_else(|why| {
+            tracing::warn!(secret = %key, why, "failed to get a certificate by ACME");
+            self.warn(key, "CertificateFailed", &why);
+            Next::After(RETRY)
+        }))
+    }
+}
+
+impl Controller {
+    /// Orders and stores a certificate, unless the ledger delays that.
+    async fn order(
+        &self,
+        view: &SecretView<'_>,
+        authority: &Authority,
+        hosts: &BTreeSet<String>,
+        is_renewal: bool,
+    ) -> Result<Next, String> {
+        let SecretView { key, directory, .. } = *view;
+        let mut state = State::load(&self.client, directory).await?;
+        let mut entry = Entry::new(&key.namespace, hosts, Timestamp::now());
+        if let Some((until, why)) = state.ledger.delay(&entry, is_renewal) {
+            self.warn(key, "CertificateDelayed", &format!("{why}; the next order is at {until:.0}"));
+            return Ok(next_at(until));
+        }
+        if view.secret.is_none() {
+            // A quota or a policy that refuses the Secret would waste the certificate. A webhook may dislike only the empty pair.
+            let path = format!("{}?dryRun=All", SECRETS.path(&key.namespace, "", ""));
+            if let Err(kube::Error::Api(status)) =
+                self.client.post_path(&path, &Pair::default().secret(&key.name, directory)).await
+                && status.code == 403
+            {
+                return Err(format!("it cannot be created: {}", status.message));
+            }
+        }
+        let (account, transport) = self.connect(authority, &mut state).await?;
+        state.ledger.record(&entry);
+        state.save(&self.client, directory).await?;
+        let ordered = order::certificate(&self.client, &account, hosts).await;
+        if ordered.as_ref().is_err_and(OrderError::is_unknown_account) {
+            state.account = None;
+        }
+        entry.retry = transport.retry();
+        let outcome = match ordered {
+            Ok(pair) => self.accept(view, &pair, hosts, &mut entry).await,
+            Err(error) => Err(error.to_string()),
+        };
+        entry.has_succeeded = outcome.is_ok();
+        state.ledger.record(&entry);
+        state.save(&self.client, directory).await?;
+        outcome
+    }
+
+    async fn connect(
+        &self,
+        authority: &Authority,
+        state: &mut State,
+    ) -> Result<(Account, Transport), String> {
+        let outage = self.outage.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(outage) =
+            outage.filter(|outage| outage.authority == *authority && Timestamp::now() < outage.until)
+        {
+            return Err(outage.why);
+        }
+        let transport = Transport::new(authority.roots.as_deref(), self.proxy.as_ref())?;
+        let error = match order::account(&transport, &authority.directory, &mut state.account).await {
+            Ok(account) => return Ok((account, transport)),
+            Err(error) => error,
+        };
+        let why =
+            format!("cannot open an account at the authority of the setting acme: {:.600}", causes(&error));
+        let until = transport.retry().unwrap_or_default().max(Timestamp::now() + RETRY);
+        let outage = Outage { authority: authority.clone(), until, why: why.clone() };
+        *self.outage.lock().unwrap_or_else(PoisonError::into_inner) = Some(outage);
+        Err(why)
+    }
+
+    /// Checks an issued certificate, and stores it.
+    async fn accept(
+        &self,
+        view: &SecretView<'_>,
+        pair: &Pair,
+        hosts: &BTreeSet<String>,
+        entry: &mut Entry,
+    ) -> Result<Next, String> {
+        let certificate =
+            Certificate::parse(pair.chain.as_bytes()).filter(|certificate| certificate.hosts == *hosts);
+        let Certificate { renewal, expiry, .. } =
+            certificate.ok_or("the authority has sent no certificate for exactly the ordered hosts")?;
+        entry.renewal = Some(renewal);
+        for attempt in 1.. {
+            match self.store(view, pair, hosts).await {
+                Ok(true) => break,
+                Ok(false) => return Err("it or its hosts have changed during the order".to_owned()),
+                Err(error) if attempt == WRITES_MAX => {
+                    return Err(format!("it cannot be written: {}", failure::message(&error)));
+                }
+                Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
+            }
+        }
+        tracing::info!(secret = %view.key, %expiry, "stored a certificate from ACME");
+        let message = format!(
+            "the Secret {} has a certificate until {expiry}; it is renewed at {renewal}",
+            view.key.name
+        );
+        self.report(view.key, Severity::Normal, "CertificateIssued", &message);
+        if renewal <= Timestamp::now() {
+            return Err(
+                "the new certificate is already due; check the clocks of the leader and the authority"
+                    .to_owned(),
+            );
+        }
+        Ok(next_at(renewal))
+    }
+
+    /// Returns false if another writer has taken the Secret since the plan, or if the namespace has lost a host.
+    async fn store(
+        &self,
+        view: &SecretView<'_>,
+        pair: &Pair,
+        hosts: &BTreeSet<String>,
+    ) -> Result<bool, kube::Error> {
+        let Key { namespace, name } = view.key;
+        let present = read_secret(&self.client, view.key).await?;
+        let ingresses = &self.inputs.ingresses.group(&view.key.to_string());
+        if !hosts.is_subset(&plan::hosts(&SecretView { ingresses, ..*view }).0) {
+            return Ok(false);
+        }
+        let mut secret = pair.secret(name, view.directory);
+        match present {
+            None => self.client.create(&SECRETS, (namespace, "", ""), &secret).await?,
+            Some(present) if Certificate::stored_in(&present).is_some() => {
+                secret["metadata"]["resourceVersion"] = present.metadata.resource_version.into();
+                self.client.patch(&SECRETS, (namespace, name, ""), PatchKind::Merge, &secret).await?
+            }
+            Some(_) => return Ok(false),
+        };
+        Ok(true)
+    }
+
+    fn warn(&self, key: &Key, reason: &str, why: &str) {
+        self.report(
+            key,
+            Severity::Warning,
+            reason,
+            &format!("cannot get a certificate for the Secret {:?}: {why}", key.name),
+        );
+    }
+
+    fn report(&self, key: &Key, severity: Severity, reason: &str, message: &str) {
+        for ingress in
+            self.inputs.ingresses.group(&key.to_string()).iter().filter(|ingress| ingress.request.is_some())
+        {
+            self.recorder.event(
+                Regarding::new(&INGRESSES, &ingress.metadata),
+                severity,
+                reason,
+                message.to_owned(),
+            );
+        }
+    }
+}
+
+fn next_at(time: Timestamp) -> Next {
+    Next::After(Duration::try_from(time.duration_since(Timestamp::now())).unwrap_or_default().min(RECHECK))
+}
