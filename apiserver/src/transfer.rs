@@ -114,8 +114,10 @@ impl Converter {
         let envelope = schema::protobuf::unwrap(value).map_err(invalid)?;
         let kind = self.built_in(&envelope.api_version, &envelope.kind)?;
         let kind = kind.ok_or_else(|| unserved(&envelope.api_version, &envelope.kind))?;
-        let tree = schema::protobuf::decode(&kind.schema.name, envelope.raw).map_err(invalid)?;
-        let unknown = schema::protobuf::unknown_fields(&kind.schema.name, envelope.raw);
+        let message = versions::upgrade_message(&envelope.api_version, envelope.raw).map_err(invalid)?;
+        let mut tree = schema::protobuf::decode(&kind.schema.name, &message).map_err(invalid)?;
+        tree["apiVersion"] = envelope.api_version.as_str().into();
+        let unknown = schema::protobuf::unknown_fields(&kind.schema.name, &message);
         let mut decoded = self.complete(kind, tree)?;
         decoded.unknown.extend(unknown);
         Ok(decoded)
@@ -168,7 +170,9 @@ impl Converter {
     pub fn etcd_value(&self, object: &Object) -> Result<Vec<u8>, TransferError> {
         let (json, resource) = (self.codec.plain(object).map_err(invalid)?, &*object.key.resource);
         let Some(kind) = self.catalog.stored_as(resource).filter(|_| !EXTENSIONS.contains(&resource)) else {
-            return Ok(json.into_owned());
+            // Upstream takes a write for a change if Go prints other bytes: sorted keys, its escapes, and a line break.
+            let sorted = json_tree::parse(&json).map_err(invalid)?;
+            return Ok(escaped_as_go(format!("{sorted}\n").as_bytes()));
         };
         // Upstream compares the bytes of a revision with those that Go prints for the template.
         let json = if resource == "controllerrevisions.apps" { escaped_as_go(&json).into() } else { json };
@@ -199,7 +203,7 @@ impl Converter {
             kind.resource.kind == name && (kind.resource.group == group || group == "extensions")
         };
         match self.catalog.kinds().iter().find(is_same) {
-            Some(kind) if versions::has_same_fields(api_version, name) => Ok(Some(kind.clone())),
+            Some(kind) if versions::is_readable(api_version, name) => Ok(Some(kind.clone())),
             Some(_) => Err(TransferError::OldVersion(format!("{name} of {api_version}"))),
             None => Ok(None),
         }
@@ -207,6 +211,7 @@ impl Converter {
 
     /// Does what upstream does when it reads an object of a built-in kind.
     fn complete(&mut self, kind: Arc<Kind>, mut tree: Tree) -> Result<Decoded, TransferError> {
+        versions::upgrade_slice(&mut tree);
         tree["apiVersion"] = kind.api_version.as_str().into();
         tree["kind"] = kind.resource.kind.as_str().into();
         let unknown = schema::decode::conform(&kind.schema, &mut tree).map_err(invalid)?;

@@ -201,6 +201,19 @@ fn shop() -> Vec<Write> {
     ]
 }
 
+/// An EndpointSlice as 1.30 stores it.
+fn old_slice() -> Write {
+    let topology = |name: &[u8], value: &[u8]| field(5, &[field(1, name), field(2, value)].concat());
+    let (zone, host) =
+        (topology(b"topology.kubernetes.io/zone", b"a"), topology(b"kubernetes.io/hostname", b"old"));
+    let hints = field(7, &field(1, &field(1, b"b")));
+    let endpoint = [field(1, b"10.42.0.7"), zone, host, field(6, b"old"), hints].concat();
+    let metadata = [field(1, b"manual"), field(3, b"shop"), field(5, b"uid-manual")].concat();
+    let slice = [field(1, &metadata), field(2, &endpoint), field(4, b"IPv4")].concat();
+    let value = enveloped("discovery.k8s.io/v1beta1", "EndpointSlice", &slice);
+    ("/registry/endpointslices/shop/manual".to_owned(), Some(value))
+}
+
 /// A StatefulSet whose revision has another hash than Kontiki's, and the fields of releases before 1.34.
 fn database() -> Vec<Write> {
     let labels = json!({"app": "db"});
@@ -236,6 +249,10 @@ async fn check_shop(site: &Site, writes: &[Write], (pki, authority): (&str, &str
     assert_eq!(get("configmap kept")?["data"]["value"], "second");
     assert_eq!(get("secret login")?["data"]["password"], "c3dvcmRmaXNo");
     site.refuses(&format!("{old} get configmap deleted"), 1, "NotFound")?;
+    let hints = json!({"forZones": [{"name": "b"}]});
+    let endpoint =
+        json!({"addresses": ["10.42.0.7"], "conditions": {}, "nodeName": "old", "zone": "a", "hints": hints});
+    assert_eq!(get("endpointslice manual")?["endpoints"], json!([endpoint]));
     let spec = get("service web")?["spec"].take();
     assert_eq!((&spec["clusterIPs"], &spec["ports"][0]["nodePort"]), (&json!(["10.43.7.7"]), &json!(31234)));
     site.refuses(
@@ -260,7 +277,7 @@ async fn check_shop(site: &Site, writes: &[Write], (pki, authority): (&str, &str
 async fn files_are_imported_and_an_export_has_the_same_objects() -> Result<()> {
     let site = Site::new()?;
     site.run(KEYS)?;
-    let writes = [cluster("v1.30.2+k3s1"), shop(), database(), vec![site.secret()?]].concat();
+    let writes = [cluster("v1.30.2+k3s1"), shop(), database(), vec![site.secret()?, old_slice()]].concat();
     site.write(&writes)?;
     let before = site.run("sha256sum s*.db*")?;
     // What an interrupted import has left.

@@ -1,10 +1,16 @@
 //! The versions in which upstream stores objects although it does not serve them.
 //!
-//! Upstream: `k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/v1beta1`, `pkg/registry/core/service/storage`.
+//! Upstream: `k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/v1beta1`, `pkg/apis/discovery/v1beta1`,
+//! `pkg/registry/core/service/storage`.
 
 use json_tree::json;
 use kinds::tree::{at, list_at, list_at_mut, remove, set, set_default, str_at};
 use schema::Tree;
+use schema::protobuf::{ProtobufError, renumbered};
+use std::borrow::Cow;
+
+/// Kubernetes 1.30 stores all EndpointSlices in this version, and later releases keep those that they have not written since.
+const OLD_SLICES: &str = "discovery.k8s.io/v1beta1";
 
 /// Earlier versions whose messages have the field numbers, the types and the meaning of the served version.
 const SAME_FIELDS: [(&str, &[&str]); 13] = [
@@ -49,8 +55,43 @@ const SHARED: [(&str, &str); 4] = [
     ("validation", "schema"),
 ];
 
-pub(super) fn has_same_fields(api_version: &str, kind: &str) -> bool {
-    SAME_FIELDS.iter().any(|(version, kinds)| *version == api_version && kinds.contains(&kind))
+pub(super) fn is_readable(api_version: &str, kind: &str) -> bool {
+    api_version == OLD_SLICES
+        || SAME_FIELDS.iter().any(|(version, kinds)| *version == api_version && kinds.contains(&kind))
+}
+
+/// A message with the field numbers of the served version.
+pub(super) fn upgrade_message<'a>(
+    api_version: &str,
+    message: &'a [u8],
+) -> Result<Cow<'a, [u8]>, ProtobufError> {
+    // The hints (7) of the endpoints (2) have made room for the zone.
+    if api_version == OLD_SLICES {
+        renumbered(message, &[2, 7], 8).map(Cow::Owned)
+    } else {
+        Ok(message.into())
+    }
+}
+
+/// Takes the zone and the node out of the topology of an EndpointSlice of v1beta1. Other objects stay as they are.
+pub(super) fn upgrade_slice(tree: &mut Tree) {
+    const HOST: &str = "kubernetes.io/hostname";
+    if tree["apiVersion"] != OLD_SLICES {
+        return;
+    }
+    for endpoint in list_at_mut(tree, "endpoints") {
+        rename(endpoint, "topology", "deprecatedTopology");
+        let Some(Tree::Object(mut topology)) = remove(endpoint, "deprecatedTopology") else { continue };
+        if let Some(zone) = topology.remove("topology.kubernetes.io/zone") {
+            endpoint["zone"] = zone;
+        }
+        if topology.get(HOST) == endpoint.get("nodeName") {
+            topology.remove(HOST);
+        }
+        if !topology.is_empty() {
+            endpoint["deprecatedTopology"] = Tree::Object(topology);
+        }
+    }
 }
 
 /// Converts a CustomResourceDefinition of v1beta1, in which every release stores them. Other objects stay as they are.

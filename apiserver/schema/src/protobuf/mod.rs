@@ -22,6 +22,7 @@ pub use decode::decode;
 pub use encode::{Encoder, encode};
 pub use envelope::{Envelope, MAGIC, unwrap, wrap, wrap_parts};
 pub use unknown::unknown_fields;
+pub use wire::renumbered;
 
 /// The reason why bytes cannot be decoded or encoded.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]

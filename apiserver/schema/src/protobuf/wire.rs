@@ -74,6 +74,25 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// Gives a field with a length prefix another number. `path` has the numbers of the fields that lead to it, and last its own.
+///
+/// # Errors
+/// The bytes are malformed.
+pub fn renumbered(bytes: &[u8], path: &[u32], new: u32) -> Result<Vec<u8>, ProtobufError> {
+    let (mut reader, mut out) = (Reader::new(bytes, "a renumbered message"), Vec::new());
+    loop {
+        let before = reader.rest;
+        match (reader.field()?, path) {
+            (None, _) => return Ok(out),
+            (Some((number, Value::Bytes(inner))), [old]) if number == *old => put_bytes(&mut out, new, inner),
+            (Some((number, Value::Bytes(inner))), [outer, rest @ ..]) if number == *outer => {
+                put_bytes(&mut out, number, &renumbered(inner, rest, new)?);
+            }
+            _ => out.extend_from_slice(&before[..before.len() - reader.rest.len()]),
+        }
+    }
+}
+
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push((value & 0x7f) as u8 | 0x80);
