@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use mvcc::{History, Revision};
+use mvcc::{History, Revision, View};
 
 /// Limits for history, log and snapshots.
 #[derive(Debug, Clone, Copy)]
@@ -51,10 +51,18 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The limits for objects of this total size. A large cluster has many watches, and each needs a bookmark whenever a part of
-    /// the history has been replaced.
-    pub(crate) fn for_state(self, bytes: usize) -> Self {
-        Self { history_bytes_max: self.history_bytes_max.max(bytes / 12), ..self }
+    /// The limits for a state. Each watch needs a bookmark whenever a part of the history has been replaced, so the history grows
+    /// with the nodes, which have most watches. The open watches would not do: a server that starts has none yet.
+    pub(crate) fn for_state(self, view: &View) -> Self {
+        self.for_size(view.bytes(), view.count("nodes", None))
+    }
+
+    fn for_size(self, bytes: usize, nodes: usize) -> Self {
+        const BYTES_A_NODE: usize = 32 << 10;
+        /// The size of the largest supported cluster.
+        const NODES_MAX: usize = 5000;
+        let needed = (bytes / 12).max(nodes.min(NODES_MAX) * BYTES_A_NODE);
+        Self { history_bytes_max: self.history_bytes_max.max(needed), ..self }
     }
 
     /// Whether idle watchers should learn their progress after changes of this number and size. The rest of the history is their
@@ -158,6 +166,24 @@ mod tests {
         for (seconds, changes, due) in table {
             let planned = retention.plan(Duration::from_secs(*seconds), &history(*changes), &LIMITS);
             assert_eq!(planned, due.map(Revision), "after {seconds} s and {changes} changes");
+        }
+    }
+
+    /// Otherwise 5,000 nodes without pods get 40 bookmarks for each pod that starts.
+    #[test]
+    fn bookmarks_for_each_written_byte_do_not_grow_with_the_nodes() {
+        for nodes in [100, 1000, 5000] {
+            assert!(!Limits::default().for_size(0, nodes).wants_progress(1, nodes * 8000), "{nodes}");
+        }
+        assert!(Limits::default().for_size(0, 1 << 20).history_bytes_max < 160 << 20);
+    }
+
+    #[test]
+    fn a_watch_finds_its_changes_at_each_position_of_a_long_history() {
+        let (history, interest) = (history(700), mvcc::Interest::Resource("r".into()));
+        for after in 0..702 {
+            let found = history.concerning(&interest, Revision(after)).unwrap();
+            assert!(found.map(|change| change.revision.0).eq(after + 1..=700), "{after}");
         }
     }
 

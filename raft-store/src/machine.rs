@@ -242,9 +242,7 @@ impl Machine {
         self.shared.hub.dispatch(self.changes.iter(), revision);
         self.unreported.0 += self.changes.len();
         self.unreported.1 += self.changes.iter().map(|change| change.cost()).sum::<usize>();
-        if Limits::default()
-            .for_state(self.state.view().bytes())
-            .wants_progress(self.unreported.0, self.unreported.1)
+        if Limits::default().for_state(self.state.view()).wants_progress(self.unreported.0, self.unreported.1)
         {
             self.unreported = (0, 0);
             self.shared.progress_due.send_replace(());

@@ -38,7 +38,7 @@ impl Maintenance {
             let _ = tokio::time::timeout(MARK_INTERVAL, applied.changed()).await;
             tokio::time::sleep(HOUSEKEEPING_INTERVAL).await;
             applied.mark_unchanged();
-            let limits = limits.for_state(shared.state().view().bytes());
+            let limits = limits.for_state(shared.state().view());
             let due = retention.plan(seams.clock.now(), shared.state().history(), &limits);
             if let Some(at) = due.filter(|_| replica.leads().is_some()) {
                 let command = Command::new(proposal_id(&seams), CommandBody::Compact(at));

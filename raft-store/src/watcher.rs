@@ -101,10 +101,9 @@ impl Watcher {
         let Some(history) = &self.backlog else { return Vec::new() };
         let until = self.subscription.joined;
         let changes: Vec<Arc<Change>> = history
-            .after(self.delivered)
+            .concerning(&self.interest, self.delivered)
             .expect("checked when the watch began")
             .take_while(|change| change.revision <= until)
-            .filter(|change| self.interest.concerns(change))
             .take(BATCH_MAX)
             .cloned()
             .collect();

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use imbl::Vector;
 
 use crate::entry::Change;
-use crate::types::Revision;
+use crate::marks::Marks;
+use crate::types::{Interest, Revision};
 
 /// The requested revision has been compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -24,7 +25,7 @@ pub struct Compacted {
 #[derive(Debug, Clone, Default)]
 pub struct History {
     /// The changes from revision `compacted + 1` on, without gaps.
-    changes: Vector<Arc<Change>>,
+    changes: Vector<(Marks, Arc<Change>)>,
     compacted: Revision,
     bytes: usize,
 }
@@ -65,13 +66,13 @@ impl History {
 
     /// All changes, oldest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<Change>> {
-        self.changes.iter()
+        self.changes.iter().map(|(_, change)| change)
     }
 
     /// The change of one revision.
     pub fn at(&self, revision: Revision) -> Option<&Arc<Change>> {
         let index = revision.0.checked_sub(self.compacted.0 + 1)?;
-        self.changes.get(usize::try_from(index).ok()?)
+        self.changes.get(usize::try_from(index).ok()?).map(|(_, change)| change)
     }
 
     /// The changes after a revision, oldest first. The revision may lie inside a transaction; the rest of the
@@ -86,6 +87,20 @@ impl History {
         Ok(self.between(revision, self.newest()))
     }
 
+    /// The changes after a revision that concern an interest, oldest first.
+    pub fn concerning(
+        &self,
+        interest: &Interest,
+        after: Revision,
+    ) -> Result<impl Iterator<Item = &Arc<Change>>, Compacted> {
+        let start = after.0.checked_sub(self.compacted.0).ok_or(Compacted { oldest: self.compacted })?;
+        let start = usize::try_from(start).ok().filter(|start| *start < self.changes.len());
+        let (later, wanted) =
+            (start.map(|start| self.changes.focus().narrow(start..)), Marks::of_interest(interest));
+        let marked = later.into_iter().flatten().filter(move |(marks, _)| marks.include(wanted));
+        Ok(marked.map(|(_, change)| change).filter(|change| interest.concerns(change)))
+    }
+
     /// The changes in `after + 1 ..= until`. `after` must not be below the compaction point.
     pub(crate) fn between(
         &self,
@@ -96,7 +111,7 @@ impl History {
         let start = usize::try_from(after.0 - self.compacted.0).expect("an index into memory");
         let end = usize::try_from(until.0 - self.compacted.0).expect("an index into memory");
         let end = end.min(self.changes.len());
-        (start..end).map(|index| &self.changes[index])
+        (start..end).map(|index| &self.changes[index].1)
     }
 
     /// The revision that a reader at `at` sees: the last revision of the transaction that contains `at`.
@@ -125,7 +140,7 @@ impl History {
         assert_eq!(change.revision, self.newest().next(), "history has no gaps");
         assert!(change.visible >= change.revision, "a change is visible at the end of its transaction");
         self.bytes += change.cost();
-        self.changes.push_back(change);
+        self.changes.push_back((Marks::of_change(&change), change));
     }
 
     /// Removes every change at or below `at`, and the rest of the transaction that contains `at`: otherwise a reader at
@@ -133,7 +148,7 @@ impl History {
     pub(crate) fn compact(&mut self, at: Revision) {
         let at = self.at(at).map_or(at.min(self.newest()), |change| change.visible);
         while self.compacted < at {
-            let change = self.changes.pop_front().expect("a change for each revision");
+            let (_, change) = self.changes.pop_front().expect("a change for each revision");
             self.bytes -= change.cost();
             self.compacted = change.revision;
         }

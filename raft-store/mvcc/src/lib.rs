@@ -23,6 +23,7 @@ pub mod feature;
 mod fields;
 mod hash;
 mod history;
+mod marks;
 mod order;
 mod precondition;
 pub mod records;

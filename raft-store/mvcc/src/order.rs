@@ -137,7 +137,7 @@ impl OwnerPosting {
 }
 
 /// FNV-1a of the end of a value. A collision only costs a comparison of the values.
-fn hash(value: &str) -> u32 {
+pub(crate) fn hash(value: &str) -> u32 {
     value
         .bytes()
         .rev()

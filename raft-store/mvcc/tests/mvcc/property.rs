@@ -268,9 +268,11 @@ fn same_past(state: &State, model: &Model) -> Result<(), TestCaseError> {
 
 fn same_changes(state: &State, model: &Model, interest: &Interest) -> Result<(), TestCaseError> {
     for after in 0..=model.revision() {
-        let told = state.history().after(Revision(after)).ok().map(|changes| {
-            changes.filter(|change| interest.concerns(change)).map(|change| event(change)).collect::<Vec<_>>()
-        });
+        let told = state
+            .history()
+            .concerning(interest, Revision(after))
+            .ok()
+            .map(|changes| changes.map(|change| event(change)).collect::<Vec<_>>());
         let expected = model.after(after, interest);
         prop_assert_eq!(told, expected.map(|events| events.into_iter().cloned().collect()));
     }
