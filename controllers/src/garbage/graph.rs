@@ -194,6 +194,18 @@ impl Graph {
         self.dependents(owner).into_iter().filter(|item| item.blocks(owner)).collect()
     }
 
+    /// The references of an object, if each matches an observed owner that is not being deleted. The removal of one of them
+    /// queues the object again.
+    pub(crate) fn solid_owners<'a>(&self, item: &'a GraphNode) -> Option<&'a [OwnerReference]> {
+        let is_solid = |reference: &OwnerReference| {
+            let owner = self.get(&reference.uid).filter(|owner| owner.matches(reference));
+            owner.is_some_and(|owner| !owner.deleting() && !owner.is_in_other_namespace(item))
+                && !self.is_absent(reference, item.namespace())
+        };
+        Some(item.owners())
+            .filter(|owners| !item.deleting() && !owners.is_empty() && owners.iter().all(is_solid))
+    }
+
     /// Records an object that was created or changed.
     pub(crate) fn observe(&mut self, item: GraphNode) -> Effects {
         let mut found = Effects::default();
@@ -394,6 +406,18 @@ mod tests {
             controller: None,
             block_owner_deletion: Some(part.starts_with('!')),
         }
+    }
+
+    #[test]
+    fn only_dependents_of_observed_and_lasting_owners_need_no_request() {
+        let mut graph = Graph::default();
+        for owner in ["o", "p", "going?", "far@b", "gone"] {
+            graph.observe(item(owner));
+        }
+        graph.add_absent(&reference("gone"), "a");
+        let steps = ["d<o", "d<o<!p", "d<o?", "d", "d<o<unseen", "d<going", "d<far", "d<gone"];
+        let solid = steps.into_iter().filter(|step| graph.solid_owners(&item(step)).is_some());
+        assert_eq!(Vec::from_iter(solid), ["d<o", "d<o<!p"]);
     }
 
     #[test]

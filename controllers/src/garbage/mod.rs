@@ -164,6 +164,11 @@ impl Collector {
         if item.deleting() && !item.foreground() {
             return Ok(Next::Change);
         }
+        // At a start, every object that is listed before its owner is queued.
+        let solid = self.known.lock().solid_owners(&item);
+        if solid.is_some_and(|owners| owners.iter().all(|owner| self.is_followed(owner))) {
+            return Ok(Next::Change);
+        }
         let identity = item.identity();
         let Some(resource) = self.resource(&identity) else { return Ok(Next::Retry) };
         let latest = match self.read(&resource, &identity).await? {
@@ -177,6 +182,12 @@ impl Collector {
             return self.await_dependents(&resource, &identity).await;
         }
         self.check(&resource, &identity, &latest.metadata).await
+    }
+
+    fn is_followed(&self, owner: &OwnerReference) -> bool {
+        self.monitors
+            .find(&owner.api_version, &owner.kind)
+            .is_some_and(|resource| self.monitors.follows(&resource))
     }
 
     async fn check(
