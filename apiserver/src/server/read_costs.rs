@@ -201,3 +201,55 @@ async fn a_token_is_verified_without_a_decode() {
     drop(server.send("DELETE", &gone, JSON, Value::Null).await);
     assert_eq!(ask().await, 401, "the token is rejected once its pod is deleted");
 }
+
+#[tokio::test]
+async fn the_permissions_of_a_node_follow_its_pods_and_read_no_others() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    let server = Server::start().await;
+    let account = json!({"metadata": {"name": "app"}});
+    drop(server.send("POST", "/api/v1/namespaces/default/serviceaccounts", JSON, account).await);
+    // A pod needs the Secret of its own name.
+    let create = async |name: &str, node: &str| {
+        let spec = json!({
+            "nodeName": node, "serviceAccountName": "app", "imagePullSecrets": [{"name": name}],
+            "containers": [{"name": "c", "image": "i"}],
+        });
+        drop(server.send("POST", PODS, JSON, json!({"metadata": {"name": name}, "spec": spec})).await);
+    };
+    let delete = async |name: &str| {
+        drop(server.send("DELETE", &format!("{PODS}/{name}?gracePeriodSeconds=0"), JSON, Value::Null).await);
+    };
+    let readable = async |node: &str| {
+        let mut names = String::new();
+        for name in ["a", "b", "c"] {
+            let client = server.0.local(
+                UserInfo::authenticated(format!("system:node:{node}").as_str(), &[groups::NODES]),
+                "test",
+            );
+            let reply =
+                client.oneshot(Request::get(format!("{SECRETS}/{name}")).body(Body::empty()).unwrap()).await;
+            names.extend((reply.unwrap().status() == 404).then_some(name));
+        }
+        names
+    };
+    let decodes = || server.0.inner.codec.lean_decodes.load(Ordering::Relaxed);
+    for number in 0..20 {
+        create(&format!("other-{number}"), "silent").await;
+    }
+    create("a", "one").await;
+    assert_eq!([readable("one").await, readable("two").await], ["a", ""]);
+    create("b", "one").await;
+    assert_eq!(readable("one").await, "ab");
+    let before = decodes();
+    assert!(before < 20, "{before}");
+    create("c", "one").await;
+    assert_eq!((&*readable("one").await, decodes()), ("abc", before + 1));
+    delete("a").await;
+    create("a", "two").await;
+    assert_eq!([readable("one").await, readable("two").await], ["bc", "a"]);
+    delete("b").await;
+    delete("c").await;
+    assert_eq!(readable("one").await, "");
+    create("c", "one").await;
+    assert_eq!([readable("one").await, readable("two").await], ["c", "a"]);
+}

@@ -133,20 +133,19 @@ impl State {
     pub(crate) fn new(mut config: Config, store: Store, seams: Seams, chain: RequestChain) -> Self {
         let remotes = std::mem::take(&mut config.remotes);
         let catalog = Catalog::built_in();
+        let codec = Codec::new(config.keyring.clone(), config.accepts_lost);
+        let (modes, webhooks) = (config.authorizers.clone(), config.authorization_webhooks.clone());
+        let permissions = Permissions::new(&store, &codec, &catalog, modes, webhooks);
         let state = Self {
             settings: ArcSwap::from_pointee(Settings::of(&View::default())),
             crowded: Notify::new(),
             sessions: Sessions::new(config.signer.clone()),
             scans: Arc::new(Semaphore::new(SCANS_MAX)),
-            codec: Codec::new(config.keyring.clone(), config.accepts_lost),
+            codec,
             forms: forms::none_yet(),
             frames: frames::none_yet(),
             versions: versions::none_yet(),
-            permissions: Permissions::new(
-                &catalog,
-                config.authorizers.clone(),
-                config.authorization_webhooks.clone(),
-            ),
+            permissions,
             identities: Identities::new(
                 config.signer.clone(),
                 config.anonymous.clone(),

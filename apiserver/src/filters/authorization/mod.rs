@@ -5,18 +5,19 @@
 //!
 //! Upstream: `pkg/kubeapiserver/authorizer`.
 
+mod nodes;
 mod webhooks;
 
 pub use webhooks::AuthorizationWebhooks;
 
 use crate::resources::catalog::{Catalog, Kind};
-use crate::resources::storage::codec::{Codec, Content};
-use access::node::Relations;
+use crate::resources::storage::codec::Codec;
 use access::rbac::Index;
 use access::{Authorizer, Mode};
 use arc_swap::ArcSwap;
 use json_tree::json;
 use mvcc::{ChangeKind, Interest, Revision};
+use nodes::NodeGraph;
 use raft_store::{Store, Watcher};
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -30,17 +31,17 @@ pub(crate) struct Snapshot {
     modes: Arc<[Mode]>,
     webhooks: Arc<AuthorizationWebhooks>,
     roles: Index,
-    relations: Relations,
+    nodes: NodeGraph,
 }
 
 impl Snapshot {
-    fn empty(modes: Arc<[Mode]>, webhooks: Arc<AuthorizationWebhooks>) -> Self {
-        Self { modes, webhooks, roles: Index::default(), relations: Relations::default() }
+    fn empty(modes: Arc<[Mode]>, webhooks: Arc<AuthorizationWebhooks>, nodes: NodeGraph) -> Self {
+        Self { modes, webhooks, roles: Index::default(), nodes }
     }
 
     /// The chain of authorizers over this snapshot. It blocks the thread while a webhook is asked.
     pub(crate) fn authorizer(&self) -> Authorizer<'_> {
-        Authorizer::new(&self.roles, &self.relations).with_modes(&self.modes).with_webhooks(&*self.webhooks)
+        Authorizer::new(&self.roles, &self.nodes).with_modes(&self.modes).with_webhooks(&*self.webhooks)
     }
 
     /// Runs a check without blocking the thread. The check is repeated after each answer of a webhook.
@@ -92,11 +93,19 @@ const FOLLOWED: [(&str, &str); 8] = [
 
 impl Permissions {
     /// An empty snapshot; the first request reads everything.
-    pub(crate) fn new(catalog: &Catalog, modes: Vec<Mode>, webhooks: Arc<AuthorizationWebhooks>) -> Self {
+    pub(crate) fn new(
+        store: &Store,
+        codec: &Codec,
+        catalog: &Catalog,
+        modes: Vec<Mode>,
+        webhooks: Arc<AuthorizationWebhooks>,
+    ) -> Self {
         let kinds = FOLLOWED.iter().filter_map(|(group, plural)| catalog.find(group, "v1", plural));
         let feeds = kinds.map(|kind| Feed { kind: kind.clone(), watcher: None }).collect();
+        let pods = catalog.find("", "v1", "pods").expect("pods are always served");
+        let nodes = NodeGraph::new(store.clone(), codec.clone(), pods.clone());
         Self {
-            current: ArcSwap::from_pointee(Snapshot::empty(modes.into(), webhooks)),
+            current: ArcSwap::from_pointee(Snapshot::empty(modes.into(), webhooks, nodes)),
             known: AtomicU64::new(0),
             feeds: Mutex::new(feeds),
         }
@@ -121,11 +130,19 @@ impl Permissions {
         let mut next = Cow::Borrowed(&*current);
         // A feed whose watch was closed may have missed deletions, so everything is read again.
         if feeds.iter_mut().any(|feed| !feed.drain(store, codec, &mut next)) {
-            next = Cow::Owned(Snapshot::empty(current.modes.clone(), current.webhooks.clone()));
+            next = Cow::Owned(Snapshot::empty(
+                current.modes.clone(),
+                current.webhooks.clone(),
+                current.nodes.emptied(),
+            ));
             for feed in feeds.iter_mut() {
                 feed.watcher = None;
                 feed.drain(store, codec, &mut next);
             }
+        }
+        // Without its watch, the pods would miss changes.
+        if feeds.iter().all(|feed| feed.watcher.is_some()) {
+            current.nodes.take_asked().into_iter().for_each(|node| next.to_mut().nodes.follow(node));
         }
         if let Cow::Owned(next) = next {
             self.current.store(Arc::new(next));
@@ -145,6 +162,9 @@ impl Feed {
         while let Some(watcher) = &mut self.watcher {
             match watcher.try_next() {
                 Ok(changes) if changes.is_empty() => return true,
+                Ok(changes) if self.is_of_pods() => {
+                    changes.iter().for_each(|change| into.to_mut().nodes.apply(change))
+                }
                 Ok(changes) => {
                     for change in changes {
                         self.kind_change(codec, &change.entry, change.kind != ChangeKind::Deleted, into);
@@ -156,32 +176,31 @@ impl Feed {
         true
     }
 
+    fn is_of_pods(&self) -> bool {
+        self.kind.resource.plural == "pods"
+    }
+
     /// The revision up to which every change has been applied.
     fn progress(&self) -> Revision {
         self.watcher.as_ref().map_or(Revision::ZERO, Watcher::progress)
     }
 
-    /// Reads all objects and starts the watch at their revision.
+    /// Reads all objects other than pods, and starts the watch at their revision.
     fn start(&mut self, store: &Store, codec: &Codec, into: &mut Cow<'_, Snapshot>) {
         let view = store.view();
         let stored_as = self.kind.stored_as.clone();
         self.watcher = store.watch(Interest::Resource(stored_as.clone()), view.revision()).ok();
+        if self.is_of_pods() {
+            return;
+        }
         for entry in view.list(&stored_as, None, None) {
             self.kind_change(codec, entry, true, into);
         }
     }
 
     fn kind_change(&self, codec: &Codec, entry: &mvcc::Entry, present: bool, into: &mut Cow<'_, Snapshot>) {
-        let unscheduled = self.kind.resource.plural == "pods"
-            && entry.object.attribute("spec.nodeName").is_none_or(|node| node.is_empty());
-        if unscheduled && present {
-            return;
-        }
         let key = &entry.object.key;
-        let read = || match self.kind.resource.plural.as_str() {
-            "pods" => codec.lean_tree(&self.kind, Content::Entry(entry, entry.revision)),
-            _ => codec.tree(&self.kind, entry, entry.revision),
-        };
+        let read = || codec.tree(&self.kind, entry, entry.revision);
         let tree = present.then(read).and_then(|tree| {
             // An earlier version of the object must not stay in force.
             tree.inspect_err(|error| tracing::error!(%key, %error, "cannot read an object that grants permissions; it grants none")).ok()
@@ -195,8 +214,8 @@ impl Feed {
         match (self.kind.resource.group.as_str(), present) {
             ("rbac.authorization.k8s.io", true) => drop(into.roles.upsert(&tree)),
             ("rbac.authorization.k8s.io", false) => drop(into.roles.remove(&tree)),
-            (_, true) => into.relations.upsert(&tree),
-            (_, false) => into.relations.remove(&tree),
+            (_, true) => into.nodes.relations.upsert(&tree),
+            (_, false) => into.nodes.relations.remove(&tree),
         }
     }
 }

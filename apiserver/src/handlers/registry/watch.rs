@@ -234,7 +234,7 @@ impl Stream {
         let namespace = self.selection.namespace.clone();
         if self.needs_versions() {
             let entries = view.list(&self.kind.stored_as, namespace.as_deref(), None).cloned().collect();
-            match conversion::all(&self.context.server, &self.kind, entries).await {
+            match Box::pin(conversion::all(&self.context.server, &self.kind, entries)).await {
                 Ok(entries) => self.send_all(entries.iter()).await?,
                 Err(error) => return self.fail(&error).await,
             }
@@ -268,7 +268,8 @@ impl Stream {
 
     /// A stored object in the version of the watch.
     async fn translated(&self, entry: &Arc<Entry>) -> ApiResult<Arc<Entry>> {
-        conversion::shared(&self.context.server, &self.kind, entry).await
+        // Boxed, so that the call of a webhook does not enlarge every open watch.
+        Box::pin(conversion::shared(&self.context.server, &self.kind, entry)).await
     }
 
     /// The change with the values of the selected fields.

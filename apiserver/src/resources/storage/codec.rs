@@ -43,6 +43,9 @@ pub struct Codec {
     /// Number of trees that were made of stored bytes, for tests of what a read costs.
     #[cfg(test)]
     pub(crate) decodes: Arc<std::sync::atomic::AtomicUsize>,
+    /// The same for trees without managed fields.
+    #[cfg(test)]
+    pub(crate) lean_decodes: Arc<std::sync::atomic::AtomicUsize>,
 }
 
 /// The part of metadata that says whether an object is being deleted.
@@ -75,6 +78,8 @@ impl Codec {
             keyring,
             encrypted: Arc::default(),
             accepts_lost,
+            #[cfg(test)]
+            lean_decodes: Arc::default(),
             #[cfg(test)]
             decodes: Arc::default(),
         }
@@ -277,6 +282,8 @@ impl Codec {
             }
             Content::Entry(entry, revision) if self.is_too_deep(entry) => self.tree(kind, entry, revision),
             Content::Entry(entry, revision) => {
+                #[cfg(test)]
+                self.lean_decodes.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
                 let plain = self.plain(&entry.object)?;
                 let tree = crate::resources::storage::without_managed_fields::parse(&plain);
                 let tree = tree.map_err(|error| ApiError::Internal(error.to_string()))?;
