@@ -29,7 +29,9 @@ use runtime::RuntimeChoice;
 pub const CONFIG: &str = "/etc/kontiki/config.yaml";
 const TOKEN: &str = "/etc/kontiki/token";
 pub const UNIT: &str = "/etc/systemd/system/kontiki.service";
-const BINARY: &str = "/usr/local/bin/kontiki";
+pub const BINARY: &str = "/usr/local/bin/kontiki";
+/// The programs that `kontiki upgrade apply` keeps on a host.
+pub const UPGRADE_DIR: &str = "/usr/local/lib/kontiki-upgrade";
 /// How long a server may take to answer after its start, and a worker node to become Ready. A joining server receives all
 /// data first.
 const START_MAX: Duration = Duration::from_secs(120);
@@ -270,6 +272,8 @@ fn replace(path: &Path, mode: u32, write: impl FnOnce(&Path) -> std::io::Result<
         .open(&next)?;
     write(&next)?;
     std::fs::set_permissions(&next, Permissions::from_mode(mode))?;
+    // Otherwise a power cut can leave an empty file in the place of the program.
+    std::fs::File::open(&next)?.sync_all()?;
     std::fs::rename(next, path)
 }
 

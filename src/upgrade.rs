@@ -1,5 +1,9 @@
 //! Plans the upgrade of a cluster to the version of this program: what must be right before, and the order of the hosts.
 
+pub mod hosts;
+pub mod login;
+pub mod release;
+
 use std::collections::BTreeMap;
 
 use apiserver::Support;

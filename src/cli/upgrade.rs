@@ -1,5 +1,7 @@
-//! `kontiki upgrade`: plans and ends the upgrade of a cluster to a new version.
+//! `kontiki upgrade`: plans, performs and ends the upgrade of a cluster to a new version.
 
+mod apply;
+mod fleet;
 mod survey;
 
 use clap::Subcommand;
@@ -8,6 +10,7 @@ use super::answer;
 use super::member::{Connection, Output};
 use crate::compose::run;
 use crate::failure::{Failure, Step};
+use crate::progress::Progress;
 
 /// Verbs of `kontiki upgrade`.
 #[derive(Debug, Subcommand)]
@@ -20,6 +23,11 @@ pub(super) enum Upgrade {
         #[arg(short, long, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
+    /// Upgrade all hosts over SSH: a backup, the servers one at a time, then the worker nodes. It stops at the first failure,
+    /// and continues when it is repeated.
+    Apply(Box<apply::Apply>),
+    /// Return all hosts to the programs that they had before `kontiki upgrade apply`, unless the upgrade is committed.
+    Rollback(Box<fleet::FleetFlags>),
     /// Let the cluster use the features of the new version, once all servers run it. Afterwards no server can go back
     /// to the old version.
     Commit {
@@ -40,25 +48,25 @@ pub(super) enum Upgrade {
 }
 
 impl Upgrade {
-    pub(super) fn run(self) -> Result<(), Failure> {
-        run(async {
-            let (levels, output) = match self {
-                Self::Plan { connection, output } => {
-                    return survey::run(&connection, &connection.api()?, output).await;
-                }
-                Self::Commit { connection, output } => {
-                    (connection.members()?.commit_upgrade().await?, output)
-                }
-                Self::Status { connection, output } => {
-                    (connection.members()?.feature_levels().await?, output)
-                }
-            };
-            match output {
-                Output::Table => answer(&levels.table()),
-                Output::Json => {
-                    answer(&serde_json::to_string_pretty(&levels).step("cannot encode the feature levels")?)
-                }
+    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+        let (levels, output) = match self {
+            Self::Plan { connection, output } => {
+                return run(async { survey::run(&connection, &connection.api()?, output).await });
             }
-        })
+            Self::Apply(apply) => return apply.run(progress),
+            Self::Rollback(flags) => return apply::roll_back(&flags, progress),
+            Self::Commit { connection, output } => {
+                (run(async { connection.members()?.commit_upgrade().await })?, output)
+            }
+            Self::Status { connection, output } => {
+                (run(async { connection.members()?.feature_levels().await })?, output)
+            }
+        };
+        match output {
+            Output::Table => answer(&levels.table()),
+            Output::Json => {
+                answer(&serde_json::to_string_pretty(&levels).step("cannot encode the feature levels")?)
+            }
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use super::{BINARY, UNIT, need_root, runtime};
+use super::{BINARY, UNIT, UPGRADE_DIR, need_root, runtime};
 use crate::check::{MODULES_FILE, SYSCTL_FILE};
 use crate::compose::run;
 use crate::config::files::Settings;
@@ -74,7 +74,7 @@ pub fn uninstall(
     }
     // Written by `kontiki check --fix`. The kernel keeps the values until its next start.
     data.extend([SYSCTL_FILE, MODULES_FILE].map(PathBuf::from));
-    for path in data.into_iter().chain([PathBuf::from(BINARY)]) {
+    for path in data.into_iter().chain([UPGRADE_DIR, BINARY].map(PathBuf::from)) {
         if remove(&path).step(&format!("cannot remove {}", path.display()))? {
             progress.step("").done(&format!("{} removed", path.display()));
         }

@@ -10,6 +10,7 @@ mod outside;
 mod page;
 mod profiles;
 mod runtime;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,0 +1,170 @@
+//! `kontiki upgrade apply` and `rollback`: replace the program of all hosts. The hosts record the progress, so either command
+//! continues where an earlier one has stopped, also from another machine.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::fleet::{Fleet, FleetFlags, ReachedHost, print_order};
+use crate::backup::folder::Backup;
+use crate::backup::request::Request;
+use crate::cli::answer;
+use crate::compose::run;
+use crate::failure::{Code, Failure};
+use crate::install::{Role, UPGRADE_DIR};
+use crate::progress::Progress;
+use crate::upgrade::login::Hold;
+use crate::upgrade::release::Release;
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Apply {
+    /// Folder on this machine, or URL, with the SHA256SUMS and the archives of a release.
+    release: String,
+    /// Checksum that the file SHA256SUMS must have. A URL with http:// needs it.
+    #[arg(long, value_name = "SUM")]
+    sha256: Option<String>,
+    /// Where the asked server writes a backup first: a directory on its host, or s3://, gs:// or az://BUCKET/FOLDER.
+    #[arg(long, value_name = "DIR", default_value = "/var/backups/kontiki-upgrade", value_parser = crate::cli::backup::directory)]
+    backup: PathBuf,
+    /// Install although a host does not meet the requirements, and run no test pods.
+    #[arg(long)]
+    no_check: bool,
+    #[command(flatten)]
+    fleet: FleetFlags,
+}
+
+impl Apply {
+    pub(super) fn run(&self, progress: &Progress) -> Result<(), Failure> {
+        let mut release = Release::open(&self.release, self.sha256.as_deref())?;
+        let mut fleet = self.fleet.reach(progress)?;
+        self.check(&fleet, &release)?;
+        let is_done =
+            |one: &ReachedHost| one.found.get("release") == release.id && one.found.get("running") == "new";
+        let pending = Vec::from_iter(fleet.hosts.iter().filter(|one| !is_done(one)));
+        pending.iter().try_for_each(|one| release.archive(one.found.get("processor")).map(drop))?;
+        if self.fleet.dry_run {
+            return print_order(&pending, &format!("install kontiki {}", release.version));
+        }
+        if !pending.is_empty() {
+            self.prepare(&pending, &mut release, progress)?;
+        }
+        let step = Vec::from_iter(
+            ["switch", "new", "previous"].into_iter().chain(self.no_check.then_some("--no-check")),
+        );
+        for (done, one) in pending.iter().enumerate() {
+            let running = progress.step(&format!("upgrading {}", one.host.label()));
+            let mut upgrade = || {
+                self.fleet.wait_for_others(&one.host)?;
+                fleet.holds.iter_mut().try_for_each(Hold::check)?;
+                one.login.run("upgrade", &step)?;
+                self.fleet.wait_after(one)
+            };
+            upgrade().map_err(|failure| {
+                failure.fix(format!(
+                    "{} of {} hosts are upgraded; repeat the command to continue, or go back with `kontiki upgrade rollback`",
+                    fleet.hosts.len() - pending.len() + done,
+                    fleet.hosts.len()
+                ))
+            })?;
+            running.done(&format!("{} upgraded", one.host.label()));
+        }
+        fleet.hosts.iter().try_for_each(|one| one.login.run("end the upgrade of", &["finish"]).map(drop))?;
+        answer(&format!(
+            "{} of {} hosts run kontiki {}; `kontiki upgrade rollback` works until `kontiki upgrade commit`",
+            fleet.hosts.len(),
+            fleet.hosts.len() + fleet.skipped.len(),
+            release.version
+        ))
+    }
+
+    fn check(&self, fleet: &Fleet, release: &Release) -> Result<(), Failure> {
+        let mut servers = fleet.skipped.iter().filter(|host| host.role == Role::Server);
+        if let Some(old) = servers.find(|host| host.version.as_ref() != Some(&release.version)) {
+            return Err(Failure::new(
+                Code::Skew,
+                format!("{} does not run kontiki {}", old.label(), release.version),
+            )
+            .why("no node may be newer than a server")
+            .fix("upgrade a server before you leave it out"));
+        }
+        run(async {
+            for one in &fleet.hosts {
+                if let Some(why) = self.fleet.fault(&one.host).await? {
+                    return Err(Failure::new(Code::Conflict, "the cluster is not ready for the upgrade").why(why).fix(
+                        "repair the host, leave a worker node out with --skip, or undo an upgrade with `kontiki upgrade rollback`",
+                    ));
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Everything that can fail without a restart comes before the first one.
+    fn prepare(
+        &self,
+        pending: &[&ReachedHost],
+        release: &mut Release,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        let id = release.id.clone();
+        for one in pending.iter().filter(|one| one.found.get("release") != id) {
+            let running = progress.step(&format!("copying the release to {}", one.host.label()));
+            let (archive, sum) = release.archive(one.found.get("processor"))?;
+            one.login.run_with("copy the release to", &["receive", &id, &sum], archive.into())?;
+            running.done(&format!("{} has the release", one.host.label()));
+        }
+        // Only the new program knows what it can follow, and each server has its own disk.
+        for one in pending.iter().filter(|one| one.host.role == Role::Server) {
+            one.login.run("plan the upgrade on", &["plan", &id])?;
+        }
+        let running = progress.step("writing a backup");
+        let backup: Backup =
+            run(self.fleet.connection.members()?.backups(&Request::Create(self.backup.clone())))?;
+        running.done(&format!("backup {} written to {}", backup.name, self.backup.display()));
+        let level = self.fleet.feature_level()?.to_string();
+        pending.iter().try_for_each(|one| {
+            one.login.run("save the program of", &["keep", &id, &one.host.id, &level]).map(drop)
+        })
+    }
+}
+
+pub(super) fn roll_back(flags: &FleetFlags, progress: &Progress) -> Result<(), Failure> {
+    let level = flags.feature_level().map_err(|failure| match failure.code() == Code::Unavailable as u8 {
+        true => failure.fix(format!(
+            "if no server works, run on each: sudo {UPGRADE_DIR}/previous/kontiki install server"
+        )),
+        false => failure,
+    })?;
+    let mut fleet = flags.reach(progress)?;
+    fleet.hosts.iter().try_for_each(|one| one.host.check_rollback(&one.found, level))?;
+    if let Some([one, other]) =
+        fleet.hosts.windows(2).find(|pair| pair[0].found.get("release") != pair[1].found.get("release"))
+    {
+        return Err(Failure::new(Code::Conflict, "the hosts would go back to different versions")
+            .why(format!("{} and {} had different last upgrades", one.host.label(), other.host.label()))
+            .fix("leave out with --skip those that the last upgrade has not reached"));
+    }
+    let mut pending = Vec::from_iter(fleet.hosts.iter().filter(|one| one.found.get("running") != "previous"));
+    // No node may be newer than a server, but a server that is down cannot wait.
+    pending.sort_by_key(|one| (!one.host.is_down, one.host.role == Role::Server));
+    if flags.dry_run {
+        return print_order(&pending, "install the previous program");
+    }
+    for one in pending {
+        let running = progress.step(&format!("returning {} to its previous program", one.host.label()));
+        let mut go_back = || {
+            if !one.host.is_down {
+                flags.wait_for_others(&one.host)?;
+            }
+            fleet.holds.iter_mut().try_for_each(Hold::check)?;
+            one.host.check_rollback(&one.found, flags.feature_level()?)?;
+            one.login.run("roll back", &["switch", "previous", "new", "--no-check"])?;
+            // Further servers may be down, and come next.
+            if one.host.is_down { Ok(()) } else { flags.wait_after(one) }
+        };
+        go_back().map_err(|failure| failure.or_fix("remove the cause, and repeat the command"))?;
+        running.done(&format!("{} rolled back", one.host.label()));
+    }
+    let all = fleet.hosts.len() + fleet.skipped.len();
+    answer(&format!("{} of {all} hosts run their previous program", fleet.hosts.len()))
+}

@@ -1,0 +1,36 @@
+//! `kontiki upgrade apply` and `rollback` on installed hosts, through a real SSH server on each. `KONTIKI_DOCS_FULL` selects
+//! the long story with three servers, which starts with the program in `OLD` if that is set.
+
+use anyhow::{Context as _, Result};
+use tests::cluster::cache;
+use tests::hosts::Hosts;
+use tests::local::Local;
+
+use crate::machine::Machine;
+use crate::page::Step;
+
+#[test]
+fn one_command_upgrades_all_hosts_and_another_goes_back() -> Result<()> {
+    let has_ssh = cache()?.join("hosts/ssh").exists();
+    let lacks_ssh = || (!has_ssh).then(|| ".ci/deps hosts unpacks an SSH server".into());
+    if let Some(reason) = Local::unfit().or_else(Hosts::unfit).or_else(lacks_ssh) {
+        skipped::report!("the upgrade of all hosts ({reason})");
+        return Ok(());
+    }
+    let (names, story) = match std::env::var_os("KONTIKI_DOCS_FULL") {
+        Some(_) => (&["first", "worker", "second", "third"][..], "long"),
+        None => (&["first", "worker"][..], "short"),
+    };
+    let (folder, hosts) = (tempfile::tempdir()?, Hosts::make(names.len())?);
+    let old = std::env::var("OLD").unwrap_or_default();
+    let step = |part| {
+        Step::new(0, format!("bash tests/docs/upgrade.sh {part} '{}' '{old}'", folder.path().display()), "")
+    };
+    let mut machines = Vec::new();
+    for (host, name) in names.iter().enumerate() {
+        machines.push(Machine::start(&hosts, host, name, &folder.path().join(name))?);
+        machines[host].play(&step("prepare")?).context(*name)?;
+    }
+    machines[0].play(&step(story)?)?;
+    machines[0].play(&step("back")?)
+}
