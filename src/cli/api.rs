@@ -257,7 +257,7 @@ fn refusal(code: u16, body: &[u8]) -> Failure {
         401 | 403 => Failure::new(Code::Permission, message),
         404 => Failure::new(Code::NotFound, message),
         410 => Failure::new(Code::NotFound, message)
-            .fix("ask another server, or see `kontiki restore --dry-run` for a backup"),
+            .fix("name that revision as rev:NUMBER, ask another server, or see `kontiki restore --dry-run` for a backup"),
         409 | 507 => Failure::new(Code::Conflict, message),
         429 | 503 => Failure::new(Code::Unavailable, message),
         504 => Failure::new(Code::TimedOut, message)

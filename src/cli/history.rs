@@ -8,7 +8,7 @@ use netproxy::views::items;
 
 use super::api::{Api, ApiFlags, ObjectArgs};
 use super::member::Output;
-use super::table::{cell, safe, table, time};
+use super::table::{cell, fitted, safe, time};
 use crate::backup::moment::Moment;
 use crate::failure::{Code, Failure};
 
@@ -25,6 +25,9 @@ pub(super) struct History {
     /// Number of changes to show, the newest first.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
     limit: u16,
+    /// Also show the automatic writes, such as those of the status. JSON always has them.
+    #[arg(long)]
+    all: bool,
     #[command(flatten)]
     api: ApiFlags,
     /// Output format.
@@ -75,7 +78,9 @@ pub(super) struct Diff {
 impl History {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.api.run(async |api| {
-            let query = [("history", "versions"), ("limit", &self.limit.to_string())];
+            let automatic = if self.all || self.output.is_json() { "" } else { "false" };
+            let query =
+                [("history", "versions"), ("automatic", automatic), ("limit", &self.limit.to_string())];
             let report = api.get(&self.object.find_one(api).await?.path(), &query).await?;
             let row = |version: &Value| {
                 let how = format!("{} {}", cell(&version["client"]), cell(&version["request"]));
@@ -87,7 +92,7 @@ impl History {
                     summary(version),
                 ]
             };
-            let text = table(
+            let text = fitted(
                 &["REVISION", "WHEN", "WHO", "HOW", "CHANGED"],
                 items(&report["versions"]).iter().map(row),
             );
@@ -118,7 +123,7 @@ impl Blame {
                     ["path", "revision", "user", "client"].map(|name| cell(&field[name]));
                 vec![path, short(&field["value"]), revision, time(&field["time"]), user, client]
             };
-            let text = table(
+            let text = fitted(
                 &["FIELD", "VALUE", "REVISION", "WHEN", "WHO", "WITH"],
                 items(&report["fields"]).iter().map(row),
             );
@@ -134,31 +139,23 @@ impl Diff {
             let object = ObjectArgs { resource, name: self.name.clone(), namespace: self.namespace.clone() };
             let query = [("history", "diff"), ("from", &self.from.to_string()), ("to", &self.to.to_string())];
             let report = api.get(&object.find_one(api).await?.path(), &query).await?;
-            let side = |side: &Value| {
-                format!(
-                    "revision {}{}",
-                    side["revision"],
-                    if side["exists"] == true { "" } else { " (absent)" }
-                )
-            };
-            let mut lines = vec![format!("--- {}\n+++ {}", side(&report["from"]), side(&report["to"]))];
-            for field in items(&report["fields"]) {
-                let values = [('-', &field["from"]), ('+', &field["to"])]
-                    .into_iter()
-                    .filter(|(_, value)| !value.is_null());
-                lines.extend(
-                    values.map(|(sign, value)| safe(&format!("{sign} {}: {value}", cell(&field["path"])))),
-                );
-            }
-            self.output.print(&report, &lines.join("\n"))
+            self.output.print(&report, &difference(&report))
         })
     }
 
     async fn all(&self, api: &Api) -> Result<(), Failure> {
         let (from, namespace) = (self.from.to_string(), self.namespace.as_deref().unwrap_or_default());
         let (mut report, mut changes) = (json!({"continue": self.to.to_string()}), Vec::new());
+        // Scripts get the part of the range that the history has, and its beginning in `since`.
+        let strict = if self.output.is_json() { "" } else { "true" };
         while let Some(to) = report["continue"].as_str().filter(|_| changes.len() < CHANGES_MAX) {
-            let query = [("from", &*from), ("to", to), ("namespace", namespace), ("limit", "5000")];
+            let query = [
+                ("from", &*from),
+                ("to", to),
+                ("namespace", namespace),
+                ("limit", "5000"),
+                ("strict", strict),
+            ];
             report = api.get("/kontiki/v1/changes", &query).await?;
             changes.extend_from_slice(items(&report["changes"]));
         }
@@ -177,7 +174,7 @@ impl Diff {
             names.into_iter().chain([count, kinds.join(", ")]).collect()
         };
         let mut text =
-            table(&["WHO", "WITH", "NAMESPACE", "OBJECT", "WRITES", "CHANGE"], objects.into_iter().map(row))
+            fitted(&["WHO", "WITH", "NAMESPACE", "OBJECT", "WRITES", "CHANGE"], objects.into_iter().map(row))
                 + &notes(&report);
         if let Some(to) = report["continue"].as_str() {
             text +=
@@ -188,6 +185,20 @@ impl Diff {
             &text,
         )
     }
+}
+
+/// The fields of a report with their values before and after.
+pub(super) fn difference(report: &Value) -> String {
+    let side = |side: &Value| {
+        format!("revision {}{}", side["revision"], if side["exists"] == true { "" } else { " (absent)" })
+    };
+    let mut lines = vec![format!("--- {}\n+++ {}", side(&report["from"]), side(&report["to"]))];
+    for field in items(&report["fields"]) {
+        let values =
+            [('-', &field["from"]), ('+', &field["to"])].into_iter().filter(|(_, value)| !value.is_null());
+        lines.extend(values.map(|(sign, value)| safe(&format!("{sign} {}: {value}", cell(&field["path"])))));
+    }
+    lines.join("\n")
 }
 
 fn summary(version: &Value) -> String {
@@ -212,7 +223,7 @@ fn short(value: &Value) -> String {
     text.char_indices().nth(VALUE_CHARS_MAX).map_or(text.clone(), |(end, _)| format!("{}…", &text[..end]))
 }
 
-/// The lines below a table: contested fields, and the reach of the history.
+/// The lines below a table: contested fields, what is left out, and the reach of the history.
 fn notes(report: &Value) -> String {
     let conflict = |conflict: &Value| {
         let writers = conflict["writers"]
@@ -227,5 +238,10 @@ fn notes(report: &Value) -> String {
         )
     };
     let conflicts: String = items(&report["conflicts"]).iter().map(conflict).collect();
-    format!("\n{conflicts}\nhistory reaches back to {}", time(&report["since"]["time"]))
+    let hidden = report["hidden"].as_u64().filter(|count| *count > 0);
+    let hidden =
+        hidden.map(|count| format!("\nautomatic writes: {count}; --all shows them")).unwrap_or_default();
+    let cut =
+        if report["isCut"] == true { "\nolder versions were not searched; try kontiki diff" } else { "" };
+    format!("\n{conflicts}{hidden}{cut}\nhistory reaches back to {}", time(&report["since"]["time"]))
 }

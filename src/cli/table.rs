@@ -6,6 +6,9 @@ use json_tree::Value;
 
 pub(super) use crate::terminal::line as safe;
 
+/// Number of spaces between two columns.
+const GAP: usize = 3;
+
 /// Rows below a head, in columns.
 pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut all: Vec<Vec<String>> = vec![head.iter().map(|word| safe(word)).collect()];
@@ -22,10 +25,50 @@ pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) 
         let cells = row
             .iter()
             .zip(&widths)
-            .map(|(cell, width)| cell.clone() + &" ".repeat(width - cell.chars().count() + 3));
+            .map(|(cell, width)| cell.clone() + &" ".repeat(width - cell.chars().count() + GAP));
         cells.collect::<String>().trim_end().to_owned()
     };
     all.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// A table whose cells continue on further lines where the terminal is too narrow. A pipe gets one line for each row.
+pub(super) fn fitted(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+    match rustix::termios::tcgetwinsize(std::io::stdout()) {
+        Ok(size) if size.ws_col > 0 => wrapped(head, &Vec::from_iter(rows), size.ws_col.into()),
+        _ => table(head, rows),
+    }
+}
+
+/// Narrows the widest column until the table fits. No column gets narrower than its title.
+fn wrapped(head: &[&str], rows: &[Vec<String>], line_chars_max: usize) -> String {
+    let longest = |at: usize| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0);
+    let mut widths: Vec<usize> =
+        (0..head.len()).map(|at| longest(at).min(line_chars_max).max(head[at].len())).collect();
+    while widths.iter().map(|width| width + GAP).sum::<usize>() > line_chars_max + GAP
+        && let Some(at) =
+            (0..head.len()).rev().filter(|at| widths[*at] > head[*at].len()).max_by_key(|at| widths[*at])
+    {
+        widths[at] -= 1;
+    }
+    let mut lines = Vec::new();
+    for row in rows {
+        let mut rests: Vec<&str> = row.iter().map(String::as_str).collect();
+        while rests.iter().any(|rest| !rest.is_empty()) {
+            lines.push(rests.iter_mut().zip(&widths).map(|(rest, width)| take_line(rest, *width)).collect());
+        }
+    }
+    table(head, lines)
+}
+
+/// Removes the first line from a text, if possible at the end of a word or of a part of a path.
+fn take_line(rest: &mut &str, chars_max: usize) -> String {
+    let end = rest.char_indices().nth(chars_max.max(1)).map_or(rest.len(), |(end, next)| {
+        let boundary = rest[..end].rfind(' ').or_else(|| rest[..end].rfind(['.', ':', '/', '[', '-']));
+        boundary.filter(|_| next != ' ').map_or(end, |at| at + 1)
+    });
+    let (line, after) = rest.split_at(end);
+    *rest = after.trim_start();
+    line.trim_end().to_owned()
 }
 
 /// A string without its quotes, and `-` for nothing.
@@ -58,6 +101,19 @@ pub(super) fn size(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_narrow_table_wraps_its_cells_and_loses_nothing() {
+        let rows = [vec!["12".to_owned(), "spec.template.größe ääääääääääääääää → b".to_owned()]];
+        let letters = |text: &str| text.split_whitespace().collect::<String>();
+        let whole = table(&["REV", "WHAT"], rows.clone());
+        for width in 0..60 {
+            let text = wrapped(&["REV", "WHAT"], &rows, width);
+            assert!(text.lines().all(|line| line.chars().count() <= width.max(10)), "{text}");
+            assert_eq!(letters(&text), letters(&whole));
+        }
+        assert_eq!(wrapped(&["REV", "WHAT"], &rows, 46), whole);
+    }
 
     #[test]
     fn columns_are_aligned_and_contain_no_control_characters() {

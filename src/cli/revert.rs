@@ -1,0 +1,77 @@
+//! `kontiki revert`: gives an object the content that it had at a time or a revision.
+
+use clap::Args;
+use json_tree::json;
+use netproxy::views::items;
+
+use super::api::{ApiFlags, ObjectArgs, words};
+use super::history::difference;
+use super::member::Output;
+use super::table::cell;
+use crate::backup::moment::Moment;
+use crate::failure::{Code, Failure};
+use crate::local::quoted;
+
+#[derive(Debug, Args)]
+pub(super) struct Revert {
+    #[command(flatten)]
+    object: ObjectArgs,
+    /// A time, "10m ago" or rev:NUMBER.
+    #[arg(long, value_name = "WHEN")]
+    to: Moment,
+    /// Refuse if the content has changed since this moment, such as the revision of a dry run.
+    #[arg(long, value_name = "WHEN")]
+    from: Option<Moment>,
+    /// Only show the difference, and whether the update would be accepted.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    api: ApiFlags,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+impl Revert {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        self.api.run(async |api| {
+            let object = self.object.find_one(api).await?;
+            let (resource, to) = (object.resource.qualified(), self.to.to_string());
+            let name = quoted(&format!("{resource}/{}", object.name));
+            let namespace = Some(object.namespace.clone()).filter(|namespace| !namespace.is_empty());
+            let arguments = format!("{name}{}{}", words([("namespace", namespace)]), self.api.flags());
+            let is_missing = |failure: &Failure| failure.code() == Code::NotFound as u8;
+            api.get(&object.path(), &[]).await.map_err(|failure| match is_missing(&failure) {
+                true => failure.fix(format!("if it was deleted: kontiki undelete {arguments} --at {to}")),
+                false => failure,
+            })?;
+            // A server that has the endpoint refuses the method instead.
+            if api.get("/kontiki/v1/revert", &[]).await.is_err_and(|failure| is_missing(&failure)) {
+                let what = format!("{} cannot revert objects", api.server());
+                return Err(Failure::new(Code::Skew, what).fix("upgrade the server"));
+            }
+            let from = self.from.map(|from| from.to_string()).unwrap_or_default();
+            let query = [
+                ("resource", &*resource),
+                ("namespace", &object.namespace),
+                ("name", &object.name),
+                ("to", &to),
+                ("from", &from),
+                ("fieldManager", "kontiki"),
+                ("dryRun", if self.dry_run { "All" } else { "" }),
+            ];
+            let report = api.post("/kontiki/v1/revert", &query, &json!({})).await?;
+            let [from, to] = ["from", "to"].map(|side| &report[side]["revision"]);
+            let mut lines = vec![difference(&report)];
+            lines.extend(items(&report["warnings"]).iter().map(|warning| format!("! {}", cell(warning))));
+            lines.push(if report["items"][0]["result"] == "unchanged" {
+                format!("{name} unchanged")
+            } else if self.dry_run {
+                format!("nothing was changed; to revert: kontiki revert {arguments} --from rev:{from} --to rev:{to}")
+            } else {
+                format!("{name} reverted\nundo: kontiki revert {arguments} --to rev:{from}")
+            });
+            self.output.print(&report, &lines.join("\n"))
+        })
+    }
+}
