@@ -52,7 +52,7 @@ function chart({ title, source, format, lines }, samples, start, end) {
   const peak = Math.max(...keys.flatMap((key) => samples.map((sample) => sample[key] ?? 0)));
   const paths = keys.map((key, index) => {
     const points = samples.filter((sample) => sample[key] != null).map((sample, at, all) => {
-      const [x, y] = [(sample.time - start) / (end - start), 1 - sample[key] / (peak || 1)].map((share) => (100 * share).toFixed(2));
+      const [x, y] = [(sample.time - start) / (end - start), 1 - (0.8 * sample[key]) / (peak || 1)].map((share) => (100 * share).toFixed(2));
       return at > 0 && sample.time - all[at - 1].time <= GAP_SECONDS[source] ? `L${x} ${y}` : `M${x} ${y}h-.5`;
     });
     return svg("path", { class: `line-${index}`, d: points.join("") });

@@ -2,11 +2,12 @@
 
 import * as api from "./api.js";
 import { ago, bytes, card, duration, h, mark, number, problem, quiet, show, table } from "./dom.js";
+import { paged } from "./lists.js";
 
 const ROWS_MAX = 25;
 
-export async function clients(body, _, signal) {
-  const step = async () => show(body, page(await api.get("/kontiki/v1/clients")));
+export async function clients(body, parameters, signal) {
+  const step = async () => show(body, page(await api.get("/kontiki/v1/clients"), parameters));
   await api.repeat(signal, 5, step, (error) => show(body, problem(error)));
 }
 
@@ -14,8 +15,10 @@ const client = ({ user, agent }) => [user, h("br"), quiet(agent)];
 const count = (field) => (row) => number(row[field]);
 const lag = ({ lagSeconds }) => (lagSeconds >= 1 ? mark("warn", duration(lagSeconds)) : "none");
 
-/** @param {Json} report */
-function page({ clients, watches, watchCount, writes }) {
+/** @type {(report: Json, parameters: ViewParameters) => Child} */
+function page({ clients, watches, watchCount, writes }, parameters) {
+  const [clientRows, clientPager] = paged("clients", parameters, clients, "clients", 10);
+  const [writeRows, writePager] = paged("clients", parameters, writes, "writes", 10);
   return [
     h("h1", {}, "Clients and watches"),
     card("Requests to this server since its start", table([
@@ -27,7 +30,7 @@ function page({ clients, watches, watchCount, writes }) {
       ["Listed", (row) => bytes(row.listBytes), "number"],
       ["Watches", count("watches"), "number"],
       ["Cut", count("cutWatches"), "number"],
-    ], clients.slice(0, ROWS_MAX), "No client has sent a request.")),
+    ], clientRows, "No client has sent a request."), clientPager),
     card(watchCount > ROWS_MAX ? `The ${ROWS_MAX} slowest of ${number(watchCount)} watches` : "Watches", table([
       ["Client", client, "long"],
       ["Watched", (row) => row.target, "long"],
@@ -37,6 +40,6 @@ function page({ clients, watches, watchCount, writes }) {
     ], watches.slice(0, ROWS_MAX), "No watch is open.")),
     card("Writes", table([
       ["Resource", (row) => row.resource, "long"], ["Writer", (row) => row.manager, "long"], ["Writes", count("writes"), "number"],
-    ], writes.slice(0, ROWS_MAX), "Nothing was written through this server.")),
+    ], writeRows, "Nothing was written through this server."), writePager),
   ];
 }

@@ -53,9 +53,9 @@ export class Screen {
   resize(width) {
     this.width = width;
     this.x = Math.min(this.x, width - 1);
+    // Text beyond a narrower window stays, and is visible again in a wider one.
     for (const row of [...this.rows, ...(this.#normal ?? [])]) {
-      row.push(...Array(width).fill(BLANK));
-      row.length = width;
+      while (row.length < width) row.push(BLANK);
     }
   }
 
@@ -187,7 +187,7 @@ export class Screen {
   #erase(name, part) {
     if (part > 2) return;
     const blank = { text: " ", style: { background: this.#style.background } };
-    this.rows[this.y].fill(blank, part === 0 ? this.x : 0, part === 1 ? this.x + 1 : this.width);
+    this.rows[this.y].fill(blank, part === 0 ? this.x : 0, part === 1 ? this.x + 1 : Infinity);
     if (name === "J") this.rows.slice(part === 0 ? this.y + 1 : 0, part === 1 ? this.y : this.height).forEach((row) => row.fill(blank));
   }
 
@@ -197,6 +197,7 @@ export class Screen {
    */
   #edit(name, count) {
     const [row, blanks] = [this.rows[this.y], Array(count).fill(BLANK)];
+    row.length = this.width;
     row.splice(this.x, name === "@" ? 0 : count, ...(name === "P" ? [] : blanks));
     row.push(...blanks);
     row.length = this.width;

@@ -66,7 +66,7 @@ function forecast(report, first) {
   const seconds = Date.parse(report.time) / 1000 - first?.time;
   const left = (free * seconds) / (report.bytes - first?.storeBytes);
   if (seconds >= FORECAST_SECONDS_MIN && left > 0 && left < FORECAST_SECONDS_MAX) return [`lasts ${duration(left)} at the recent growth`, "warn"];
-  return [`${Math.floor((100 * free) / report.limitBytes)} % of the limit`, free < report.limitBytes / 10 && "warn"];
+  return [`${Math.floor((100 * free) / report.limitBytes)} % free`, free < report.limitBytes / 10 && "warn"];
 }
 
 function usage(report) {

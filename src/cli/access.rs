@@ -9,8 +9,8 @@ use std::time::Duration;
 use ::access::Mode;
 use ::access::authn::Anonymous;
 use apiserver::{
-    AuthorizationWebhooks, Remotes, RequestHeader, TokenWebhook, read_authentication, read_authorizers,
-    read_token_file,
+    AuthorizationWebhooks, PageRegistration, Remotes, RequestHeader, TokenWebhook, read_authentication,
+    read_authorizers, read_token_file,
 };
 use clap::Args;
 use rustls::pki_types::CertificateDer;
@@ -24,6 +24,15 @@ pub(super) struct AccessFlags {
     /// File with an AuthenticationConfiguration: OpenID Connect issuers and anonymous access.
     #[arg(long)]
     authentication_config: Option<PathBuf>,
+    /// Client with which users of the web page sign in; an audience of an issuer in --authentication-config.
+    #[arg(long, value_name = "ID")]
+    ui_oidc_client_id: Option<String>,
+    /// File with the secret of that client, unless it is a public one.
+    #[arg(long, value_name = "FILE")]
+    ui_oidc_client_secret_file: Option<PathBuf>,
+    /// Scopes that the web page asks for besides openid.
+    #[arg(long, value_name = "SCOPES", value_delimiter = ',', default_value = "email,profile")]
+    ui_oidc_scopes: Vec<String>,
     /// File with an AuthorizationConfiguration: the authorizers, also webhooks, and their order; Node and RBAC if not given.
     #[arg(long)]
     authorization_config: Option<PathBuf>,
@@ -104,10 +113,28 @@ impl AccessFlags {
         let request_header = self.request_header()?;
         Ok(Access {
             anonymous: anonymous.unwrap_or_default(),
-            remotes,
+            remotes: self.with_page(remotes)?,
             authorizers,
             webhooks,
             request_header,
+        })
+    }
+
+    fn with_page(&self, remotes: Remotes) -> Result<Remotes, Failure> {
+        let refused = |flag: &str| Failure::new(Code::Usage, format!("cannot use --ui-oidc-client-{flag}"));
+        let secret = self.ui_oidc_client_secret_file.as_deref().map(::access::text_file::read).transpose();
+        let secret = secret.map_err(|error| refused("secret-file").why(with_causes(&error)))?;
+        let Some(id) = &self.ui_oidc_client_id else {
+            return secret
+                .map_or(Ok(remotes), |_| Err(refused("secret-file").fix("add --ui-oidc-client-id")));
+        };
+        let secret = secret.map(|text| text.trim().to_owned());
+        let registration =
+            PageRegistration { client_id: id.clone(), secret, scopes: self.ui_oidc_scopes.clone() };
+        remotes.with_page(registration).ok_or_else(|| {
+            refused("id")
+                .why(format!("no issuer has the audience {id}, so its tokens would be refused"))
+                .fix("add it to the audiences of an issuer in the file of --authentication-config")
         })
     }
 

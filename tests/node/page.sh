@@ -9,11 +9,37 @@ kubectl create deployment web --image busybox:1.36 -- sh -c 'trap exit TERM; sle
 apply v1 Pod crashing "spec: {containers: [{name: main, image: 'busybox:1.36', command: [sh, -c, 'echo \"$markup\"; exit 3']}]}"
 pod huge 'resources: {requests: {cpu: 999}}'
 pod unmounted 'volumeMounts: [{name: files, mountPath: /files}]' 'volumes: [{name: files, configMap: {name: absent}}]'
+apply v1 PersistentVolumeClaim data 'spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Mi}}}'
+mount='volumeMounts: [{name: data, mountPath: /data}]'
+pod writer "$mount" "volumes: [{name: data, persistentVolumeClaim: {claimName: data}}],
+    initContainers: [{name: fill, image: 'busybox:1.36', command: [dd, if=/dev/urandom, of=/data/file, bs=1k, count=2048], $mount}]"
+kubectl expose deployment web --port 80
+kubectl create service clusterip idle --tcp 80
+kubectl create ingress web --rule 'shop.example/=web:80' --rule 'shop.example/old=gone:80' --rule 'shop.example/admin=web:81'
+kubectl annotate deployment web "note=$markup"
 apply v1 ConfigMap settings 'data: {mode: first}'
 moment=$(date -u +%FT%T.%NZ)
 kubectl patch configmap settings --field-manager "$markup" -p "data: {mode: '$markup'}"
 remove configmap settings
 shows '1' field deployment/web .status.readyReplicas
+
+# The history has the two changes of the user, and fits into a terminal.
+[ "$("$KONTIKI" history deployment/web | grep -c '^[0-9]')" = 2 ]
+shows '* status"*' "$KONTIKI" history deployment/web -o json
+script -qec 'stty cols 60; "$KONTIKI" history deployment/web --all' /dev/null </dev/null >narrow
+grep -q status narrow
+[ "$(LC_ALL=C.UTF-8 wc -L <narrow)" -le 60 ]
+for command in 'diff --all --from' 'diff deployment/web --from' 'get pods --at' 'revert deployment/web --to' 'undelete configmap/settings --at'; do
+    # shellcheck disable=SC2086
+    shows '*the history of this server reaches back to*' ends 6 "$KONTIKI" $command '1d ago'
+done
+
+# Each server has the reasons of the scheduler, which runs on one. A client cannot ask as a server does.
+reasons='/kontiki/v1/scheduling?namespace=shop&pod=huge'
+for host in 1 2 3; do
+    shows '*"name":"server-2","reasons":?"Insufficient cpu"*' outside kubectl --server "https://172.30.0.$host:6443" get --raw "$reasons"
+    shows '40[13]' fetch -k -H 'kontiki-relay: scheduler' -o /dev/null -w '%{http_code}' "https://172.30.0.$host:6443$reasons"
+done
 
 # Every metric that an alert or a panel reads exists on some server.
 "$KONTIKI" monitoring export monitoring
@@ -43,3 +69,4 @@ sign_in() { fetch -k -X POST -H "kontiki-code: ${code#*=}" -o /dev/null -w '%{ht
 
 has chromedriver || exit 0
 python3 -B "$HERE/programs/visitor.py" "$markup"
+python3 -B "$HERE/programs/console.py" "${KONTIKI_PAGE_PODS:-50}"

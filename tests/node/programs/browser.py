@@ -20,6 +20,8 @@ FLAGS = [
     "--no-proxy-server",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 ]
+# The length of a view in pixels by the width of the window, however many objects the cluster has.
+HEIGHTS_MAX = {390: 7000, 1280: 4000}
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -28,6 +30,26 @@ def until(holds, explain):
     while not holds():
         assert time.monotonic() < end, explain()
         time.sleep(0.2)
+
+
+def run(*command, **options):
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **options).stdout.strip()
+
+
+def view(page, name, *texts):
+    """The page shows the texts, as text, and fits into a narrow and a wide window."""
+    page.sees(*texts)
+    assert page.run("return document.images.length") == 0, name
+    for width, scheme in ((390, "dark"), (390, "light"), (1280, "dark"), (1280, "light")):
+        page.emulate(width, scheme)
+        assert page.run("return document.documentElement.scrollWidth") <= width, f"{name} is wider than {width}"
+        assert page.run("return document.documentElement.scrollHeight") <= HEIGHTS_MAX[width], f"{name} is too long"
+        if folder := os.environ.get("SCREENSHOTS"):
+            page.photograph(f"{folder}/{name}-{width}-{scheme}.png")
+
+
+def go(page, fragment):
+    page.run("location.hash = arguments[0]", fragment)
 
 
 class Browser:
@@ -55,9 +77,29 @@ class Browser:
         read = "return document.body.innerText"
         until(lambda: all(map(self.run(read).__contains__, texts)), lambda: f"wanted: {texts}\ngot: {self.run(read)}")
 
+    def sees_no(self, text):
+        until(lambda: text not in self.run("return document.body.innerText"), lambda: f"the page still shows {text}")
+
     def click(self, using, value):
-        (element,) = self.call("/element", {"using": using, "value": value}).values()
-        self.call(f"/element/{element}/click", {"button": 0})
+        self.act(using, value, "click", {"button": 0})
+
+    def type(self, selector, text):
+        self.act("css selector", selector, "value", {"text": text})
+
+    def act(self, using, value, action, body):
+        """Waits for an element, and looks for it again if the view has replaced it meanwhile."""
+
+        def is_done():
+            try:
+                (element,) = self.call("/element", {"using": using, "value": value}).values()
+                self.call(f"/element/{element}/{action}", body)
+            except AssertionError as error:
+                if not re.search("no such element|stale element", str(error)):
+                    raise
+                return False
+            return True
+
+        until(is_done, lambda: f"no {value} in: {self.run('return document.body.innerText')}")
 
     def emulate(self, width, scheme):
         size = {"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": False}
@@ -81,6 +123,10 @@ def started():
             browser = Browser(next(filter(None, ports))[1])
             try:
                 yield browser
+            except AssertionError:
+                for entry in browser.call("/se/log", {"type": "browser"})[-10:]:
+                    print("browser:", entry["message"], flush=True)
+                raise
             finally:
                 browser.call("", method="DELETE")
         finally:

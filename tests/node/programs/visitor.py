@@ -5,30 +5,16 @@ import subprocess
 import sys
 
 import browser
+from browser import go, run, view
 
 KONTIKI, MARKUP = os.environ["KONTIKI"], sys.argv[1]
 BUNDLE_BYTES_MAX = 300_000
 FETCH = """return fetch(arguments[1], {method: arguments[0],
     headers: {authorization: `Bearer ${JSON.parse(sessionStorage.session).token}`}}).then((answer) => answer.status)"""
-
-
-def run(*command):
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
-
-
-def view(page, name, *texts):
-    """The page shows the texts, as text, and fits into a narrow and a wide window."""
-    page.sees(*texts)
-    assert page.run("return document.images.length") == 0, name
-    for width, scheme in ((390, "dark"), (390, "light"), (1280, "dark"), (1280, "light")):
-        page.emulate(width, scheme)
-        assert page.run("return document.documentElement.scrollWidth") <= width, f"{name} is wider than {width}"
-        if folder := os.environ.get("SCREENSHOTS"):
-            page.photograph(f"{folder}/{name}-{width}-{scheme}.png")
-
-
-def go(page, fragment):
-    page.run("location.hash = arguments[0]", fragment)
+SOCKET = """return import('./api.js').then((api) => new Promise((resolve) => {
+    const socket = api.socket('/api/v1/namespaces/shop/pods/writer/exec?stdout=true&command=true', 'v5.channel.k8s.io');
+    socket.onopen = socket.onerror = ({type}) => resolve(type) }))"""
+ESCAPE = "\ue00c"
 
 
 def read(page):
@@ -39,14 +25,62 @@ def read(page):
     go(page, "workloads?namespace=shop&pod=unmounted")
     page.sees("Pod unmounted", '"absent" not found')
     page.click("link text", "Store")
-    view(page, "store", "No difference in the state hash", "Disk sync", "Space by namespace")
+    view(page, "store", "No difference in the state hash", "Disk sync", "Space by namespace", "99 % free")
     page.click("link text", "Clients")
     view(page, "clients", "kubernetes-admin", "/api/v1/")
     go(page, "timeline?namespace=shop")
     view(page, "timeline", "configmaps shop/settings", MARKUP, "Warnings in this range")
 
 
+def daily(page):
+    go(page, "workloads?namespace=shop&pod=huge")
+    view(page, "reasons", "Reason for each node", "server-2", "cpu: 999 cores requested")
+    page.click("link text", "Network")
+    view(page, "network", "shop.example/ → web:80 1 of 1 ready", "no such Service", "no such port", "matches app=idle")
+    page.click("link text", "Claims")
+    view(page, "claims", "shop/data", "2.0 MiB of 10 MiB", "writer")
+    page.click("link text", "Nodes")
+    view(page, "nodes", "server-2", " cores of ", "iB of ")
+    page.click("link text", "server-1")
+    view(page, "node", "Node server-1", "MemoryPressure", "Pods")
+    go(page, "terminal?namespace=shop&pod=writer")
+    page.sees("Switch on Edit first")
+    assert page.run(SOCKET) == "error"
+
+
+def revert(page):
+    go(page, "timeline?namespace=shop&resource=deployments.apps&name=web")
+    page.sees("Not shown:", "automatic writes")
+    page.click("link text", "Revert to before")
+    view(page, "revert", "Revert to revision", "metadata.annotations.note", MARKUP)
+    note = ["kubectl", "get", "deployment/web", "-o", "jsonpath={.metadata.annotations.note}"]
+    assert run(*note) == MARKUP
+    page.click("css selector", "#revert")
+    page.sees("The object was reverted")
+    assert run(*note) == ""
+
+
+def terminal(page):
+    assert page.run(SOCKET) == "open"
+    go(page, "workloads?namespace=shop&pod=writer")
+    page.click("link text", "Terminal")
+    page.click("css selector", "#connect")
+    page.sees("/ #")
+    page.type("textarea", "vi /data/note\n")
+    page.sees("/data/note 1/1")
+    page.type("textarea", f"i{MARKUP}{ESCAPE}")
+    page.sees("- /data/note [Modified]")
+    page.type("textarea", ":wq\n")
+    page.sees_no("[Modified]")
+    page.sees("/ #")
+    page.type("textarea", "ls --color /; cat /data/note; echo rows $(stty size)\n")
+    view(page, "terminal", MARKUP, "rows 30 1")
+    page.type("textarea", "exit\n")
+    page.sees("The shell has ended")
+
+
 def undelete(page):
+    go(page, "timeline?namespace=shop")
     page.click("link text", "configmaps shop/settings")
     page.sees("This object is deleted", "data.mode")
     page.click("css selector", "#preview")
@@ -93,6 +127,8 @@ def without_quorum(page):
     page.sees("Deployment web")
     go(page, "timeline?namespace=shop")
     page.sees("configmaps shop/settings")
+    go(page, "objects")
+    page.sees("shop/crashing")
 
 
 with browser.started() as page:
@@ -101,7 +137,12 @@ with browser.started() as page:
     read(page)
     files = "performance.getEntriesByType('resource').filter(({name}) => name.includes('/ui/'))"
     assert 0 < page.run(f"return {files}.reduce((sum, file) => sum + file.decodedBodySize, 0)") < BUNDLE_BYTES_MAX
+    daily(page)
     undelete(page)
+    revert(page)
+    terminal(page)
+    go(page, "overview")
+    view(page, "graphs", "The cluster is", "99 % below", "used ")
     page.click("css selector", "#sign-out")
     page.sees("Sign in")
     page.open(link)
