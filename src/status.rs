@@ -55,6 +55,9 @@ pub struct Facts {
     /// The parts of the ConfigMap coredns-custom that have no effect.
     #[serde(skip)]
     pub unused_dns: Vec<String>,
+    /// The Ingresses whose protecting annotations are not applied, and the fixes.
+    #[serde(skip)]
+    pub ingresses: Vec<(String, &'static str)>,
     /// What the API has answered in the place of the nodes and pods.
     #[serde(skip)]
     pub refusal: Option<String>,
@@ -172,6 +175,8 @@ impl Facts {
                         Err(error) => tracing::warn!(%error, "cannot read the state of the manifests"),
                     }
                     self.unused_dns = custom_dns::unused(client).await;
+                    // A user who may not read the compiled rules does not get these findings.
+                    self.ingresses = ingress::unprotected(client).await.unwrap_or_default();
                     workers.failing_pods = failing.await;
                 }
                 Err(error) => self.refusal = Some(runtime::failure::message(&error)),
@@ -223,7 +228,8 @@ impl Facts {
                 .iter()
                 .map(move |(what, fix)| finding(Health::Healthy, format!("manifest {file}: {what}"), *fix))
         });
-        manifests.chain(self.unused_dns.iter().map(|what| {
+        let ingresses = self.ingresses.iter().map(|(what, fix)| finding(Health::Healthy, what.clone(), *fix));
+        manifests.chain(ingresses).chain(self.unused_dns.iter().map(|what| {
             finding(Health::Healthy, format!("coredns-custom: {what}"), "see docs/operate/dns.md")
         }))
     }

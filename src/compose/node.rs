@@ -12,7 +12,7 @@ use access::{UserInfo, users};
 use apiserver::ApiServer;
 use futures::FutureExt as _;
 use k8s::k8s_openapi::api::core::v1 as core;
-use runtime::panics::{restarting, retrying};
+use runtime::panics::restarting;
 use runtime::{Event, Resource, Source, Watch};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -316,7 +316,7 @@ fn spawn_features(
     let (addresses, logs_requests, metrics) =
         (addresses.to_vec(), node.features.ingress_access_log, metrics.proxy.clone());
     let node_ports = openings.ranges.clone();
-    let serve = move || {
+    let serve = move |stop| {
         ingress::serve(
             client.clone(),
             ingress::Options {
@@ -325,15 +325,13 @@ fn spawn_features(
                 logs_requests,
                 metrics: metrics.clone(),
             },
+            stop,
         )
     };
-    for task in node
-        .features
-        .has(Feature::Ingress)
-        .then(|| retrying("ingress-proxy", serve).boxed())
-        .into_iter()
-        .chain([enforcing, addressing::publish(&clients.agent, &node.name, openings).boxed()])
-    {
+    if node.features.has(Feature::Ingress) {
+        tasks.spawn(restarting("ingress-proxy", stop.clone(), serve).map(drop));
+    }
+    for task in [enforcing, addressing::publish(&clients.agent, &node.name, openings).boxed()] {
         tasks.spawn(stop.clone().run_until_cancelled_owned(task).map(drop));
     }
     gate

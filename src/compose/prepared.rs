@@ -87,6 +87,8 @@ impl Prepared {
         let mut renewal = Renewal::new(&config, identity, &material, &api_config);
         let metrics = metrics::Metrics::default();
         api_config.component_metrics = Some(metrics.pages(config.node.is_some()));
+        let explainer = config.scheduler.get_or_insert_default().explainer.clone();
+        api_config.scheduling = Some(Arc::new(move |namespace, name| explainer.explain(namespace, name)));
         api_config.advertised = advertising.addresses();
         let (backups, (ask_keys, requests)) = (Backups::new(store.clone()), mpsc::channel(1));
         let (peering, mut server_token) = (CancellationToken::new(), None);
@@ -188,13 +190,17 @@ async fn check_node_name(
     }
 }
 
-/// The settings with which an installed cluster is founded. They are stricter than the defaults; older clusters keep their behaviour.
+/// The settings with which a cluster is founded. They are stricter than the defaults; older clusters keep their behaviour.
 fn first_settings(config: &ServerConfig, store: &Store) -> Option<json_tree::Value> {
-    let is_founded =
-        config.administrator == Administrator::ByRole && store.revision().0 == 0 && store.term().is_some();
+    let is_installed = config.administrator == Administrator::ByRole;
+    let is_founded = config.features.is_some() && store.revision().0 == 0 && store.term().is_some();
     let metadata = json_tree::json!({"namespace": "kube-system", "name": apiserver::SETTINGS_NAME});
     let mut data = json_tree::json!({"bind-node-names": "true", "extend-token-expiration": "false"});
-    if let Some(limit) = is_founded.then(apiserver::memory_limit_of_host).flatten() {
+    if !is_installed {
+        data = json_tree::json!({});
+    }
+    data["ingress-annotations"] = "apply".into();
+    if let Some(limit) = (is_founded && is_installed).then(apiserver::memory_limit_of_host).flatten() {
         data["memory-limit"] = limit.into();
     }
     is_founded.then(

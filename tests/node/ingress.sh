@@ -4,7 +4,7 @@
 # certify UNIT: replaces the certificate of shop.example.
 certify() {
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key -out crt -subj "/OU=$1/CN=shop.example" 2>/dev/null
-    kubectl create secret tls shop --cert crt --key key --dry-run=client -o yaml | kubectl apply -f - >/dev/null
+    kubectl create secret generic shop --from-file tls.crt=crt --from-file tls.key=key --dry-run=client -o yaml | kubectl apply -f - >/dev/null
 }
 shop() { fetch --cacert crt --connect-to ::172.30.0.101: "$@"; }
 
@@ -35,26 +35,50 @@ for unit in first renewed; do
     certify $unit
     shows 'web?2' shop https://shop.example -w '%{http_version}'
 done
+shows '308 https://shop.example/a' shop shop.example/a -w '%{http_code} %{redirect_url}'
 shows 'no*' kubectl auth can-i get secret/shop --as system:node:agent-0 --as-group system:nodes
 change ingress/shop '{defaultBackend: {service: {name: api, port: {number: 80}}}}'
 shows 'api' shop other.example
 shows '*kontiki_ingress_requests_total{service="default/api",code="200"}*' on agent-0 curl -s --noproxy '*' 127.0.0.1:10249/metrics
 shows '*172.30.0.254*/api/*default/api*' grep 'ingress request' agent-0/kontiki.log
+
+status() { "$KONTIKI" status --kubeconfig "$KUBECONFIG"; }
+annotations() { "$KONTIKI" config set "ingress-annotations=$1" --kubeconfig "$KUBECONFIG" >/dev/null; }
+kubectl annotate ingress shop nginx.ingress.kubernetes.io/auth-{type=basic,secret=users} >/dev/null
+shows '*cannot be applied*' shop https://shop.example
+shows '*answers 503*the Secret default/users does not exist*' kubectl describe ingress shop
+shows '*Ingresses answer 503*default/shop*' status
+annotations warn
+shows 'web' shop shop.example
+shows '*served without the protection*default/shop*' status
+kubectl create secret generic users --from-literal "auth=ada:$(openssl passwd -apr1 right)" >/dev/null
+annotations apply
+shows 'authentication is required' shop https://shop.example -u ada:wrong
+shows 'web' shop https://shop.example -u ada:right
+shows 'No resources*' kubectl -n kontiki-ingress get secrets -l kontiki.local/protection
+
+# A response that is in progress when the node's process stops is completed.
+kubectl exec web -- sh -c 'printf "#!/bin/sh\necho; echo begun; sleep 3; echo ended" >/w/cgi-bin/slow; chmod +x /w/cgi-bin/slow'
+shop https://shop.example/cgi-bin/slow -u ada:right -N -m 60 >slow &
+shows 'begun*' cat slow
+cluster restart agent-0
+wait $!
+shows 'begun?ended' cat slow
 remove ingress shop
 shows 'No resources*' kubectl -n kontiki-ingress get services,secrets
 
 group=gateway.networking.k8s.io
-while read -r kind plural scope version; do
+define() {
+    local kind=$1 plural=$2 scope=$3 version=$4
     apply apiextensions.k8s.io/v1 CustomResourceDefinition "$plural.$group, annotations: {api-approved.kubernetes.io: unapproved}" \
         "spec: {group: $group, names: {kind: $kind, plural: $plural}, scope: $scope, versions: [{name: $version, served: true,
         storage: true, subresources: {status: {}}, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}"
-done <<KINDS
-GatewayClass gatewayclasses Cluster v1
-HTTPRoute httproutes Namespaced v1
-GRPCRoute grpcroutes Namespaced v1
-ReferenceGrant referencegrants Namespaced v1beta1
-Gateway gateways Namespaced v1
-KINDS
+}
+define GatewayClass gatewayclasses Cluster v1
+define HTTPRoute httproutes Namespaced v1
+define GRPCRoute grpcroutes Namespaced v1
+define ReferenceGrant referencegrants Namespaced v1beta1
+define Gateway gateways Namespaced v1
 shows 'True' field gatewayclass/kontiki '.status.conditions[0].status'
 kubectl create namespace team >/dev/null
 reasons() { kubectl -n team get httproute/shop -o 'jsonpath={..reason}'; }
@@ -72,6 +96,14 @@ apply $group/v1beta1 ReferenceGrant team "spec: {from: [{group: $group, kind: HT
 shows 'web' shop https://shop.example:8443
 shows 'Accepted ResolvedRefs' reasons
 shows 'True True 1' field gateway/main '.status.conditions[*].status} {..attachedRoutes'
+# A kind that is defined later takes effect.
+define BackendTLSPolicy backendtlspolicies Namespaced v1
+apply $group/v1 BackendTLSPolicy web "spec: {targetRefs: [{group: '', kind: Service, name: web}],
+    validation: {hostname: web.example, caCertificateRefs: [{group: '', kind: ConfigMap, name: authority}]}}"
+shows 'NoValidCACertificate InvalidCACertificateRef' field backendtlspolicy/web '..reason'
+shows '*no valid backend' shop https://shop.example:8443
+kubectl create configmap authority --from-file ca.crt=crt >/dev/null
+shows 'Accepted ResolvedRefs' field backendtlspolicy/web '..reason'
 
 "$KONTIKI" local stop "${FOLDER##*/}" >/dev/null
 "$KONTIKI" local start "${FOLDER##*/}" --disable ingress >/dev/null

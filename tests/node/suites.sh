@@ -24,7 +24,9 @@ sed 's|server: .*|server: https://172.30.0.1:6443|' kubeconfig >inside
 
 suite() { outside env -i -C "$PROJECTS/$1" "KUBECONFIG=$FOLDER/inside" ./conformance.test "${@:2}"; }
 extended=HTTPRoute$(printf '%s,HTTPRoute' QueryParamMatching MethodMatching ResponseHeaderModification PortRedirect \
-    SchemeRedirect PathRedirect HostRewrite PathRewrite RequestTimeout BackendProtocolH2C BackendProtocolWebSocket)
+    SchemeRedirect PathRedirect HostRewrite PathRewrite RequestTimeout BackendProtocolH2C BackendProtocolWebSocket \
+    CORS RequestMirror RequestMultipleMirrors RequestPercentageMirror)
+extended+=,TLSRoute,BackendTLSPolicy,BackendTLSPolicySANValidation
 suite ingress-conformance --ingress-class kontiki --no-colors --wait-time-for-ingress-status 30s &
 suite gateway-api -test.v -test.run 'TestConformance$' --gateway-class kontiki \
     --supported-features "Gateway,GRPCRoute,ReferenceGrant,GatewayPort8080,GatewayHTTPListenerIsolation,$extended"

@@ -1,6 +1,6 @@
 //! Measures the ingress proxy beside nginx as a proxy, and the DNS resolver, on a local cluster.
 //!
-//! The client, `wrk`, and the backend, another nginx, run outside the host. Both proxies run inside, keep their connections to
+//! The clients, `wrk` and `h2load`, and the backend, another nginx, run outside the host. Both proxies run inside, keep their connections to
 //! the backend, set the same headers and log nothing.
 
 use std::fs::File;
@@ -15,23 +15,41 @@ use serde_json::json;
 use tests::meter::{Meter, Reading};
 
 use super::start::{CLUSTER, Cluster, unfit};
-use crate::client::{Call, Target};
+use crate::client::{Call, Connection, Target};
 use crate::table::Table;
 use crate::{Options, kubeconfig};
 
-pub(super) const CASES: [&str; 4] =
-    ["ingress_request", "ingress_nginx", "dns_cluster_name", "dns_cached_name"];
+pub(super) const CASES: [&str; 10] = [
+    "ingress_request",
+    "ingress_nginx",
+    "ingress_tls",
+    "ingress_tls_nginx",
+    "ingress_http2",
+    "ingress_http2_nginx",
+    "ingress_10000_hosts",
+    "ingress_10000_paths",
+    "dns_cluster_name",
+    "dns_cached_name",
+];
 const PROXY: &str = "upstream web { server 172.30.0.254:8000; keepalive 64; keepalive_requests 10000000; }
-    server { listen 8080; location / { proxy_pass http://web; proxy_http_version 1.1; proxy_set_header Connection '';
+    server { listen 8080; listen 8443 ssl http2; ssl_certificate crt; ssl_certificate_key key; ssl_protocols TLSv1.3;
+    location / { proxy_pass http://web; proxy_http_version 1.1; proxy_set_header Connection '';
     proxy_set_header Host $host; proxy_set_header X-Forwarded-Host $host; proxy_set_header X-Forwarded-Proto $scheme;
-    proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Real-IP $remote_addr; } }";
+    proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Real-IP $remote_addr;
+    proxy_set_header X-Forwarded-Port $server_port; } }";
 /// Connections of the HTTP client, and queries that the DNS client has open.
 const CLIENTS: u32 = 32;
+/// Each Ingress has a path of this host, and a host of its own.
+const SHARED_HOST: &str = "shared.example";
 const STUB: &str = "127.0.0.1:5353";
 
 pub(super) async fn run(options: &Options, table: &mut Table) -> Result<()> {
-    let is_missing = ["nginx", "wrk"].iter().any(|program| Command::new(program).arg("-v").output().is_err());
-    if let Some(why) = unfit().or(is_missing.then_some("install the packages nginx-light and wrk")) {
+    let is_missing = ["nginx", "wrk", "h2load", "openssl"]
+        .iter()
+        .any(|program| Command::new(program).arg("-v").output().is_err());
+    if let Some(why) =
+        unfit().or(is_missing.then_some("install the packages nginx-light, wrk, nghttp2-client and openssl"))
+    {
         table.skipped(CASES[0], why);
         return Ok(());
     }
@@ -43,26 +61,27 @@ pub(super) async fn run(options: &Options, table: &mut Table) -> Result<()> {
         &folder.join("backend"),
         &format!("server {{ listen 8000; return 200 {}; }}", "x".repeat(1024)),
     )?;
+    let mut api = Target::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?.connect().await?;
+    create_objects(&mut api, &folder).await?;
     let nginx = Nginx::start(&host, &folder.join("proxy"), PROXY)?;
-    create_objects(&folder).await?;
     let own = [std::fs::read_to_string(folder.join("server-0/kontiki.pid"))?.trim().parse()?];
     let seconds = if options.quick { 1 } else { 10 };
-    for (case, port, pids) in [(CASES[0], 80, own), (CASES[1], 8080, [nginx.0.id()])] {
-        let url = format!("http://172.30.0.1:{port}/");
-        let ready = inside(&outside, "curl --noproxy * -sf --retry 30 --retry-delay 1 --retry-all-errors")
-            .arg(&url)
-            .output()?;
-        ensure!(ready.status.success(), "{url} does not answer");
-        let meter = Meter::start(&pids)?;
-        let report = String::from_utf8(
-            inside(&outside, &format!("wrk -t1 -c{CLIENTS} -d{seconds} {url}")).output()?.stdout,
-        )?;
-        ensure!(!report.contains("Non-2xx") && !report.contains("errors"), "requests failed: {report}");
-        let (count, _) =
-            report.lines().find_map(|line| line.split_once("requests in")).context("the report of wrk")?;
-        show(table, case, (meter.read()?, count.trim().parse()?));
+    create_ingresses(&mut api, 0..10).await?;
+    let protocols =
+        [("wrk", "http", [80, 8080]), ("wrk", "https", [443, 8443]), ("h2load", "https", [443, 8443])];
+    for (cases, (client, scheme, ports)) in CASES.chunks(2).zip(protocols) {
+        for ((case, port), pids) in cases.iter().zip(ports).zip([own, [nginx.0.id()]]) {
+            let url = format!("{scheme}://172.30.0.1:{port}/p1");
+            show(table, case, load(&outside, &pids, client, (&url, SHARED_HOST), seconds)?);
+        }
     }
-    for (case, name) in [(CASES[2], "web.default.svc.cluster.local"), (CASES[3], "www.corp.example")] {
+    let mut api = Target::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?.connect().await?;
+    create_ingresses(&mut api, 10..if options.quick { 100 } else { 10_000 }).await?;
+    until_quiet(&own).await?;
+    for (case, host) in [(CASES[6], "h1.example"), (CASES[7], SHARED_HOST)] {
+        show(table, case, load(&outside, &own, "wrk", ("http://172.30.0.1/p1", host), seconds)?);
+    }
+    for (case, name) in [(CASES[8], "web.default.svc.cluster.local"), (CASES[9], "www.corp.example")] {
         let asked =
             std::thread::scope(|scope| scope.spawn(|| resolve(&host, &own, name, seconds * 20_000)).join());
         show(table, case, asked.expect("no panic")?);
@@ -70,15 +89,61 @@ pub(super) async fn run(options: &Options, table: &mut Table) -> Result<()> {
     Ok(())
 }
 
+/// Sends requests for some seconds. `h2load` has as many at a time as `wrk`, on fewer connections.
+fn load(
+    network: &str,
+    pids: &[u32],
+    client: &str,
+    (url, host): (&str, &str),
+    seconds: u32,
+) -> Result<(Reading, u32)> {
+    let header = format!("Host: {host}");
+    let mut ready = inside(network, "curl --noproxy * -ksf --retry 30 --retry-delay 1 --retry-all-errors -H");
+    ensure!(ready.args([&header, url]).output()?.stdout.len() == 1024, "{url} does not answer");
+    let (words, header, counted) = match client {
+        "wrk" => (format!("wrk -t1 -c{CLIENTS} -d{seconds} -H"), header, " requests in"),
+        _ => (
+            format!("h2load -c4 -m{} -D{seconds} -H", CLIENTS / 4),
+            format!(":authority: {host}"),
+            " 2xx, 0 3xx, 0 4xx, 0 5xx",
+        ),
+    };
+    let meter = Meter::start(pids)?;
+    let report = String::from_utf8(inside(network, &words).args([&header, url]).output()?.stdout)?;
+    let is_clean = match client {
+        "wrk" => !report.contains("Non-2xx") && !report.contains("errors"),
+        _ => report.contains("protocol: h2") && report.contains(" 0 failed"),
+    };
+    let count =
+        report.split_once(counted).and_then(|(before, _)| before.rsplit(' ').next()).filter(|_| is_clean);
+    Ok((meter.read()?, count.with_context(|| format!("requests failed: {report}"))?.parse()?))
+}
+
+/// The controller runs in the measured process, and must have compiled all Ingresses.
+async fn until_quiet(pids: &[u32]) -> Result<()> {
+    for _ in 0..200 {
+        let meter = Meter::start(pids)?;
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        if meter.read()?.cpu_ms < 100.0 {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("the server is still busy after ten minutes")
+}
+
 fn show(table: &mut Table, case: &str, (reading, count): (Reading, u32)) {
     table.value(case, reading.cpu_ms * 1e3 / f64::from(count), "µs");
     table.note(&format!("{:.0} a second", f64::from(count) / reading.wall.as_secs_f64()));
 }
 
-async fn create_objects(folder: &Path) -> Result<()> {
-    let mut connection = Target::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?.connect().await?;
-    let (web, backend) =
-        (json!({"name": "web"}), json!({"service": {"name": "web", "port": {"number": 80}}}));
+async fn create_objects(api: &mut Connection, folder: &Path) -> Result<()> {
+    let words = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key -out crt -subj /CN=web";
+    ensure!(
+        Command::new("openssl").args(words.split(' ')).current_dir(folder).output()?.status.success(),
+        "openssl failed"
+    );
+    let [chain, key] = ["crt", "key"].map(|name| std::fs::read_to_string(folder.join(name)));
+    let (web, pair) = (json!({"name": "web"}), json!({"tls.crt": chain?, "tls.key": key?}));
     let subsets = json!([{"addresses": [{"ip": "172.30.0.254"}], "ports": [{"port": 8000}]}]);
     let stubs = json!({"stubDomains": json!({"corp.example": [STUB]}).to_string()});
     for (path, object) in [
@@ -89,19 +154,34 @@ async fn create_objects(folder: &Path) -> Result<()> {
         ("/api/v1/namespaces/default/services", json!({"metadata": web, "spec": {"ports": [{"port": 80}]}})),
         ("/api/v1/namespaces/default/endpoints", json!({"metadata": web, "subsets": subsets})),
         (
-            "/apis/networking.k8s.io/v1/namespaces/default/ingresses",
-            json!({"metadata": web, "spec": {"defaultBackend": backend}}),
+            "/api/v1/namespaces/default/secrets",
+            json!({"metadata": web, "type": "kubernetes.io/tls", "stringData": pair}),
         ),
     ] {
-        connection
-            .send(&Call::with_body(
-                http::Method::POST,
-                path,
-                "application/json",
-                serde_json::to_vec(&object)?,
-            ))
-            .await?;
+        create(api, path, &object).await?;
     }
+    Ok(())
+}
+
+/// The first one has the certificate for all names.
+async fn create_ingresses(api: &mut Connection, numbers: std::ops::Range<u32>) -> Result<()> {
+    for number in numbers {
+        let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+        let http =
+            json!({"paths": [{"path": format!("/p{number}"), "pathType": "Prefix", "backend": backend}]});
+        let rules =
+            [SHARED_HOST, &format!("h{number}.example")].map(|host| json!({"host": host, "http": http}));
+        let tls = Vec::from_iter((number == 0).then(|| json!({"secretName": "web"})));
+        let ingress =
+            json!({"metadata": {"name": format!("i{number}")}, "spec": {"rules": rules, "tls": tls}});
+        create(api, "/apis/networking.k8s.io/v1/namespaces/default/ingresses", &ingress).await?;
+    }
+    Ok(())
+}
+
+async fn create(api: &mut Connection, path: &str, object: &serde_json::Value) -> Result<()> {
+    api.send(&Call::with_body(http::Method::POST, path, "application/json", serde_json::to_vec(object)?))
+        .await?;
     Ok(())
 }
 

@@ -23,7 +23,8 @@ use schema::Tree;
 pub const NAME: &str = "kontiki-settings";
 
 /// Each setting with its default.
-pub const DEFAULTS: [(&str, &str); 18] = [
+pub const DEFAULTS: [(&str, &str); 23] = [
+    ("acme", ""),
     ("api-audiences", ""),
     ("bind-node-names", "false"),
     directories::SETTING,
@@ -32,7 +33,11 @@ pub const DEFAULTS: [(&str, &str); 18] = [
     ("feature-gates", ""),
     ("history-age", "7d"),
     ("history-size", "1Gi"),
+    ("ingress-annotations", "warn"),
+    ("ingress-external-names", "false"),
+    ("ingress-proxy-protocol", ""),
     ("ingress-shared-hosts", "warn"),
+    ("ingress-trusted-proxies", ""),
     ("k3s-classes", "false"),
     ("memory-limit", "8Gi"),
     ("pod-security", ""),
@@ -127,6 +132,7 @@ impl Settings {
         let value = value.trim();
         let bytes = || values::quantity::whole(value).and_then(|bytes| u64::try_from(bytes).ok());
         match name {
+            "acme" => check_acme_directory(value)?,
             "api-audiences" => self.tokens.set_audiences(value)?,
             "bind-node-names" => {
                 self.binds_node_names = value.parse().map_err(|_| "must be true or false")?
@@ -151,11 +157,14 @@ impl Settings {
                 let bytes = bytes().filter(|bytes| *bytes == 0 || *bytes >= HISTORY_BYTES_MIN);
                 self.history.bytes = bytes.ok_or("must be 0, or a size of at least 64Mi")?;
             }
-            // The ingress controller reads it.
+            // The ingress controller reads them.
+            "ingress-annotations" if matches!(value, "apply" | "warn") => {}
+            "ingress-annotations" => return Err("must be apply or warn".to_owned()),
+            "ingress-proxy-protocol" | "ingress-trusted-proxies" => check_ranges(value)?,
             "ingress-shared-hosts" if matches!(value, "warn" | "refuse") => {}
             "ingress-shared-hosts" => return Err("must be warn or refuse".to_owned()),
             // The leader reads it.
-            "k3s-classes" => {
+            "ingress-external-names" | "k3s-classes" => {
                 value.parse::<bool>().map_err(|_| "must be true or false")?;
             }
             "memory-limit" => {
@@ -184,8 +193,30 @@ impl Settings {
     }
 }
 
+/// The leader reads this setting, and shows it in the Secrets of all namespaces.
+fn check_acme_directory(value: &str) -> Result<(), &'static str> {
+    let is_plain = |host: &http::uri::Authority| !host.host().is_empty() && !host.as_str().contains('@');
+    let is_url = |url: http::Uri| url.scheme_str() == Some("https") && url.authority().is_some_and(is_plain);
+    let is_valid = value.is_empty() || value.parse::<http::Uri>().is_ok_and(is_url);
+    is_valid.then_some(()).ok_or("must be the URL of an ACME directory, with https:// and without a user")
+}
+
 fn seconds(value: &str) -> Result<i64, &'static str> {
     value.parse().ok().filter(|seconds| *seconds >= 0).ok_or("must be a number of seconds such as 300")
+}
+
+/// Each connection to the ingress proxy is compared with all ranges, so their number is limited.
+fn check_ranges(value: &str) -> Result<(), &'static str> {
+    let is_valid = |range: &str| {
+        let (address, bits) = range.split_once('/').unwrap_or((range, "0"));
+        let parsed = address.parse::<std::net::IpAddr>().ok().zip(bits.parse::<u8>().ok());
+        parsed.is_some_and(|(address, bits)| bits <= if address.is_ipv4() { 32 } else { 128 })
+    };
+    let ranges = value.split(',').map(str::trim).filter(|range| !range.is_empty());
+    match ranges.enumerate().all(|(index, range)| index < 256 && is_valid(range)) {
+        true => Ok(()),
+        false => Err("must be at most 256 addresses or ranges, such as 192.0.2.7,10.0.0.0/24"),
+    }
 }
 
 fn port_range(value: &str) -> Result<(u16, u16), &'static str> {
@@ -220,6 +251,10 @@ mod tests {
         let mut settings = Settings::of(&View::default());
         assert_eq!(settings.history, Retention { age: Duration::from_secs(7 * 86_400), bytes: 1 << 30 });
         for (name, value, is_valid) in [
+            ("acme", "https://ca.example:14000/dir", true),
+            ("acme", "http://ca.example/dir", false),
+            ("acme", "https://me:secret@ca.example/dir", false),
+            ("acme", "true", false),
             ("deleted-volumes-age", "0", true),
             ("deleted-volumes-age", "3d", true),
             ("deleted-volumes-age", "3", false),
@@ -238,6 +273,11 @@ mod tests {
             ("encrypt-resources", "role.rbac.authorization.k8s.io", false),
             ("ingress-shared-hosts", "refuse", true),
             ("ingress-shared-hosts", "deny", false),
+            ("ingress-annotations", "apply", true),
+            ("ingress-annotations", "true", false),
+            ("ingress-trusted-proxies", "192.0.2.7, fd00::/64", true),
+            ("ingress-proxy-protocol", "10.0.0.0/33", false),
+            ("ingress-proxy-protocol", "true", false),
             ("history", "1h", false),
             ("service-node-port-range", "80-65535", true),
             ("service-node-port-range", "0-100", false),
