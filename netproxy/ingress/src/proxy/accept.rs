@@ -27,7 +27,7 @@ use super::table::Table;
 use super::workers::Workers;
 use super::{opening, pool};
 use crate::certificates::PROVIDER;
-use crate::config::ListenerAddress;
+use crate::config::{INGRESS, ListenerAddress};
 
 /// Time for the first byte, the header of the PROXY protocol and the TLS handshake.
 const OPENING_MAX: Duration = Duration::from_secs(10);
@@ -115,6 +115,13 @@ async fn serve_connection(
                 .store(rule.policy.config.read_seconds.unwrap_or(0), std::sync::atomic::Ordering::Relaxed);
             let stream = ClientStream::new(Box::new(socket), session.state.clone());
             return Box::pin(pass_through(&session.proxy, &rule, session.peer.address, stream)).await;
+        }
+        // The Gateway API wants a name without a route to be refused by closing, and not with an alert.
+        if session.address.0 != INGRESS
+            && !name.is_empty()
+            && session.proxy.table.certificate(&session.address, &name).is_none()
+        {
+            return Err(io::Error::other("the name has neither a certificate nor a TLSRoute"));
         }
         timeout_at(deadline, Box::pin(handshake(&mut session, tls, &name, socket))).await??
     } else {

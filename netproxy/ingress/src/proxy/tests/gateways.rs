@@ -136,9 +136,11 @@ async fn a_tls_route_shares_a_port_with_https() {
     let mut cluster = gateway().await;
     route(&mut cluster, "HTTPRoute", "web", json!({}));
     expect(&route(&mut cluster, "TLSRoute", "secure", json!({})), "Accepted|!False", "");
-    for (name, wanted) in
-        [("y.example", "sni=y.example|!x-forwarded"), ("x.example", "from a/web"), ("y.test", "no handshake")]
-    {
+    for (name, wanted) in [
+        ("y.example", "sni=y.example|!x-forwarded"),
+        ("x.example", "from a/web"),
+        ("y.test", "no handshake|!alert"),
+    ] {
         expect(&cluster.get_secure(name, None, "/").await, wanted, name);
     }
     expect(&route(&mut cluster, "TLSRoute", "gone", json!({})), "BackendNotFound", "");
