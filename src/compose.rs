@@ -3,6 +3,7 @@
 //! identity each component's API client has. [`Agent`] is a worker node without a control plane, and [`separate`] runs
 //! one component against any API server.
 
+mod acme;
 mod addressing;
 mod administration;
 mod advertising;

@@ -11,9 +11,10 @@ use crate::failure::{Code, Failure};
 use crate::terminal;
 
 /// The crates of this project, as targets of log messages.
-const OWN: [&str; 21] = [
+const OWN: [&str; 22] = [
     "kontiki",
     "access",
+    "acme",
     "allocator",
     "api_objects",
     "apiserver",
@@ -124,7 +125,9 @@ fn filter(quiet: bool, verbose: u8) -> String {
     match (quiet, verbose) {
         (true, _) => format!("error,{OPENRAFT}"),
         (false, 0) => {
-            format!("warn,kontiki=info,netproxy=info,ingress=info,controllers::election=info,{OPENRAFT}")
+            format!(
+                "warn,kontiki=info,netproxy=info,ingress=info,acme=info,controllers::election=info,{OPENRAFT}"
+            )
         }
         (false, 1) => format!("warn,{OPENRAFT},{}", own("debug")),
         // These libraries log each frame and each page.

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::certificates::{Signer, TokenSigner};
 use super::succession::Issuer;
-use super::{client, conventions, joining, network, runtime_classes};
+use super::{acme, client, conventions, joining, network, runtime_classes};
 use crate::config::cluster::ClusterSettings;
 use crate::config::features::{Feature, Features};
 
@@ -162,6 +162,8 @@ async fn lead(api: ApiServer, term: u64, parts: ControllerInputs, until: Cancell
             )
         })
     });
+    let ordering = (parts.features.is_some() && has(Feature::Ingress))
+        .then(|| acme::lead(networker.clone(), &parts.cluster, until.clone()));
     let networking = parts
         .features
         .map(|features| tokio::spawn(network::lead(networker, features, parts.ports, until.clone())));
@@ -174,6 +176,7 @@ async fn lead(api: ApiServer, term: u64, parts: ControllerInputs, until: Cancell
         join_all(controllers.into_iter().chain(scheduling)),
         approving,
         OptionFuture::from(classes),
+        OptionFuture::from(ordering),
         OptionFuture::from(networking)
     );
 }

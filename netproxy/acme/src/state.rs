@@ -13,7 +13,7 @@ use crate::ledger::Ledger;
 
 /// Not the namespace of the ingress proxy, whose Secrets every node can read.
 const NAMESPACE: &str = "kube-system";
-const KEY: &str = "state.json";
+const KEY: &str = "account-and-orders";
 
 /// Servers of other versions read this format.
 #[derive(Default, Serialize, Deserialize)]

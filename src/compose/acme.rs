@@ -1,0 +1,14 @@
+//! Starts the controller that orders the certificates of Ingresses, on the leader.
+
+use runtime::Client;
+use runtime::panics::restarting;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::cluster::ClusterSettings;
+use crate::config::proxy::{exceptions, variable};
+
+/// Runs the controller until `stop`.
+pub(super) async fn lead(client: Client, cluster: &ClusterSettings, stop: CancellationToken) {
+    let proxy = variable("HTTPS_PROXY").map(|url| acme::HttpProxy { url, exceptions: exceptions(cluster) });
+    restarting("acme", stop, |stop| acme::control(client.clone(), proxy.clone(), stop)).await;
+}
