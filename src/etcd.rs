@@ -1,12 +1,14 @@
-//! The files of upstream's storage, for `kontiki import` and `kontiki export`.
+//! Upstream's storage, for `kontiki import` and `kontiki export`.
 //!
 //! | Module | Responsibility |
 //! |---|---|
 //! | `bolt` | the pages of a database file |
 //! | `snapshot` | the keys and revisions of etcd in such a file |
+//! | `client` | copies a snapshot into a running etcd |
 //! | `encryption` | the providers of an EncryptionConfiguration |
 
 mod bolt;
+pub mod client;
 pub mod encryption;
 pub mod snapshot;
 

@@ -1,7 +1,8 @@
 //! Writes a cluster in the forms that upstream's programs read: a snapshot of etcd with the keys, or [`manifests`].
 //!
 //! A running etcd cannot be given revisions. A snapshot can, so objects keep their resourceVersion, and clients that watch from
-//! an earlier revision list again instead of waiting for one that etcd reaches much later.
+//! an earlier revision list again instead of waiting for one that etcd reaches much later. A running etcd gets a copy
+//! of the snapshot, and the user must restart those clients.
 
 pub mod manifests;
 
@@ -27,6 +28,7 @@ use serde::Serialize;
 
 use crate::compose::data_dir;
 use crate::config::cluster::ClusterSettings;
+use crate::etcd::client::EmptyEtcd;
 use crate::etcd::encryption::Encryption;
 use crate::etcd::{Record, snapshot};
 use crate::failure::{Code, Failure, Step};
@@ -56,6 +58,9 @@ pub struct Report {
     pub objects: usize,
     /// The last revision of the server.
     pub revision: u64,
+    /// The URL of the running etcd that has the objects.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<String>,
     /// The flags with which kube-apiserver behaves as the cluster did.
     pub api_server_flags: Vec<String>,
     pub controller_manager_flags: Vec<String>,
@@ -79,7 +84,12 @@ pub fn is_of_servers(key: &Key, tree: &Value) -> bool {
 }
 
 /// Exports the data in the directory of a stopped server into a new folder, which gets its name only when it is complete.
-pub fn to_etcd(server: &Path, to: &Path, encryption: &Encryption) -> Result<Report, Failure> {
+pub async fn to_etcd(
+    server: &Path,
+    to: &Path,
+    encryption: &Encryption,
+    running: Option<EmptyEtcd>,
+) -> Result<Report, Failure> {
     if to.symlink_metadata().is_ok() {
         return Err(Failure::new(Code::Conflict, format!("{} exists", to.display())).fix("name a new folder"));
     }
@@ -106,21 +116,46 @@ pub fn to_etcd(server: &Path, to: &Path, encryption: &Encryption) -> Result<Repo
         .map_err(|failure| {
             failure.fix("create the folder above it, or remove what an interrupted export has left")
         })?;
-    let fill = || {
+    let fill = async {
         let mut report = Report { revision: member.revision().0, ..Report::default() };
         write_snapshot(member.view(), &converter, (encryption, &unfinished.join(SNAPSHOT)), &mut report)?;
         write_keys(server, front_proxy(member.view(), &converter)?, &unfinished.join("pki"), &mut report)?;
         note_settings(server, member.view(), &mut report)?;
-        std::fs::rename(&unfinished, to).step(&what)?;
+        let written = read_back(&unfinished.join(SNAPSHOT), report.objects).step(&what)?;
+        if let Some(etcd) = running {
+            etcd.fill(&written).await?;
+            report.endpoint = Some(etcd.url);
+            let text = "The objects have new resourceVersions in etcd. Restart the kubelets and all other clients that watch, \
+                        or they miss changes.";
+            report.warnings.push(text.to_owned());
+        }
+        rename_durably(&unfinished, to).step(&what)?;
         Ok(report)
     };
     // The failure says more than one of the removal would.
-    let mut report = fill().inspect_err(|_: &Failure| drop(std::fs::remove_dir_all(&unfinished)))?;
+    let mut report = fill.await.inspect_err(|_: &Failure| drop(std::fs::remove_dir_all(&unfinished)))?;
     if member.members().len() > 1 {
         let text = "The cluster has several servers. This one has every write only if it was stopped last.";
         report.warnings.push(text.to_owned());
     }
     Ok(report)
+}
+
+fn read_back(path: &Path, objects: usize) -> io::Result<snapshot::Snapshot> {
+    let written = snapshot::Snapshot::open(path)?;
+    match written.keys().count() {
+        keys if keys == objects => Ok(written),
+        keys => Err(io::Error::other(format!("the snapshot has {keys} keys for {objects} objects"))),
+    }
+}
+
+/// The user may remove the server as soon as the command has ended.
+fn rename_durably(unfinished: &Path, to: &Path) -> io::Result<()> {
+    let sync = |dir: &Path| File::open(dir)?.sync_all();
+    sync(&unfinished.join("pki"))?;
+    sync(unfinished)?;
+    std::fs::rename(unfinished, to)?;
+    sync(&to.join(".."))
 }
 
 fn write_snapshot(

@@ -11,6 +11,7 @@ use json_tree::{Value, json};
 use super::api::{Api, ApiFlags, Resource};
 use super::member::Output;
 use super::table::safe;
+use crate::etcd::client::EtcdFlags;
 use crate::etcd::encryption::Encryption;
 use crate::export::{self, Report, manifests};
 use crate::failure::{Code, Failure, Step};
@@ -28,6 +29,8 @@ pub(super) enum Export {
         /// The EncryptionConfiguration that kube-apiserver will have. Without it, Secrets are not encrypted.
         #[arg(long, value_name = "FILE")]
         encryption_config: Option<PathBuf>,
+        #[command(flatten)]
+        running: EtcdFlags,
         /// Output format.
         #[arg(short, long, value_enum, default_value_t = Output::Table)]
         output: Output,
@@ -49,11 +52,14 @@ pub(super) fn namespace(text: &str) -> Result<String, String> {
 impl Export {
     pub(super) fn run(self) -> Result<(), Failure> {
         match self {
-            Self::Etcd { dir, data_dir, encryption_config, output } => {
+            Self::Etcd { dir, data_dir, encryption_config, running, output } => {
                 let encryption =
                     encryption_config.as_deref().map(Encryption::read).transpose()?.unwrap_or_default();
                 let dir: PathBuf = dir.components().collect();
-                let report = export::to_etcd(&data_dir.join("server"), &dir, &encryption)?;
+                let report = crate::compose::run(async {
+                    export::to_etcd(&data_dir.join("server"), &dir, &encryption, running.connect().await?)
+                        .await
+                })?;
                 output.print(&json!(report), &described(&report, &quoted(&dir.display().to_string())))
             }
             Self::Manifests { namespace, api } => api.run(async |api| {
@@ -66,14 +72,17 @@ impl Export {
 }
 
 fn described(report: &Report, dir: &str) -> String {
-    let Report { objects, revision, api_server_flags, controller_manager_flags, warnings } = report;
+    let Report { objects, revision, endpoint, api_server_flags, controller_manager_flags, warnings } = report;
     let warnings: String = warnings.iter().map(|warning| format!("! {warning}\n")).collect();
+    let first = match endpoint {
+        Some(url) => format!("use the etcd that has them: --etcd-servers={url}"),
+        None => format!("etcdutl snapshot restore {dir}/{} --data-dir /var/lib/etcd", export::SNAPSHOT),
+    };
     format!(
         "wrote {objects} objects of revision {revision} to {dir}\n{warnings}next:\n  \
-         etcdutl snapshot restore {dir}/{} --data-dir /var/lib/etcd\n  \
+         {first}\n  \
          give kube-apiserver the keys in {dir}/pki, and: {}\n  \
          give kube-controller-manager: {}",
-        export::SNAPSHOT,
         api_server_flags.join(" "),
         controller_manager_flags.join(" "),
     )

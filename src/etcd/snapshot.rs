@@ -25,8 +25,10 @@ const REVISION_BYTES: usize = 17;
 const COMPACTION: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
 /// The buckets of a new database that a snapshot need not fill.
 const EMPTY: [&str; 7] = ["alarm", "auth", "authRoles", "authUsers", "cluster", "members", "members_removed"];
-/// The only lease in a written snapshot. Its time is that for which upstream keeps Events.
-const LEASE: Lease = Lease { id: 1, seconds: 3600 };
+/// The time for which upstream keeps Events.
+pub(super) const EVENT_SECONDS: u64 = 3600;
+/// The only lease in a written snapshot.
+const LEASE: Lease = Lease { id: 1, seconds: EVENT_SECONDS };
 
 #[derive(Clone, PartialEq, Message)]
 struct KeyValue {
