@@ -1,12 +1,14 @@
 //! The swap matrix: each component of upstream in the place of Kontiki's, and each of Kontiki's in an upstream cluster. Each cell
 //! is a cluster of one node on a machine of its own. `parts.sh` starts the components, and `cell.sh` uses them.
+//! `moving.sh` and `stores.sh` move a cluster of upstream into Kontiki and out again.
 //!
 //! Upstream's programs come from the folder in the variable `UPSTREAM`.
 
 use std::io::Write as _;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use tests::cluster::{cache, kontiki, kubectl};
@@ -27,11 +29,17 @@ use Source::{BuiltIn, Separate, Upstream};
 /// The variables that tell the scripts the source of each component.
 const PARTS: [&str; 5] = ["API", "CONTROLLERS", "SCHEDULER", "AGENT", "PROXY"];
 
+/// The host name and the address of each machine.
+const MACHINES: [(&str, &str); 2] = [("node", "10.0.0.11"), ("worker", "10.0.0.13")];
+/// Ends a script that hangs. The move takes about ten minutes.
+const SCRIPT_SECONDS_MAX: u32 = 1800;
+
 fn play(sources: [Source; 5]) -> Result<()> {
-    play_script("cell.sh", sources)
+    play_scripts(&["cell.sh"], sources)
 }
 
-fn play_script(name: &str, sources: [Source; 5]) -> Result<()> {
+/// Runs each script on a machine of its own. They share the folder `SHARED`, which has two pipes.
+fn play_scripts(scripts: &[&str], sources: [Source; 5]) -> Result<()> {
     // The hosts of a process have the same names.
     static ALONE: Mutex<()> = Mutex::new(());
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
@@ -42,36 +50,61 @@ fn play_script(name: &str, sources: [Source; 5]) -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
-    let (tests, work, hosts) = (Path::new(env!("CARGO_MANIFEST_DIR")), tempfile::tempdir()?, Hosts::make(1)?);
+    let (tests, work, hosts) =
+        (Path::new(env!("CARGO_MANIFEST_DIR")), tempfile::tempdir()?, Hosts::make(scripts.len())?);
     let names = sources.map(|source| match source {
         BuiltIn => "built-in",
         Separate => "separate",
         Upstream => "upstream",
     });
-    let mut machine = hosts
-        .command(0, Path::new("sh"))
-        .arg(tests.join("docs/machine.sh"))
-        .arg(work.path())
-        .arg(format!("swap{}-node", std::process::id()))
-        .envs(PARTS.into_iter().zip(names))
-        .env("PATH", format!("{}:{}", kubectl("1.36", work.path())?.display(), std::env::var("PATH")?))
-        .env("ADDRESS", "10.0.0.11")
-        .envs([
-            ("HOME", work.path().join("home")),
-            ("HELM", cache()?.join("clients/helm-4")),
-            ("REPOSITORY", tests.join("..")),
-            ("KONTIKI", std::path::absolute(kontiki()?)?),
-            ("UPSTREAM", std::path::absolute(upstream.unwrap_or(".".into()))?),
-        ])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()?;
-    let script = work.path().join("start");
-    std::fs::write(&script, format!("exec bash tests/swap/{name} >&2\n"))?;
-    writeln!(machine.stdin.take().context("a piped stdin")?, "{}", script.display())?;
-    let answer = machine.wait_with_output()?.stdout;
-    ensure!(answer == b"ready\nexit 0\n", "the cell failed: {}", String::from_utf8_lossy(&answer));
+    let pipes = Command::new("mkfifo").args(["commands", "answers"]).current_dir(&work).status()?;
+    ensure!(pipes.success(), "cannot create the pipes");
+    let path = format!("{}:{}", kubectl("1.36", work.path())?.display(), std::env::var("PATH")?);
+    let mut machines = Vec::new();
+    for (host, (script, (name, address))) in scripts.iter().zip(MACHINES).enumerate() {
+        let folder = work.path().join(name);
+        let mut command = hosts.command(host, Path::new("sh"));
+        command
+            .arg(tests.join("docs/machine.sh"))
+            .arg(&folder)
+            .arg(format!("swap{}-{name}", std::process::id()))
+            .envs(PARTS.into_iter().zip(names))
+            .envs([("PATH", path.as_str()), ("ADDRESS", address)])
+            .envs([
+                ("HOME", folder.join("home")),
+                ("SHARED", work.path().to_owned()),
+                ("HELM", cache()?.join("clients/helm-4")),
+                ("REPOSITORY", tests.join("..")),
+                ("KONTIKI", std::path::absolute(kontiki()?)?),
+                ("UPSTREAM", std::path::absolute(upstream.clone().unwrap_or(".".into()))?),
+            ]);
+        machines.push((start(command, &folder, script)?, folder));
+    }
+    let codes: Vec<String> =
+        machines.into_iter().map(|(machine, folder)| finish(machine, &folder)).collect::<Result<_>>()?;
+    ensure!(codes.iter().all(|code| code == "0\n"), "{scripts:?} ended with {codes:?}");
     Ok(())
+}
+
+/// The script runs in the background, because a machine ends its commands after five minutes.
+fn start(mut machine: Command, folder: &Path, script: &str) -> Result<Child> {
+    let text =
+        format!("(timeout {SCRIPT_SECONDS_MAX} bash tests/swap/{script}; echo $? >\"$HOME/code\") >&2 &\n");
+    std::fs::create_dir(folder)?;
+    std::fs::write(folder.join("start"), text)?;
+    let mut machine = machine.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
+    writeln!(machine.stdin.as_mut().context("a piped stdin")?, "{}", folder.join("start").display())?;
+    Ok(machine)
+}
+
+/// Waits for the exit code of the script, and ends the machine.
+fn finish(mut machine: Child, folder: &Path) -> Result<String> {
+    let code = || std::fs::read_to_string(folder.join("home/code")).unwrap_or_default();
+    while code().is_empty() && machine.try_wait()?.is_none() {
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    machine.wait()?;
+    Ok(code())
 }
 
 /// Needs no programs of upstream.
@@ -88,7 +121,12 @@ fn upstream_alone() -> Result<()> {
 
 #[test]
 fn a_running_cluster_moves_in_and_out() -> Result<()> {
-    play_script("moving.sh", [Upstream; 5])
+    play_scripts(&["moving.sh", "worker.sh"], [Upstream; 5])
+}
+
+#[test]
+fn every_kind_moves_in_and_then_into_a_running_etcd() -> Result<()> {
+    play_scripts(&["stores.sh"], [Upstream; 5])
 }
 
 mod upstream_in_kontiki {

@@ -1,99 +1,97 @@
 #!/bin/bash
-# A cluster of upstream's programs runs workloads under traffic. It is imported, and then exported again, while its kubelet and its
-# proxy keep running. No container may restart, no request to a Service may fail, and the objects must stay the same.
+# A cluster of upstream's programs with two nodes runs workloads under traffic. It is imported, and then exported again, while its
+# kubelets and proxies keep running. No container may restart, no request to a Service may fail, and the objects must stay the same.
+# After a second import, Kontiki's agent replaces the node of worker.sh.
 set -Eeuo pipefail
+exec 3>"$SHARED/commands" 4<"$SHARED/answers"
 # shellcheck disable=SC1091
 . tests/swap/parts.sh
 mkdir "$HOME/cell" && cd "$HOME/cell"
 trap 'echo "${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND failed"' ERR
-trap '[ $? = 0 ] || { timeout 10 kubectl get nodes,pods -o wide; tail -n 12 ./[ek]*.log | cut -c 1-300; }' EXIT
+trap '[ $? = 0 ] || { timeout 10 kubectl get nodes,pods -A -o wide; tail -n 12 ./[ek]*.log | cut -c 1-300; }' EXIT
+WORKER=10.0.0.13 PAGE='hello from kontiki' WORKLOADS=(deployment/web statefulset/db daemonset/agent)
+DATA=/opt/local-path-provisioner/pvc-1_default_data-db-0
 
-# stop NAME…: ends programs regularly.
-stop() {
-    for name; do
-        kill "$(cat "$name.pid")"
-        wait "$(cat "$name.pid")" || true
-        rm "$name.pid"
-    done
-}
+on_worker() { echo "$1" >&3 && read -r <&4; }
+field() { kubectl get "$1" -o "jsonpath={$2}" "${@:3}"; }
+fetch() { curl -sS -m 3 --noproxy '*' "$1"; }
 
-# The containers of the runtime and the pods of the API.
+# The containers of both runtimes, the pods of the API, and the routes to pods.
 running() {
-    ctr -n k8s.io tasks list | sort
+    processes
+    on_worker "processes >'$SHARED/processes'" && cat "$SHARED/processes"
     kubectl get pods -o 'jsonpath={range .items[*]}{.metadata.uid} {..containerID} {..restartCount} {.metadata.deletionTimestamp}{"\n"}{end}'
+    ip route show root "$PODS"
 }
 
-# objects FILE: every object that can be listed, apart from those that a control plane keeps writing.
-objects() {
-    local changing='events|leases|componentstatuses|endpoints|endpointslices|nodes|apiservices|flowschemas|prioritylevelconfigurations'
-    [ -s kinds ] || kubectl api-resources --verbs list -o name | grep -Ev "^($changing)(\.|$)" | paste -sd, >kinds
-    kubectl get "$(cat kinds)" -A -o json --show-managed-fields >"$1"
+# Waits until both kubelets and both proxies work with the present server. After an outage, they pause for up to a minute.
+reconnected() {
+    local node
+    for node in node worker; do
+        kubectl run $node --image busybox:1.36 -n kube-public --restart Never --overrides '{"spec": {"nodeName": "'$node'"}}' -- true >/dev/null
+    done
+    kubectl expose deployment web --name probe --port 8080 --type NodePort >/dev/null
+    shows 'Succeeded Succeeded' field pods ..phase -n kube-public
+    for node in "$NODE" $WORKER; do shows "$PAGE" fetch "$node:$(field service/probe ..nodePort)"; done
+    kubectl delete pods --all -n kube-public >/dev/null
+    kubectl delete service probe >/dev/null
 }
 
-# same BEFORE AFTER: a new control plane adds objects, and completes its own roles.
-same() {
-    python3 - "$@" <<'END'
-import difflib, json, sys
-before, after = ({(item['kind'], item['metadata'].get('namespace'), item['metadata']['name']): item
-                  for item in json.load(open(path))['items']} for path in sys.argv[1:])
-def is_of_control_plane(key, item):
-    return ('kubernetes.io/bootstrapping' in item['metadata'].get('labels', {})
-            or key[1] == 'kube-system' and key[2].startswith(('extension-apiserver-authentication', 'kontiki-', 'bootstrap-token-', 'front-proxy-ca')))
-# Only the controllers of 1.35 and later write this field, and UPSTREAM may have an earlier release.
-for key in before.keys() & after.keys():
-    if 'terminatingReplicas' in after[key].get('status', {}).keys() ^ before[key].get('status', {}).keys():
-        for item in before[key], after[key]:
-            item['status'].pop('terminatingReplicas', None)
-            metadata = item['metadata']
-            del metadata['resourceVersion']
-            metadata['managedFields'] = [entry for entry in metadata['managedFields'] if entry.get('subresource') != 'status']
-compared = {key: item for key, item in before.items() if not is_of_control_plane(key, item)}
-lines = lambda item: json.dumps(item, indent=1, sort_keys=True).splitlines()
-different = [key for key, item in compared.items() if after.get(key) != item]
-for key in different:
-    print(key, *list(difflib.unified_diff(lines(before[key]), lines(after.get(key)), lineterm=''))[:40], sep='\n')
-print(len(compared) - len(different), 'of', len(compared), 'objects are equal')
-sys.exit(bool(different) or len(compared) < 50)
-END
-}
-
-# unchanged NAME: compares with the state before the move, when the controllers and the kubelet have worked with the new server.
+# unchanged NAME: compares with the state before the move, when all programs have worked with the new server.
 unchanged() {
-    kubectl run "$1" --image busybox:1.36 -n kube-public --restart Never -- true >/dev/null
-    shows Succeeded kubectl get pod "$1" -n kube-public -o 'jsonpath={.status.phase}'
-    kubectl delete pod "$1" -n kube-public >/dev/null
+    reconnected
+    fires
     shows "$(cat containers)" running
     objects "$1.json"
     same before.json "$1.json"
-    shows '*denied the request: too many*' kubectl patch cart mine --type merge -p '{"spec": {"items": 9}}'
     [ "$(kubectl --kubeconfig token.conf auth whoami -o 'jsonpath={..username}')" = system:serviceaccount:default:default ]
 }
 
-# roll VERSION: a rollout of each kind of workload completes. Its pods end too fast for the proxy, so the traffic pauses.
-roll() {
-    [ "$(sort -u answers)" = 'hello from kontiki' ]
-    echo "$(wc -l <answers) requests to the Service, and none failed"
-    stop traffic
-    "$HELM" upgrade shop chart --set "version=$1" >/dev/null
-    [ "$(kubectl get configmap shop -o 'jsonpath={.data.version}')" = "$1" ]
-    for workload in deployment/web statefulset/db daemonset/agent; do kubectl set env "$workload" "VERSION=$1" >/dev/null; done
-    for workload in deployment/web statefulset/db daemonset/agent; do kubectl rollout status --timeout 120s "$workload" >/dev/null; done
-    settle
-    [ "$(wc -l </var/lib/db/starts)" = "$1" ]
+# The CronJob has run for a minute that began after the last move, and never twice for one minute.
+fires() {
+    shows '?*' awk -F- -v moved="$MOVED" '$2 * 60 > moved' /var/lib/timed/runs
+    [ -z "$(cut -d- -f2 /var/lib/timed/runs | sort | uniq -d)" ]
 }
 
-# settle: waits for the workloads, starts the traffic, and notes the state.
+# operates ITEMS: the operator follows a change of its Cart, and its webhook refuses another one.
+operates() {
+    shows '*denied the request: too many*' kubectl patch cart mine --type merge -p '{"spec": {"items": 9}}'
+    kubectl patch cart mine --type merge -p '{"spec": {"items": '"$1"'}}' >/dev/null
+    shows "$1" field cart/mine .status.billed
+    [ "$(field configmap/mine .data.items)" = "$1" ]
+}
+
+# roll VERSION: the release is upgraded, and a rollout of each kind of workload completes.
+roll() {
+    operates "$1"
+    "$HELM" upgrade shop chart --set "version=$1" >/dev/null
+    [ "$(field configmap/shop .data.version)" = "$1" ]
+    kubectl set env "${WORKLOADS[@]}" "VERSION=$1" >/dev/null
+    settle
+    on_worker "shows $1 grep -c . $DATA/starts"
+    none_failed
+}
+
+none_failed() {
+    kill -0 "$(cat traffic.pid)"
+    [ "$(sort -u traffic.log)" = "$PAGE" ] || { uniq -c traffic.log | head -n 20; false; }
+    echo "$(wc -l <traffic.log) requests to the Service so far, and none failed"
+}
+
+# settle: waits for the workloads, and notes the state.
 settle() {
-    shows 6 sh -c 'kubectl get pods --no-headers | wc -l'
+    for workload in "${WORKLOADS[@]}"; do kubectl rollout status --timeout 180s "$workload" >/dev/null; done
+    shows 8 sh -c 'kubectl get pods --no-headers | wc -l'
     kubectl wait pods --all --for condition=Ready --timeout 120s >/dev/null
-    for workload in deployment/web statefulset/db daemonset/agent; do kubectl rollout status --timeout 120s "$workload" >/dev/null; done
-    local url
-    url="http://$NODE:$(kubectl get service web -o 'jsonpath={.spec.ports[0].nodePort}')"
-    shows 'hello from kontiki' curl -sS -m 3 --noproxy '*' "$url"
-    : >answers
-    start traffic sh -c "while sleep 0.2; do curl -sS -m 10 --noproxy '*' $url >>answers 2>&1; done"
     running >containers
     objects before.json
+}
+
+# send_to ADDRESS…: the traffic goes to the cluster IP, and to the node port at these addresses.
+send_to() {
+    { echo "http://$(field service/web .spec.clusterIP)"; printf "http://%s:$(field service/web ..nodePort)\n" "$@"; } >urls.new
+    while read -r url; do shows "$PAGE" fetch "$url"; done <urls.new
+    mv urls.new urls
 }
 
 # away COMMAND…: runs the move, and prints how long the API did not answer.
@@ -102,12 +100,11 @@ away() {
     "$@"
     shows ok kubectl get --raw /readyz
     echo "$1: the API was away for $(((${EPOCHREALTIME/./} - began) / 1000)) ms"
+    MOVED=$EPOCHSECONDS
 }
 
 move_in() {
-    # An API server waits a minute for its watches when it is asked to end.
-    kill -9 "$(cat kube-apiserver.pid)" && rm kube-apiserver.pid
-    stop etcd
+    stop_upstream_api
     "$KONTIKI" -q import /var/lib/etcd/member/snap/db "${import[@]}" --encryption-config encryption.yaml >/dev/null
     start kontiki-server "$KONTIKI" server --no-agent
 }
@@ -122,28 +119,41 @@ move_out() {
     start_upstream_api
 }
 
-# A webhook that refuses every update of a Cart.
-start_webhook() {
-    issue webhook /CN=webhook
-    start webhook python3 -c '
-import http.server, json, ssl
-class Refusal(http.server.BaseHTTPRequestHandler):
-    def do_POST(self):
-        review = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        review["response"] = {"uid": review.pop("request")["uid"], "allowed": False, "status": {"message": "too many"}}
-        body = json.dumps(review).encode()
-        self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
-server, tls = http.server.HTTPServer(("", 8443), Refusal), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-tls.load_cert_chain("webhook.crt", "webhook.key")
-server.socket = tls.wrap_socket(server.socket, server_side=True)
-server.serve_forever()'
-    echo "# YAML, which is not JSON.
-        {apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingWebhookConfiguration, metadata: {name: carts},
-        webhooks: [{name: carts.example.com, admissionReviewVersions: [v1], sideEffects: None,
-            clientConfig: {url: 'https://$ADDRESS:8443', caBundle: '$(base64 -w0 ca.crt)'},
-            rules: [{apiGroups: [example.com], apiVersions: [v1], resources: [carts], operations: [UPDATE]}]}]}" |
-        kubectl create -f - >/dev/null
+# The image of the operator is empty, and its pod mounts the programs of this machine.
+install_operator() {
+    mkdir -p python/etc && ln -s usr/lib usr/lib64 python
+    python3 -B "$REPOSITORY/examples/images/mkimage.py" python.tar localhost/python:1 python >/dev/null
+    ctr -n k8s.io images import python.tar >/dev/null
+    issue webhook /CN=webhook carts.default.svc
+    kubectl create secret generic carts --from-file "webhook.crt,webhook.key,$REPOSITORY/tests/swap/carts.py" >/dev/null
+    sed "s|AUTHORITY|$(base64 -w0 ca.crt)|" "$REPOSITORY/tests/swap/carts.yaml" | kubectl apply -f - >/dev/null
+    kubectl rollout status --timeout 180s deployment/carts >/dev/null
+    echo '{"apiVersion": "example.com/v1", "kind": "Cart", "metadata": {"name": "mine"}, "spec": {"items": 0}}' >cart.json
+    shows '*created' kubectl create -f cart.json
 }
+
+# The steps of docs/start/coming-from.md. The new node has Kontiki's network and proxy.
+replace_worker() {
+    on_worker "cp $DATA/starts '$SHARED'"
+    send_to "$NODE"
+    kubectl drain worker --ignore-daemonsets --timeout 180s >/dev/null
+    on_worker remove_upstream
+    ip route delete "$(field node/worker .spec.podCIDR)"
+    kubectl delete node worker >/dev/null
+    kubectl delete pods -A --field-selector spec.nodeName=worker --force >/dev/null
+    cp /var/lib/kontiki/server/agent-token "$SHARED"
+    on_worker join_kontiki
+    shows '*kontiki*' field node/worker .status.nodeInfo.kubeletVersion
+    shows "$(cat "$SHARED/starts")"$'\n?*' kubectl exec db-0 -- cat /data/starts
+    shows "$PAGE" kubectl exec db-0 -- timeout 3 wget -qO- web.default.svc.cluster.local
+    send_to "$NODE" $WORKER
+    kubectl rollout restart deployment/web >/dev/null
+    settle
+    is_spread
+    none_failed
+}
+
+is_spread() { [ "$(field pods '.items[*].spec.nodeName' -l app=web | xargs -n 1 | sort -u | xargs)" = 'node worker' ]; }
 
 install_chart() {
     mkdir -p chart/templates
@@ -167,16 +177,29 @@ start_controllers controllers
 start_scheduler
 start_agent
 start_proxy
+cp ca.* admin.* "$SHARED"
+on_worker join_upstream
+# What a network plugin would do.
+ip route add "$(field node/worker .spec.podCIDR)" via $WORKER
+on_worker "ip route add $(field node/node .spec.podCIDR) via $NODE"
+shows '' field nodes ..taints
 shows '*default*' kubectl get serviceaccount default -o name
-kubectl apply -f "$REPOSITORY/examples/web/app.yaml" -f "$REPOSITORY/tests/swap/moving.yaml" >/dev/null
-echo '{"apiVersion": "example.com/v1", "kind": "Cart", "metadata": {"name": "mine"}, "spec": {"items": 3}}' >cart.json
-shows '*created' kubectl create -f cart.json
-start_webhook
+mkdir /var/lib/timed && touch /var/lib/timed/runs
+spread='{maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: DoNotSchedule, nodeTaintsPolicy: Honor,'
+spread+=' labelSelector: {matchLabels: {app: web}}, matchLabelKeys: [pod-template-hash]}'
+sed "/terminationGracePeriodSeconds: 15/a\      topologySpreadConstraints: [$spread]" "$REPOSITORY/examples/web/app.yaml" |
+    kubectl apply -f - -f "$REPOSITORY/tests/swap/moving.yaml" >/dev/null
+install_operator
+operates 1
 install_chart
 kubeconfig token "token: '$(kubectl create token default)'"
 mkdir pki && cp ca.crt ca.key pki && cp accounts.key pki/sa.key
 import=(--pki pki --set "service-account-issuer=$SERVER")
+MOVED=0 fires
 settle
+is_spread
+send_to "$NODE" $WORKER
+start traffic python3 -B "$REPOSITORY/tests/swap/traffic.py"
 
 "$KONTIKI" -q import --kubeconfig admin.conf --pki pki --check >/dev/null
 stop kube-controller-manager kube-scheduler
@@ -189,3 +212,10 @@ start_controllers controllers
 start_scheduler
 unchanged exported
 roll 3
+
+stop kube-controller-manager kube-scheduler
+mv /var/lib/kontiki/server /var/lib/kontiki/server.old
+away move_in
+unchanged returned
+replace_worker
+touch "$SHARED/passed"

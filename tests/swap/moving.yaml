@@ -1,8 +1,22 @@
 # The workloads of moving.sh beside the example application. Go escapes the characters of the commands in revisions.
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: local-path}
+provisioner: rancher.io/local-path
+volumeBindingMode: WaitForFirstConsumer
+---
+# A volume in the form that this provisioner gives it. The provisioner does not run.
 apiVersion: v1
 kind: PersistentVolume
-metadata: {name: db}
-spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], hostPath: {path: /var/lib/db, type: DirectoryOrCreate}}
+metadata: {name: pvc-1, annotations: {pv.kubernetes.io/provisioned-by: rancher.io/local-path}}
+spec:
+  storageClassName: local-path
+  persistentVolumeReclaimPolicy: Delete
+  claimRef: {namespace: default, name: data-db-0}
+  capacity: {storage: 1Gi}
+  accessModes: [ReadWriteOnce]
+  hostPath: {path: /opt/local-path-provisioner/pvc-1_default_data-db-0, type: DirectoryOrCreate}
+  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [worker]}]}]}}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -21,7 +35,7 @@ spec:
           resources: {requests: {cpu: 0.01, memory: 8Mi}}
   volumeClaimTemplates:
     - metadata: {name: data}
-      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+      spec: {storageClassName: local-path, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -46,25 +60,25 @@ kind: Ingress
 metadata: {name: web}
 spec: {ingressClassName: other, defaultBackend: {service: {name: web, port: {number: 80}}}}
 ---
-apiVersion: apiextensions.k8s.io/v1
-kind: CustomResourceDefinition
-metadata: {name: carts.example.com}
+apiVersion: v1
+kind: Namespace
+metadata: {name: timed}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata: {name: minutely, namespace: timed}
 spec:
-  group: example.com
-  scope: Namespaced
-  names: {plural: carts, kind: Cart}
-  conversion:
-    strategy: Webhook
-    webhook: {conversionReviewVersions: [v1], clientConfig: {service: {namespace: default, name: unused}}}
-  versions:
-    - name: v1
-      served: true
-      storage: true
-      subresources: {status: {}}
-      selectableFields: [{jsonPath: .spec.items}]
-      additionalPrinterColumns: [{name: Items, type: integer, jsonPath: .spec.items}]
-      schema:
-        openAPIV3Schema:
-          type: object
-          properties:
-            spec: {type: object, properties: {items: {type: integer, maximum: 10}, currency: {type: string, default: EUR}}}
+  schedule: "* * * * *"
+  jobTemplate:
+    spec:
+      template:
+        spec:
+          restartPolicy: Never
+          nodeSelector: {kubernetes.io/hostname: node}
+          containers:
+            - name: job
+              image: busybox:1.36
+              # The name of the pod contains the scheduled minute.
+              command: [sh, -c, "hostname >>/data/runs"]
+              volumeMounts: [{name: data, mountPath: /data}]
+          volumes: [{name: data, hostPath: {path: /var/lib/timed}}]

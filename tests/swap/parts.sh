@@ -1,7 +1,7 @@
 #!/bin/bash
 # Starts the components of a cell. API, CONTROLLERS, SCHEDULER, AGENT and PROXY are built-in, separate or upstream. The functions
 # run in an empty folder, which gets the keys, kubeconfigs and logs. Each component has the identity that kubeadm gives it.
-SERVER=https://$ADDRESS:6443 PODS=10.244.0.0/16
+SERVER=https://10.0.0.11:6443 PODS=10.244.0.0/16
 # A node of its own has another address than the server, which approves no certificate of a node for its own address.
 NODE=$ADDRESS
 [ "$AGENT" = built-in ] || NODE=10.0.0.12
@@ -9,11 +9,22 @@ NODE=$ADDRESS
 NO_EVICTION=$REPOSITORY/tests/docs/kubelet.yaml
 # Further flags of kube-apiserver.
 API_FLAGS=()
+# The resources that controllers and nodes keep writing.
+CHANGING='events|leases|endpoints|endpointslices|nodes'
 
-# start NAME COMMAND…: runs a command in the background, with NAME.log and NAME.pid.
+# start NAME COMMAND…: runs a command in the background, with NAME.log and NAME.pid. It must not keep the pipes of worker.sh open.
 start() {
-    "${@:2}" >>"$1.log" 2>&1 &
+    "${@:2}" >>"$1.log" 2>&1 3>&- 4>&- &
     echo $! >"$1.pid"
+}
+
+# stop NAME…: ends programs regularly.
+stop() {
+    for name; do
+        kill "$(cat "$name.pid")"
+        wait "$(cat "$name.pid")" || true
+        rm "$name.pid"
+    done
 }
 
 # shows PATTERN COMMAND…: repeats the command until its whole output matches the pattern, for PATIENCE seconds at most.
@@ -28,14 +39,29 @@ shows() {
     done
 }
 
+# objects FILE: every object that can be listed, apart from those that a control plane keeps writing.
+objects() {
+    local changing="$CHANGING|componentstatuses|apiservices|flowschemas|prioritylevelconfigurations"
+    [ -s kinds ] || kubectl api-resources --verbs list -o name | grep -Ev "^($changing)(\.|$)" | paste -sd, >kinds
+    kubectl get "$(cat kinds)" -A -o json --show-managed-fields >"$1"
+}
+
+same() { python3 -B "$REPOSITORY/tests/swap/same.py" "$@"; }
+
+# processes: the containers of the namespace default on this machine, with their processes and states.
+processes() {
+    ctr -n k8s.io tasks list | grep -F "$(ctr -n k8s.io containers list -q 'labels."io.kubernetes.pod.namespace"==default')" |
+        tr -s ' ' | sort
+}
+
 # key NAME: an RSA key in the format that kubeadm writes.
 key() { openssl genrsa -traditional -out "$1.key" 2048 2>/dev/null; }
 
-# issue NAME SUBJECT: a certificate for clients and for servers on this host.
+# issue NAME SUBJECT [DNS_NAME]: a certificate for clients and for servers on this host.
 issue() {
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout "$1.key" -out "$1.crt" -subj "$2" \
         -CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext extendedKeyUsage=clientAuth,serverAuth \
-        -addext "subjectAltName=IP:$ADDRESS,IP:$NODE,IP:10.96.0.1,DNS:node" 2>/dev/null
+        -addext "subjectAltName=IP:$ADDRESS,IP:$NODE,IP:10.96.0.1,DNS:${3:-$HOSTNAME}" 2>/dev/null
 }
 
 # kubeconfig NAME CREDENTIALS: writes NAME.conf.
@@ -60,7 +86,18 @@ start_runtime() {
 
 start_upstream_api() {
     start etcd "$UPSTREAM/etcd" --data-dir /var/lib/etcd
-    start kube-apiserver "$UPSTREAM/kube-apiserver" --etcd-servers http://127.0.0.1:2379 --advertise-address "$ADDRESS" \
+    start_kube_apiserver --etcd-servers http://127.0.0.1:2379
+}
+
+stop_upstream_api() {
+    # An API server waits a minute for its watches when it is asked to end.
+    kill -9 "$(cat kube-apiserver.pid)"
+    wait "$(cat kube-apiserver.pid)" 2>/dev/null || rm kube-apiserver.pid
+    stop etcd
+}
+
+start_kube_apiserver() {
+    start kube-apiserver "$UPSTREAM/kube-apiserver" "$@" --advertise-address "$ADDRESS" \
         --tls-cert-file api.crt --tls-private-key-file api.key --client-ca-file ca.crt --service-cluster-ip-range 10.96.0.0/16 \
         --kubelet-client-certificate api.crt --kubelet-client-key api.key --kubelet-preferred-address-types InternalIP \
         --authorization-mode Node,RBAC --enable-admission-plugins NodeRestriction --service-account-issuer "$SERVER" \
@@ -111,7 +148,7 @@ start_scheduler() {
 
 start_agent() {
     [ "$AGENT" != built-in ] || return 0
-    user node /O=system:nodes/CN=system:node:node
+    user node /O=system:nodes/CN=system:node:"$HOSTNAME"
     if [ "$AGENT" = upstream ]; then
         start_kubelet
     else
@@ -121,10 +158,10 @@ start_agent() {
         start kontiki-agent "$KONTIKI" agent --kubeconfig node.conf --node-ip "$NODE" "${flags[@]}"
     fi
     # What a network plugin would do.
-    shows '10.244.*' kubectl get node node -o 'jsonpath={.spec.podCIDR}'
+    shows '10.244.*' kubectl get node "$HOSTNAME" -o 'jsonpath={.spec.podCIDR}'
     mkdir -p /etc/cni/net.d
     echo '{"cniVersion": "0.4.0", "name": "pods", "type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "hairpinMode": true,
-        "ipam": {"type": "host-local", "subnet": "'"$(kubectl get node node -o 'jsonpath={.spec.podCIDR}')"'"}}' >/etc/cni/net.d/10-pods.conf
+        "ipam": {"type": "host-local", "subnet": "'"$(kubectl get node "$HOSTNAME" -o 'jsonpath={.spec.podCIDR}')"'"}}' >/etc/cni/net.d/10-pods.conf
 }
 
 start_kubelet() {
