@@ -142,6 +142,11 @@ fn network_plugins_with_their_own_range_get_names_and_services() -> Result<()> {
 }
 
 #[test]
+fn the_published_helm_controller_of_k3s_runs_from_the_folder_of_manifests() -> Result<()> {
+    play_projects("helmcharts", 0)
+}
+
+#[test]
 fn the_published_flannel_connects_pods() -> Result<()> {
     if std::env::var_os("PROJECTS").is_none() {
         skipped::report!("PROJECTS is not set");
@@ -158,6 +163,12 @@ fn network_a_node_behind_nat_serves_logs_exec_and_ports_through_every_server() -
 #[test]
 fn network_ingresses_and_gateways_route_requests() -> Result<()> {
     play("ingress", 1)
+}
+
+/// Only the stage `acme` of `./x test full` runs it.
+#[test]
+fn acme_orders_each_certificate_once_and_only_for_the_holder_of_its_hosts() -> Result<()> {
+    play_in("ipv4", "acme", (3, 0))
 }
 
 #[test]

@@ -17,6 +17,7 @@
 
 mod accepted;
 mod cert_manager;
+mod flux;
 mod kubelet;
 mod kueue;
 mod metrics_server;
@@ -76,6 +77,11 @@ fn virtual_kubelet_is_a_node_that_runs_pods() -> Result<()> {
 #[test]
 fn kueue_admits_jobs_within_a_quota() -> Result<()> {
     with_stage(kueue::admits_jobs)
+}
+
+#[test]
+fn flux_applies_repairs_and_prunes_a_repository() -> Result<()> {
+    with_stage(flux::follows_a_repository)
 }
 
 #[test]

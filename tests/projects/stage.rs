@@ -158,7 +158,7 @@ impl Stage {
         let deployment = self.get(&["-n", namespace, "deployment", name])?;
         let pod = &deployment["spec"]["template"]["spec"];
         let container = &pod["containers"][0];
-        let environment = environment(namespace, container);
+        let environment = environment(namespace, name, container);
         let list = container["args"].as_array().map(Vec::as_slice).unwrap_or_default();
         let arguments = list.iter().filter_map(Value::as_str).map(|argument| {
             let expand =
@@ -166,7 +166,7 @@ impl Stage {
             environment.iter().fold(argument.to_owned(), expand)
         });
         let arguments: Vec<String> = arguments.chain(more.iter().map(ToString::to_string)).collect();
-        let account = pod["serviceAccountName"].as_str().context("an account")?;
+        let account = pod["serviceAccountName"].as_str().unwrap_or("default");
         self.run_as((namespace, account), name, &arguments, &environment)
     }
 
@@ -181,12 +181,10 @@ impl Stage {
         let program = self.projects.join("bin").join(name);
         ensure!(program.exists(), "{} does not exist: build the operator there", program.display());
         let account = self.account(namespace, account)?;
-        let log = self.folder.path().join(format!("{name}.log"));
-        let output = std::fs::File::create(&log)?;
         let server = self.kubectl(&["config", "view", "-o", "jsonpath={.clusters[0].cluster.server}"])?;
         let (_, port) = server.rsplit_once(':').context("a port")?;
-        let child = self
-            .command(Path::new("unshare"))
+        let mut command = self.command(Path::new("unshare"));
+        command
             .args(["--mount", "sh", "-c", IN_POD])
             .arg(account)
             .arg(program)
@@ -194,7 +192,15 @@ impl Stage {
             .env_remove("KUBECONFIG")
             .env("KUBERNETES_SERVICE_HOST", "127.0.0.1")
             .env("KUBERNETES_SERVICE_PORT", port)
-            .envs(environment.iter().cloned())
+            .envs(environment.iter().cloned());
+        self.spawn(name, command)
+    }
+
+    /// Starts a program that runs until the test ends.
+    pub(crate) fn spawn(&mut self, name: &str, mut command: Command) -> Result<()> {
+        let log = self.folder.path().join(format!("{name}.log"));
+        let output = std::fs::File::create(&log)?;
+        let child = command
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output)
@@ -241,12 +247,13 @@ pub(crate) fn projects() -> Option<PathBuf> {
     folder
 }
 
-/// The variables of a container: values, and the namespace of the pod.
-fn environment(namespace: &str, container: &Value) -> Vec<(String, String)> {
+/// The variables of a container: values, and the namespace and the name of the pod.
+fn environment(namespace: &str, name: &str, container: &Value) -> Vec<(String, String)> {
     let list = container["env"].as_array().map(Vec::as_slice).unwrap_or_default();
     let each = list.iter().filter_map(|variable| {
         let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
             Some("metadata.namespace") => namespace,
+            Some("metadata.name") => name,
             _ => variable["value"].as_str()?,
         };
         Some((variable["name"].as_str()?.to_owned(), value.to_owned()))
