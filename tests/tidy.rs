@@ -35,7 +35,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log.
-const EDGES: [(&str, &[&str]); 30] = [
+const EDGES: [(&str, &[&str]); 31] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
     ("lib/api-objects", &["json-tree", "values"]),
@@ -73,6 +73,7 @@ const EDGES: [(&str, &[&str]); 30] = [
     ("controllers", &["json-tree", "api-objects", "cron", "k8s", "runtime", "kinds", "values"]),
     ("nodeagent", &["json-tree", "api-objects", "k8s", "listener", "proto", "runtime", "schema", "values"]),
     ("netproxy", &["json-tree", "listener", "runtime", "values"]),
+    ("netproxy/acme", &["json-tree", "ingress", "netproxy", "runtime"]),
     ("netproxy/ingress", &["json-tree", "listener", "netproxy", "runtime", "values"]),
     (
         "chaos",
@@ -118,6 +119,7 @@ const EDGES: [(&str, &[&str]); 30] = [
         &[
             "json-tree",
             "access",
+            "acme",
             "allocator",
             "api-objects",
             "apiserver",
@@ -137,11 +139,12 @@ const EDGES: [(&str, &[&str]); 30] = [
 ];
 
 /// Files and folders with pure code, which has no effects, and words that pure code does not contain.
-const PURE: [&str; 23] = [
+const PURE: [&str; 24] = [
     "chaos/suite/src/check",
     "chaos/suite/src/report",
     "lib/api-objects/src",
     "lib/cron/src",
+    "netproxy/acme/src/ledger.rs",
     "lib/values/src",
     "raft-store/mvcc/src",
     "apiserver/cel/src",
