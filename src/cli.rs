@@ -38,6 +38,7 @@ mod monitoring;
 mod node;
 mod recover;
 mod restore;
+mod revert;
 mod rotate;
 mod secrets;
 mod separate;
@@ -128,6 +129,8 @@ enum Verb {
     Blame(history::Blame),
     /// Show objects as they were at a time or a revision.
     Get(get::Get),
+    /// Give an object the content that it had at a time or a revision.
+    Revert(revert::Revert),
     /// Create a deleted object again, or a deleted namespace with its contents.
     Undelete(apply::Undelete),
     /// Apply the objects in files as one transaction: all of them, or none.
@@ -146,7 +149,7 @@ enum Verb {
         #[command(subcommand)]
         verb: config::Config,
     },
-    /// Plan and end the upgrade of a cluster to a new version.
+    /// Upgrade a cluster to a new version, or go back.
     Upgrade {
         #[command(subcommand)]
         verb: upgrade::Upgrade,
@@ -219,13 +222,14 @@ impl Cli {
             Verb::Diff(diff) => diff.run(),
             Verb::Blame(blame) => blame.run(),
             Verb::Get(get) => get.run(),
+            Verb::Revert(revert) => revert.run(),
             Verb::Undelete(undelete) => undelete.run(),
             Verb::Apply(apply) => apply.run(),
             Verb::Top(top) => top.run(),
             Verb::Ui(ui) => ui.run(&progress),
             Verb::Monitoring { verb } => verb.run(),
             Verb::Config { verb } => verb.run(),
-            Verb::Upgrade { verb } => verb.run(),
+            Verb::Upgrade { verb } => verb.run(&progress),
             Verb::Local { verb } => verb.run(&progress),
             Verb::Version(version) => version.run(),
             Verb::Completion(completion) => completion.run(),
