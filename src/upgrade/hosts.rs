@@ -29,7 +29,7 @@ pub struct Host {
     boot: String,
 }
 
-/// What the step `inspect` of `host.sh` has found.
+/// What the step `inspect` of `steps.sh` has found.
 pub struct Inspection(BTreeMap<String, String>);
 
 /// The servers and then the worker nodes. A server that is down comes first, and the leader last, so that the quorum stays

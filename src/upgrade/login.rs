@@ -1,4 +1,4 @@
-//! Runs the steps of `host.sh` as root on a host: through SSH, or directly on this machine.
+//! Runs the steps of `steps.sh` as root on a host: through SSH, or directly on this machine.
 //!
 //! SSH also reaches hosts of earlier versions and hosts whose service does not start, and no permission in the API lets a
 //! user replace the program of a host.
@@ -8,7 +8,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use crate::failure::{Code, Failure, Step};
 
-const SCRIPT: &str = include_str!("host.sh");
+const SCRIPT: &str = include_str!("steps.sh");
 const AS_ROOT: &str = r#"if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -n "$@"; fi"#;
 /// ssh takes the first value of an option, so those of the user prevail.
 const SSH_OPTIONS: &str = "-T -o BatchMode=yes -o ConnectTimeout=20 -o ServerAliveInterval=15";

@@ -18,12 +18,15 @@ fn one_command_upgrades_all_hosts_and_another_goes_back() -> Result<()> {
         return Ok(());
     }
     let (names, story) = match std::env::var_os("KONTIKI_DOCS_FULL") {
-        Some(_) => (&["first", "worker", "second", "third"][..], "long"),
-        None => (&["first", "worker"][..], "short"),
+        Some(_) => (
+            &["first", "worker", "second", "third"][..],
+            &["start_pod", "refusals", "failure", "resumption", "back"][..],
+        ),
+        None => (&["first", "worker"][..], &["start_pod", "short", "back"][..]),
     };
     let (folder, hosts) = (tempfile::tempdir()?, Hosts::make(names.len())?);
     let old = std::env::var("OLD").unwrap_or_default();
-    let step = |part| {
+    let step = |part: &str| {
         Step::new(0, format!("bash tests/docs/upgrade.sh {part} '{}' '{old}'", folder.path().display()), "")
     };
     let mut machines = Vec::new();
@@ -31,6 +34,5 @@ fn one_command_upgrades_all_hosts_and_another_goes_back() -> Result<()> {
         machines.push(Machine::start(&hosts, host, name, &folder.path().join(name))?);
         machines[host].play(&step("prepare")?).context(*name)?;
     }
-    machines[0].play(&step(story)?)?;
-    machines[0].play(&step("back")?)
+    story.iter().try_for_each(|part| machines[0].play(&step(part)?).context(*part))
 }

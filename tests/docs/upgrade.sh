@@ -79,7 +79,6 @@ start_pod() {
 }
 
 short() {
-    start_pod
     gives 7 'server first cannot go back' rollback
     gives 0 'backup * written*server first upgraded*node worker upgraded*2 of 2 hosts' apply "$shared/release"
     run new first worker
@@ -87,7 +86,7 @@ short() {
 
 refusals() {
     gives 6 'no such host in this cluster: fourth' apply "$shared/release" --skip fourth
-    gives 9 'cannot reach node worker with SSH' apply "$shared/release" --host worker=nobody@10.0.0.12
+    gives 9 'cannot reach node worker with SSH' apply "$shared/release" --host worker=absent@10.0.0.12
     gives 7 'does not identify itself as server second' apply "$shared/release" --host second=10.0.0.14
     (flock 9 && gives 7 'another command is upgrading' apply "$shared/release") 9>/run/kontiki-upgrade.lock
     on third systemctl stop kontiki
@@ -98,16 +97,17 @@ refusals() {
     on second test ! -e /usr/local/lib/kontiki-upgrade
 }
 
-long() {
-    start_pod
-    refusals
-    # A host on which the new program does not start returns by itself, and no later host is changed.
+# A host on which the new program does not start returns by itself, and no later host is changed.
+failure() {
     on third touch /run/refuse
     gives 1 'cannot upgrade server third*runs the previous program again*1 of 4 hosts are upgraded' apply "$shared/release"
     run new second
     run old third first worker
     kontiki backup verify /var/backups/kontiki-upgrade
     on third rm /run/refuse
+}
+
+resumption() {
     local process
     process=$(on second cat /run/kontiki.pid)
     # The command and its connections are killed while a host installs.

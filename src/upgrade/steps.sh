@@ -1,5 +1,5 @@
 #!/bin/sh
-# The steps of `kontiki upgrade apply` and `rollback` on one host, as root: host.sh STEP [ARGUMENT…]. The command sends this
+# The steps of `kontiki upgrade apply` and `rollback` on one host, as root: steps.sh STEP [ARGUMENT…]. The command sends this
 # text with each step, so the installed version need not know it. Each step can be interrupted and repeated.
 set -eu
 PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin
