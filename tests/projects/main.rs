@@ -20,6 +20,7 @@ mod cert_manager;
 mod flux;
 mod kubelet;
 mod kueue;
+mod kyverno;
 mod metrics_server;
 mod outside;
 mod prometheus_operator;
@@ -82,6 +83,11 @@ fn kueue_admits_jobs_within_a_quota() -> Result<()> {
 #[test]
 fn flux_applies_repairs_and_prunes_a_repository() -> Result<()> {
     with_stage(flux::follows_a_repository)
+}
+
+#[test]
+fn kyverno_refuses_and_changes_objects() -> Result<()> {
+    with_stage(kyverno::enforces_policies)
 }
 
 #[test]
