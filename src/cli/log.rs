@@ -11,7 +11,7 @@ use crate::failure::{Code, Failure};
 use crate::terminal;
 
 /// The crates of this project, as targets of log messages.
-const OWN: [&str; 22] = [
+const OWN: [&str; 23] = [
     "kontiki",
     "access",
     "acme",
@@ -30,6 +30,7 @@ const OWN: [&str; 22] = [
     "ingress",
     "nodeagent",
     "panics",
+    "process_metrics",
     "raft_store",
     "runtime",
     "schema",
@@ -145,9 +146,8 @@ mod tests {
     fn the_list_of_own_crates_is_complete() {
         let manifest = include_str!("../../Cargo.toml");
         let own = manifest.lines().filter_map(|line| {
-            let (name, value) = line.split_once(" = { path = ")?;
-            let is_code = !value.contains("base2histogram") && name != "proto";
-            is_code.then(|| name.replace('-', "_"))
+            let (name, _) = line.split_once(" = { path = ")?;
+            (name != "proto").then(|| name.replace('-', "_"))
         });
         let missing: Vec<String> = own.filter(|name| !OWN.contains(&name.as_str())).collect();
         assert!(missing.is_empty(), "{missing:?}");

@@ -233,7 +233,7 @@ fn record(zone: &Zone, owner: &Name, data: &Data) -> Option<Record> {
         Data::Address(IpAddr::V6(address)) => RData::AAAA((*address).into()),
         Data::Srv { port, weight, target, .. } => RData::SRV(SRV::new(0, *weight, *port, name(target)?)),
         Data::Ptr(target) => RData::PTR(PTR(name(target)?)),
-        Data::Txt(text) => RData::TXT(TXT::new(vec![text.clone()])),
+        Data::Txt(text) => RData::TXT(TXT::try_new([text.as_bytes()].into_iter()).ok()?),
         Data::Cname(target) => RData::CNAME(CNAME(name(target)?)),
         Data::Ns(target) => RData::NS(NS(name(target)?)),
         Data::Soa => return authority(zone),

@@ -112,6 +112,7 @@ async fn moved_server(State(agent): State<Agent>, address: String) -> StatusCode
 async fn metrics(State(agent): State<Agent>) -> Response {
     let mut text = Text::default();
     agent.shared.options.metrics.write(&mut text);
+    process_metrics::write(&agent.shared.options.version, &mut text);
     page(text)
 }
 

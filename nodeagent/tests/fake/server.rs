@@ -106,6 +106,8 @@ fn tokens_are_checked_by_the_api_server() {
             let answer = ask(path, "monitoring").await;
             assert!(answer.starts_with("200 OK | "), "{path}: {answer}");
         }
+        let own = ask("/metrics", "monitoring").await;
+        assert!(own.contains("process_resident_memory_bytes ") && own.contains("go_goroutines "), "{own}");
         let refused = "Forbidden (user=prometheus, verb=get, resource=nodes, subresource(s)=[stats])";
         assert_eq!(ask("/stats/summary", "monitoring").await, text("403 Forbidden", refused));
         let refused = "Forbidden (user=prometheus, verb=get, resource=nodes, subresource(s)=[pods proxy])";

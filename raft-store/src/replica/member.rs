@@ -185,7 +185,7 @@ impl Member {
         self.is_sole.load(Ordering::Acquire)
     }
 
-    /// From now on reads are confirmed by a quorum, and election timeouts are active.
+    /// From now on reads are confirmed by a quorum, and the leader sends heartbeats.
     pub(super) fn give_up_soleness(&self) {
         // Until now, this member was a quorum by itself.
         if self.is_sole() {

@@ -274,9 +274,9 @@ impl Member {
                     // This member was just elected and no quorum has answered yet. Nothing was appended.
                     Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))
                         if forward.leader_id.is_none() && self.leads().is_some() => {}
-                    // Another change is in progress.
+                    // Another change, or the first entry of this leader, is not committed yet.
                     Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                        ChangeMembershipError::InProgress(_),
+                        ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
                     ))) => {}
                     // Nothing was appended. If the first of the two entries were in the log, the outcome would be
                     // unknown.

@@ -13,8 +13,8 @@ use openraft::OptionalSend;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use proto::peer as wire;
 
@@ -58,6 +58,8 @@ pub(crate) struct PeerClient {
     pace: Arc<Pace>,
     /// Has the present address of the member; `None` for a client that calls only `address`.
     book: Option<Arc<AddressBook>>,
+    /// The engine sends no heartbeat while one is unanswered, so a lost one must not be awaited as long as an append.
+    is_for_heartbeats: bool,
 }
 
 impl Peers {
@@ -85,7 +87,8 @@ impl Peers {
     /// A client that follows the member to other addresses.
     pub(crate) fn client(&self, member: MemberId, address: &str) -> PeerClient {
         let Self { me, peering, soundness, pace, book } = self.clone();
-        PeerClient { me, member, address: address.to_owned(), peering, soundness, pace, book: Some(book) }
+        let (address, book) = (address.to_owned(), Some(book));
+        PeerClient { me, member, address, peering, soundness, pace, book, is_for_heartbeats: false }
     }
 
     /// A client that calls only this address.
@@ -136,7 +139,7 @@ impl PeerClient {
             envelope: self.envelope(),
             vote: Some(convert::vote(&rpc.vote)),
             last: rpc.last_log_id.as_ref().map(convert::position),
-            leadership_transfer: rpc.leadership_transfer,
+            leadership_transfer: rpc.leadership_transfer_from.is_some(),
         };
         match self.call(request(message), option.hard_ttl()).await {
             Ok(PeerReply::Vote(wire::VoteReply { vote: Some(vote), granted, last })) => Ok(VoteResponse {
@@ -160,16 +163,16 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
     async fn new_client(&mut self, target: u64, node: &Peer) -> PeerClient {
         self.client(MemberId(target), &node.address)
     }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> PeerClient {
+        PeerClient { is_for_heartbeats: true, ..self.client(MemberId(target), &node.address) }
+    }
 }
 
 impl RaftNetworkV2<TypeConfig> for PeerClient {
     type SnapshotData = Image;
 
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    async fn append_entries(&mut self, rpc: AppendEntriesRequest<TypeConfig>, option: RPCOption) -> Reply {
         // `limited_get_log_entries` limits the entries to the size of a message.
         let entries: Vec<_> = rpc.entries.iter().map(convert::sent_entry).collect();
         // Only heartbeats carry the mark. They are sent under load too, and the other appends stay small.
@@ -182,18 +185,21 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             committed: rpc.leader_commit.as_ref().map(convert::position),
             entries,
         };
-        let within = option.hard_ttl().max(APPEND_WAIT_MAX);
+        let within = if self.is_for_heartbeats { option.hard_ttl() } else { APPEND_WAIT_MAX };
         match self.call(PeerRequest::Append(message), within).await {
             Ok(PeerReply::Append(wire::AppendReply { reply: Some(reply), marks })) => {
                 self.soundness.hear_of(self.member.0, &marks);
                 Ok(match reply {
-                    wire::append_reply::Reply::Success(_) => AppendEntriesResponse::Success,
-                    wire::append_reply::Reply::Partial(last) => {
-                        AppendEntriesResponse::PartialSuccess(Some(convert::read_position(last)))
+                    wire::append_reply::Reply::Success(_) => Ok(rpc.last_log_id()),
+                    wire::append_reply::Reply::Partial(last) => Ok(Some(convert::read_position(last))),
+                    wire::append_reply::Reply::Conflict(_) => {
+                        let log_id = rpc.prev_log_id.ok_or_else(|| {
+                            self.unreachable("it reports a conflict before the first entry")
+                        })?;
+                        Err(AppendError::Conflict { log_id, hint: None })
                     }
-                    wire::append_reply::Reply::Conflict(_) => AppendEntriesResponse::Conflict,
                     wire::append_reply::Reply::HigherVote(vote) => {
-                        AppendEntriesResponse::HigherVote(convert::read_vote(vote))
+                        Err(AppendError::HigherVote(convert::read_vote(vote)))
                     }
                 })
             }

@@ -5,8 +5,9 @@ use futures::future::join_all;
 use mvcc::{Command, CommandBody, FEATURE_LEVEL_MAX, Operation};
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, ReadPolicy, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, ReadPolicy, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
+use openraft::rt::WatchReceiver as _;
 use proto::peer as wire;
 use proto::store as stored;
 
@@ -23,11 +24,14 @@ impl Member {
         match request {
             PeerRequest::Append(request) => self.append(request).await.map(PeerReply::Append),
             PeerRequest::Vote(request) => {
-                let answer = self.raft().vote(read_vote_request(request)?).await.map_err(stopped)?;
+                let own = self.metrics().borrow_watched().vote;
+                let answer =
+                    self.raft().vote(read_vote_request(request, Some(own))?).await.map_err(stopped)?;
                 Ok(PeerReply::Vote(vote_reply(&answer)))
             }
             PeerRequest::PreVote(request) => {
-                let answer = self.raft().pre_vote(read_vote_request(request)?).await.map_err(stopped)?;
+                let answer =
+                    self.raft().pre_vote(read_vote_request(request, None)?).await.map_err(stopped)?;
                 Ok(PeerReply::Vote(vote_reply(&answer)))
             }
             PeerRequest::Snapshot(offer, body) => {
@@ -93,20 +97,20 @@ impl Member {
     pub(super) async fn append(&self, request: wire::AppendRequest) -> Result<wire::AppendReply, Refused> {
         use wire::append_reply::Reply;
         let (is_heartbeat, agreed) = (request.entries.is_empty(), request.agreed.clone());
-        let answer = self.raft().append_entries(read_append(request)?).await.map_err(stopped)?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+        let request = read_append(request)?;
+        let last = request.last_log_id();
+        let answer = self.raft().append_entries(request).await.map_err(stopped)?;
+        if !matches!(answer, Err(AppendError::HigherVote(_))) {
             self.hear();
             self.soundness().hear(agreed.as_ref());
         }
         let marks = if is_heartbeat { self.soundness().own_marks() } else { Vec::new() };
         let reply = match answer {
-            AppendEntriesResponse::Success => Reply::Success(true),
-            AppendEntriesResponse::PartialSuccess(Some(last)) => Reply::Partial(convert::position(&last)),
+            Ok(accepted) if accepted == last => Reply::Success(true),
+            Ok(Some(accepted)) => Reply::Partial(convert::position(&accepted)),
             // No entry was accepted, as if the position before them were missing.
-            AppendEntriesResponse::PartialSuccess(None) | AppendEntriesResponse::Conflict => {
-                Reply::Conflict(true)
-            }
-            AppendEntriesResponse::HigherVote(vote) => Reply::HigherVote(convert::vote(&vote)),
+            Ok(None) | Err(AppendError::Conflict { .. }) => Reply::Conflict(true),
+            Err(AppendError::HigherVote(vote)) => Reply::HigherVote(convert::vote(&vote)),
         };
         Ok(wire::AppendReply { reply: Some(reply), marks })
     }
@@ -121,9 +125,9 @@ impl Member {
         let nothing =
             AppendEntriesRequest { vote, prev_log_id: end, entries: Vec::new(), leader_commit: end };
         match self.raft().append_entries(nothing).await.map_err(stopped)? {
-            AppendEntriesResponse::Success => Ok(Some(vote)),
-            AppendEntriesResponse::HigherVote(higher) => Ok(Some(higher)),
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => Ok(None),
+            Ok(accepted) if accepted == end => Ok(Some(vote)),
+            Err(AppendError::HigherVote(higher)) => Ok(Some(higher)),
+            Ok(_) | Err(AppendError::Conflict { .. }) => Ok(None),
         }
     }
 
@@ -216,11 +220,19 @@ fn detached(mut command: Command) -> Command {
     command
 }
 
-pub(super) fn read_vote_request(request: wire::VoteRequest) -> Result<VoteRequest<TypeConfig>, Refused> {
+/// `own` is the vote of the asked member. A transfer ends only the lease of the leader that has begun it. The message does
+/// not name that leader, but it is the only one of the term before the candidate's.
+pub(super) fn read_vote_request(
+    request: wire::VoteRequest,
+    own: Option<Vote>,
+) -> Result<VoteRequest<TypeConfig>, Refused> {
+    let vote = convert::read_vote(request.vote.ok_or_else(|| malformed("`vote` is missing"))?);
+    let is_predecessor =
+        |own: &Vote| own.committed && own.leader_id.term.checked_add(1) == Some(vote.leader_id.term);
     Ok(VoteRequest {
-        vote: convert::read_vote(request.vote.ok_or_else(|| malformed("`vote` is missing"))?),
+        vote,
         last_log_id: request.last.map(convert::read_position),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer_from: own.filter(|own| request.leadership_transfer && is_predecessor(own)),
     })
 }
 
@@ -235,4 +247,25 @@ fn malformed(what: impl std::fmt::Display) -> Refused {
 
 fn stopped(_: impl std::fmt::Display) -> Refused {
     Refused::Stopped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_ends_only_the_lease_of_the_leader_before_it() {
+        for (leadership_transfer, own, ends) in [
+            (true, Vote::new_committed(4, 1), true),
+            (false, Vote::new_committed(4, 1), false),
+            (true, Vote::new(4, 1), false),
+            (true, Vote::new_committed(3, 1), false),
+            (true, Vote::new_committed(5, 3), false),
+        ] {
+            let vote = Some(convert::vote(&Vote::new(5, 2)));
+            let request = wire::VoteRequest { vote, leadership_transfer, ..wire::VoteRequest::default() };
+            let read = read_vote_request(request, Some(own)).expect("a vote");
+            assert_eq!(read.leadership_transfer_from, ends.then_some(own), "{own}");
+        }
+    }
 }

@@ -106,13 +106,11 @@ fn append(request: wire::AppendRequest) -> Result<wire::AppendRequest, Refused> 
 }
 
 fn vote_request(request: wire::VoteRequest) -> Result<wire::VoteRequest, Refused> {
-    let envelope = request.envelope.clone();
-    let read = peer_requests::read_vote_request(request)?;
+    let read = peer_requests::read_vote_request(request.clone(), None)?;
     Ok(wire::VoteRequest {
-        envelope,
         vote: Some(convert::vote(&read.vote)),
         last: read.last_log_id.as_ref().map(convert::position),
-        leadership_transfer: read.leadership_transfer,
+        ..request
     })
 }
 

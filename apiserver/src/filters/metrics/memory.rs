@@ -23,7 +23,7 @@ impl Memory {
     }
 
     fn read(file: &dyn Fn(&str) -> Option<String>) -> Option<Self> {
-        let mut host_bytes = super::process::bytes(&file("/proc/meminfo")?, "MemTotal:")?;
+        let mut host_bytes = process_metrics::bytes(&file("/proc/meminfo")?, "MemTotal:")?;
         for line in file("/proc/self/cgroup").unwrap_or_default().lines() {
             let (mount, name, own) = match line.split_once(':').and_then(|(_, rest)| rest.split_once(':')) {
                 Some(("", own)) => ("", "memory.max", own),
@@ -36,7 +36,7 @@ impl Memory {
             host_bytes = Path::new(own).ancestors().filter_map(limit).fold(host_bytes, u64::min);
         }
         Some(Self {
-            process_bytes: super::process::bytes(&file("/proc/self/status")?, "VmRSS:")?,
+            process_bytes: process_metrics::bytes(&file("/proc/self/status")?, "VmRSS:")?,
             host_bytes,
         })
     }

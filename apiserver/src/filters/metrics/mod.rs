@@ -9,7 +9,6 @@ mod clients;
 mod flow;
 mod health;
 pub(crate) mod memory;
-pub(crate) mod process;
 pub(crate) mod store;
 pub(crate) mod text;
 pub(crate) mod trends;

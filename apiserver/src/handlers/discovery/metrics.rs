@@ -2,8 +2,8 @@
 //! program writes those of the other components. Every page also has the metrics of the component's client and of the
 //! process.
 
+use crate::filters::metrics::store;
 use crate::filters::metrics::text::{self, Sources};
-use crate::filters::metrics::{process, store};
 use crate::resources::clock;
 use crate::state::State;
 use values::metrics::Text;
@@ -33,7 +33,7 @@ pub(super) fn page(server: &State, component: &str) -> Option<String> {
         write(component, &mut out).then_some(())?;
     }
     server.metrics.clients.of(component).write(&mut out);
-    process::write(&server.config.version, &mut out);
+    process_metrics::write(&server.config.version, &mut out);
     Some(out.into_string())
 }
 
@@ -41,6 +41,6 @@ pub(super) fn page(server: &State, component: &str) -> Option<String> {
 pub(super) fn health_page(server: &State) -> String {
     let mut out = Text::default();
     server.metrics.health.write(&mut out);
-    process::write(&server.config.version, &mut out);
+    process_metrics::write(&server.config.version, &mut out);
     out.into_string()
 }

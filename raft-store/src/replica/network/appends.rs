@@ -7,7 +7,7 @@ use futures::StreamExt as _;
 use futures::stream::{BoxStream, Fuse};
 use openraft::errors::RPCError;
 use openraft::network::{RPCOption, RaftNetworkV2 as _};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep};
 
@@ -16,7 +16,7 @@ use crate::replica::pace::{COMMIT_HOLD, Pace, REST};
 use crate::replica::types::TypeConfig;
 
 type Request = AppendEntriesRequest<TypeConfig>;
-pub(super) type Reply = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(super) type Reply = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 struct Appends<'a> {
     client: &'a mut PeerClient,
@@ -81,19 +81,19 @@ impl Appends<'_> {
 
     /// Returns the reply, and whether the member has accepted the whole request.
     async fn send(&mut self, request: Request) -> (Reply, bool) {
-        let (previous, newest) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
+        let (last, newest) = (request.last_log_id(), request.entries.last().map(|entry| entry.log_id));
         let (began, is_behind) = (Instant::now(), newest < request.leader_commit);
         let response = match self.client.append_entries(request, self.option.clone()).await {
             Ok(response) => response,
             Err(error) => return (Err(error), false),
         };
-        let is_whole = matches!(response, AppendEntriesResponse::Success);
+        let is_whole = response == Ok(last);
         if let Some(newest) = newest.filter(|_| is_whole) {
             self.has_sent = true;
             let rests = self.pace.acknowledge(self.member, newest.index()) && !is_behind;
             self.rests_until = Some(began + REST).filter(|until| rests && *until > Instant::now());
         }
-        (Ok(response.into_stream_result(previous, newest.or(previous))), is_whole)
+        (Ok(response), is_whole)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Resource usage of this process.
+//! The resource usage of this process, as the metrics that every component of upstream has.
 
 use k8s::version::{MAJOR, MINOR};
 use values::metrics::Text;
@@ -7,8 +7,8 @@ use values::metrics::Text;
 const TICKS_A_SECOND: f64 = 100.0;
 
 /// Writes the metrics of the process. Without procfs, only some of them are written.
-pub(crate) fn write(version: &str, out: &mut Text) {
-    out.family("kubernetes_build_info", "gauge", "Version of this server.");
+pub fn write(version: &str, out: &mut Text) {
+    out.family("kubernetes_build_info", "gauge", "Version of this program.");
     out.sample(
         "kubernetes_build_info",
         &format!("git_version=\"{version}\",major=\"{MAJOR}\",minor=\"{MINOR}\""),
@@ -80,7 +80,8 @@ fn ticks(stat: &str, field: usize) -> Option<f64> {
     after_name.split_whitespace().nth(field - 3)?.parse::<f64>().ok().map(|ticks| ticks / TICKS_A_SECOND)
 }
 
-pub(super) fn bytes(status: &str, field: &str) -> Option<u64> {
+/// A size in a file with the format of `/proc/PID/status`. `field` includes the colon.
+pub fn bytes(status: &str, field: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(field))?;
     line.trim().trim_end_matches(" kB").parse::<u64>().ok().map(|kib| kib * 1024)
 }
