@@ -57,8 +57,8 @@ impl FlagSettings {
         let is_founded = store.revision().0 == 0 && store.term().is_some() && store.members().len() == 1;
         let mut given = self.values.clone();
         given.extend(self.admission()?.0.settings);
-        // No server of an earlier version belongs to a new cluster, and none may join it and ignore the settings.
-        if is_founded && !given.is_empty() {
+        // No server of an earlier version belongs to a new cluster, and none may join it and ignore its settings.
+        if is_founded {
             store.raise_feature_level().await.step("cannot raise the feature level of the new cluster")?;
         }
         bootstrap.await?;

@@ -161,9 +161,15 @@ async fn the_settings_wait_until_no_earlier_version_can_run() {
     );
     api.bootstrap().await;
     set(&api, "history-age", "1d").await;
-    let wanted = json!({"pod-security": "defaults: {enforce: baseline}"});
-    let why = api.change_settings(&wanted).await.unwrap_err();
-    assert!(why.contains("first run `kontiki upgrade commit`"), "{why}");
+    set(&api, "ingress-annotations", "warn").await;
+    let wanted =
+        [json!({"pod-security": "defaults: {enforce: baseline}"}), json!({"ingress-annotations": "apply\n"})];
+    for setting in &wanted {
+        let why = api.change_settings(setting).await.unwrap_err();
+        assert!(why.contains("first run `kontiki upgrade commit`"), "{why}");
+    }
     store.raise_feature_level().await.unwrap();
-    assert_eq!(api.change_settings(&wanted).await, Ok(true));
+    for setting in &wanted {
+        assert_eq!(api.change_settings(setting).await, Ok(true));
+    }
 }

@@ -8,7 +8,7 @@
 use crate::types::CommandBody;
 
 /// The highest feature level that this version supports.
-pub const FEATURE_LEVEL_MAX: u32 = 2;
+pub const FEATURE_LEVEL_MAX: u32 = 3;
 
 /// Something that an earlier version cannot read, or a change in what `apply` does with a command. It may only be used
 /// once the replicated level has reached [`Feature::level`].
@@ -19,17 +19,20 @@ pub enum Feature {
     LeveledSnapshots,
     /// The settings of the cluster for node ports, tokens and Pod Security. Earlier versions would not apply them.
     AccessSettings,
+    /// The setting `ingress-annotations=apply`. An earlier leader would serve Ingresses without their logins.
+    IngressAnnotations,
 }
 
 impl Feature {
     /// Every feature.
-    pub const ALL: [Self; 2] = [Self::LeveledSnapshots, Self::AccessSettings];
+    pub const ALL: [Self; 3] = [Self::LeveledSnapshots, Self::AccessSettings, Self::IngressAnnotations];
 
     /// The lowest level at which the feature may be used.
     pub const fn level(self) -> u32 {
         match self {
             Self::LeveledSnapshots => 1,
             Self::AccessSettings => 2,
+            Self::IngressAnnotations => 3,
         }
     }
 }

@@ -41,7 +41,12 @@ fn conflicts(review: &Review<'_>, object: &Tree, wanted: &Settings) -> ApiResult
     let mut refuse =
         |name: &str, why: String| errors.push(field::forbidden(&field::Path::new("data").key(name), why));
     // A server without a host never has peers.
-    if server.config.host.is_some() && !server.store.has(Feature::AccessSettings) {
+    let lacks = |feature| server.config.host.is_some() && !server.store.has(feature);
+    // A cluster that has the value without the level can still change its other settings.
+    if lacks(Feature::IngressAnnotations) && wanted.applies_annotations && !present.applies_annotations {
+        refuse("ingress-annotations", UNCOMMITTED.to_owned());
+    }
+    if lacks(Feature::AccessSettings) {
         let given = OF_ACCESS.into_iter().filter(|name| object["data"].get(*name).is_some());
         given.for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
     }

@@ -65,6 +65,8 @@ const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settings {
+    /// Whether the annotations of Ingresses have effect.
+    pub(crate) applies_annotations: bool,
     /// Whether the name of a node that is not Ready stays reserved for its host.
     pub(crate) binds_node_names: bool,
     /// The resources that are encrypted besides Secrets, by their names in the store.
@@ -107,6 +109,7 @@ impl Settings {
         let stored = view.entry(&key()).and_then(|entry| serde_json::from_slice(&entry.object.bytes).ok());
         let stored: Tree = stored.unwrap_or_default();
         let mut settings = Self {
+            applies_annotations: false,
             binds_node_names: false,
             encrypted: BTreeSet::new(),
             extends_tokens: false,
@@ -158,7 +161,9 @@ impl Settings {
                 self.history.bytes = bytes.ok_or("must be 0, or a size of at least 64Mi")?;
             }
             // The ingress controller reads them.
-            "ingress-annotations" if matches!(value, "apply" | "warn") => {}
+            "ingress-annotations" if matches!(value, "apply" | "warn") => {
+                self.applies_annotations = value == "apply"
+            }
             "ingress-annotations" => return Err("must be apply or warn".to_owned()),
             "ingress-proxy-protocol" | "ingress-trusted-proxies" => check_ranges(value)?,
             "ingress-shared-hosts" if matches!(value, "warn" | "refuse") => {}
