@@ -173,6 +173,24 @@ async fn a_revert_is_an_update_by_its_user_that_holds_to_its_preview() {
 }
 
 #[tokio::test]
+async fn a_revert_does_not_give_up_a_retained_volume() {
+    let (_, admin) = server().await;
+    let (volumes, one) = ("/api/v1/persistentvolumes", "/api/v1/persistentvolumes/one");
+    let volume = json!({"metadata": {"name": "one"}, "spec": {
+        "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/tmp/one"},
+        "persistentVolumeReclaimPolicy": "Delete",
+    }});
+    let first = revision(&must(&admin, 201, "POST", volumes, &volume).await);
+    let later = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain", "storageClassName": "kept"}});
+    must(&admin, 200, "PATCH", one, &later).await;
+    let path = revert(first).replace("configmaps&namespace=default", "persistentvolumes");
+    let report = must(&admin, 200, "POST", &path, NONE).await;
+    assert_eq!(column(&report["fields"], "/path"), json!(["spec.storageClassName"]));
+    assert!(report["warnings"].to_string().contains("the policy Retain is kept"), "{report}");
+    assert_eq!(get(&admin, one).await["spec"]["persistentVolumeReclaimPolicy"], "Retain");
+}
+
+#[tokio::test]
 async fn a_revert_hides_the_values_of_a_secret() {
     let (_, admin) = server().await;
     let secret = json!({"metadata": {"name": "one"}, "data": {"word": "Zmlyc3Q="}});

@@ -26,6 +26,12 @@ const ASSIGNED: [(&str, &[&str]); 5] = [
     ("persistentvolumes", &["spec.claimRef"]),
     ("pods", &["spec.nodeName", "spec.ephemeralContainers", "spec.schedulingGates"]),
 ];
+/// The policies that stay `Retain`, by resource. With an earlier value, a controller could delete a volume at once.
+const RETAINING: [(&str, &str); 3] = [
+    ("persistentvolumes", "spec.persistentVolumeReclaimPolicy"),
+    ("statefulsets.apps", "spec.persistentVolumeClaimRetentionPolicy.whenDeleted"),
+    ("statefulsets.apps", "spec.persistentVolumeClaimRetentionPolicy.whenScaled"),
+];
 /// The beginnings of the annotations in which controllers and node agents keep their records.
 const RECORDS: [&str; 7] = [
     "deployment.kubernetes.io/",
@@ -117,17 +123,26 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RevertPlan> {
         warnings
             .push("the object has a controller, which may change it again; consider a revert of its owner");
     }
+    if retained(&key.resource, &present).any(|path| tree::str_at(&earlier, path) != "Retain") {
+        warnings.push("the policy Retain is kept, because the earlier one deletes the data of volumes; change it with kubectl");
+    }
     let mut object = reverted(&key.resource, &present, earlier);
     let fields = history::changed_fields(kind, &present, &object);
     tree::set(&mut object, "metadata.resourceVersion", entry.revision.to_string());
     Ok(RevertPlan { object, from, to, fields, warnings })
 }
 
+/// The paths of the policies by which an object keeps the data of volumes.
+fn retained(resource: &str, object: &Tree) -> impl Iterator<Item = &'static str> {
+    let own = RETAINING.into_iter().filter(move |(name, _)| *name == resource);
+    own.map(|(_, path)| path).filter(|path| tree::str_at(object, path) == "Retain")
+}
+
 /// The earlier version with everything that stays as it is at present.
 fn reverted(resource: &str, present: &Tree, earlier: Tree) -> Tree {
     let mut object = earlier.clone();
     let assigned = ASSIGNED.iter().filter(|(name, _)| *name == resource).flat_map(|(_, paths)| *paths);
-    for path in ["metadata", "status"].iter().chain(assigned) {
+    for path in ["metadata", "status"].iter().chain(assigned).copied().chain(retained(resource, present)) {
         tree::carry_over(&mut object, present, path);
     }
     tree::carry_over(&mut object, &earlier, "metadata.labels");
@@ -182,6 +197,15 @@ mod tests {
             "spec": {"persistentVolumeReclaimPolicy": "Retain"},
         });
         assert_eq!(reverted("persistentvolumes", &volume("Delete"), earlier), volume("Retain"));
+    }
+
+    #[test]
+    fn a_stateful_set_that_shrinks_keeps_its_claims() {
+        let set = |replicas: u8, policy: &str| {
+            let policy = json!({"whenDeleted": "Delete", "whenScaled": policy});
+            json!({"metadata": {}, "spec": {"replicas": replicas, "persistentVolumeClaimRetentionPolicy": policy}})
+        };
+        assert_eq!(reverted("statefulsets.apps", &set(3, "Retain"), set(1, "Delete")), set(1, "Retain"));
     }
 
     #[test]
