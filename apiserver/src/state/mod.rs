@@ -207,6 +207,7 @@ impl State {
     pub(crate) fn change_catalog(&self, change: impl FnOnce(&Catalog) -> Catalog) {
         let _one = self.changing_catalog.lock().expect("no panic while the lock is held");
         self.catalog.store(Arc::new(change(&self.catalog())));
+        self.metrics.retire(&self.catalog());
     }
 
     /// Whether objects of this size are close to the memory limit.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use json_tree::json;
 use schema::Tree;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -103,6 +103,11 @@ impl Activity {
                     .or_default() += 1
             }
         }
+    }
+
+    /// Forgets the writes of all other resources.
+    pub(super) fn retain_resources(&self, served: &HashSet<&str>) {
+        lock(&self.writes).retain(|resource, _| served.contains(&**resource));
     }
 
     /// Reports a watch until the result is dropped.

@@ -15,7 +15,7 @@ pub(crate) mod trends;
 
 pub(crate) use clients::{Clients, CountedRequest, Counts};
 
-use crate::resources::catalog::{Kind, SubresourceInfo};
+use crate::resources::catalog::{Catalog, Kind, SubresourceInfo};
 use crate::resources::request::info::RequestInfo;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -121,6 +121,18 @@ impl Labels {
     }
 }
 
+impl Key {
+    /// The labels of the same request after its definition has changed; `None` if that has lost the subresource.
+    fn moved(self, from: &Kind, to: &Arc<Kind>) -> Option<Labels> {
+        let subresource = match usize::from(self.subresource).checked_sub(1) {
+            Some(at) => 1 + to.subresources.iter().position(|sub| sub.name == from.subresources[at].name)?,
+            None => 0,
+        };
+        let key = Self { kind: Some(to.id), subresource: u8::try_from(subresource).ok()?, ..self };
+        Some(Labels { key, kind: Some(to.clone()) })
+    }
+}
+
 /// Counters of requests with the same labels.
 #[derive(Default)]
 struct Row {
@@ -178,7 +190,7 @@ impl Row {
         }
     }
 
-    /// Adds what was counted under the same labels, for a kind that was removed and defined again.
+    /// Adds the counts of another row.
     fn add(&mut self, other: &Self) {
         for (code, count) in &other.codes {
             match self.codes.iter_mut().find(|(known, _)| known == code) {
@@ -198,6 +210,8 @@ impl Row {
 /// The request metrics of a server.
 pub(crate) struct Metrics {
     rows: Mutex<HashMap<Key, Row>>,
+    /// The sum of the rows of kinds that are no longer served.
+    retired: Mutex<Row>,
     mutating: AtomicI64,
     reading: AtomicI64,
     /// Remaining lifetime of client certificates.
@@ -214,6 +228,7 @@ impl Default for Metrics {
     fn default() -> Self {
         Self {
             rows: Mutex::default(),
+            retired: Mutex::default(),
             mutating: AtomicI64::new(0),
             reading: AtomicI64::new(0),
             certificates: Histogram::new(&LIFETIMES),
@@ -230,6 +245,27 @@ impl Metrics {
     fn row<T>(&self, labels: &Labels, act: impl FnOnce(&mut Row) -> T) -> T {
         let mut rows = self.rows.lock().expect("no panic while the lock is held");
         act(rows.entry(labels.key).or_insert_with(|| Row { kind: labels.kind.clone(), ..Row::default() }))
+    }
+
+    /// Removes the rows of changed and deleted definitions, each of which keeps a whole schema in memory. The counters of a
+    /// changed one continue. A row with running requests stays until the next call.
+    pub(crate) fn retire(&self, catalog: &Catalog) {
+        let served =
+            |kind: &Kind| catalog.find(&kind.resource.group, &kind.resource.version, &kind.resource.plural);
+        let is_outdated = |kind: &Kind| served(kind).is_none_or(|served| served.id != kind.id);
+        let mut rows = self.rows.lock().expect("no panic while the lock is held");
+        let outdated =
+            rows.extract_if(|_, row| row.running == 0 && row.kind.as_deref().is_some_and(is_outdated));
+        for (key, row) in Vec::from_iter(outdated) {
+            match row.kind.as_deref().and_then(|kind| key.moved(kind, served(kind)?)) {
+                Some(Labels { key, kind }) => {
+                    rows.entry(key).or_insert_with(|| Row { kind, ..Row::default() }).add(&row)
+                }
+                None => self.retired.lock().expect("no panic while the lock is held").add(&row),
+            }
+        }
+        drop(rows);
+        self.activity.retain_resources(&catalog.kinds().iter().map(|kind| &*kind.stored_as).collect());
     }
 
     /// Counts a response. `took` is `None` for long-running requests, whose duration is not measured.

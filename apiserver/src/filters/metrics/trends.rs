@@ -90,7 +90,9 @@ fn push<T>(samples: &mut VecDeque<T>, sample: T, every_seconds: u64) {
 impl RequestTotals {
     pub(crate) fn of(metrics: &Metrics) -> Self {
         let mut totals = Self::default();
-        for row in metrics.rows.lock().expect("no panic while the lock is held").values() {
+        let rows = metrics.rows.lock().expect("no panic while the lock is held");
+        let retired = metrics.retired.lock().expect("no panic while the lock is held");
+        for row in rows.values().chain([&*retired]) {
             totals.durations.add(&row.whole);
             for (code, count) in &row.codes {
                 totals.requests += count;

@@ -371,3 +371,34 @@ async fn managers_of_a_version_that_is_no_longer_served_keep_their_fields() {
     assert_eq!(apply("team", "v1", json!({"size": 2})).await.0, 409);
     assert_eq!(apply("git", "v1", json!({"size": 1})).await.1["spec"], json!({"colour": "red", "size": 1}));
 }
+
+/// The metrics kept each version of each definition that had ever been used.
+#[tokio::test]
+async fn the_metrics_continue_across_a_change_and_keep_no_earlier_definition() {
+    let server = Server::start().await;
+    server.define(widgets()).await;
+    let definition = format!("{DEFINITIONS}/widgets.example.com");
+    let first =
+        std::sync::Arc::downgrade(server.0.inner.catalog().stored_as("widgets.example.com").expect("served"));
+    let metrics =
+        async || server.ask("GET", "/metrics", Tree::Null).await.1.as_str().expect("text").to_owned();
+    let create = async |name: &str| {
+        let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": name}, "spec": {"size": 3}});
+        assert_eq!(server.ask("POST", WIDGETS, widget).await.0, 201);
+    };
+    create("a").await;
+    let mut versions = widgets()["spec"]["versions"].take();
+    versions[0]["schema"]["openAPIV3Schema"]["description"] = json!("changed");
+    assert_eq!(server.patch(&definition, json!({"spec": {"versions": versions}})).await.0, 200);
+    create("b").await;
+    assert_eq!(first.strong_count(), 0);
+    let is_total =
+        |line: &&str| line.starts_with("apiserver_request_total{code=\"201\"") && line.contains("widgets");
+    assert!(metrics().await.lines().find(is_total).is_some_and(|line| line.ends_with(" 2")));
+
+    assert_eq!(server.ask("DELETE", &definition, Tree::Null).await.0, 200);
+    while server.ask("GET", "/apis/example.com", Tree::Null).await.0 != 404 {
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    assert_eq!(metrics().await.lines().find(|line| line.contains("widgets")), None);
+}
