@@ -146,16 +146,22 @@ struct RecordedEvent {
     namespace: String,
     name: String,
     count: i32,
+    last: Timestamp,
 }
 
 #[derive(Default)]
 struct History {
     written: BTreeMap<Identity, RecordedEvent>,
     order: VecDeque<Identity>,
+    expiry: ::runtime::events::Expiry,
 }
 
 impl History {
     fn remember(&mut self, identity: Identity, written: RecordedEvent) {
+        if let Some(oldest) = self.expiry.due(written.last) {
+            self.written.retain(|_, written| written.last >= oldest);
+            self.order.retain(|identity| self.written.contains_key(identity));
+        }
         self.order.push_back(identity.clone());
         self.written.insert(identity, written);
         if self.order.len() > REMEMBERED_MAX
@@ -179,7 +185,7 @@ async fn write(client: Client, node_name: String, records: &mut mpsc::Receiver<R
             record.message.clone(),
         );
         if let Some(written) = history.written.get_mut(&identity) {
-            written.count += 1;
+            (written.count, written.last) = (written.count + 1, record.at);
             if request::within(request::LONG, repeat(&client, written, record.at)).await.is_ok() {
                 continue;
             }
@@ -222,5 +228,5 @@ async fn create(client: &Client, node_name: &str, record: Record) -> Result<Reco
         event["metadata"]["annotations"] = json!(record.annotations);
     }
     client.create(&Resource::of::<Event>(), (&namespace, "", ""), &event).await?;
-    Ok(RecordedEvent { namespace, name, count: 1 })
+    Ok(RecordedEvent { namespace, name, count: 1, last: record.at })
 }

@@ -6,6 +6,7 @@
 //! Upstream: `k8s.io/client-go/tools/record`, `k8s.io/client-go/tools/events`.
 
 mod correlate;
+mod expiry;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use values::time;
 
 use self::correlate::Correlator;
+pub use self::expiry::Expiry;
 use crate::client::{Client, PatchKind};
 use crate::failure;
 use crate::metadata::Metadata;
@@ -236,6 +238,7 @@ struct RecentEvents {
     known: BTreeMap<Identity, WrittenEvent>,
     correlator: Correlator,
     order: VecDeque<Identity>,
+    expiry: Expiry,
     dropped: u64,
     drops_logged: Option<tokio::time::Instant>,
 }
@@ -243,6 +246,11 @@ struct RecentEvents {
 impl RecentEvents {
     /// The write that an event needs, if any.
     fn plan(&mut self, style: &Style, note: PendingEvent) -> Option<Write> {
+        if let Some(oldest) = self.expiry.due(note.at) {
+            self.known.retain(|_, known| known.written >= oldest);
+            self.order.retain(|identity| self.known.contains_key(identity));
+            self.correlator.forget_before(oldest);
+        }
         let regarding = Regarding { resource_version: String::new(), ..note.regarding.clone() };
         let (message, text) = match style {
             Style::Count => {
@@ -430,4 +438,23 @@ fn a_burst_of_events_needs_few_writes() {
         );
         assert!(writes[10].note.message.starts_with("(combined from similar events): Created pod: 24"));
     }
+}
+
+#[test]
+fn only_events_that_are_repeated_stay_in_memory() {
+    let mut recent = RecentEvents::default();
+    for hour in 0..100 {
+        for (uid, count) in [("lasting".to_owned(), hour + 1), (hour.to_string(), 1)] {
+            let note = PendingEvent {
+                regarding: Regarding::new(&EVENTS, &Metadata { uid, ..Metadata::default() }),
+                severity: Severity::Warning,
+                reason: "Failed".to_owned(),
+                action: String::new(),
+                message: String::new(),
+                at: Timestamp::from_second(hour * 3600).unwrap(),
+            };
+            assert_eq!(recent.plan(&Style::Count, note).unwrap().count, count);
+        }
+    }
+    assert_eq!((recent.known.len(), recent.order.len()), (5, 5));
 }

@@ -71,6 +71,11 @@ impl Correlator {
         (format!("(combined from similar events): {message}"), String::new())
     }
 
+    pub(super) fn forget_before(&mut self, oldest: Timestamp) {
+        self.similar.retain(|_, similar| similar.last >= oldest);
+        self.allowances.retain(|_, allowance| allowance.at >= oldest);
+    }
+
     /// Whether the rate limit allows another event about an object.
     pub(super) fn allows(&mut self, regarding: &Regarding, now: Timestamp) -> bool {
         if self.allowances.len() >= OBJECTS_MAX {
