@@ -140,7 +140,6 @@ replace_worker() {
     on_worker remove_upstream
     ip route delete "$(field node/worker .spec.podCIDR)"
     kubectl delete node worker >/dev/null
-    kubectl delete pods -A --field-selector spec.nodeName=worker --force >/dev/null
     cp /var/lib/kontiki/server/agent-token "$SHARED"
     on_worker join_kontiki
     shows '*kontiki*' field node/worker .status.nodeInfo.kubeletVersion

@@ -12,7 +12,7 @@ use super::observed::{Container, Observed, Sandbox, State, User};
 use super::{spec, start};
 use crate::container::{NODE_LABEL, labels};
 use crate::logs;
-use crate::runtime::{Runtime, RuntimeError};
+use crate::runtime::{Inventory, Runtime, RuntimeError};
 use crate::shared::Shared;
 
 /// Longest termination message, in bytes; upstream's limit.
@@ -36,8 +36,9 @@ pub async fn observe(shared: &Shared, pod: &Pod, known: &mut Cache) -> Result<Ob
     let runtime = shared.runtime.as_ref();
     let label = (labels::POD_UID.to_owned(), spec::uid(pod).to_owned());
     let inventory = runtime.inventory(label).await?;
+    let is_left = !runs_under_kubelet(&inventory);
     let is_ours = |labels: &std::collections::HashMap<String, String>| {
-        labels.get(NODE_LABEL) == Some(&shared.options.node_name)
+        labels.get(NODE_LABEL).map_or(is_left, |node| *node == shared.options.node_name)
     };
     let mut observed = Observed::default();
     for item in inventory.sandboxes.into_iter().filter(|item| is_ours(&item.labels)) {
@@ -51,6 +52,17 @@ pub async fn observe(shared: &Shared, pod: &Pod, known: &mut Cache) -> Result<Ob
     known.sandboxes = observed.sandboxes.iter().map(|item| (item.id.clone(), item.clone())).collect();
     known.containers = observed.containers.iter().map(|item| (item.id.clone(), item.clone())).collect();
     Ok(observed)
+}
+
+/// Whether something of the pod still runs that upstream's kubelet has started. Once all of it has stopped, it counts as an
+/// earlier attempt of this agent: the runtime refuses a second sandbox or container with the same number.
+fn runs_under_kubelet(inventory: &Inventory) -> bool {
+    let sandboxes =
+        inventory.sandboxes.iter().filter(|item| item.state() == cri::PodSandboxState::SandboxReady);
+    let containers =
+        inventory.containers.iter().filter(|item| item.state() != cri::ContainerState::ContainerExited);
+    let mut labels = sandboxes.map(|item| &item.labels).chain(containers.map(|item| &item.labels));
+    labels.any(|labels| !labels.contains_key(NODE_LABEL))
 }
 
 async fn sandbox(

@@ -186,3 +186,22 @@ fn a_full_disk_costs_unused_images_first_and_then_one_pod() {
         agent.stop().await;
     });
 }
+
+/// containerd refuses a second sandbox with the number of the kubelet's, so the pod stayed in ContainerCreating.
+#[test]
+fn a_pod_continues_after_the_stopped_sandbox_of_a_kubelet() {
+    single_threaded().block_on(async {
+        let bench = Bench::new();
+        bench.api.put(PODS, pod("web", "Always", &["a"]));
+        let uid = bench.api.all(PODS)[0]["metadata"]["uid"].as_str().expect("a uid").to_owned();
+        let label = ("io.kubernetes.pod.uid".to_owned(), uid);
+        let config = proto::cri::PodSandboxConfig { labels: [label.clone()].into(), ..Default::default() };
+        let left = bench.runtime.run_sandbox(config, String::new()).await.expect("a sandbox");
+        bench.runtime.stop_sandbox(left).await.expect("stopped");
+        let agent = bench.start();
+        bench.until_dump("sandbox ready, a#0 running").await;
+        let sandbox = bench.runtime.inventory(label).await.expect("listed").sandboxes.remove(0);
+        assert_eq!(sandbox.metadata.map(|metadata| metadata.attempt), Some(1));
+        agent.stop().await;
+    });
+}
