@@ -14,6 +14,7 @@ mod host;
 mod images;
 mod init;
 mod layout;
+mod log_rotation;
 mod logs;
 mod lookup;
 mod names;

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use super::host::{API_PORT, Milestone, done, report};
 use super::layout::{Cluster, Role};
 use super::settings::Settings;
-use super::{STOP_MAX, cgroup, existing, hosts, publish, running, running_process};
+use super::{STOP_MAX, cgroup, existing, hosts, log_rotation, publish, running, running_process};
 use crate::compose::{self, Administration, Health};
 use crate::failure::{Code, Failure, Step};
 
@@ -63,7 +63,7 @@ pub fn ensure(cluster: &Cluster) -> Result<(), Failure> {
     if is_older || process(cluster).is_some() {
         return Ok(());
     }
-    let log = File::options().create(true).append(true).open(cluster.dir().join("balancer.log"));
+    let log = File::options().create(true).append(true).open(cluster.balancer_log());
     let log = log.step("cannot open the log of the load balancer")?;
     let tracked = cgroup::ensure(&format!("{}/balancer", cluster.cgroup()))?;
     let program = std::env::current_exe().step("cannot determine the path of the kontiki binary")?;
@@ -80,7 +80,7 @@ pub fn ensure(cluster: &Cluster) -> Result<(), Failure> {
         Ok(Milestone::Failed(failure)) => Err(failure),
         Ok(_) => Ok(()),
         Err(_) => Err(Failure::new(Code::Other, "the load balancer of the cluster did not start")
-            .fix(format!("see {}", cluster.dir().join("balancer.log").display()))),
+            .fix(format!("see {}", cluster.balancer_log().display()))),
     }
 }
 
@@ -132,6 +132,9 @@ fn balance(cluster: &Cluster) -> Result<(), Failure> {
     setns(&switch, CloneFlags::CLONE_NEWNET).step("cannot enter the network namespace of the cluster")?;
     std::fs::write(pid_file(cluster), std::process::id().to_string()).step("cannot write the pid file")?;
     done("balancer", &format!("https://127.0.0.1:{port}"));
+    // This is the only process that runs as long as the cluster does.
+    let rotated = cluster.clone();
+    std::thread::spawn(move || log_rotation::run(&rotated));
     compose::run(async {
         let (backends, stop) = (Arc::new(Backends::new(cluster.clone())), CancellationToken::new());
         let api = tokio::net::TcpListener::from_std(api).step("cannot listen for API requests")?;

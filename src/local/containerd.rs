@@ -99,7 +99,7 @@ fn ensure(host: &Host) -> Result<(), Failure> {
                     "{} did not accept connections within {START_MAX:?}",
                     host.runtime_socket().display()
                 ))
-                .fix(format!("see {}", dir.join("log/containerd.log").display())));
+                .fix(format!("see {}", host.runtime_log().display())));
         }
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -110,7 +110,7 @@ fn spawn(host: &Host, config: &Path) -> Result<(), Failure> {
     let log = std::fs::File::options()
         .create(true)
         .append(true)
-        .open(host.dir().join("log/containerd.log"))
+        .open(host.runtime_log())
         .step("cannot open containerd's log")?;
     let tracked = cgroup::ensure(&host.cgroup())?;
     // The shell enters the cgroup before it executes containerd, so that all shims start in that cgroup too.

@@ -54,6 +54,10 @@ pub struct HostProcess {
     node_monitor_grace_period: jiff::SignedDuration,
     #[arg(long, env = "KONTIKI_TERMINATED_POD_GC_THRESHOLD", default_value_t = controllers::Settings::default().terminal_pods_max)]
     terminated_pod_gc_threshold: usize,
+    #[arg(long, env = "KONTIKI_AUDIT_LOG_MAXSIZE", default_value_t = 100)]
+    audit_log_maxsize: u64,
+    #[arg(long, env = "KONTIKI_AUDIT_LOG_MAXBACKUP", default_value_t = 10)]
+    audit_log_maxbackup: usize,
     #[arg(long, env = "KONTIKI_INGRESS_ACCESS_LOG")]
     ingress_access_log: bool,
     #[arg(long, env = "KONTIKI_KMS_ENDPOINT")]
@@ -101,6 +105,11 @@ impl HostProcess {
         result
     }
 
+    fn audit(&self) -> compose::Audit {
+        let (file_bytes_max, backups_max) = (self.audit_log_maxsize << 20, self.audit_log_maxbackup);
+        compose::Audit { file_bytes_max, backups_max, ..compose::Audit::default() }
+    }
+
     fn kubelet(&self) -> Result<Option<Kubelet>, Failure> {
         let read = self.kubelet_config.as_ref().map(|path| Kubelet::read(path.as_ref())).transpose();
         read.map_err(|error| unusable("KONTIKI_KUBELET_CONFIG", &error.to_string()))
@@ -135,7 +144,7 @@ impl HostProcess {
         let kubeconfig = if is_first { cluster.kubeconfig() } else { host.dir().join("kubeconfig") };
         let config = compose::ServerConfig {
             test: None,
-            audit: compose::Audit::default(),
+            audit: self.audit(),
             data_dir: Some(host.dir().join("server")),
             listeners: vec![inside],
             kubeconfig,

@@ -93,6 +93,11 @@ impl Cluster {
     pub fn cgroup(&self) -> String {
         format!("kontiki/{}", self.name)
     }
+
+    /// The log of the cluster's load balancer.
+    pub fn balancer_log(&self) -> PathBuf {
+        self.dir().join("balancer.log")
+    }
 }
 
 impl Host {
@@ -162,6 +167,11 @@ impl Host {
     /// The log of the kontiki process.
     pub fn log(&self) -> PathBuf {
         self.dir().join("kontiki.log")
+    }
+
+    /// The log of the host's containerd.
+    pub fn runtime_log(&self) -> PathBuf {
+        self.dir().join("log/containerd.log")
     }
 
     /// The file that contains the id of the kontiki process while it runs.

@@ -45,7 +45,7 @@ impl Logs {
         let host = self.host()?;
         let file = match self.unit {
             Unit::Kontiki => host.log(),
-            Unit::Containerd => host.dir().join("log/containerd.log"),
+            Unit::Containerd => host.runtime_log(),
         };
         match print(&file, self.follow) {
             // The reader, for example `head`, has all that it wants.
