@@ -19,4 +19,4 @@ mod template;
 
 pub use control::{control, held_hosts, ingress_class, remove, unprotected};
 pub use offline::{Offline, Outcome};
-pub use proxy::{Options, serve};
+pub use proxy::{Options, decode_response, serve};

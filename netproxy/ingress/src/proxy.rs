@@ -40,6 +40,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::{CompiledConfig, ListenerAddress, SECRETS};
+pub use http1::decode_response;
 use relay::Proxy;
 use workers::Workers;
 

@@ -64,6 +64,7 @@ pub const TARGETS: &[Target] = &[
     target("certificate_request", clients::certificate_request),
     target("scalars", objects::scalars),
     target("dns", nodes::dns),
+    target("backend_response", nodes::backend_response),
     target("spdy", nodes::spdy),
     target("channels", nodes::channels),
     target("log_line", nodes::log_line),

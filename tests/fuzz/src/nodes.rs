@@ -91,3 +91,14 @@ pub fn log_line(data: &[u8]) {
         assert_eq!(line::parse(&again), Some(read));
     }
 }
+
+/// The response of a backend to the ingress proxy has one reading, however the network splits it.
+pub fn backend_response(bytes: &[u8]) {
+    let whole = ingress::decode_response(bytes, usize::MAX);
+    // The proxy does not wait for the end of longer trailers, but accepts them if they arrive at once.
+    if bytes.len() <= 16 << 10 {
+        for size in [1 + bytes.len() / 200, 7 + bytes.len() / 3] {
+            assert_eq!(ingress::decode_response(bytes, size), whole, "in pieces of {size} bytes");
+        }
+    }
+}

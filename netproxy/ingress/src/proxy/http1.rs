@@ -19,8 +19,8 @@ use tokio::io::AsyncWrite as _;
 
 use super::body::{Body, Frames, PolledFrame};
 use super::stream::{Replayed, Stream};
-pub use response::HEAD_BYTES_MAX;
 use response::{Decoded, Framing};
+pub use response::{HEAD_BYTES_MAX, decode_response};
 
 /// The room for one read of a head, and of a body that has not arrived with its head.
 const READ_BYTES: [usize; 2] = [8 << 10, 64 << 10];

@@ -153,29 +153,30 @@ impl Framing {
     }
 }
 
+/// For the fuzzer: the body of a response with its trailers, and whether the connection stays usable, if the bytes arrive in
+/// pieces of this size.
+pub fn decode_response(text: &[u8], size: usize) -> Option<(String, bool)> {
+    let (mut input, mut state, mut body) = (BytesMut::new(), None, Vec::new());
+    for piece in text.chunks(size) {
+        input.extend_from_slice(piece);
+        if state.is_none() {
+            state = head(&mut input).ok()?.map(|found| framing(&Method::GET, &found)).transpose().ok()?;
+        }
+        let Some((framing, _)) = &mut state else { continue };
+        while let Decoded::Frame(frame) = framing.decode(&mut input).ok()? {
+            body.extend(
+                frame.into_data().unwrap_or_else(|frame| format!("{:?}", frame.trailers_ref()).into()),
+            );
+        }
+    }
+    let (_, is_persistent) =
+        state.filter(|(framing, _)| matches!(framing, Framing::Length(0) | Framing::UntilClosed))?;
+    Some((String::from_utf8_lossy(&body).into_owned(), is_persistent && input.is_empty()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// The body with its trailers, and whether the connection stays usable, if the bytes arrive in pieces of this size.
-    fn decoded(text: &[u8], size: usize) -> Option<(String, bool)> {
-        let (mut input, mut state, mut body) = (BytesMut::new(), None, Vec::new());
-        for piece in text.chunks(size) {
-            input.extend_from_slice(piece);
-            if state.is_none() {
-                state = head(&mut input).ok()?.map(|found| framing(&Method::GET, &found)).transpose().ok()?;
-            }
-            let Some((framing, _)) = &mut state else { continue };
-            while let Decoded::Frame(frame) = framing.decode(&mut input).ok()? {
-                body.extend(
-                    frame.into_data().unwrap_or_else(|frame| format!("{:?}", frame.trailers_ref()).into()),
-                );
-            }
-        }
-        let (_, is_persistent) =
-            state.filter(|(framing, _)| matches!(framing, Framing::Length(0) | Framing::UntilClosed))?;
-        Some((String::from_utf8_lossy(&body).into_owned(), is_persistent && input.is_empty()))
-    }
 
     #[test]
     fn a_response_has_one_reading_however_it_is_split() {
@@ -201,7 +202,7 @@ mod tests {
             let bytes = format!("HTTP/1.{}", text.replace('|', "\r\n")).into_bytes();
             for size in 1..=bytes.len() {
                 assert_eq!(
-                    decoded(&bytes, size),
+                    decode_response(&bytes, size),
                     expected.map(|(body, stays)| (body.to_owned(), stays)),
                     "{text}"
                 );
@@ -209,8 +210,8 @@ mod tests {
                     let mut damaged = bytes.clone();
                     damaged[size - 1] = byte;
                     assert_eq!(
-                        decoded(&damaged, 3),
-                        decoded(&damaged, usize::MAX),
+                        decode_response(&damaged, 3),
+                        decode_response(&damaged, usize::MAX),
                         "{}",
                         damaged.escape_ascii()
                     );
