@@ -6,7 +6,7 @@ shared=$2 old=${3:-} program=/usr/local/bin/kontiki
 export KUBECONFIG=/etc/kontiki/kubeconfig
 PATH=$PATH:$KONTIKI_CACHE/hosts/ssh/usr/bin
 ssh="ssh -F $shared/ssh_config"
-declare -A addresses=([first]=10.0.0.11 [worker]=10.0.0.12 [second]=10.0.0.13 [third]=10.0.0.14)
+declare -A addresses=([first]=10.0.0.11 [worker]=10.0.0.12 [second]=10.0.0.13 [third]=10.0.0.14 [spare]=10.0.0.15)
 
 on() { $ssh "${addresses[$1]}" "${@:2}"; }
 # gives CODE PATTERN VERB…: runs a verb of `kontiki upgrade`.
@@ -54,6 +54,13 @@ END
 
 prepare() {
     local join=(--join https://10.0.0.11:6443 --no-check --token-file)
+    local image=(--namespace k8s.io images import "$KONTIKI_CACHE/images/busybox.tar") own=/run/kontiki-containerd/containerd.sock
+    # Early versions neither prepare their host nor run a containerd of their own.
+    if [ -n "$old" ]; then
+        sysctl -q -w net.ipv4.ip_forward=1
+        systemctl start containerd
+        eventually ctr "${image[@]}"
+    fi
     case $(hostname) in
         first)
             make_release
@@ -64,11 +71,12 @@ prepare() {
             "$shared/old/kontiki" install server --no-agent --no-check
             cp /var/lib/kontiki/server/*-token "$shared"
             ;;
-        worker)
+        worker | spare)
             "$shared/old/kontiki" install agent "${join[@]}" "$shared/agent-token"
             ;;
         *) "$shared/old/kontiki" install server "${join[@]}" "$shared/join-token" ;;
     esac
+    if [ -n "$old" ] && [ -S $own ]; then ctr --address $own "${image[@]}"; fi
     start_ssh
 }
 
@@ -132,4 +140,5 @@ back() {
     [ "$(container)" = "$(cat "$shared/container")" ]
 }
 
+. tests/docs/upgrade_load.sh
 "$1"
