@@ -40,6 +40,7 @@ fn routes_follow_the_nodes() {
     every_pod_reaches_the_others(&net, 1450);
     other_hosts_see_the_address_of_the_node(&net);
     nodes_reach_pods(&net);
+    the_ingress_proxy_is_recognized(&net);
     let [one, two, far] = &mut routes;
     // Nodes in the same network need no device.
     net.tell("one", one, Event::Deleted(net.node("far")));
@@ -78,6 +79,7 @@ fn packets_between_pods_are_encrypted() {
     let Some(net) = Net::new("wg", Underlay::Encrypted) else { return };
     let [mut one, mut two, mut far] = start(&net);
     every_pod_reaches_the_others(&net, 1420);
+    the_ingress_proxy_is_recognized(&net);
     let transfers = net.run("one", "wg", "show kontiki-wg transfer");
     let busy = transfers.lines().filter(|line| line.split('\t').skip(1).all(|bytes| bytes.len() > 5));
     assert_eq!(busy.count(), 2, "both peers got and sent what the pods did:\n{transfers}");
@@ -331,6 +333,25 @@ fn nodes_reach_pods(net: &Net) {
         assert_eq!(near.source, net.address("one", is_v4));
         let far = net.ask("one", net.address("pod-far", is_v4)).expect("an answer from another network");
         assert_eq!(far.source, first(is_v4), "the address of the tunnel");
+    }
+}
+
+/// On each way between nodes, the packets of the proxy keep the source and the hop limit by which a policy knows them.
+fn the_ingress_proxy_is_recognized(net: &Net) {
+    for pod in ["pod-two", "pod-far"] {
+        let rules = "add table inet test; add chain inet test in { type filter hook input priority 0; };
+            add rule inet test in ip saddr { 10.0.1.1, 10.244.1.0 } ip ttl 254 accept;
+            add rule inet test in ip6 saddr { fd00:1::1, fd00:244:0:1:: } ip6 hoplimit 254 accept;
+            add rule inet test in meta l4proto tcp reject with tcp reset";
+        net.run(pod, "nft", rules);
+        for is_v4 in [true, false] {
+            let target = (net.address(pod, is_v4), net::PORT).into();
+            net.inside("one", || {
+                local_runtime().block_on(netproxy::policy::connect_as_ingress(target)).expect(pod);
+                std::net::TcpStream::connect(target).expect_err("another program of the node");
+            });
+        }
+        net.run(pod, "nft", "delete table inet test");
     }
 }
 

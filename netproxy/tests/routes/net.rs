@@ -32,7 +32,7 @@ pub const NODES: [(&str, u8, &str, &str); 3] = [
     ("far", 3, "10.0.2.1", "fd00:2::1"),
 ];
 pub const POD_CIDRS: [&str; 2] = ["10.244.0.0/16", "fd00:244::/56"];
-const PORT: u16 = 8080;
+pub const PORT: u16 = 8080;
 /// What a request sends. It needs many packets of the largest size.
 const REQUEST: usize = 300_000;
 /// Strict filtering of source addresses, which some distributions have by default.

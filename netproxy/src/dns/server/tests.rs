@@ -31,7 +31,7 @@ async fn outside() -> SocketAddr {
 fn reply(query: &[u8], text: &str) -> Vec<u8> {
     let query = Message::from_vec(query).expect("decodes");
     let mut reply = message::failure(&query, ResponseCode::NoError);
-    let data = RData::TXT(TXT::new(vec![text.to_owned()]));
+    let data = RData::TXT(TXT::try_new([text.as_bytes()].into_iter()).expect("a short text"));
     reply.add_answer(Record::from_rdata(query.queries[0].name.clone(), 1, data));
     reply.to_vec().expect("encodes")
 }
