@@ -19,7 +19,7 @@ use crate::client::{Call, Connection, Target};
 use crate::table::Table;
 use crate::{Options, kubeconfig};
 
-pub(super) const CASES: [&str; 10] = [
+pub(super) const CASES: [&str; 11] = [
     "ingress_request",
     "ingress_nginx",
     "ingress_tls",
@@ -28,6 +28,7 @@ pub(super) const CASES: [&str; 10] = [
     "ingress_http2_nginx",
     "ingress_10000_hosts",
     "ingress_10000_paths",
+    "ingress_nginx_again",
     "dns_cluster_name",
     "dns_cached_name",
 ];
@@ -65,45 +66,60 @@ pub(super) async fn run(options: &Options, table: &mut Table) -> Result<()> {
     create_objects(&mut api, &folder).await?;
     let nginx = Nginx::start(&host, &folder.join("proxy"), PROXY)?;
     let own = [std::fs::read_to_string(folder.join("server-0/kontiki.pid"))?.trim().parse()?];
-    let seconds = if options.quick { 1 } else { 10 };
+    let (other, turns) = ([nginx.0.id()], if options.quick { 1 } else { 5 });
     create_ingresses(&mut api, 0..10).await?;
     let protocols =
         [("wrk", "http", [80, 8080]), ("wrk", "https", [443, 8443]), ("h2load", "https", [443, 8443])];
     for (cases, (client, scheme, ports)) in CASES.chunks(2).zip(protocols) {
-        for ((case, port), pids) in cases.iter().zip(ports).zip([own, [nginx.0.id()]]) {
-            let url = format!("{scheme}://172.30.0.1:{port}/p1");
-            show(table, case, load(&outside, &pids, client, (&url, SHARED_HOST), seconds)?);
-        }
+        let urls = ports.map(|port| format!("{scheme}://172.30.0.1:{port}/p1"));
+        let sides = [(cases[0], &own, &*urls[0], SHARED_HOST), (cases[1], &other, &*urls[1], SHARED_HOST)];
+        compare(table, (&outside, client), &sides, turns)?;
     }
     let mut api = Target::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?.connect().await?;
     create_ingresses(&mut api, 10..if options.quick { 100 } else { 10_000 }).await?;
     until_quiet(&own).await?;
-    for (case, host) in [(CASES[6], "h1.example"), (CASES[7], SHARED_HOST)] {
-        show(table, case, load(&outside, &own, "wrk", ("http://172.30.0.1/p1", host), seconds)?);
-    }
-    for (case, name) in [(CASES[8], "web.default.svc.cluster.local"), (CASES[9], "www.corp.example")] {
+    let sides = [
+        (CASES[6], &own, "http://172.30.0.1/p1", "h1.example"),
+        (CASES[7], &own, "http://172.30.0.1/p1", SHARED_HOST),
+        (CASES[8], &other, "http://172.30.0.1:8080/p1", SHARED_HOST),
+    ];
+    compare(table, (&outside, "wrk"), &sides, turns)?;
+    for (case, name) in [(CASES[9], "web.default.svc.cluster.local"), (CASES[10], "www.corp.example")] {
         let asked =
-            std::thread::scope(|scope| scope.spawn(|| resolve(&host, &own, name, seconds * 20_000)).join());
+            std::thread::scope(|scope| scope.spawn(|| resolve(&host, &own, name, turns * 40_000)).join());
         show(table, case, asked.expect("no panic")?);
     }
     Ok(())
 }
 
-/// Sends requests for some seconds. `h2load` has as many at a time as `wrk`, on fewer connections.
-fn load(
-    network: &str,
-    pids: &[u32],
-    client: &str,
-    (url, host): (&str, &str),
-    seconds: u32,
-) -> Result<(Reading, u32)> {
+/// Measures cases, each with its process, URL and host. They take turns, because the speed of a shared machine changes.
+fn compare(
+    table: &mut Table,
+    (network, client): (&str, &str),
+    sides: &[(&str, &[u32; 1], &str, &str)],
+    turns: u32,
+) -> Result<()> {
+    let mut sums = vec![(Reading { cpu_ms: 0.0, wall: Duration::ZERO }, 0); sides.len()];
+    for _ in 0..turns {
+        for ((_, pids, url, host), (sum, total)) in sides.iter().zip(&mut sums) {
+            let (reading, count) = load(network, *pids, client, (url, host))?;
+            *sum = Reading { cpu_ms: sum.cpu_ms + reading.cpu_ms, wall: sum.wall + reading.wall };
+            *total += count;
+        }
+    }
+    sides.iter().zip(sums).for_each(|(side, sum)| show(table, side.0, sum));
+    Ok(())
+}
+
+/// Sends requests for two seconds. `h2load` has as many at a time as `wrk`, on fewer connections.
+fn load(network: &str, pids: &[u32], client: &str, (url, host): (&str, &str)) -> Result<(Reading, u32)> {
     let header = format!("Host: {host}");
     let mut ready = inside(network, "curl --noproxy * -ksf --retry 30 --retry-delay 1 --retry-all-errors -H");
     ensure!(ready.args([&header, url]).output()?.stdout.len() == 1024, "{url} does not answer");
     let (words, header, counted) = match client {
-        "wrk" => (format!("wrk -t1 -c{CLIENTS} -d{seconds} -H"), header, " requests in"),
+        "wrk" => (format!("wrk -t1 -c{CLIENTS} -d2 -H"), header, " requests in"),
         _ => (
-            format!("h2load -c4 -m{} -D{seconds} -H", CLIENTS / 4),
+            format!("h2load -c4 -m{} -D2 -H", CLIENTS / 4),
             format!(":authority: {host}"),
             " 2xx, 0 3xx, 0 4xx, 0 5xx",
         ),
