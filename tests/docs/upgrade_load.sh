@@ -12,7 +12,7 @@ api() {
 }
 page() { [ "$(curl -fs -m 3 -H 'Host: shop.example' "http://$1/")" = written-once ]; }
 
-# Each node gets a pod that serves a file of its claim.
+# Each node gets a pod that serves a file of its claim. It runs as root, because early versions let only root write there.
 fill() {
     kubectl create namespace load
     kubectl create secret generic word --from-literal=word=secret
@@ -28,7 +28,6 @@ spec:
     metadata: {labels: {app: web}}
     spec:
       terminationGracePeriodSeconds: 1
-      securityContext: {runAsUser: 1000, fsGroup: 1000}
       containers:
       - name: web
         image: busybox:1.36
