@@ -11,6 +11,7 @@ use raft_store::peers::grpc::{Grpc, PEER_NAME, serve};
 use raft_store::peers::{Begin, Peering};
 use raft_store::{MemberId, Options, Seams, Store};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 /// Writes the certificate that all members present and trust.
@@ -21,17 +22,19 @@ pub fn write_certificate(folder: &Path) -> Result<()> {
 }
 
 fn tls(folder: &Path) -> Result<(ClientConfig, ServerConfig)> {
-    // Another part of the program may have chosen the same provider.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let chain = vec![CertificateDer::from(std::fs::read(folder.join("certificate"))?)];
     let key = PrivateKeyDer::try_from(std::fs::read(folder.join("key"))?).map_err(anyhow::Error::msg)?;
     let mut roots = RootCertStore::empty();
     roots.add(chain[0].clone())?;
-    let verifier = rustls::server::WebPkiClientVerifier::builder(Arc::new(roots.clone())).build()?;
-    let server = ServerConfig::builder()
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(roots.clone()), provider.clone()).build()?;
+    let server = ServerConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain.clone(), key.clone_key())?;
-    Ok((ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key)?, server))
+    let client = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    Ok((client.with_root_certificates(roots).with_client_auth_cert(chain, key)?, server))
 }
 
 /// Runs until the standard input ends.
