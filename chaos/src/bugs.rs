@@ -8,8 +8,10 @@
 pub enum Bug {
     /// Never syncs its log.
     SyncSkipped,
-    /// Never saves its vote.
+    /// Never saves its vote. An assertion of openraft finds that before the member can repeat a term.
     VoteForgotten,
+    /// Syncs neither its vote nor the entries of that term, and so leads in the term again.
+    TermRepeated,
     /// After a resume a watch begins one change too late.
     WatchSkips,
     /// After a resume a watch begins one change too early.
@@ -57,7 +59,8 @@ impl Bug {
     pub fn breaks(self) -> &'static [&'static str] {
         match self {
             Self::SyncSkipped => &["acknowledged stays", "durable before visible"],
-            Self::VoteForgotten => &["fenced"],
+            Self::VoteForgotten => &["no panic"],
+            Self::TermRepeated => &["fenced"],
             Self::WatchSkips | Self::WatchRepeats | Self::WatchReorders => &["watch loses nothing"],
             Self::ProgressAhead => &["bookmarks"],
             Self::RevisionReused => &["one revision per change"],

@@ -100,7 +100,7 @@ impl Disk {
         if self.bug == Some(Bug::NeverRecovers) && self.settings().failed_once {
             return Err(io::Error::other("the disk has failed once"));
         }
-        let skips = self.bug == Some(Bug::SyncSkipped);
+        let skips = matches!(self.bug, Some(Bug::SyncSkipped | Bug::TermRepeated));
         let open = if skips { FaultyBackend::open_without_sync } else { FaultyBackend::open };
         Ok(Box::new(Backend { disk: self.clone(), inner: open(&self.faulty), power: power.clone() }))
     }

@@ -9,7 +9,8 @@ use clap::ValueEnum as _;
 const fn seed(bug: Bug) -> u64 {
     match bug {
         Bug::UnknownRepeated | Bug::FollowerReadsStale | Bug::StatesNotCompared | Bug::FenceIgnored => 2,
-        Bug::ReadsNeedDisk | Bug::HistoryDenied => 4,
+        Bug::SyncSkipped | Bug::TermRepeated => 3,
+        Bug::ReadsNeedDisk | Bug::HistoryDenied | Bug::VoteForgotten => 4,
         Bug::VisibleBeforeCommit => 17,
         Bug::SnapshotForgets => 22,
         _ => 1,
