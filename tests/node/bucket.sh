@@ -35,7 +35,7 @@ admin backup export-keys "$FOLDER/keys"
 elsewhere backup verify --boot --keys keys $place
 shows '*Z  yes *' elsewhere backup list $place
 shows '*Backup*Z, verified*archived to s3://backups/shop*' ends 0 admin status
-AWS_SECRET_ACCESS_KEY=wrong shows '*s3://backups/shop*403*' ends 1 elsewhere backup list $place
+AWS_SECRET_ACCESS_KEY=wrong shows '*s3://backups/shop*403*' ends 8 elsewhere backup list $place
 
 # An outage of the store delays the archive, and neither stops the cluster nor leaves a gap.
 kill -STOP $store
