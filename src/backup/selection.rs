@@ -3,6 +3,7 @@
 //! It writes the stored bytes, without admission. It therefore keeps the rules itself that admission would: each object has its
 //! namespace and its definition, and each Service its addresses and node ports.
 
+mod sets;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,6 +111,7 @@ impl Selection {
         let mut written = BTreeSet::new();
         for key in &keys {
             if let Some(effect) = effect(key, states)? {
+                let effect = plan.spare_claims(key, effect, states);
                 plan.effects.insert(shown(key), effect);
                 written.extend((effect != Effect::Stays).then(|| key.clone()));
             }

@@ -117,3 +117,24 @@ fn a_stateful_set_comes_back_with_the_claims_that_are_gone() {
         States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes).ok() };
     assert_eq!(with_claims([set.0.clone()].into(), states), [set.0, gone.0].into());
 }
+
+/// With its earlier policy, the controller deleted the claims of the pods that the set had gained since then.
+#[test]
+fn a_stateful_set_stays_if_it_would_lose_retained_claims() {
+    let restore = |replicas: u8| {
+        let set = |replicas: u8, policy: &str| {
+            let spec = json!({
+                "replicas": replicas, "volumeClaimTemplates": [{}],
+                "persistentVolumeClaimRetentionPolicy": {"whenScaled": policy},
+            });
+            view(&[namespace("1"), (Key::new("statefulsets.apps", "shop", "db"), json!({"spec": spec}))])
+        };
+        let (now, then) = (set(replicas, "Retain"), set(1, "Delete"));
+        let states =
+            States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes).ok() };
+        let plan = (Selection { namespace: "shop".into(), object: None }).plan(states).expect("a plan");
+        (plan.effects["statefulsets.apps/db"], plan.transaction.operations.len(), plan.warnings.len())
+    };
+    assert_eq!(restore(3), (Effect::Stays, 0, 1));
+    assert_eq!(restore(1), (Effect::Changes, 1, 1));
+}
