@@ -2,6 +2,9 @@
 //!
 //! The allocator of the crate `mimalloc` always asks for alignment, and mimalloc 3 then pads most sizes on a slow path. Replacing
 //! `malloc` would avoid that too, but crashes with preloaded libraries such as libfaketime.
+//!
+//! Large tables get their own pages from the kernel. mimalloc clears a reused block by writing to it, so each database of sled
+//! would hold 6 MB of mostly empty tables in memory.
 
 #![expect(unsafe_code, reason = "an allocator has no safe interface")]
 
@@ -12,17 +15,43 @@ use libmimalloc_sys as mi;
 /// The size of each block is a multiple of a word, and so is its address.
 const ALIGNED: usize = size_of::<usize>();
 
+/// The smallest page of any processor. A mapping has no larger alignment.
+const PAGE_BYTES: usize = 4096;
+/// From this size on, two system calls cost little beside the work on the block.
+const TABLE_BYTES_MIN: usize = 512 << 10;
+
 /// The allocator that a binary declares as `#[global_allocator]`.
 pub struct Mimalloc;
 
-// SAFETY: each function returns null or a block of mimalloc that is aligned as requested. The callers pass only blocks of this
-// allocator, and mimalloc frees and resizes them in any thread.
+/// Whether a block is a mapping of its own. Buffers of bytes are not: they are filled at once, and gain from being reused.
+const fn is_table(size: usize, align: usize) -> bool {
+    size >= TABLE_BYTES_MIN && align >= ALIGNED && align <= PAGE_BYTES
+}
+
+/// Returns zeroed pages, or null.
+fn map(size: usize) -> *mut u8 {
+    let (access, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+    // SAFETY: a new mapping at an address that the kernel chooses replaces no memory, and the advice changes no content.
+    unsafe {
+        let block = libc::mmap(std::ptr::null_mut(), size, access, flags, -1, 0);
+        if block == libc::MAP_FAILED {
+            return std::ptr::null_mut();
+        }
+        // One entry would otherwise take a huge page. A kernel without huge pages refuses the advice.
+        libc::madvise(block, size, libc::MADV_NOHUGEPAGE);
+        block.cast()
+    }
+}
+
+// SAFETY: each function returns null or a block that is aligned as requested. The callers pass only blocks of this allocator with
+// their layouts, which tell the mappings from the blocks of mimalloc. Any thread may free and resize both.
 //
 // Inlined, the functions would add 5 MB to the program, and would not be optimized in every profile.
 unsafe impl GlobalAlloc for Mimalloc {
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         match layout.align() {
+            align if is_table(layout.size(), align) => map(layout.size()),
             ..=ALIGNED => unsafe { mi::mi_malloc(layout.size()) }.cast(),
             align => unsafe { mi::mi_malloc_aligned(layout.size(), align) }.cast(),
         }
@@ -31,6 +60,7 @@ unsafe impl GlobalAlloc for Mimalloc {
     #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         match layout.align() {
+            align if is_table(layout.size(), align) => map(layout.size()),
             ..=ALIGNED => unsafe { mi::mi_zalloc(layout.size()) }.cast(),
             align => unsafe { mi::mi_zalloc_aligned(layout.size(), align) }.cast(),
         }
@@ -39,14 +69,26 @@ unsafe impl GlobalAlloc for Mimalloc {
     #[inline(never)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         match layout.align() {
+            align if is_table(layout.size().max(size), align) => unsafe {
+                let moved = self.alloc(Layout::from_size_align_unchecked(size, align));
+                if !moved.is_null() {
+                    moved.copy_from_nonoverlapping(block, layout.size().min(size));
+                    self.dealloc(block, layout);
+                }
+                moved
+            },
             ..=ALIGNED => unsafe { mi::mi_realloc(block.cast(), size) }.cast(),
             align => unsafe { mi::mi_realloc_aligned(block.cast(), size, align) }.cast(),
         }
     }
 
     #[inline(never)]
-    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
-        unsafe { mi::mi_free(block.cast()) }
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        if is_table(layout.size(), layout.align()) {
+            unsafe { libc::munmap(block.cast(), layout.size()) };
+        } else {
+            unsafe { mi::mi_free(block.cast()) }
+        }
     }
 }
 
@@ -76,6 +118,35 @@ mod tests {
         check(7_u64);
         check(7_u128);
         check(Wide(7));
+    }
+
+    #[test]
+    fn blocks_keep_their_content_when_they_become_tables_and_cease_to_be() {
+        let table = super::TABLE_BYTES_MIN / size_of::<u64>();
+        let mut numbers = Vec::<u64>::new();
+        for length in [table - 1, table, 3 * table + 1, table + 1, table - 1, 1] {
+            numbers.reserve_exact(length.saturating_sub(numbers.len()));
+            numbers.extend(numbers.len() as u64..length as u64);
+            numbers.truncate(length);
+            numbers.shrink_to_fit();
+            assert!(numbers.iter().copied().eq(0..length as u64));
+        }
+    }
+
+    /// Each opened generation of the history took the whole size of sled's tables.
+    #[test]
+    fn an_empty_table_takes_no_memory_after_other_blocks_were_used() {
+        const BYTES: usize = 4 << 20;
+        for _ in 0..10 {
+            drop(std::hint::black_box(vec![1_u8; BYTES]));
+            let mut table = vec![0_u64; BYTES / size_of::<u64>()];
+            let mut pages = [0_u8; BYTES / super::PAGE_BYTES];
+            // SAFETY: `pages` has a byte for each page of the table.
+            assert_eq!(unsafe { libc::mincore(table.as_mut_ptr().cast(), BYTES, pages.as_mut_ptr()) }, 0);
+            assert_eq!(pages.iter().filter(|page| *page & 1 == 1).count(), 0);
+            assert!(table.iter().all(|entry| *entry == 0));
+            table.fill(1);
+        }
     }
 
     #[test]
