@@ -45,28 +45,36 @@ impl From<SignedClaims> for CachedToken {
 
 #[derive(Default)]
 pub(super) struct Cache {
-    tokens: Mutex<HashMap<Key, (Timestamp, Arc<CachedToken>)>>,
+    tokens: Mutex<Tokens>,
+}
+
+#[derive(Default)]
+struct Tokens {
+    known: HashMap<Key, (Timestamp, Arc<CachedToken>)>,
+    /// When the expired tokens were last removed.
+    swept: Timestamp,
 }
 
 impl Cache {
     pub(super) fn get(&self, key: &Key, now: Timestamp) -> Option<Arc<CachedToken>> {
         let tokens = self.lock();
-        let (at, checked) = tokens.get(key)?;
+        let (at, checked) = tokens.known.get(key)?;
         is_fresh(*at, now).then(|| checked.clone())
     }
 
     pub(super) fn put(&self, key: Key, checked: Arc<CachedToken>, now: Timestamp) {
         let mut tokens = self.lock();
-        if tokens.len() >= TOKENS_MAX {
-            tokens.retain(|_, (at, _)| is_fresh(*at, now));
+        if tokens.known.len() >= TOKENS_MAX || !is_fresh(tokens.swept, now) {
+            tokens.known.retain(|_, (at, _)| is_fresh(*at, now));
+            tokens.swept = now;
         }
-        if tokens.len() >= TOKENS_MAX {
-            tokens.clear();
+        if tokens.known.len() >= TOKENS_MAX {
+            tokens.known.clear();
         }
-        tokens.insert(key, (now, checked));
+        tokens.known.insert(key, (now, checked));
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<Key, (Timestamp, Arc<CachedToken>)>> {
+    fn lock(&self) -> MutexGuard<'_, Tokens> {
         // A panic cannot leave an entry half written, so that the cache stays usable.
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -198,6 +198,11 @@ fn a_signature_is_cached_for_ten_seconds() {
     assert!(cache.get(&key, at(10) + SignedDuration::from_millis(1)).is_none());
     assert!(cache.get(&key, at(-1)).is_none(), "the clock was set back");
     assert!(cache.get(&super::cache::key("u"), at(0)).is_none());
+
+    // The tokens of deleted pods stayed until the cache was full.
+    let token = cache.get(&key, at(0)).expect("cached");
+    cache.put(super::cache::key("u"), token, at(11));
+    assert!(cache.get(&key, at(0)).is_none() && cache.get(&super::cache::key("u"), at(11)).is_some());
 }
 
 #[test]

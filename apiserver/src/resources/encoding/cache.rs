@@ -1,6 +1,6 @@
 //! A bounded cache of values that can be computed again. Entries are evicted oldest
 //! first, but an entry that was used since it was last considered is kept for
-//! another round.
+//! another round. A sweep removes the entries that are no longer used.
 
 use bytes::Bytes;
 use std::collections::{HashMap, VecDeque};
@@ -40,6 +40,8 @@ struct Shard<K, V> {
 struct Entry<V> {
     value: V,
     used: bool,
+    /// Whether the entry was added or used since the last sweep.
+    is_recent: bool,
 }
 
 impl<K: Hash + Eq + Copy, V: Clone + Weight> Cache<K, V> {
@@ -56,13 +58,18 @@ impl<K: Hash + Eq + Copy, V: Clone + Weight> Cache<K, V> {
     /// The value of a key, computed if they are not cached. Keys are distributed over the shards by their revision.
     pub(crate) fn get<E>(&self, revision: u64, key: K, make: impl FnOnce() -> Result<V, E>) -> Result<V, E> {
         if let Some(entry) = self.shard(revision).entries.get_mut(&key) {
-            entry.used = true;
+            (entry.used, entry.is_recent) = (true, true);
             return Ok(entry.value.clone());
         }
         // Computed without the lock: two concurrent requests both compute it, and one result is kept.
         let value = make()?;
         self.shard(revision).put(key, value.clone(), self.bytes_max);
         Ok(value)
+    }
+
+    /// Removes the entries that were not used since the last call. Most belong to objects that have changed or are gone.
+    pub(crate) fn sweep(&self) {
+        (0..SHARDS).for_each(|number| self.shard(number).sweep());
     }
 
     fn shard(&self, revision: u64) -> MutexGuard<'_, Shard<K, V>> {
@@ -74,7 +81,7 @@ impl<K: Hash + Eq + Copy, V: Clone + Weight> Cache<K, V> {
 impl<K: Hash + Eq + Copy, V: Weight> Shard<K, V> {
     fn put(&mut self, key: K, value: V, bytes_max: usize) {
         self.bytes += value.weight() + OVERHEAD;
-        if let Some(replaced) = self.entries.insert(key, Entry { value, used: false }) {
+        if let Some(replaced) = self.entries.insert(key, Entry { value, used: false, is_recent: true }) {
             self.bytes -= replaced.value.weight() + OVERHEAD;
         } else {
             self.order.push_back(key);
@@ -89,6 +96,14 @@ impl<K: Hash + Eq + Copy, V: Weight> Shard<K, V> {
                 self.entries.remove(&oldest);
             }
         }
+    }
+
+    fn sweep(&mut self) {
+        self.entries.retain(|_, entry| std::mem::take(&mut entry.is_recent));
+        self.order.retain(|key| self.entries.contains_key(key));
+        self.bytes = self.entries.values().map(|entry| entry.value.weight() + OVERHEAD).sum();
+        self.entries.shrink_to_fit();
+        self.order.shrink_to_fit();
     }
 }
 
@@ -122,5 +137,21 @@ mod tests {
         assert_eq!(shard.entries.len(), entries_max);
         assert_eq!(shard.order.len(), entries_max);
         assert_eq!(shard.bytes, entries_max * (1000 + OVERHEAD));
+    }
+
+    /// The forms of deleted objects stayed until the cache was full.
+    #[test]
+    fn only_entries_in_use_outlive_two_sweeps() {
+        let (cache, mut made) = (Cache::new(usize::MAX), 0);
+        for key in 1..100 {
+            get(&cache, key, &mut made);
+            get(&cache, 0, &mut made);
+            cache.sweep();
+            let shard = cache.shard(0);
+            assert_eq!((shard.entries.len(), shard.order.len(), shard.bytes), (2, 2, 2 * (1000 + OVERHEAD)));
+        }
+        assert_eq!(made, 100);
+        cache.sweep();
+        assert_eq!((cache.shard(0).order.capacity(), made), (0, 100));
     }
 }

@@ -4,6 +4,7 @@
 mod ages;
 mod api_services;
 pub(crate) mod bootstrap;
+mod caches;
 mod expiry;
 mod flow_objects;
 mod flow_table;
@@ -34,6 +35,7 @@ pub(crate) fn start(server: &Arc<State>) {
     spawn(server, "settings", settings::run);
     spawn(server, "revision-ages", ages::run);
     spawn(server, "memory", memory::run);
+    spawn(server, "caches", caches::run);
     server.identities.start(&server.stopping);
     spawn(server, "flow-control", flow_table::run);
     spawn(server, "server-lease", identity_lease::run);
