@@ -83,6 +83,9 @@ settle() {
     for workload in "${WORKLOADS[@]}"; do kubectl rollout status --timeout 180s "$workload" >/dev/null; done
     shows 8 sh -c 'kubectl get pods --no-headers | wc -l'
     kubectl wait pods --all --for condition=Ready --timeout 120s >/dev/null
+    # A kubelet adds the values of a pod's cgroup to its status when it next visits the running pod, up to a minute later.
+    kubectl annotate pods --all --overwrite "settled=$EPOCHSECONDS" >/dev/null
+    reconnected
     running >containers
     objects before.json
 }
