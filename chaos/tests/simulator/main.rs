@@ -1,4 +1,5 @@
 //! The simulator's own tests. They are one program, because each program of the profile `sim` takes a minute to link.
 
 mod broken;
+mod distant;
 mod seeds;

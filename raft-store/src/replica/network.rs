@@ -21,6 +21,7 @@ use proto::peer as wire;
 use self::appends::Reply;
 use super::address_book::AddressBook;
 use super::convert;
+use super::member::ELECTION_MAX_MS;
 use super::pace::Pace;
 use super::snapshot::{Image, Snapshot};
 use super::soundness::Soundness;
@@ -30,6 +31,10 @@ use crate::peers::{Begin, PeerReply, PeerRequest, Peering, SnapshotBody, Transpo
 
 /// How long an append may take. It includes a write to the follower's disk.
 const APPEND_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// How long a heartbeat may take, and so the longest round trip within a majority. Only an answer renews the lease without which a
+/// leader accepts no write, and two heartbeats in a row must fit into it.
+const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(ELECTION_MAX_MS / 2);
 
 /// How long a snapshot may take. It includes the transfer and the time in which the follower loads it.
 pub(super) const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(300);
@@ -172,7 +177,7 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
 impl RaftNetworkV2<TypeConfig> for PeerClient {
     type SnapshotData = Image;
 
-    async fn append_entries(&mut self, rpc: AppendEntriesRequest<TypeConfig>, option: RPCOption) -> Reply {
+    async fn append_entries(&mut self, rpc: AppendEntriesRequest<TypeConfig>, _: RPCOption) -> Reply {
         // `limited_get_log_entries` limits the entries to the size of a message.
         let entries: Vec<_> = rpc.entries.iter().map(convert::sent_entry).collect();
         // Only heartbeats carry the mark. They are sent under load too, and the other appends stay small.
@@ -185,7 +190,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             committed: rpc.leader_commit.as_ref().map(convert::position),
             entries,
         };
-        let within = if self.is_for_heartbeats { option.hard_ttl() } else { APPEND_WAIT_MAX };
+        let within = if self.is_for_heartbeats { HEARTBEAT_WAIT_MAX } else { APPEND_WAIT_MAX };
         match self.call(PeerRequest::Append(message), within).await {
             Ok(PeerReply::Append(wire::AppendReply { reply: Some(reply), marks })) => {
                 self.soundness.hear_of(self.member.0, &marks);
