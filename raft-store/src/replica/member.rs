@@ -41,7 +41,7 @@ use proto::peer as wire;
 /// Together with the election, writes are interrupted for 1 to 1.5 seconds.
 const HEARTBEAT_MS: u64 = 100;
 const ELECTION_MIN_MS: u64 = 300;
-pub(super) const ELECTION_MAX_MS: u64 = 600;
+const ELECTION_MAX_MS: u64 = 600;
 
 /// Interval at which a leader records its contact with a quorum.
 const KEEP_CONTACT_EVERY: Duration = Duration::from_millis(500);

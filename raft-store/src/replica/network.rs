@@ -21,7 +21,6 @@ use proto::peer as wire;
 use self::appends::Reply;
 use super::address_book::AddressBook;
 use super::convert;
-use super::member::ELECTION_MAX_MS;
 use super::pace::Pace;
 use super::snapshot::{Image, Snapshot};
 use super::soundness::Soundness;
@@ -33,8 +32,8 @@ use crate::peers::{Begin, PeerReply, PeerRequest, Peering, SnapshotBody, Transpo
 const APPEND_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// How long a heartbeat may take, and so the longest round trip within a majority. Only an answer renews the lease without which a
-/// leader accepts no write, and two heartbeats in a row must fit into it.
-const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(ELECTION_MAX_MS / 2);
+/// leader accepts no write, and two heartbeats in a row must fit into its 600 ms.
+const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(300);
 
 /// How long a snapshot may take. It includes the transfer and the time in which the follower loads it.
 pub(super) const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(300);
