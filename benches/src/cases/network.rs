@@ -244,9 +244,13 @@ struct Nginx(Child);
 impl Nginx {
     fn start(network: &str, file: &Path, servers: &str) -> Result<Self> {
         let process = format!("daemon off; master_process off; pid {}.pid; events {{}}", file.display());
+        // The default folders exist only if the package is installed.
+        let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+            .map(|name| format!("{name}_temp_path {}.{name};", file.display()))
+            .concat();
         std::fs::write(
             file,
-            format!("{process} http {{ access_log off; keepalive_requests 10000000; {servers} }}"),
+            format!("{process} http {{ {folders} access_log off; keepalive_requests 10000000; {servers} }}"),
         )?;
         Ok(Self(inside(network, "nginx -e stderr -c").arg(file).spawn()?))
     }
