@@ -79,7 +79,10 @@ pub use tokens::{ListedToken, Tokens};
 /// The version that `/version` and the node agent report.
 pub const VERSION: &str = k8s::version::GIT_VERSION;
 /// How long the components may take to shut down.
-const STOP_MAX: Duration = Duration::from_secs(10);
+pub const STOP_MAX: Duration = Duration::from_secs(10);
+/// How long an unused thread for blocking work stays. The threads of a burst take turns at later work, so with a longer time none
+/// would ever end, and the allocator keeps megabytes for each.
+const KEEP_ALIVE: Duration = Duration::from_millis(250);
 
 /// The configuration of a server.
 pub struct ServerConfig {
@@ -196,7 +199,8 @@ pub struct Server {
 /// # Errors
 /// The runtime cannot start, or the future fails.
 pub fn run<T>(server: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().enable_all().thread_keep_alive(KEEP_ALIVE).build();
     let runtime = runtime.step("cannot start the runtime")?;
     let ended = runtime.block_on(server);
     // After a panic in one component, another one may wait for it forever.

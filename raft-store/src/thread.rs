@@ -8,8 +8,9 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// How long an unused thread for the disk stays. An idle server writes every ten seconds, which is the default.
-const KEEP_ALIVE: Duration = Duration::from_secs(30);
+/// How long an unused thread for the disk stays. The threads of a burst take turns at later work, so with a longer time none would
+/// ever end, and the allocator keeps megabytes for each.
+const KEEP_ALIVE: Duration = Duration::from_millis(250);
 
 /// A running thread. When this is dropped, the thread drops its tasks and ends.
 pub(crate) struct StoreThread {
@@ -39,5 +40,36 @@ impl StoreThread {
 
     pub(crate) fn runtime(&self) -> &Handle {
         &self.runtime
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::sync::{Arc, Barrier};
+
+    use super::*;
+
+    /// A few writes a second kept each thread that a burst had ever started.
+    #[tokio::test]
+    async fn the_threads_of_a_burst_end_while_other_work_goes_on() {
+        thread_local!(static UNTIL_THE_END: Cell<Option<Arc<Barrier>>> = const { Cell::new(None) });
+        const THREADS: usize = 4;
+        let (store, burst) = (StoreThread::start().await.unwrap(), Arc::new(Barrier::new(THREADS)));
+        for burst in vec![burst.clone(); THREADS] {
+            store.runtime().spawn_blocking(move || {
+                burst.wait();
+                UNTIL_THE_END.set(Some(burst));
+            });
+        }
+        for _ in 0..200 {
+            store.runtime().spawn_blocking(|| ()).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            // This function holds one reference, and one thread may stay.
+            if Arc::strong_count(&burst) <= 2 {
+                return;
+            }
+        }
+        panic!("{} threads stay", Arc::strong_count(&burst) - 1);
     }
 }
