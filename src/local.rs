@@ -56,6 +56,8 @@ pub const DEFAULT_NAME: &str = "local";
 
 /// How long a host may take to shut down before its processes are killed.
 const STOP_MAX: Duration = Duration::from_secs(10);
+/// How long a host may take to shut down if nothing kills it then. It waits for its requests, its audit log and its threads in turn.
+const ORDERLY_STOP_MAX: Duration = crate::compose::STOP_MAX.saturating_mul(4);
 
 /// Prints how to use a running cluster.
 fn usage(cluster: &Cluster) -> Result<(), Failure> {
@@ -80,7 +82,7 @@ pub fn delete(name: &str, progress: &Progress) -> Result<(), Failure> {
     need_root("it removes namespaces, mounts and cgroups")?;
     let step = progress.step("stopping");
     let hosts = hosts(&cluster);
-    stop_processes(&hosts);
+    stop_processes(&hosts, STOP_MAX);
     balancer::stop(&cluster);
     cgroup::remove(&cluster.cgroup())?;
     for host in &hosts {
@@ -102,11 +104,11 @@ pub fn stop(name: &str, progress: &Progress) -> Result<(), Failure> {
     need_root("the cluster's processes belong to root")?;
     let hosts = hosts(&cluster);
     let step = progress.step("stopping");
-    stop_processes(&hosts);
+    stop_processes(&hosts, ORDERLY_STOP_MAX);
     if let Some(pid) = hosts.iter().find_map(running) {
         step.failed();
         return Err(Failure::new(Code::TimedOut, format!("cluster {name} did not stop"))
-            .why(format!("process {pid} is still running after {STOP_MAX:?}"))
+            .why(format!("process {pid} is still running after {ORDERLY_STOP_MAX:?}"))
             .fix(format!("see the log: {}", about("logs", name))));
     }
     balancer::stop(&cluster);
@@ -271,7 +273,7 @@ pub fn list_images(name: &str, json: bool) -> Result<(), Failure> {
 
 /// Asks the processes of the hosts to shut down, and waits until they exit. The servers of a cluster need each other to shut
 /// down in order, so all are asked before the first one is waited for.
-fn stop_processes(hosts: &[Host]) {
+fn stop_processes(hosts: &[Host], patience: Duration) {
     for pid in hosts.iter().filter_map(running) {
         // The process may exit between the check and the signal.
         let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
@@ -279,7 +281,7 @@ fn stop_processes(hosts: &[Host]) {
         let _ = kill(Pid::from_raw(pid), Signal::SIGCONT);
     }
     let began = std::time::Instant::now();
-    while hosts.iter().any(|host| running(host).is_some()) && began.elapsed() < STOP_MAX {
+    while hosts.iter().any(|host| running(host).is_some()) && began.elapsed() < patience {
         std::thread::sleep(Duration::from_millis(20));
     }
 }

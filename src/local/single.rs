@@ -11,7 +11,7 @@ use super::layout::{AGENTS_MAX, Host, Role, SERVERS_MAX};
 use super::shell::run;
 use super::start::Start;
 use super::{DEFAULT_NAME, STOP_MAX, about, caller, cgroup, drain, existing, hosts, images, need_root};
-use super::{network, outside, running, stop_processes};
+use super::{ORDERLY_STOP_MAX, network, outside, running, stop_processes};
 use crate::compose::Members;
 use crate::failure::{Code, Failure, Step};
 use crate::progress::Progress;
@@ -111,11 +111,11 @@ impl FaultScope {
             moved(&host, progress)?;
         }
         let step = progress.step("stopping");
-        stop_processes(std::slice::from_ref(&host));
+        stop_processes(std::slice::from_ref(&host), ORDERLY_STOP_MAX);
         if let Some(pid) = running(&host) {
             step.failed();
             return Err(Failure::new(Code::TimedOut, format!("{} did not stop", host.name))
-                .why(format!("process {pid} is still running after {STOP_MAX:?}"))
+                .why(format!("process {pid} is still running after {ORDERLY_STOP_MAX:?}"))
                 .fix(about(&format!("kill {}", host.name), &host.cluster().name)));
         }
         if self.containers {
@@ -199,7 +199,7 @@ pub fn remove(host: &OneHost, progress: &Progress) -> Result<(), Failure> {
     if host.role == Role::Server {
         leave(&host)?;
     }
-    stop_processes(std::slice::from_ref(&host));
+    stop_processes(std::slice::from_ref(&host), STOP_MAX);
     cgroup::remove(&host.cgroup())?;
     drain::forget(&host)?;
     outside::disconnect_host(&host);

@@ -105,6 +105,11 @@ shows '*no valid backend' shop https://shop.example:8443
 kubectl create configmap authority --from-file ca.crt=crt >/dev/null
 shows 'Accepted ResolvedRefs' field backendtlspolicy/web '..reason'
 
+# The server waits ten seconds for a request that does not end. `stop` gave up at the same moment.
+exec {body}> >(kubectl create --raw /api/v1/namespaces/default/configmaps -f - -v=8 >slow.log 2>&1)
+echo '{' >&"$body"
+shows '*POST*' cat slow.log
 "$KONTIKI" local stop "${FOLDER##*/}" >/dev/null
+exec {body}>&-
 "$KONTIKI" local start "${FOLDER##*/}" --disable ingress >/dev/null
 shows 'No resources*' kubectl -n kontiki-ingress get services,ingressclasses
