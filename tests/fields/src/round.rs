@@ -13,6 +13,8 @@ use crate::peer::{Line, Peer};
 
 /// Number of parallel requests. Both servers have at least two threads.
 const LINES: usize = 12;
+/// How often an update is repeated after a conflict.
+const RETRIES: usize = 3;
 
 /// The id of a case and its answer.
 pub type Answered = (String, Answer);
@@ -94,10 +96,17 @@ async fn store(line: &mut Line, base: &Base) -> Result<Vec<Answer>> {
     let ask = Ask { method: "POST", path: format!("{path}?{query}"), media, body: base.tree.clone() };
     let mut answers = vec![line.ask(&ask).await?];
     if *has_status {
-        let mut body = read(line, base).await?;
-        body["status"] = base.tree["status"].clone();
-        let path = format!("{path}/{}/status?{query}", base.name());
-        answers.push(line.ask(&Ask { method: "PUT", path, media, body }).await?);
+        // Both servers write the status of a new FlowSchema, perhaps between the read and the update.
+        for retries in (0..=RETRIES).rev() {
+            let mut body = read(line, base).await?;
+            body["status"] = base.tree["status"].clone();
+            let path = format!("{path}/{}/status?{query}", base.name());
+            let answer = line.ask(&Ask { method: "PUT", path, media, body }).await?;
+            if answer.code != 409 || retries == 0 {
+                answers.push(answer);
+                break;
+            }
+        }
     }
     Ok(answers)
 }
