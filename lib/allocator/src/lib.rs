@@ -8,6 +8,8 @@
 
 #![expect(unsafe_code, reason = "an allocator has no safe interface")]
 
+mod collect;
+
 use std::alloc::{GlobalAlloc, Layout};
 
 use libmimalloc_sys as mi;
@@ -50,6 +52,7 @@ fn map(size: usize) -> *mut u8 {
 unsafe impl GlobalAlloc for Mimalloc {
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        collect::count();
         match layout.align() {
             align if is_table(layout.size(), align) => map(layout.size()),
             ..=ALIGNED => unsafe { mi::mi_malloc(layout.size()) }.cast(),
