@@ -81,7 +81,10 @@ prepare() {
 }
 
 start_pod() {
-    kubectl run lasting --image=registry.k8s.io/pause:3.10 --overrides='{"spec": {"nodeName": "worker"}}'
+    local image=(--image=registry.k8s.io/pause:3.10)
+    # The containerd of the host has another pause image.
+    [ -z "$old" ] || image=(--image=busybox:1.36 -- sleep 9999)
+    kubectl run lasting --overrides='{"spec": {"nodeName": "worker"}}' "${image[@]}"
     kubectl wait --for=condition=Ready pod/lasting --timeout=120s
     container >"$shared/container"
 }
