@@ -4,16 +4,15 @@
 //! would keep a page of each size that it has ever used.
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
 
-/// A thread reads the clock after so many allocations.
-const ALLOCATIONS: u8 = 64;
-const INTERVAL: Duration = Duration::from_secs(10);
+/// A thread reads the clock after so many allocations. One of sled makes only a few in a minute.
+const ALLOCATIONS: u8 = 8;
+const INTERVAL_SECONDS: libc::time_t = 10;
 
 // Without destructors, so they allocate nothing and last until the thread has ended.
 thread_local! {
-    static LEFT: Cell<u8> = const { Cell::new(ALLOCATIONS) };
-    static DUE: Cell<Option<Instant>> = const { Cell::new(None) };
+    static LEFT: Cell<u8> = const { Cell::new(0) };
+    static DUE: Cell<Option<libc::time_t>> = const { Cell::new(None) };
 }
 
 unsafe extern "C" {
@@ -33,13 +32,21 @@ pub(crate) fn count() {
 #[cold]
 fn collect_if_due() {
     LEFT.set(ALLOCATIONS);
-    let now = Instant::now();
+    let now = seconds();
     match DUE.get() {
         Some(due) if now < due => return,
         Some(_) => mi_collect(true),
         None => {}
     }
-    DUE.set(Some(now + INTERVAL));
+    DUE.set(Some(now + INTERVAL_SECONDS));
+}
+
+/// The coarse clock needs no system call and no hardware, whatever the kernel's clock source is.
+fn seconds() -> libc::time_t {
+    let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call only writes `now`.
+    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC_COARSE, &raw mut now) };
+    now.tv_sec
 }
 
 #[cfg(test)]
@@ -56,7 +63,7 @@ mod tests {
             let block = black_box(vec![1_u8; 100_000]);
             let middle = block.as_ptr().wrapping_add(block.len() / 2);
             drop(block);
-            DUE.set(Some(Instant::now()));
+            DUE.set(Some(seconds()));
             (0..=ALLOCATIONS).for_each(|number| drop(black_box(Box::new(number))));
             let (page, mut resident) = (middle.map_addr(|address| address & !(PAGE_BYTES - 1)), 0_u8);
             // SAFETY: the call only writes one byte for the page.

@@ -62,6 +62,7 @@ unsafe impl GlobalAlloc for Mimalloc {
 
     #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        collect::count();
         match layout.align() {
             align if is_table(layout.size(), align) => map(layout.size()),
             ..=ALIGNED => unsafe { mi::mi_zalloc(layout.size()) }.cast(),
@@ -71,6 +72,7 @@ unsafe impl GlobalAlloc for Mimalloc {
 
     #[inline(never)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        collect::count();
         match layout.align() {
             align if is_table(layout.size().max(size), align) => unsafe {
                 let moved = self.alloc(Layout::from_size_align_unchecked(size, align));
