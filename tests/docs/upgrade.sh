@@ -6,6 +6,9 @@ shared=$2 old=${3:-} program=/usr/local/bin/kontiki
 export KUBECONFIG=/etc/kontiki/kubeconfig
 PATH=$PATH:$KONTIKI_CACHE/hosts/ssh/usr/bin
 ssh="ssh -F $shared/ssh_config"
+# A server without a node had only its number in early versions.
+first=first
+[ -z "$old" ] || first='@(first|1)'
 declare -A addresses=([first]=10.0.0.11 [worker]=10.0.0.12 [second]=10.0.0.13 [third]=10.0.0.14 [spare]=10.0.0.15)
 
 on() { $ssh "${addresses[$1]}" "${@:2}"; }
@@ -90,8 +93,8 @@ start_pod() {
 }
 
 short() {
-    gives 7 'server first cannot go back' rollback
-    gives 0 'backup * written*server first upgraded*node worker upgraded*2 of 2 hosts' apply "$shared/release"
+    gives 7 "server $first cannot go back" rollback
+    gives 0 "backup * written*server $first upgraded*node worker upgraded*2 of 2 hosts" apply "$shared/release"
     run new first worker
 }
 
@@ -104,7 +107,7 @@ refusals() {
     gives 7 'server third' apply "$shared/release"
     on third $program install server --no-check
     until kontiki upgrade plan >/dev/null; do sleep 0.5; done
-    gives 0 '1  server second*2  server third*3  server first*4  node worker' apply "$shared/release" --dry-run
+    gives 0 "1  server second*2  server third*3  server $first*4  node worker" apply "$shared/release" --dry-run
     on second test ! -e /usr/local/lib/kontiki-upgrade
 }
 
@@ -126,10 +129,12 @@ resumption() {
     until on third cmp -s $program "$shared/new/kontiki"; do kill -0 $!; done
     kill -KILL -- -$!
     python3 -m http.server --bind 127.0.0.1 --directory "$shared" 8000 >/dev/null 2>&1 &
-    local url=http://127.0.0.1:8000/release sum
+    local url=http://127.0.0.1:8000/release sum access=(--kubeconfig "$KUBECONFIG")
+    # Early versions accept no kubeconfig for this command.
+    [ -z "$old" ] || access=()
     sum=$(curl -fsS --retry 20 --retry-delay 1 --retry-connrefused $url/SHA256SUMS | sha256sum)
     gives 9 'cannot download*404' apply $url/none --sha256 "${sum%% *}"
-    gives 0 'server first upgraded*node worker upgraded*4 of 4 hosts' apply $url --sha256 "${sum%% *}" --kubeconfig $KUBECONFIG
+    gives 0 "server $first upgraded*node worker upgraded*4 of 4 hosts" apply $url --sha256 "${sum%% *}" "${access[@]}"
     run new first second third worker
     gives 0 '4 of 4 hosts' apply "$shared/release"
     [ "$(on second cat /run/kontiki.pid)" = "$process" ]
@@ -138,7 +143,7 @@ resumption() {
 }
 
 back() {
-    gives 0 'node worker rolled back*server first rolled back*hosts run their previous program' rollback
+    gives 0 "node worker rolled back*server $first rolled back*hosts run their previous program" rollback
     run old first worker ${KONTIKI_DOCS_FULL:+second third}
     [ "$(container)" = "$(cat "$shared/container")" ]
 }
