@@ -13,8 +13,8 @@ use crate::peer::{Line, Peer};
 
 /// Number of parallel requests. Both servers have at least two threads.
 const LINES: usize = 12;
-/// How often an update is repeated after a conflict.
-const RETRIES: usize = 3;
+/// How often a request is repeated if chance has decided its answer.
+const RETRIES: usize = 20;
 
 /// The id of a case and its answer.
 pub type Answered = (String, Answer);
@@ -39,6 +39,8 @@ pub async fn play(peer: &Peer, bases: &[Base]) -> Result<Vec<Answered>> {
         cases.iter().partition(|case| case.act.needs_stored());
     let asks = first.iter().filter_map(|case| Some((case.id(), case.ask(&Value::Null)?)));
     let mut answers = at_once(peer, asks.collect()).await?;
+    // Upstream closes a connection that was idle for 90 seconds.
+    line = peer.line().await?;
     let mut kept = Vec::new();
     for base in bases.iter().filter(|base| matches!(base.target, Target::Collection { .. })) {
         for (index, answer) in store(&mut line, base).await?.into_iter().enumerate() {
@@ -82,7 +84,14 @@ async fn one_line(
     let mut answers = Vec::new();
     for at in (index..asks.len()).step_by(LINES) {
         let (id, ask) = &asks[at];
-        let answer = line.ask(ask).await.with_context(|| id.clone())?;
+        let mut answer = line.ask(ask).await.with_context(|| id.clone())?;
+        // Upstream validates the entries of a map in a random order, and we in that of their keys.
+        for _ in 0..RETRIES {
+            if !id.ends_with(" entry") || answer.causes.is_sorted_by_key(|[field, ..]| field) {
+                break;
+            }
+            answer = line.ask(ask).await.with_context(|| id.clone())?;
+        }
         answers.push((at, answer));
     }
     Ok(answers)
@@ -94,21 +103,26 @@ async fn store(line: &mut Line, base: &Base) -> Result<Vec<Answer>> {
     let media = "application/json";
     let query = "fieldManager=fields";
     let ask = Ask { method: "POST", path: format!("{path}?{query}"), media, body: base.tree.clone() };
-    let mut answers = vec![line.ask(&ask).await?];
-    if *has_status {
-        // Both servers write the status of a new FlowSchema, perhaps between the read and the update.
-        for retries in (0..=RETRIES).rev() {
-            let mut body = read(line, base).await?;
-            body["status"] = base.tree["status"].clone();
-            let path = format!("{path}/{}/status?{query}", base.name());
-            let answer = line.ask(&Ask { method: "PUT", path, media, body }).await?;
-            if answer.code != 409 || retries == 0 {
-                answers.push(answer);
-                break;
-            }
+    let mut retries = RETRIES;
+    loop {
+        let created = line.ask(&ask).await?;
+        if !*has_status {
+            return Ok(vec![created]);
         }
+        let mut body = read(line, base).await?;
+        let has_conditions = !body["status"]["conditions"].is_null();
+        body["status"] = base.tree["status"].clone();
+        let path = format!("{path}/{}", base.name());
+        let updated =
+            line.ask(&Ask { method: "PUT", path: format!("{path}/status?{query}"), media, body }).await?;
+        // Both servers write the status of a new FlowSchema. The answers are comparable only if this update is the first.
+        let is_late = base.tree["kind"] == "FlowSchema" && (has_conditions || updated.code == 409);
+        if !is_late || retries == 0 {
+            return Ok(vec![created, updated]);
+        }
+        retries -= 1;
+        line.ask(&Ask { method: "DELETE", path, media, body: json_tree::json!({}) }).await?;
     }
-    Ok(answers)
 }
 
 /// Reads the stored object.
