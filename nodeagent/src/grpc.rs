@@ -11,11 +11,11 @@ use prost::Message;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 
 /// Largest accepted response, in bytes. The runtime permits 16 MiB each for stdout and stderr of an exec.
 const RESPONSE_MAX: usize = 32 << 20;
-/// Time after the timeout of a call in which the server can still report the timeout itself.
+/// Time after the timeout of a call at which it ends in any case.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(5);
 
 /// A channel to a Unix socket that connects when it is used.
@@ -45,15 +45,18 @@ pub async fn unary_request(
     mut request: Request<Vec<u8>>,
     timeout: Duration,
 ) -> Result<Bytes, Status> {
-    // The server enforces this timeout. The one below applies if the server hangs.
+    // The server and the channel enforce this timeout until the response begins. The one below applies to the rest.
+    let began = tokio::time::Instant::now();
     request.set_timeout(timeout);
     let call = async {
         let mut client = client(channel).await?;
         client.unary(request, PathAndQuery::from_static(method), RawCodec).await
     };
     match tokio::time::timeout(timeout.saturating_add(TIMEOUT_MARGIN), call).await {
-        Ok(response) => response.map(tonic::Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded("context deadline exceeded")),
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        // The channel reports its timeout as a cancellation.
+        Ok(Err(status)) if status.code() != Code::Cancelled || began.elapsed() < timeout => Err(status),
+        _ => Err(Status::deadline_exceeded("context deadline exceeded")),
     }
 }
 
@@ -113,5 +116,20 @@ impl Decoder for RawCodec {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
         Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The code was Cancelled, so a liveness probe whose command hung had an unknown result and restarted nothing.
+    #[tokio::test]
+    async fn a_call_without_an_answer_exceeds_its_deadline() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("socket");
+        let _silent = tokio::net::UnixListener::bind(&path).unwrap();
+        let answer = unary(unix(path), "/test/Hang", Vec::new(), Duration::from_millis(50)).await;
+        assert_eq!(answer.unwrap_err().code(), Code::DeadlineExceeded);
     }
 }

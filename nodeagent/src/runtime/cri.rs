@@ -317,8 +317,9 @@ impl Runtime for Cri {
             cmd: command,
             timeout: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
         };
+        // The runtime ends the command. A slow runtime alone must not fail a probe.
         self.call_within(
-            timeout.saturating_add(Duration::from_secs(10)),
+            timeout.saturating_add(CALL_TIMEOUT),
             "/runtime.v1.RuntimeService/ExecSync",
             request,
             |answer: api::ExecSyncResponse| {
