@@ -30,6 +30,7 @@ STORAGE = "registry.k8s.io/sig-storage/"
 OPTIONAL = {
     f"{E2E}sample-apiserver:1.29.2": ["sample-apiserver"],
     "registry.k8s.io/etcd:3.6.8-0": ["usr/local/bin/etcd"],
+    f"{E2E}regression-issue-74839:1.4": ["regression-issue-74839"],
     f"{E2E}regression-issue-74839:1.5": ["regression-issue-74839"],
     f"{E2E}resource-consumer:1.14": ["consumer", "consume-cpu/consume-cpu"],
     f"{E2E}sample-device-plugin:1.7": ["sampledeviceplugin"],
@@ -240,6 +241,7 @@ def images(agnhost_program: str, rootfs: str) -> list[Image]:
         ("docker.io/library/busybox:1.36", [busybox], {"Cmd": ["sh"]}),
         ("registry.k8s.io/pause:3.10.2", [pause], pauses),
         ("registry.k8s.io/pause:3.10", [pause], pauses),
+        ("registry.k8s.io/build-image/distroless-iptables:v0.9.1", [base], {"Cmd": ["/bin/bash"]}),
         ("registry.k8s.io/build-image/distroless-iptables:v0.9.3", [base], {"Cmd": ["/bin/bash"]}),
         *optional(Path(agnhost_program).parent, base),
     ]
