@@ -229,22 +229,23 @@ impl Quantity {
         }
         let (mantissa, exponent) = self.amount.in_thousands();
         write!(f, "{mantissa}")?;
-        match self.format {
-            Format::DecimalExponent if exponent != 0 => write!(f, "e{exponent}"),
-            Format::DecimalExponent => Ok(()),
-            _ => f.write_str(decimal_suffix(exponent)),
+        match decimal_suffix(exponent) {
+            Some(suffix) if exponent == 0 || self.format != Format::DecimalExponent => f.write_str(suffix),
+            // Above the largest suffix, upstream prints none, which turns `1000E` into `1`.
+            _ => write!(f, "e{exponent}"),
         }
     }
 }
 
 fn write_binary(amount: Decimal, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    const SUFFIXES: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
     let mut mantissa = amount.in_wide_units(0);
     let mut times = 0;
-    while mantissa != 0 && mantissa % 1024 == 0 {
+    while mantissa != 0 && mantissa % 1024 == 0 && times + 1 < SUFFIXES.len() {
         mantissa /= 1024;
         times += 1;
     }
-    write!(f, "{mantissa}{}", ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"].get(times).unwrap_or(&""))
+    write!(f, "{mantissa}{}", SUFFIXES[times])
 }
 
 impl fmt::Display for Quantity {
@@ -347,19 +348,20 @@ fn interpret(suffix: &str) -> Result<(i32, i32, Format), QuantityError> {
     }
 }
 
-fn decimal_suffix(exponent: i32) -> &'static str {
-    match exponent {
+fn decimal_suffix(exponent: i32) -> Option<&'static str> {
+    Some(match exponent {
         -9 => "n",
         -6 => "u",
         -3 => "m",
+        0 => "",
         3 => "k",
         6 => "M",
         9 => "G",
         12 => "T",
         15 => "P",
         18 => "E",
-        _ => "",
-    }
+        _ => return None,
+    })
 }
 
 #[cfg(test)]
@@ -421,6 +423,14 @@ mod tests {
         ] {
             check(text, expected);
         }
+    }
+
+    #[test]
+    fn numbers_above_the_largest_suffix_keep_their_value() {
+        check("1000E", "1e21");
+        check("-10000E", "-10e21");
+        check("1000000000000000000000", "1e21");
+        assert_eq!(Quantity::parse("1Ei").expect("a quantity").times(1024).to_string(), "1024Ei");
     }
 
     #[test]
