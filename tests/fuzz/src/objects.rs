@@ -202,8 +202,15 @@ fn survives_protobuf(kind: Kind, tree: &Tree) {
             again[name] = value.clone();
         }
     }
+    // As in upstream, a message has no field for the type of an object inside it. The defaults set that of these claims.
+    let mut tree = tree.clone();
+    let claims = tree.pointer_mut("/spec/volumeClaimTemplates").and_then(Tree::as_array_mut);
+    for claim in claims.into_iter().flatten().filter_map(Tree::as_object_mut) {
+        claim.remove("apiVersion");
+        claim.remove("kind");
+    }
     decode::conform(kind.schema, &mut again).expect("a conformed tree still conforms");
-    assert!(same_in_protobuf(&again, tree), "{tree}\nbecomes in protobuf\n{again}");
+    assert!(same_in_protobuf(&again, &tree), "{tree}\nbecomes in protobuf\n{again}");
 }
 
 /// Compares two trees. A message cannot contain empty lists and maps, so they are decoded as null where they are always
@@ -223,6 +230,8 @@ fn same_in_protobuf(a: &Tree, b: &Tree) -> bool {
         (Tree::Array(a), Tree::Array(b)) if !a.is_empty() => {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same_in_protobuf(a, b))
         }
+        // In JSON, a field of the type double keeps all digits of a whole number. A message has the nearest double.
+        (Tree::Number(a), Tree::Number(b)) if a.is_f64() != b.is_f64() => a.as_f64() == b.as_f64(),
         (Tree::Null, other) | (other, Tree::Null) => is_nothing(other) || is_empty(other),
         _ => a == b || (is_nothing(a) && is_nothing(b)),
     }

@@ -118,7 +118,11 @@ pub(super) fn encode(out: &mut Vec<u8>, number: u32, ty: Type, text: &mut Cursor
             put_int_or_string(out, number, IntOrText::Number(integer(text.scalar()?)));
         }
         (Type::Time | Type::MicroTime, b'"') => put_time(out, number, &text.string()?),
-        (Type::RawJson, b'n') => drop(text.raw()?),
+        // An item of a list, such as an enumeration. Members that are null do not get here.
+        (Type::RawJson, b'n') => {
+            text.raw()?;
+            put_bytes(out, number, b"");
+        }
         (Type::RawJson, _) => {
             let start = begin(out, number);
             put_bytes(out, 1, text.raw()?);

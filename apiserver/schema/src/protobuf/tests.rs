@@ -58,7 +58,7 @@ fn parts_of_custom_schemas_have_two_forms() {
         json!({"items": {"type": "string"}}),
         json!({"items": [{"type": "string"}, {"type": "object"}]}),
         json!({"dependencies": {"a": ["b", "c"], "d": {"type": "string"}}}),
-        json!({"default": {"a": [1, null]}, "enum": ["x", 1]}),
+        json!({"default": {"a": [1, null]}, "enum": ["x", null, 1]}),
     ] {
         let bytes = encode(props, &tree).expect("a known definition");
         let mut back = decode(props, &bytes).expect("own bytes");
