@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 import records
+from lockstep import Outcome, Step
 from planes import GENERATORS, Pair
 from shrink import Shrinker, signature
 from verdict import upstream_varies
@@ -64,11 +65,18 @@ class Search:
             # One fault shows in many seeds, and shrinking is expensive.
             is_new = signature(outcome) not in self.shrunk
             self.shrunk.add(signature(outcome))
+        # Recorded at once, because a play of the shrinker can fail.
+        path = self.record(seed, steps, outcome)
         if self.shrinks and is_new:
             steps, outcome = Shrinker(steps, outcome, self.pair.play).run()
+            self.record(seed, steps, outcome)
+        print(records.describe(f'{self.family} {seed}: different, see {path}', steps, outcome), flush=True)
+        return False
+
+    def record(self, seed: int, steps: list[Step], outcome: Outcome) -> str:
+        """Writes a scenario with its differences, and returns the path of the scenario."""
         path = os.path.join(self.out, f'{self.family}-{seed}.jsonl')
         records.write(path, records.Record(self.family, f'seed {seed}', steps, outcome.upstream))
         with open(path.removesuffix('.jsonl') + '.txt', 'w', encoding='utf8') as file:
             file.writelines(f'{found}\n' for found in outcome.differences)
-        print(records.describe(f'{self.family} {seed}: different, see {path}', steps, outcome), flush=True)
-        return False
+        return path

@@ -67,7 +67,15 @@ class Shrinker:
     def try_all(self, scenarios: list[list[Step]]) -> list[Outcome | None]:
         self.plays += len(scenarios)
         with ThreadPoolExecutor(16) as pool:
-            return [trial if self.is_same(trial) else None for trial in pool.map(self.play, scenarios)]
+            return list(pool.map(self.try_one, scenarios))
+
+    def try_one(self, steps: list[Step]) -> Outcome | None:
+        try:
+            trial = self.play(steps)
+        except ConnectionError:
+            # Upstream can close the connection instead of answering a request from which fields were removed.
+            return None
+        return trial if self.is_same(trial) else None
 
     def is_same(self, trial: Outcome) -> bool:
         return bool(trial.differences) and signature(trial) <= self.wanted
