@@ -110,7 +110,11 @@ class Generator:
 
     def edit(self) -> None:
         field = self.random.choice(list(EDITABLE[self.kind]))
-        self.patch_spec({field: self.random.choice(EDITABLE[self.kind][field])})
+        value = self.random.choice(EDITABLE[self.kind][field])
+        if field == 'parallelism' and self.workloads[self.app]['spec'].get('completionMode') == 'Indexed':
+            # If only some pods must go, their indexes depend on whether all were created in the same second.
+            value = {1: 0, 2: 3}.get(value, value)
+        self.patch_spec({field: value})
 
     def end_pod(self) -> None:
         self.add({'exit': {self.pod(): self.random.choice([0, 0, 1, 3])}})
