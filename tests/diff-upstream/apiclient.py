@@ -7,6 +7,8 @@ import ssl
 import tempfile
 from urllib.parse import urlsplit
 
+PATIENCE_SECONDS = 60
+
 
 def parse_config(text):
     """Parses a kubeconfig in JSON or in the part of YAML that kubeconfigs use (block maps, lists, scalars)."""
@@ -74,9 +76,10 @@ class Server:
                     file.write(base64.b64decode(user[f'client-{part}-data']))
             self.known.load_cert_chain(os.path.join(folder, 'certificate'), os.path.join(folder, 'key'))
 
-    def send(self, method, path, headers, body=None, timeout=60):
+    def send(self, method, path, headers, body=None, timeout=PATIENCE_SECONDS):
         """Returns the head of the answer; the caller reads the body. A header `Authorization` replaces the credentials
-        of the kubeconfig, including the client certificate. With an empty one, the request has no credentials."""
+        of the kubeconfig, including the client certificate. With an empty one, the request has no credentials.
+        The timeout applies only to the body, so that a short wait for events does not limit the handshake."""
         own = 'Authorization' in headers
         if own != self.own_credentials:
             self.close()
@@ -87,10 +90,15 @@ class Server:
         for attempt in (1, 2):
             if self.connection is None:
                 self.connection = http.client.HTTPSConnection(
-                    self.url.hostname, self.url.port or 443, timeout=timeout, context=self.bare if own else self.known)
+                    self.url.hostname, self.url.port or 443, timeout=PATIENCE_SECONDS,
+                    context=self.bare if own else self.known)
             try:
                 self.connection.request(method, path, body=body, headers=headers)
-                return self.connection.getresponse()
+                stream = self.connection.sock
+                response = self.connection.getresponse()
+                if not response.isclosed():
+                    stream.settimeout(timeout)
+                return response
             except (http.client.RemoteDisconnected, ConnectionResetError, BrokenPipeError, ssl.SSLEOFError):
                 # The server may have closed an idle connection. Writes are not sent twice.
                 self.connection = None

@@ -19,8 +19,6 @@ import scope
 
 NAME = 'kubectl-requests'
 FILE = os.path.join(os.path.dirname(os.path.abspath(__file__)), NAME + '.jsonl')
-# Only the status of a watch is checked, so its events are not awaited for longer.
-WATCH_SECONDS = 1
 STREAMS = ('log', 'exec', 'attach', 'portforward')
 SETTLE_MAX_SECONDS = 20
 
@@ -138,7 +136,7 @@ def send(server, request):
     body = request['b'].encode() if request['b'] else None
     if watching or upgrading:
         server.close()
-    response = server.send(request['m'], path, headers, body, timeout=WATCH_SECONDS if watching else 60)
+    response = server.send(request['m'], path, headers, body)
     raw = b''
     if not (watching and response.status == 200) and response.status != 101:
         raw = response.read()
