@@ -23,8 +23,8 @@ mount --bind /dev "$0/root/dev"
 mount --bind "$1" "$0/root/mnt"
 mount -t tmpfs tmpfs "$0/root/run"
 mount -t tmpfs tmpfs "$0/root$2"
-# The real machine may have an installation. This removes it only from the view.
-(cd "$0/root" && rm -rf etc/kontiki etc/systemd/system/kontiki* var/lib/kontiki* opt/kontiki usr/bin/kontiki usr/local/bin/kontiki)
+# The real machine may have an installation. Inside the view, no link leads to the real files.
+chroot "$0/root" sh -c 'rm -rf /etc/kontiki /etc/systemd/system/kontiki* /var/lib/kontiki* /opt/kontiki /usr/bin/kontiki /usr/local/bin/kontiki'
 exec chroot "$0/root" sh -ec "$3"
 "#;
 
