@@ -28,9 +28,12 @@ pub(crate) fn is_whole(quantity: &Quantity) -> bool {
     quantity.milli_value() % 1000 == 0
 }
 
-/// The amount rounded up to thousandths.
+/// The amount rounded up to thousandths. One whose thousandths do not fit into 64 bits, such as `10Pi`, stays as it is.
 pub(crate) fn rounded_to_milli(quantity: &Quantity) -> Quantity {
-    Quantity::new_milli(quantity.milli_value(), quantity.format())
+    match quantity.milli_value() {
+        i64::MIN | i64::MAX => quantity.clone(),
+        millis => Quantity::new_milli(millis, quantity.format()),
+    }
 }
 
 #[cfg(test)]
@@ -50,5 +53,14 @@ mod tests {
         }
         assert!(is_negative(&of(&json!("-1"))));
         assert!(of(&json!("not one")).is_zero());
+    }
+
+    #[test]
+    fn rounding_keeps_large_amounts() {
+        for (text, expected) in
+            [("100u", "1m"), ("1Pi", "1Pi"), ("10Pi", "10Pi"), ("-1E", "-1E"), ("1000E", "1e21")]
+        {
+            assert_eq!(rounded_to_milli(&Quantity::parse(text).unwrap()).to_string(), expected);
+        }
     }
 }
