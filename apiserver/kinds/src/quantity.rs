@@ -23,9 +23,14 @@ pub(crate) fn is_negative(quantity: &Quantity) -> bool {
     quantity.sign() < 0
 }
 
-/// Whether the amount is a whole number after rounding up to thousandths, as upstream does.
+/// Whether the amount is a whole number after rounding up to thousandths, as upstream does. One that does not fit into 64 bits
+/// counts as whole.
 pub(crate) fn is_whole(quantity: &Quantity) -> bool {
-    quantity.milli_value() % 1000 == 0
+    match (quantity.milli_value(), quantity.value()) {
+        (_, i64::MIN | i64::MAX) => true,
+        (i64::MIN | i64::MAX, whole) => *quantity == Quantity::new(whole, DECIMAL),
+        (millis, _) => millis % 1000 == 0,
+    }
 }
 
 /// The amount rounded up to thousandths. One whose thousandths do not fit into 64 bits, such as `10Pi`, stays as it is.
@@ -62,5 +67,15 @@ mod tests {
         {
             assert_eq!(rounded_to_milli(&Quantity::parse(text).unwrap()).to_string(), expected);
         }
+    }
+
+    #[test]
+    fn large_amounts_can_be_whole() {
+        for text in ["10Pi", "-1E", "8Ei", "1000E"] {
+            let quantity = of(&json!(text));
+            assert!(is_whole(&quantity), "{text}");
+            assert_eq!(rounded_to_whole(&quantity), quantity, "{text}");
+        }
+        assert!(!is_whole(&of(&json!("10000000000000000.5"))));
     }
 }
