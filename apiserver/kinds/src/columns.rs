@@ -159,8 +159,13 @@ fn two(large: i64, large_unit: &str, small: i64, small_unit: &str) -> String {
 
 /// The first `max` texts, and the number of the others: `a,b + 3 more...`.
 pub(crate) fn first(texts: &[String], max: usize, separator: &str) -> String {
-    let shown = texts[..texts.len().min(max)].join(separator);
-    match texts.len().saturating_sub(max) {
+    some_of(&texts[..texts.len().min(max)], texts.len(), separator)
+}
+
+/// As [`first`], for `count` texts of which only those that are shown exist.
+pub(crate) fn some_of(texts: &[String], count: usize, separator: &str) -> String {
+    let shown = texts.join(separator);
+    match count.saturating_sub(texts.len()) {
         0 => shown,
         more => format!("{shown} + {more} more..."),
     }

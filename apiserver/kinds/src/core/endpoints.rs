@@ -90,20 +90,22 @@ fn print_endpoints(obj: &Value) -> String {
     if subsets.is_empty() {
         return "<none>".to_owned();
     }
-    let all: Vec<String> = subsets.iter().flat_map(subset_addresses).collect();
-    columns::first(&all, SHOWN_MAX, ",")
+    // Each address counts once for each port, so there can be far more than the object has bytes.
+    let count = |subset: &Value| list_at(subset, "addresses").len() * list_at(subset, "ports").len().max(1);
+    let shown: Vec<String> = subsets.iter().flat_map(subset_addresses).take(SHOWN_MAX).collect();
+    columns::some_of(&shown, subsets.iter().map(count).sum(), ",")
 }
 
-fn subset_addresses(subset: &Value) -> Vec<String> {
-    let ips: Vec<&str> = list_at(subset, "addresses").iter().map(|address| str_at(address, "ip")).collect();
-    let ports = list_at(subset, "ports");
-    if ports.is_empty() {
-        return ips.into_iter().map(str::to_owned).collect();
-    }
-    let join =
-        |ip: &str, port: i64| if is_ipv6(ip) { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") };
-    let ports = ports.iter().map(|port| int_at(port, "port").unwrap_or(0));
-    ports.flat_map(|port| ips.iter().map(move |ip| join(ip, port))).collect()
+fn subset_addresses(subset: &Value) -> impl Iterator<Item = String> {
+    let (addresses, ports) = (list_at(subset, "addresses"), list_at(subset, "ports"));
+    let numbers = ports.iter().map(|port| Some(int_at(port, "port").unwrap_or(0)));
+    numbers.chain(ports.is_empty().then_some(None)).flat_map(move |port| {
+        addresses.iter().map(move |address| match (str_at(address, "ip"), port) {
+            (ip, None) => ip.to_owned(),
+            (ip, Some(port)) if is_ipv6(ip) => format!("[{ip}]:{port}"),
+            (ip, Some(port)) => format!("{ip}:{port}"),
+        })
+    })
 }
 
 fn validate_subsets(obj: &Value) -> Errors {
@@ -168,4 +170,18 @@ fn validate_protocol(port: &Value, path: &Path) -> Errors {
         errors.extend(field::invalid_each(&path, protocol, qualified_name(protocol)));
     }
     errors
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cell_counts_the_addresses_that_it_does_not_show() {
+        let subset = |ip: &str, addresses: usize, ports: usize| json!({"addresses": vec![json!({"ip": ip}); addresses], "ports": vec![json!({"port": 80}); ports]});
+        let subsets = [subset("", 0, 2), subset("10.0.0.1", 1, 0), subset("fd00::1", 1, 1)];
+        assert_eq!(print_endpoints(&json!({"subsets": subsets})), "10.0.0.1,[fd00::1]:80");
+        let large = json!({"subsets": [subset("10.0.0.1", 2, 0), subset("10.0.0.2", 50_000, 50_000)]});
+        assert_eq!(print_endpoints(&large), "10.0.0.1,10.0.0.1,10.0.0.2:80 + 2499999999 more...");
+    }
 }
