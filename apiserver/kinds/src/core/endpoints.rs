@@ -178,7 +178,10 @@ mod tests {
 
     #[test]
     fn a_cell_counts_the_addresses_that_it_does_not_show() {
-        let subset = |ip: &str, addresses: usize, ports: usize| json!({"addresses": vec![json!({"ip": ip}); addresses], "ports": vec![json!({"port": 80}); ports]});
+        let subset = |ip: &str, addresses: usize, ports: usize| {
+            let (address, port) = (json!({"ip": ip}), json!({"port": 80}));
+            json!({"addresses": vec![address; addresses], "ports": vec![port; ports]})
+        };
         let subsets = [subset("", 0, 2), subset("10.0.0.1", 1, 0), subset("fd00::1", 1, 1)];
         assert_eq!(print_endpoints(&json!({"subsets": subsets})), "10.0.0.1,[fd00::1]:80");
         let large = json!({"subsets": [subset("10.0.0.1", 2, 0), subset("10.0.0.2", 50_000, 50_000)]});
