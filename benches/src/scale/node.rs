@@ -18,6 +18,8 @@ use crate::client::{Call, Connection, Target};
 use crate::objects;
 
 const RENEW_EVERY: Duration = Duration::from_secs(10);
+/// The time after which a kubelet gives up a renewal. Without a limit, the kernel would wait up to a minute between its attempts.
+const CONNECT_MAX: Duration = Duration::from_secs(10);
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 
 /// The fields of pods and nodes that a node reads.
@@ -42,6 +44,8 @@ struct Metadata {
 #[serde(default)]
 struct Status {
     conditions: Vec<Condition>,
+    #[serde(rename = "podIP")]
+    pod_ip: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -87,7 +91,8 @@ impl Node {
         for server in servers.iter().cycle().skip(self.number % servers.len()) {
             // A failure that lasts stops the progress of the test, which reports it.
             let _: Result<_> = async {
-                let mut connection = server.with_token(&format!("token-{}", self.number))?.connect().await?;
+                let server = server.with_token(&format!("token-{}", self.number))?;
+                let mut connection = tokio::time::timeout(CONNECT_MAX, server.connect()).await??;
                 if !is_registered {
                     self.register(&mut connection).await?;
                     is_registered = true;
@@ -193,9 +198,11 @@ impl Node {
                 let tokens = objects::collection(&namespace, "serviceaccounts/default/token");
                 let request = json!({ "spec": { "expirationSeconds": 3607, "boundObjectRef": bound } });
                 connection.settle(&post(tokens, &request)).await?;
-                *addresses += 1;
-                let address =
-                    format!("10.{}.{}.{}", 128 + self.number / 256, self.number % 256, 2 + *addresses % 250);
+                // The pods of a node that was marked as lost keep their addresses. A second one would be refused.
+                let address = status.pod_ip.unwrap_or_else(|| {
+                    *addresses += 1;
+                    format!("10.{}.{}.{}", 128 + self.number / 256, self.number % 256, 2 + *addresses % 250)
+                });
                 let patch = report.replace("10.244.0.9", &address);
                 connection
                     .settle(&Call::with_body(Method::PATCH, format!("{path}/status"), STRATEGIC, patch))
