@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 
 use super::node::Node;
 use super::tally::Tally;
-use super::workload::{self, Application, PODS_A_NODE, post};
-use crate::client::{Call, Target};
+use super::workload::{self, Application, post};
+use crate::client::{Call, Connection, Target};
 use crate::objects;
 
 const CLIENTS: usize = 16;
@@ -28,6 +28,8 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy)]
 pub(super) struct Load {
     pub(super) nodes: usize,
+    /// The number of pods for each node.
+    pub(super) pods: usize,
     /// The number of namespaces whose pods are replaced and deleted; `None` for all.
     pub(super) namespaces: Option<NonZeroUsize>,
 }
@@ -46,7 +48,7 @@ impl Cluster {
     /// Starts the nodes, which share the `servers`, and creates the namespaces.
     pub(super) async fn start(admin: Target, servers: Arc<[Target]>, load: Load) -> Result<Self> {
         let nodes = load.nodes;
-        let applications = workload::applications(nodes * PODS_A_NODE);
+        let applications = workload::applications(nodes * load.pods);
         let namespaces = applications.chunk_by(|one, next| one.namespace == next.namespace);
         let changing = namespaces.take(load.namespaces.map_or(usize::MAX, usize::from)).map(<[_]>::len).sum();
         let mut cluster =
@@ -66,7 +68,7 @@ impl Cluster {
     }
 
     pub(super) fn pods(&self) -> usize {
-        self.nodes.len() * PODS_A_NODE
+        self.applications.iter().map(|one| one.replicas).sum()
     }
 
     pub(super) async fn watches_open(&self) -> Result<()> {
@@ -100,7 +102,7 @@ impl Cluster {
         let delete = |path: &String| Call::with_body(http::Method::DELETE, path, "application/json", "{}");
         self.send(paths.iter().map(delete).collect()).await?;
         until("pods", [self.lasting_pods(), 0], || self.running()).await?;
-        let mut connection = self.admin.connect().await?;
+        let mut connection = self.connect().await?;
         for path in paths {
             let began = Instant::now();
             while connection.fetch(&Call::get(&path)).await?.0 != 404 {
@@ -120,7 +122,7 @@ impl Cluster {
 
     /// Waits until the controllers have reported all pods: for a second, neither a status nor endpoints are written.
     pub(super) async fn settle(&self) -> Result<()> {
-        let mut connection = self.admin.connect().await?;
+        let mut connection = self.connect().await?;
         for resource in
             ["apis/apps/v1/deployments", "apis/discovery.k8s.io/v1/endpointslices", "api/v1/endpoints"]
         {
@@ -163,11 +165,16 @@ impl Cluster {
         self.tally.running.each_ref().map(|count| count.load(Relaxed))
     }
 
+    /// A connection that has shown its credentials. Until then, a server may close it to make room for those of returning nodes.
+    async fn connect(&self) -> Result<Connection> {
+        Ok(until_answered(&self.admin, &Call::get("/version")).await?.0)
+    }
+
     async fn send(&self, calls: Vec<Call>) -> Result<()> {
         let mut clients = JoinSet::new();
         for first in 0..CLIENTS.min(calls.len()) {
             let share: Vec<Call> = calls.iter().skip(first).step_by(CLIENTS).cloned().collect();
-            let mut connection = self.admin.connect().await?;
+            let mut connection = self.connect().await?;
             clients.spawn(async move {
                 for call in &share {
                     connection.settle(call).await?;
@@ -185,11 +192,21 @@ pub(super) async fn get(server: &Target, path: &str) -> Result<Value> {
 
 /// Repeats a request until it succeeds, and returns the body of the answer.
 pub(super) async fn retry(server: &Target, call: &Call) -> Result<bytes::Bytes> {
+    Ok(until_answered(server, call).await?.1)
+}
+
+async fn until_answered(server: &Target, call: &Call) -> Result<(Connection, bytes::Bytes)> {
     let began = Instant::now();
     loop {
-        match async { server.connect().await?.fetch(call).await }.await {
-            Ok((200..300, body)) => return Ok(body),
-            answer => ensure!(began.elapsed() < STALL_MAX, "{} {}: {answer:?}", call.method, call.path),
+        let attempt = async {
+            let mut connection = server.connect().await?;
+            let (status, body) = connection.fetch(call).await?;
+            ensure!((200..300).contains(&status), "{status}: {}", String::from_utf8_lossy(&body));
+            Ok((connection, body))
+        };
+        match attempt.await {
+            Ok(answered) => return Ok(answered),
+            Err(error) => ensure!(began.elapsed() < STALL_MAX, "{} {}: {error:#}", call.method, call.path),
         }
         tokio::time::sleep(POLL_EVERY).await;
     }

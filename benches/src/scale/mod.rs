@@ -1,4 +1,4 @@
-//! The scale test: a whole cluster with simulated nodes and 30 pods on each. It deploys all pods, replaces them in a rollout,
+//! The scale test: a whole cluster with simulated nodes and their pods. It deploys all pods, replaces them in a rollout,
 //! kills the leader, and deletes the namespaces.
 
 mod cluster;
@@ -35,6 +35,9 @@ pub(crate) struct Size {
     /// Numbers of nodes. Each gets a new cluster, and upstream runs with the first.
     #[arg(long, value_delimiter = ',', default_value = "500", value_parser = clap::value_parser!(u16).range(1..=16_000))]
     nodes: Vec<u16>,
+    /// Number of pods for each node.
+    #[arg(long, default_value = "30", value_parser = clap::value_parser!(u8).range(1..=50))]
+    pods: u8,
     /// Number of servers. With three, a fourth joins during the rollout.
     #[arg(long, default_value = "1", value_parser = ["1", "3"])]
     servers: String,
@@ -67,7 +70,11 @@ pub(crate) fn run(size: &Size, program: &Path, upstream: Option<&Path>) -> Resul
     let (_, files_max) = nix::sys::resource::getrlimit(files)?;
     nix::sys::resource::setrlimit(files, files_max, files_max)?;
     let mut columns = Vec::new();
-    let load = |nodes: &u16| Load { nodes: usize::from(*nodes), namespaces: size.namespaces };
+    let load = |nodes: &u16| Load {
+        nodes: usize::from(*nodes),
+        pods: usize::from(size.pods),
+        namespaces: size.namespaces,
+    };
     for nodes in &size.nodes {
         columns.push((format!("{nodes} nodes"), of_kontiki(program, size.servers.parse()?, load(nodes))?));
     }
@@ -248,7 +255,7 @@ fn the_work_for_a_small_cluster_is_bounded() -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
-    let figures = of_kontiki(&tests::cluster::kontiki()?, 1, Load { nodes: 3, namespaces: None })?;
+    let figures = of_kontiki(&tests::cluster::kontiki()?, 1, Load { nodes: 3, pods: 30, namespaces: None })?;
     let bounds = [
         ("deployment: writes per pod", 14.0),
         // More than in a large cluster, because all Deployments have only five pods.

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use crate::client::Call;
 use crate::objects;
 
-pub(super) const PODS_A_NODE: usize = 30;
 const PODS_A_NAMESPACE: usize = 3000;
 /// The label that tells the pods of a rollout from those before it.
 pub(super) const ROUND: &str = "round";
@@ -83,7 +82,7 @@ pub(super) fn post(path: impl Into<String>, object: &Value) -> Call {
 #[test]
 fn all_pods_belong_to_a_deployment() {
     for nodes in [1, 4, 100, 133, 5000] {
-        let all = applications(nodes * PODS_A_NODE);
-        assert_eq!(all.iter().map(|application| application.replicas).sum::<usize>(), nodes * PODS_A_NODE);
+        let all = applications(nodes * 30);
+        assert_eq!(all.iter().map(|application| application.replicas).sum::<usize>(), nodes * 30);
     }
 }
