@@ -66,6 +66,13 @@ pub(crate) fn run(size: &Size, program: &Path, upstream: Option<&Path>) -> Resul
     if let Some(reason) = Hosts::unfit() {
         bail!("cannot run the scale test: {reason}");
     }
+    if size
+        .nodes
+        .iter()
+        .any(|nodes| workload::applications(usize::from(*nodes) * usize::from(size.pods)).is_empty())
+    {
+        bail!("the smallest Deployment of the scale test has 5 pods: raise --nodes or --pods");
+    }
     let files = nix::sys::resource::Resource::RLIMIT_NOFILE;
     let (_, files_max) = nix::sys::resource::getrlimit(files)?;
     nix::sys::resource::setrlimit(files, files_max, files_max)?;
