@@ -11,6 +11,7 @@ mod definitions;
 mod documents;
 mod expressions;
 mod inflate;
+mod mismatches;
 mod queries;
 mod server;
 mod writes;
@@ -43,6 +44,7 @@ pub const GENERATORS: &[(&str, Generator)] = &[
     ("objects", writes::objects),
     ("patches", writes::patches),
     ("apply", writes::apply),
+    ("mismatches", mismatches::mismatches),
     ("definitions", definitions::definitions),
     ("cel", expressions::cel),
     ("selectors", queries::selectors),

@@ -59,7 +59,8 @@ impl Conformer {
             (Shape::Either { object, .. }, Tree::Object(_)) => self.value(object, tree, at),
             (Shape::Either { other, .. }, _) => self.value(other, tree, at),
             _ => {
-                if let Err(error) = leaf::conform(schema, tree, at) {
+                // Only the first mismatch is reported. Naming the place of one searches the tables for each level.
+                if let Err(error) = leaf::conform(schema, tree, at.filter(|_| self.error.is_none())) {
                     self.report(error);
                 }
             }

@@ -97,7 +97,8 @@ impl Walk<'_> {
             (self.scanner.value(None).map_err(DecodeError::Syntax)?, None)
         };
         let mut conformer = Conformer::default();
-        conformer.value(schema, &mut tree, at);
+        // Only the first mismatch needs its place.
+        conformer.value(schema, &mut tree, at.filter(|_| self.first.is_none()));
         match conformer.error {
             None => Ok(()),
             // An error of a value with a custom encoding stops Go's decoder immediately.

@@ -9,7 +9,7 @@ use super::server::{APPLY, JSON, MERGE, Object, SERVER};
 use super::{depth, pick, size};
 use crate::mutate::Numbers;
 
-const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
 /// A definition, and an object for it.
 pub(super) fn definitions(numbers: &mut Numbers) {
@@ -19,12 +19,8 @@ pub(super) fn definitions(numbers: &mut Numbers) {
     let list = if numbers.below(4) == 0 { list } else { json!({"type": "array", "items": list["items"]}) };
     let root =
         json!({"type": "object", "properties": {"spec": {"type": "object", "additionalProperties": list}}});
-    let name = format!("things.{group}");
-    let body = json!({"metadata": {"name": name}, "spec": {
-        "group": group, "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
-        "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": root}}],
-    }});
-    let mut definition = Object::new(DEFINITIONS, &name);
+    let body = definition(&group, &root);
+    let mut definition = Object::new(DEFINITIONS, &format!("things.{group}"));
     if definition.create(JSON, body.to_string().into()).is_none() {
         return;
     }
@@ -47,6 +43,14 @@ pub(super) fn definitions(numbers: &mut Numbers) {
     definition.read_back_and_delete();
 }
 
+/// The definition of the kind `Thing` in a group.
+pub(super) fn definition(group: &str, schema: &Tree) -> Tree {
+    json!({"metadata": {"name": format!("things.{group}")}, "spec": {
+        "group": group, "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
+        "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
+    }})
+}
+
 /// The schema of a list item, and the JSON of such an item.
 fn item(numbers: &mut Numbers, bytes: usize) -> (Tree, String) {
     let object = |properties: Tree| json!({"type": "object", "properties": properties});
@@ -56,7 +60,7 @@ fn item(numbers: &mut Numbers, bytes: usize) -> (Tree, String) {
             .collect()
     };
     let empty = "{}".to_owned();
-    match numbers.below(9) {
+    match numbers.below(10) {
         0 => (object(json!({"a": {"type": "string", "default": "x".repeat(bytes)}})), empty),
         1 => (
             object(many(
@@ -102,6 +106,12 @@ fn item(numbers: &mut Numbers, bytes: usize) -> (Tree, String) {
             let levels = depth(numbers).min(140) / 2;
             let schema = (0..levels).fold(json!({"type": "integer"}), |inner, _| object(json!({"a": inner})));
             (schema, nested("{\"a\":", "1", "}", levels))
+        }
+        8 => {
+            let (levels, list) =
+                (depth(numbers).min(110) / 2, json!({"type": "array", "items": {"type": "string"}}));
+            let schema = (0..levels).fold(list, |inner, _| object(json!({"a": inner})));
+            (schema, nested("{\"a\":", &format!("[{}1]", "1,".repeat(bytes / 2)), "}", levels))
         }
         _ => {
             let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});

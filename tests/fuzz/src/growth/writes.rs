@@ -97,7 +97,7 @@ pub(super) fn apply(numbers: &mut Numbers) {
     object.read_back_and_delete();
 }
 
-fn stored_base(numbers: &mut Numbers) -> (&'static Base, Object) {
+pub(super) fn stored_base(numbers: &mut Numbers) -> (&'static Base, Object) {
     loop {
         let base = pick(numbers, &SERVER.bases);
         if let Target::Collection { path, .. } = &base.target {
