@@ -207,20 +207,22 @@ async fn add_one_pod(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
             |line: &str| line.strip_prefix("kontiki_cache_visited_objects_total ")?.parse::<f64>().ok();
         anyhow::Ok(std::str::from_utf8(&page)?.lines().find_map(sample))
     };
-    let (before, began) = (visited().await?, Instant::now());
+    // The metrics of the address ranges visit each node, so reading the counter increases it.
+    let (earlier, before, began) = (visited().await?, visited().await?, Instant::now());
     cluster.add_pod("single").await?;
     figures.add("one more pod: ms until it runs", began.elapsed().as_secs_f64() * 1e3);
     cluster.settle().await?;
     // Earlier releases lack the metric.
-    if let Some((before, after)) = before.zip(visited().await?) {
-        figures.add("one more pod: objects visited", after - before);
+    if let (Some(earlier), Some(before), Some(after)) = (earlier, before, visited().await?) {
+        figures.add("one more pod: objects visited", (after - before) - (before - earlier));
     }
     Ok(())
 }
 
 /// Kills the leader. A single server is started again at once.
 async fn kill(servers: &mut Servers, leader: usize, cluster: &Cluster, figures: &mut Figures) -> Result<()> {
-    let began = Instant::now();
+    let refused = || real(cluster.tally.refused_renewals.load(Relaxed));
+    let (before, began) = (refused(), Instant::now());
     servers.kill(leader)?;
     if servers.pids().is_empty() {
         servers.start(leader)?;
@@ -232,7 +234,9 @@ async fn kill(servers: &mut Servers, leader: usize, cluster: &Cluster, figures: 
     figures.add("kill -9: seconds until a new pod runs", began.elapsed().as_secs_f64());
     cluster.watches_open().await?;
     // A watch that cannot resume learns it just after it has opened.
-    cluster.settle().await
+    cluster.settle().await?;
+    figures.add("kill -9: lease renewals refused with 429", refused() - before);
+    Ok(())
 }
 
 fn add_tally(cluster: &Cluster, figures: &mut Figures) {
