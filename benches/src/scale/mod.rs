@@ -272,8 +272,8 @@ fn the_work_for_a_small_cluster_is_bounded() -> Result<()> {
         // More than in a large cluster, because all Deployments have only five pods.
         ("deployment: stored kB per pod", 12.5),
         ("rollout: writes per pod", 32.0),
-        // The namespace has 90 pods.
-        ("one more pod: objects visited", 89.0),
+        // Fewer than the 90 pods of the namespace, even with the three nodes that the metrics visit.
+        ("one more pod: objects visited", 86.0),
         ("watches that listed again", 0.0),
         ("lease renewals refused with 429", 0.0),
         ("nodes marked as lost", 0.0),
