@@ -38,7 +38,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log. Only
 /// the binary depends on `ops/local` and `ops/migrate`, and no component depends on a crate in `ops/`.
-const EDGES: [(&str, &[&str]); 37] = [
+const EDGES: [(&str, &[&str]); 39] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
     ("lib/api-objects", &["json-tree", "values"]),
@@ -50,6 +50,7 @@ const EDGES: [(&str, &[&str]); 37] = [
     ("lib/process-metrics", &["k8s", "values"]),
     ("lib/listener", &[]),
     ("lib/values", &["json-tree"]),
+    ("lib/volume-data", &["api-objects"]),
     ("raft-store/mvcc", &["proto"]),
     ("raft-store", &["listener", "proto", "mvcc", "values"]),
     ("apiserver/schema", &["json-tree", "k8s", "values"]),
@@ -88,12 +89,27 @@ const EDGES: [(&str, &[&str]); 37] = [
             "runtime",
             "schema",
             "values",
+            "volume-data",
         ],
     ),
     ("netproxy", &["json-tree", "listener", "runtime", "values"]),
     ("netproxy/acme", &["json-tree", "ingress", "netproxy", "runtime"]),
     ("netproxy/ingress", &["json-tree", "listener", "netproxy", "process-metrics", "runtime", "values"]),
     ("ops/backup", &["access", "api-objects", "apiserver", "command", "json-tree", "raft-store"]),
+    (
+        "ops/volumes",
+        &[
+            "api-objects",
+            "apiserver",
+            "command",
+            "json-tree",
+            "kontiki-backup",
+            "raft-store",
+            "runtime",
+            "values",
+            "volume-data",
+        ],
+    ),
     (
         "ops/cluster",
         &[

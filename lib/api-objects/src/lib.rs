@@ -3,8 +3,10 @@
 //!
 //! Every function is pure. The defaults and the validation of a kind belong to the crate `kinds`.
 
+pub mod copies;
 pub mod directories;
 pub mod node_affinity;
 pub mod pod_resources;
 pub mod selector;
 pub mod tree;
+pub mod volume_backups;

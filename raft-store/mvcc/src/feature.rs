@@ -8,7 +8,7 @@
 use crate::types::CommandBody;
 
 /// The highest feature level that this version supports.
-pub const FEATURE_LEVEL_MAX: u32 = 3;
+pub const FEATURE_LEVEL_MAX: u32 = 4;
 
 /// Something that an earlier version cannot read, or a change in what `apply` does with a command. It may only be used
 /// once the replicated level has reached [`Feature::level`].
@@ -21,11 +21,15 @@ pub enum Feature {
     AccessSettings,
     /// The setting `ingress-annotations=apply`. An earlier leader would serve Ingresses without their logins.
     IngressAnnotations,
+    /// The settings `sized-volumes` and `volume-backup-interval`, and operations on volumes. An earlier leader would not delete
+    /// the new volumes, and would schedule pods to a volume that is being moved.
+    VolumeCopies,
 }
 
 impl Feature {
     /// Every feature.
-    pub const ALL: [Self; 3] = [Self::LeveledSnapshots, Self::AccessSettings, Self::IngressAnnotations];
+    pub const ALL: [Self; 4] =
+        [Self::LeveledSnapshots, Self::AccessSettings, Self::IngressAnnotations, Self::VolumeCopies];
 
     /// The lowest level at which the feature may be used.
     pub const fn level(self) -> u32 {
@@ -33,6 +37,7 @@ impl Feature {
             Self::LeveledSnapshots => 1,
             Self::AccessSettings => 2,
             Self::IngressAnnotations => 3,
+            Self::VolumeCopies => 4,
         }
     }
 }

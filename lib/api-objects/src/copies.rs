@@ -1,0 +1,124 @@
+//! Where the data of a built-in volume is, and who may use it.
+//!
+//! Each set of data on a node is a *copy* with an id of its own. The PersistentVolume names one copy on one node, and only that
+//! copy is served to pods. A move, a restore and a clone fill a new copy, and then change the volume in one write. A copy that no
+//! volume names is removed only on an explicit order.
+
+use json_tree::{Value, json};
+use serde::{Deserialize, Serialize};
+
+use crate::directories::{self, HOSTNAME, ROOT, annotation};
+use crate::tree::{remove, set, str_at};
+
+/// The setting of the cluster that makes new volumes copies of the type `local` with a size, and its default.
+pub const SETTING: (&str, &str) = ("sized-volumes", "false");
+/// Annotation of a Node, a [`Space`] in JSON. Only a node that has it can hold copies and execute orders.
+pub const SPACE: &str = "kontiki.local/volume-space";
+/// Annotation of a volume: the name of the operation that has stopped its pods. No node mounts the volume for a further pod,
+/// and the scheduler places none.
+pub const LOCK: &str = "kontiki.local/locked-by";
+/// Parameter of a StorageClass: `true` starts the volumes of a node with the taint `out-of-service` elsewhere, from their backups.
+pub const RECOVER: &str = "recoverFromBackup";
+/// Parameter of a StorageClass, and annotation of its volumes with the prefix `kontiki.local/`: `ext4`, `xfs` or `directory`.
+pub const FILE_SYSTEM: (&str, &str) = ("fsType", "kontiki.local/fs-type");
+
+/// The id of the copy that a volume gets when it is provisioned.
+pub const FIRST: &str = "first";
+/// The files of a copy, below its directory.
+const FILES: &str = "mount/data";
+
+/// One set of data of a volume on a node.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Place {
+    /// The name of the PersistentVolume.
+    pub volume: String,
+    /// The id of the copy. `None` is the directory of a volume of the type hostPath, all of which belongs to its pods.
+    pub copy: Option<String>,
+}
+
+/// The room for volumes on a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Space {
+    /// The sum of sizes that the volumes of the node may have, including those that exist. It changes only when other files
+    /// take or free a considerable part of the disk.
+    pub bytes: u64,
+    /// Whether the node can mount images. Otherwise its copies are directories without a limit.
+    pub has_images: bool,
+}
+
+impl Place {
+    /// The data that a volume names, if it is one of the built-in provisioner.
+    pub fn of(volume: &Value) -> Option<Self> {
+        let name = str_at(volume, "metadata.name");
+        if directories::directory(volume).is_some() {
+            return Some(Self { volume: name.to_owned(), copy: None });
+        }
+        let below = str_at(volume, "spec.local.path").strip_prefix(ROOT)?.strip_prefix('/')?;
+        let place = Self::parse(below.strip_suffix(FILES)?.strip_suffix('/')?)?;
+        (directories::is_own(volume) && place.volume == name && place.copy.is_some()).then_some(place)
+    }
+
+    /// Reads a result of [`Self::directory`].
+    pub fn parse(directory: &str) -> Option<Self> {
+        let (volume, copy) = directory.split_once('_').map_or((directory, None), |(a, b)| (a, Some(b)));
+        Some(Self { volume: volume.to_owned(), copy: copy.map(str::to_owned) }).filter(Self::is_valid)
+    }
+
+    /// Whether [`Self::directory`] is one plain file name.
+    pub fn is_valid(&self) -> bool {
+        directories::is_name(&self.volume) && self.copy.as_deref().is_none_or(directories::is_plain)
+    }
+
+    /// The name of its directory in [`ROOT`].
+    pub fn directory(&self) -> String {
+        self.copy.as_ref().map_or_else(|| self.volume.clone(), |copy| format!("{}_{copy}", self.volume))
+    }
+
+    /// The directory that pods see, relative to [`ROOT`].
+    pub fn files(&self) -> String {
+        if self.copy.is_some() { format!("{}/{FILES}", self.directory()) } else { self.directory() }
+    }
+
+    /// Makes a volume name this copy on the node with this value of the host name label.
+    pub fn assign(&self, volume: &mut Value, hostname: &str) {
+        let path = format!("{ROOT}/{}", self.files());
+        let (other, field, source) = match self.copy {
+            Some(_) => ("spec.hostPath", "spec.local", json!({ "path": path })),
+            None => ("spec.local", "spec.hostPath", json!({ "path": path, "type": "DirectoryOrCreate" })),
+        };
+        remove(volume, other);
+        set(volume, field, source);
+        let is_there = json!({ "key": HOSTNAME, "operator": "In", "values": [hostname] });
+        let affinity = json!({ "required": { "nodeSelectorTerms": [{ "matchExpressions": [is_there] }] } });
+        set(volume, "spec.nodeAffinity", affinity);
+    }
+}
+
+impl Space {
+    /// What a node reports.
+    pub fn of(node: &Value) -> Option<Self> {
+        serde_json::from_str(annotation(node, SPACE)?).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::directories::{PROVISIONED_BY, PROVISIONER};
+
+    #[test]
+    fn a_volume_names_the_copy_that_it_was_assigned() {
+        let mut volume = json!({"metadata": {"name": "pvc-u", "annotations": {PROVISIONED_BY: PROVISIONER}}});
+        for copy in [None, Some("first"), Some("a1"), None] {
+            let place = Place { volume: "pvc-u".to_owned(), copy: copy.map(str::to_owned) };
+            place.assign(&mut volume, "host");
+            assert_eq!(Place::of(&volume), Some(place));
+            assert_eq!(directories::hostname(&volume), "host");
+        }
+        for foreign in ["pvc-other_a", "pvc-u", "pvc-u_..", "pvc-u_a/../pvc-v_a"] {
+            volume["spec"] = json!({"local": {"path": format!("{ROOT}/{foreign}/{FILES}")}});
+            assert_eq!(Place::of(&volume), None, "{foreign}");
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! How often the data of a built-in volume is backed up, and what its last backup was.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use json_tree::Value;
+use serde::{Deserialize, Serialize};
+
+use crate::directories::{self, annotation};
+
+/// The setting of the cluster with the interval of volumes whose claims name none, and its default.
+pub const SETTING: (&str, &str) = ("volume-backup-interval", NEVER);
+/// Annotation of a claim: its own interval.
+pub const INTERVAL: &str = "kontiki.local/backup-interval";
+/// Annotation of a volume, a [`Status`] in JSON.
+pub const STATUS: &str = "kontiki.local/backup";
+
+/// The interval that excludes a volume.
+pub const NEVER: &str = "never";
+/// The shortest interval.
+pub const INTERVAL_MIN: Duration = Duration::from_mins(1);
+
+/// The backups of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    /// The newest complete backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last: Option<Completed>,
+    /// Why the attempts since then have failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+}
+
+/// A complete backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Completed {
+    /// The instant that it shows.
+    pub time: Timestamp,
+    /// The directory or URL of the schedule.
+    pub destination: String,
+    /// The server that wrote it. A directory is one of its host.
+    pub server: String,
+    /// Whether the backup would be lost together with the host of the volume.
+    pub is_on_same_host: bool,
+    /// How long the pods were paused.
+    pub pause_ms: u64,
+    /// The size of the files.
+    pub bytes: u64,
+}
+
+impl Status {
+    /// The status in a volume; empty if it has none.
+    pub fn of(volume: &Value) -> Self {
+        annotation(volume, STATUS).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+}
+
+/// Reads a value of [`SETTING`] or [`INTERVAL`]. `None` is [`NEVER`].
+///
+/// # Errors
+/// The text says what is expected.
+pub fn interval(text: &str) -> Result<Option<Duration>, &'static str> {
+    if text.trim() == NEVER {
+        return Ok(None);
+    }
+    let read = directories::age(text).filter(|interval| *interval >= INTERVAL_MIN);
+    read.map(Some).ok_or("expected a time of at least 1m, such as 15m or 6h, or never")
+}

@@ -1,0 +1,144 @@
+//! What a server asks of a node, and what both say until it is done.
+//!
+//! A server opens one stream for each order. A node never opens one, so it reaches only the backups that a server offers to it on
+//! that stream. The end of the stream cancels the order.
+
+use api_objects::copies::Place;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// The path of the node's server that takes orders.
+pub const PATH: &str = "/kontiki/volumes";
+/// The value of the header `Upgrade`.
+pub const PROTOCOL: &str = "kontiki-volumes.v1";
+
+/// The first message of a stream. Each order can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Order {
+    /// Backs up volumes at one instant. Data frames are requests to their repositories, which are numbered in this order.
+    Backup(Vec<BackupSource>),
+    /// Fills a new copy from a backup. Data frames are requests to repository 0.
+    Restore {
+        /// The copy.
+        target: Target,
+        /// Opens the repository.
+        key: RepositoryKey,
+        /// The id of the snapshot.
+        snapshot: String,
+    },
+    /// Sends the files of a copy in data frames, for the order `Receive` of a node.
+    Send {
+        /// The copy.
+        place: Place,
+        /// How the last pass gets a state that does not change.
+        stillness: Stillness,
+    },
+    /// Fills a new copy from the data frames of the order `Send`. It is done when all files are on the disk.
+    Receive(Target),
+    /// Is done when no pod of the node has the copy. The volume is locked before, so that none gets it afterwards.
+    AwaitIdle(Place),
+    /// Keeps a copy that its volume no longer names like the data of a deleted volume.
+    Retire(Place),
+    /// Removes a copy that no volume has ever named.
+    Discard(Place),
+}
+
+/// A volume of a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSource {
+    /// The copy.
+    pub place: Place,
+    /// Opens the repository.
+    pub key: RepositoryKey,
+    /// The tags of the snapshot.
+    pub tags: Vec<String>,
+}
+
+/// A copy to create. What an earlier attempt has left is removed, unless the volume names the copy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Target {
+    /// The copy.
+    pub place: Place,
+    /// The size of the volume.
+    pub bytes: u64,
+    /// The value of `api_objects::copies::FILE_SYSTEM`; the node chooses if it is `None`.
+    pub file_system: Option<String>,
+}
+
+/// How the files are kept from changing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Stillness {
+    /// The node pauses the pods for a moment, as for a backup.
+    Paused,
+    /// The node passes [`Message::Hold`] on, and the server replies after it has stopped the pods.
+    Stopped,
+}
+
+/// The master key of one repository, as 64 bytes in base64. It opens no other repository.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepositoryKey(pub String);
+
+/// The content of a control frame.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Message {
+    /// From the server, once.
+    Order(Order),
+    /// From a worker or node, at least every five seconds, so that silence means a lost connection.
+    Progress(Progress),
+    /// From the server, at least every five seconds, for the same reason.
+    Alive,
+    /// From a worker: the files must stop changing now.
+    Hold,
+    /// The reply to `Hold`.
+    Held,
+    /// From a worker: the files may change again.
+    Release,
+    /// The last message of an order that has succeeded.
+    Done(Outcome),
+    /// The last message of an order that has failed, with the reason for the user.
+    Failed(String),
+}
+
+/// How far an order has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// Bytes of files that are done.
+    pub bytes: u64,
+    /// Bytes of all files; 0 while they are unknown.
+    pub total: u64,
+}
+
+/// The result of an order. Fields that do not apply are empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Outcome {
+    /// The snapshots of a backup, in the order of its volumes.
+    pub snapshots: Vec<Snapshot>,
+    /// How long the pods were paused.
+    pub pause_ms: u64,
+    /// What the user should know, such as a hook that failed and was allowed to.
+    pub warnings: Vec<String>,
+}
+
+/// One backup of one volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Snapshot {
+    /// The id in the repository.
+    pub id: String,
+    /// The instant that it shows.
+    pub time: Timestamp,
+    /// The size of its files.
+    pub bytes: u64,
+    /// As in [`BackupSource`].
+    pub tags: Vec<String>,
+}
+
+impl std::fmt::Debug for RepositoryKey {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("RepositoryKey")
+    }
+}
