@@ -10,6 +10,7 @@ mod background;
 mod census;
 pub(crate) mod chain;
 mod costs;
+mod encoding;
 #[cfg(test)]
 mod large_clusters;
 mod notice;
@@ -24,6 +25,7 @@ pub use census::Census;
 
 use crate::filters::authentication::{Caller, ConnectionInfo, FrontProxies, Origin};
 use crate::handlers::admission::{Policies, Webhooks};
+use crate::handlers::connect::node_stream::{self, NodeStream, NodeStreamError};
 use crate::resources::clock;
 use crate::state::config::{Config, Tls};
 use crate::state::local::Local;
@@ -149,6 +151,19 @@ impl ApiServer {
     /// An in-memory client of this server that acts as `identity`.
     pub fn local(&self, identity: UserInfo, user_agent: &str) -> Local {
         self.inner.client(identity, user_agent)
+    }
+
+    /// Upgrades a request for a path of a node's agent to a protocol, directly or through the tunnel of the node.
+    ///
+    /// # Errors
+    /// The agent does not answer within 20 seconds, has the certificate of another node, or refuses.
+    pub fn node_stream<'a>(
+        &'a self,
+        node: &'a str,
+        path: &'a str,
+        protocol: &'a str,
+    ) -> BoxFuture<'a, Result<NodeStream, NodeStreamError>> {
+        Box::pin(node_stream::open(&self.inner, node, path, protocol))
     }
 
     /// Ends watches. [`ApiServer::serve`] returns when the requests in progress are answered.

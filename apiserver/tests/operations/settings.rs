@@ -162,8 +162,14 @@ async fn the_settings_wait_until_no_earlier_version_can_run() {
     api.bootstrap().await;
     set(&api, "history-age", "1d").await;
     set(&api, "ingress-annotations", "warn").await;
-    let wanted =
-        [json!({"pod-security": "defaults: {enforce: baseline}"}), json!({"ingress-annotations": "apply\n"})];
+    set(&api, "sized-volumes", "false").await;
+    set(&api, "volume-backup-interval", "never").await;
+    let wanted = [
+        json!({"pod-security": "defaults: {enforce: baseline}"}),
+        json!({"ingress-annotations": "apply\n"}),
+        json!({"sized-volumes": "true"}),
+        json!({"volume-backup-interval": "1h"}),
+    ];
     for setting in &wanted {
         let why = api.change_settings(setting).await.unwrap_err();
         assert!(why.contains("first run `kontiki upgrade commit`"), "{why}");

@@ -6,6 +6,7 @@
 
 use json_tree::{Value, json};
 use serde::{Deserialize, Serialize};
+use values::quantity::{Format, Quantity};
 
 use crate::directories::{self, HOSTNAME, ROOT, annotation};
 use crate::tree::{remove, set, str_at};
@@ -14,7 +15,18 @@ use crate::tree::{remove, set, str_at};
 pub const SETTING: (&str, &str) = ("sized-volumes", "false");
 /// Annotation of a Node, a [`Space`] in JSON. Only a node that has it can hold copies and execute orders.
 pub const SPACE: &str = "kontiki.local/volume-space";
-/// Annotation of a volume: the name of the operation that has stopped its pods. No node mounts the volume for a further pod,
+/// Annotation of a Node: the volumes that are directories and hold more than their size, as `NAME=BYTES` separated by commas.
+pub const OVERSIZED: &str = "kontiki.local/oversized-volumes";
+/// Annotation of a Node: the complete copies that it keeps although their volume names another copy or node, or is gone, as
+/// results of [`Place::directory`] separated by commas.
+pub const STRAY: &str = "kontiki.local/stray-copies";
+/// Annotation of a Node, `NAME/BYTES`: the volume that was enlarged last. A node cannot watch claims, so a change makes it look.
+pub const RESIZED: &str = "kontiki.local/resized-volume";
+/// The prefix of the ConfigMaps in kube-system that are operations on volumes. The id of the operation follows.
+pub const OPERATION: &str = "kontiki-volume-operation-";
+/// The header in which a server names the node that it wants a stream to. No proxy of a server passes it on.
+pub const SERVER_HEADER: &str = "kontiki-relay";
+/// Annotation of a volume: the id of the operation that has stopped its pods. No node mounts the volume for a further pod,
 /// and the scheduler places none.
 pub const LOCK: &str = "kontiki.local/locked-by";
 /// Parameter of a StorageClass: `true` starts the volumes of a node with the taint `out-of-service` elsewhere, from their backups.
@@ -98,8 +110,30 @@ impl Place {
 impl Space {
     /// What a node reports.
     pub fn of(node: &Value) -> Option<Self> {
-        serde_json::from_str(annotation(node, SPACE)?).ok()
+        Self::parse(annotation(node, SPACE)?)
     }
+
+    /// Reads a value of [`SPACE`].
+    pub fn parse(text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok()
+    }
+
+    /// What is left if the volumes of the node have this size together.
+    pub fn free(self, taken: u64) -> u64 {
+        self.bytes.saturating_sub(taken)
+    }
+}
+
+/// The size of a volume.
+pub fn bytes(volume: &Value) -> u64 {
+    let size = values::quantity::whole(str_at(volume, "spec.capacity.storage"));
+    size.and_then(|size| u64::try_from(size).ok()).unwrap_or(0)
+}
+
+/// A size for a message, as a claim could request it. It is rounded down to whole mebibytes, unless it has none.
+pub fn quantity(bytes: u64) -> String {
+    let rounded = if bytes < 1 << 20 { bytes } else { bytes >> 20 << 20 };
+    Quantity::new(i64::try_from(rounded).unwrap_or(i64::MAX), Format::BinarySi).to_string()
 }
 
 #[cfg(test)]

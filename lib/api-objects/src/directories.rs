@@ -30,7 +30,7 @@ pub const SETTING: (&str, &str) = ("deleted-volumes-age", "1d");
 pub const UNUSED: &str = "kontiki.local/unused-volumes";
 /// Annotation of a Node: the deleted volumes whose data it has, as [`listing`] writes them.
 pub const KEPT: &str = "kontiki.local/deleted-volumes";
-/// Annotation of a volume, `NODE/UID`: the claim with this uid is gone. The node authorizer lets that node read the volume.
+/// Annotation of a volume, `NODE/UID`: the claim with this uid is gone. That node may set the data aside.
 pub const RELEASED: &str = "kontiki.local/released";
 /// Annotation of a volume: the uid of the Node object that was told. Controllers of earlier versions write `yes`.
 pub const RECLAIMING: &str = "kontiki.local/reclaiming";
@@ -80,7 +80,7 @@ pub fn is_name(name: &str) -> bool {
     name.starts_with("pvc-") && is_plain(name)
 }
 
-/// The name of the volume's directory in [`ROOT`], if it has one there.
+/// The name of the directory in [`ROOT`] of a volume of the type hostPath. `copies::Place::of` accepts all built-in volumes.
 pub fn directory(volume: &Value) -> Option<&str> {
     let name = str_at(volume, "metadata.name");
     let is_there = str_at(volume, "spec.hostPath.path") == format!("{ROOT}/{name}");

@@ -7,6 +7,8 @@ pub mod copies;
 pub mod directories;
 pub mod node_affinity;
 pub mod pod_resources;
+pub mod provisioning;
 pub mod selector;
 pub mod tree;
 pub mod volume_backups;
+pub mod volume_operations;

@@ -14,6 +14,8 @@ pub const SETTING: (&str, &str) = ("volume-backup-interval", NEVER);
 pub const INTERVAL: &str = "kontiki.local/backup-interval";
 /// Annotation of a volume, a [`Status`] in JSON.
 pub const STATUS: &str = "kontiki.local/backup";
+/// The Secret in kube-system with the password of the repositories.
+pub const SECRET: &str = "kontiki-volume-backups";
 
 /// The interval that excludes a volume.
 pub const NEVER: &str = "never";
@@ -55,6 +57,11 @@ impl Status {
     pub fn of(volume: &Value) -> Self {
         annotation(volume, STATUS).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
+}
+
+/// The interval of a claim's volume, given the value of [`SETTING`]. `None` is [`NEVER`].
+pub fn interval_of(claim: &Value, setting: &str) -> Option<Duration> {
+    annotation(claim, INTERVAL).into_iter().chain([setting]).find_map(|text| interval(text).ok()).flatten()
 }
 
 /// Reads a value of [`SETTING`] or [`INTERVAL`]. `None` is [`NEVER`].

@@ -36,7 +36,7 @@ pub enum RelatedKind {
     ServiceAccount,
     /// A claim that a pod mounts.
     VolumeClaim,
-    /// The volume of such a claim, or one whose directory the node may have.
+    /// The volume of such a claim, or one of which the node may have a copy.
     Volume,
     /// An attachment of a volume to the node.
     VolumeAttachment,

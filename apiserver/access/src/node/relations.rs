@@ -27,8 +27,8 @@ pub struct Relations {
     named: HashMap<(Arc<str>, RelatedKey, Key), u32>,
     /// Volume names with the claim and the Secrets.
     volumes: HashMap<Arc<str>, Arc<Volume>>,
-    /// All volumes with such a name, with the node that has their directory if they have one.
-    directories: HashMap<Arc<str>, Option<Arc<str>>>,
+    /// The volumes with such a name that the built-in provisioner has not created.
+    foreign: HashSet<Arc<str>>,
     /// Secrets with the names of the volumes that need them.
     volumes_by_secret: HashMap<Key, HashSet<Arc<str>>>,
     /// Attachment names with the node.
@@ -107,8 +107,8 @@ impl Relations {
     }
 
     fn add_volume(&mut self, name: Arc<str>, object: &Tree) {
-        if name.starts_with(PROVISIONED) {
-            self.directories.insert(name.clone(), node_of_directory(object).map(Arc::from));
+        if name.starts_with(PROVISIONED) && !is_built_in(object) {
+            self.foreign.insert(name.clone());
         }
         let claim = &object["spec"]["claimRef"];
         if !claim.is_object() {
@@ -125,7 +125,7 @@ impl Relations {
     }
 
     fn remove_volume(&mut self, name: &Arc<str>) {
-        self.directories.remove(name);
+        self.foreign.remove(name);
         let Some(volume) = self.volumes.remove(name) else { return };
         for secret in &volume.secrets {
             let Some(volumes) = self.volumes_by_secret.get_mut(secret) else { continue };
@@ -140,10 +140,11 @@ impl Relations {
         self.named.contains_key(&(Arc::from(node), kind, key))
     }
 
-    /// A node reads a volume before it removes the directory, and has to learn that the volume no longer exists.
-    fn may_have_directory(&self, node: &str, name: &str) -> bool {
-        name.starts_with(PROVISIONED)
-            && self.directories.get(name).is_none_or(|on| on.as_deref() == Some(node))
+    /// A node reads a volume before it replaces or removes a copy, and has to learn that the volume is on another node or no
+    /// longer exists. A refusal would not prove that, because this index lags behind. The name contains a random uid, which a
+    /// node learns only from a pod or an order.
+    fn may_have_copy(&self, name: &str) -> bool {
+        name.starts_with(PROVISIONED) && !self.foreign.contains(name)
     }
 
     fn has_volume(&self, node: &str, name: &str) -> bool {
@@ -157,7 +158,7 @@ impl Graph for Relations {
         let key: Key = (namespace.into(), name.into());
         match kind {
             RelatedKind::Pod => self.pods.get(&key).is_some_and(|pod| &*pod.node == node),
-            RelatedKind::Volume => self.has_volume(node, name) || self.may_have_directory(node, name),
+            RelatedKind::Volume => self.has_volume(node, name) || self.may_have_copy(name),
             RelatedKind::VolumeAttachment => self.attachments.get(name).is_some_and(|on| &**on == node),
             RelatedKind::ResourceSlice => self.slices.get(name).is_some_and(|on| &**on == node),
             RelatedKind::Secret if self.is_named(node, RelatedKey::Secret, key.clone()) => true,
@@ -176,14 +177,9 @@ impl Graph for Relations {
     }
 }
 
-/// The node of a volume of the built-in provisioner, in the terms of `api_objects::directories`. The controller names the node
-/// when it releases the volume, because the host name label can differ from the name.
-fn node_of_directory(volume: &Tree) -> Option<&str> {
-    let annotation = |key: &str| volume["metadata"]["annotations"][key].as_str();
-    annotation("pv.kubernetes.io/provisioned-by").filter(|name| *name == "kontiki.local/directory")?;
-    let host = "/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0";
-    let named = annotation("kontiki.local/released").and_then(|mark| mark.split('/').next());
-    named.or_else(|| volume.pointer(host)?.as_str())
+/// The rule of `api_objects::directories::is_own`.
+fn is_built_in(volume: &Tree) -> bool {
+    volume["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"] == "kontiki.local/directory"
 }
 
 fn add_to(map: &mut HashMap<Arc<str>, Arc<str>>, name: Arc<str>, node: &Tree) {

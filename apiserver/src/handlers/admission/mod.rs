@@ -21,6 +21,7 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/admission`, `pkg/kubeapiserver/options`.
 
+mod backup_interval;
 mod certificates;
 mod claim_resize;
 mod connections;
@@ -410,6 +411,7 @@ pub(crate) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
     if switches.is_standalone() {
         return Ok(());
     }
+    backup_interval::validate(review, object, old)?;
     server_records::validate(review, object, old)?;
     settings::validate(review, object)
 }

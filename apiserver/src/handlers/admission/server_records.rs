@@ -8,6 +8,7 @@ use super::Review;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::signing::SERVERS;
 use access::rbac::Attributes;
+use api_objects::{copies, volume_backups};
 use kinds::tree;
 use schema::Tree;
 
@@ -57,8 +58,11 @@ fn is_record(resource: (&str, &str), object: &Tree) -> bool {
             CONFIG_MAPS.contains(&name)
                 || !object["metadata"]["labels"][MANIFEST_LABEL].is_null()
                 || is_of_manifest(name)
+                || name.starts_with(copies::OPERATION)
         }
-        ("", "secrets") => name == "kontiki-server-token" || name.starts_with(INVITATION),
+        ("", "secrets") => {
+            ["kontiki-server-token", volume_backups::SECRET].contains(&name) || name.starts_with(INVITATION)
+        }
         ("coordination.k8s.io", "leases") => {
             name.starts_with("kontiki-token-") || name.starts_with(INVITATION)
         }

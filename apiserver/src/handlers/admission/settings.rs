@@ -3,6 +3,7 @@
 use super::{Operation, Review};
 use crate::resources::settings::{NAME, OF_ACCESS, Settings, Tokens};
 use crate::resources::status::{ApiError, ApiResult};
+use api_objects::{copies, volume_backups};
 use kinds::{field, tree};
 use mvcc::Feature;
 use schema::Tree;
@@ -45,6 +46,12 @@ fn conflicts(review: &Review<'_>, object: &Tree, wanted: &Settings) -> ApiResult
     // A cluster that has the value without the level can still change its other settings.
     if lacks(Feature::IngressAnnotations) && wanted.applies_annotations && !present.applies_annotations {
         refuse("ingress-annotations", UNCOMMITTED.to_owned());
+    }
+    if lacks(Feature::VolumeCopies) && wanted.sizes_volumes && !present.sizes_volumes {
+        refuse(copies::SETTING.0, UNCOMMITTED.to_owned());
+    }
+    if lacks(Feature::VolumeCopies) && wanted.backs_up_volumes && !present.backs_up_volumes {
+        refuse(volume_backups::SETTING.0, UNCOMMITTED.to_owned());
     }
     if lacks(Feature::AccessSettings) {
         let given = OF_ACCESS.into_iter().filter(|name| object["data"].get(*name).is_some());

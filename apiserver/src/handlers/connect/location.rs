@@ -8,6 +8,7 @@ use crate::filters::parties::Share;
 use crate::handlers::registry::propose::linearizable;
 use crate::resources::request::query::parse_uint;
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
+use crate::state::State;
 use crate::state::context::Context;
 use kinds::core::pod::admission;
 use kinds::tree;
@@ -93,7 +94,13 @@ pub(super) fn agent(context: &Context, node: &str, target: String) -> ApiResult<
     // Upstream's error names the resource of the request and not `nodes`.
     let resource = GroupResource::new("", &*context.info.resource);
     let node_object = objects.core("nodes", "", node).ok_or_else(|| ApiError::not_found(&resource, node))?;
-    let addresses = tree::list_at(&node_object, "status.addresses");
+    of_node(&context.server, &node_object, target)
+}
+
+/// A path of the agent that a Node object describes.
+pub(super) fn of_node(server: &State, node_object: &Tree, target: String) -> ApiResult<Location> {
+    let node = tree::str_at(node_object, "metadata.name");
+    let addresses = tree::list_at(node_object, "status.addresses");
     let of = |kind: &str| {
         addresses
             .iter()
@@ -104,11 +111,11 @@ pub(super) fn agent(context: &Context, node: &str, target: String) -> ApiResult<
     let host = host.ok_or_else(|| {
         ApiError::Internal(format!("no preferred addresses found; known addresses: {}", addresses.len()))
     })?;
-    let port = tree::int_at(&node_object, "status.daemonEndpoints.kubeletEndpoint.Port");
+    let port = tree::int_at(node_object, "status.daemonEndpoints.kubeletEndpoint.Port");
     let port = port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0).unwrap_or(AGENT_PORT);
     let tunnel =
         (node_object["metadata"]["annotations"][crate::remote::tunnel::ANNOTATION] == "true").then(|| {
-            let config = &context.server.config;
+            let config = &server.config;
             let servers = (config.advertised)().into_iter().map(|address| (address, config.port).into());
             TunnelledNode { node: node.to_owned(), servers: servers.collect() }
         });

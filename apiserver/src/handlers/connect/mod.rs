@@ -9,6 +9,7 @@ mod html;
 mod links;
 mod location;
 mod log;
+pub(crate) mod node_stream;
 mod proxy;
 pub(crate) mod scheduling;
 mod transport;

@@ -21,19 +21,20 @@ use rustls::pki_types::ServerName;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 /// Time limit for connecting to a node agent or pod.
 const CONNECT_SECONDS_MAX: u64 = 10;
 /// The part of it for a direct connection to a node whose tunnel was not found.
 const AFTER_TUNNEL_MAX: Duration = Duration::from_secs(3);
+const NO_CERTIFICATE: &str = "this server has no client certificate for node agents";
 
 impl Agents {
     /// Forwards the request and returns the answer. An accepted upgrade is tunnelled.
     pub(super) async fn forward(&self, location: &Location, request: Request<Body>) -> ApiResult<Reply> {
         if location.security == Security::Agent && self.verified.is_none() {
-            return Err(ApiError::Unavailable(
-                "this server has no client certificate for node agents".into(),
-            ));
+            return Err(ApiError::Unavailable(NO_CERTIFICATE.into()));
         }
         self.exchange(location, request).await.map_err(|Unreachable(why)| {
             if location.is_application {
@@ -68,11 +69,24 @@ impl Agents {
             (Security::Agent, Some(verified)) => verified,
             _ => &self.unverified,
         };
-        // Hosts behind different NAT devices can have the same address, so only the name identifies such a node.
-        let node = location.tunnel.as_ref().and_then(|tunnel| ServerName::try_from(tunnel.node.clone()).ok());
-        let name = node.map_or_else(|| ServerName::try_from(location.host.clone()), Ok)?;
-        let secured = connector.connect(name, stream).await;
-        handshake(secured.map_err(|error| Unreachable(connect_error(&error).to_string()))?).await
+        handshake(secure(connector, location, stream).await?).await
+    }
+
+    /// Connects to the agent of this node and to no other, whichever address the node has reported.
+    pub(super) async fn dial_node(
+        &self,
+        location: &Location,
+        node: &str,
+    ) -> Result<SendRequest<Body>, Unreachable> {
+        let connector = self.verified.as_ref().ok_or_else(|| Unreachable(NO_CERTIFICATE.into()))?;
+        let secured = secure(connector, location, self.connect(location).await?).await?;
+        let leaf = secured.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let peer = leaf.and_then(|leaf| access::authn::user_of_certificate(leaf)).unwrap_or_default();
+        if access::node::identity(&peer) != Some(node) {
+            let (address, name) = (location.authority(), &peer.name);
+            return Err(Unreachable(format!("{address} has the certificate of {name:?}")));
+        }
+        handshake(secured).await
     }
 
     /// A node whose tunnel is closed may still be reached directly, for example after it went back to an earlier version.
@@ -96,6 +110,17 @@ impl Agents {
             opened => Ok(opened?),
         }
     }
+}
+
+async fn secure(
+    connector: &TlsConnector,
+    location: &Location,
+    stream: Box<dyn Pipe>,
+) -> Result<TlsStream<Box<dyn Pipe>>, Unreachable> {
+    // Hosts behind different NAT devices can have the same address, so only the name identifies such a node.
+    let node = location.tunnel.as_ref().and_then(|tunnel| ServerName::try_from(tunnel.node.clone()).ok());
+    let name = node.map_or_else(|| ServerName::try_from(location.host.clone()), Ok)?;
+    connector.connect(name, stream).await.map_err(|error| Unreachable(connect_error(&error).to_string()))
 }
 
 pub(super) fn is_redirect(answer: &Response<Incoming>) -> bool {
@@ -125,7 +150,7 @@ pub(super) fn tunnelled(client: Option<OnUpgrade>, mut answer: Response<Incoming
 }
 
 /// Why there is no answer from a node agent or an application.
-struct Unreachable(String);
+pub(super) struct Unreachable(pub(super) String);
 
 impl<E: std::error::Error> From<E> for Unreachable {
     fn from(error: E) -> Self {

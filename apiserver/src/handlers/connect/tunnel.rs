@@ -26,7 +26,7 @@ use tokio::net::TcpStream;
 
 /// The header in which a server names the node that it wants a stream to. The proxies to nodes never pass it on, because they
 /// show the same certificate, and a node can give the address of a server as its own.
-pub(super) const RELAY: &str = "kontiki-relay";
+pub(super) const RELAY: &str = api_objects::copies::SERVER_HEADER;
 /// A name in the certificate of every server, which no node gets.
 const SERVER_NAME: &str = "kubernetes.default.svc";
 /// How long a tunnel of this server may be silent before the others are asked too. The node may have left it unnoticed.

@@ -12,6 +12,8 @@ use crate::resources::encoding::reply::{self, Reply};
 use crate::resources::request::options::{DeleteOptions, WriteOptions, WriteVerb};
 use crate::resources::status::{ApiError, ApiResult, Cause, GroupResource};
 use crate::state::context::Context;
+use api_objects::copies::Place;
+use api_objects::directories::claim_uid;
 use bytes::Bytes;
 use json_tree::json;
 use kinds::core::binding as rules;
@@ -169,6 +171,7 @@ async fn evict_key(context: &Context, kind: &Arc<Kind>, delete: &DeleteOptions) 
         let entry = view.get(&key).ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
         let pod = context.server.codec.tree(kind, &entry, entry.revision)?;
         let grant = grant(context, &view, &pod)?;
+        let warning = volume_warning(context, &view, &pod);
         let mut delete = delete.clone();
         let ties_revision = grant.at_this_revision && delete.revision.is_none();
         if ties_revision {
@@ -184,11 +187,36 @@ async fn evict_key(context: &Context, kind: &Arc<Kind>, delete: &DeleteOptions) 
             Err(ApiError::Conflict { .. }) if ties_revision && !is_another => {}
             deleted => {
                 let (DeleteOutcome::Gone(..) | DeleteOutcome::Waiting(_) | DeleteOutcome::Dry(..)) = deleted?;
+                warning.into_iter().for_each(|text| context.warnings.add(text));
                 return Ok(());
             }
         }
     }
     Err(ApiError::conflict(&kind.group_resource, &key.name, super::update::MODIFIED))
+}
+
+/// Tells the user who drains a node that the successor of a pod will wait for it.
+fn volume_warning(context: &Context, view: &View, pod: &Tree) -> Option<String> {
+    let objects = context.objects(view);
+    let (namespace, node) = (tree::str_at(pod, "metadata.namespace"), tree::str_at(pod, "spec.nodeName"));
+    let is_built_in = |name: &&str| {
+        objects.core("persistentvolumeclaims", namespace, name).is_some_and(|claim| {
+            let volume = objects.core("persistentvolumes", "", tree::str_at(&claim, "spec.volumeName"));
+            volume.is_some_and(|volume| {
+                Place::of(&volume).is_some() && claim_uid(&volume) == tree::str_at(&claim, "metadata.uid")
+            })
+        })
+    };
+    let volumes = tree::list_at(pod, "spec.volumes").iter();
+    let claim = volumes
+        .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
+        .find(is_built_in)?;
+    (objects.core("nodes", "", node)?["spec"]["unschedulable"] == true).then(|| {
+        format!(
+            "the volume of the claim {namespace}/{claim} stays on {node}, so its pods cannot run until the node is \
+             uncordoned; to run them elsewhere: kontiki volume move --from-node {node}"
+        )
+    })
 }
 
 /// The permission to evict a pod.

@@ -7,7 +7,9 @@ use super::item::{GeneratedItem, Item, Link};
 use crate::handlers::history::unreadable;
 use crate::resources::status::ApiResult;
 use crate::state::context::Context;
+use api_objects::copies::{LOCK, Place};
 use api_objects::directories::{self, Data, HOSTNAME, RECLAIMING, USED};
+use api_objects::provisioning::{FILLED_BY, SELECTED_NODE};
 use kinds::tree::{self, str_at};
 use mvcc::{Key, Revision, View};
 use raft_store::past::{Reader, Scope};
@@ -15,7 +17,6 @@ use schema::Tree;
 
 const VOLUMES: &str = "persistentvolumes";
 const POLICY: &str = "spec.persistentVolumeReclaimPolicy";
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 /// A deleted claim.
 pub(super) struct Claim<'a> {
@@ -53,6 +54,8 @@ impl Claim<'_> {
         object: &mut Tree,
     ) -> ApiResult<RestoredClaim> {
         let key = Key::new(VOLUMES, "", str_at(object, "spec.volumeName"));
+        // That operation would not fill the new claim.
+        forget(object, "/metadata/annotations", &|name| name == FILLED_BY);
         if key.name.is_empty() {
             forget(object, "/metadata/annotations", &|name| name == SELECTED_NODE);
             return Ok(RestoredClaim::default());
@@ -77,8 +80,15 @@ impl Claim<'_> {
     fn outcome(&self, context: &Context, reader: &mut Reader, key: &Key) -> ApiResult<Outcome> {
         let (name, exists) = (&*key.name, reader.now().entry(key).is_some());
         let view = reader.view_at(&[Scope::of(key)], self.revision).map_err(unreadable)?;
-        let then = view.map(|view| tree_of(context, &view, key)).transpose()?.flatten();
-        let then = then.filter(|volume| directories::claim_uid(volume) == self.uid);
+        let Some(view) = view else {
+            return Ok(match exists {
+                true => Outcome::Waits(Some(format!(
+                    "asks for {VOLUMES}/{name}, whose earlier versions have left the history; an administrator can bind them by removing spec.claimRef.uid of the volume"
+                ))),
+                false => Outcome::Empty("was deleted, and has left the history".to_owned()),
+            });
+        };
+        let then = tree_of(context, &view, key)?.filter(|volume| directories::claim_uid(volume) == self.uid);
         let Some((then, mut last)) = then.zip(last_version(context, reader, key)?) else {
             return Ok(match exists {
                 true => Outcome::Waits(Some(format!("asks for {VOLUMES}/{name}, which it did not have"))),
@@ -102,7 +112,7 @@ impl Claim<'_> {
         if directories::owner(&last) != directories::owner(&then) {
             return Ok(Outcome::Empty("was given to another claim".to_owned()));
         }
-        if directories::directory(&last).is_none() {
+        if Place::of(&last).is_none() {
             return Ok(self.of_driver(last, exists));
         }
         if exists {
@@ -151,13 +161,19 @@ impl Claim<'_> {
                 Item::Update(volume)
             }
             None => {
-                directories::unmark(&mut volume);
+                unmark(&mut volume);
                 super::item::begin_life(&mut volume);
                 Item::Create(volume)
             }
         };
         GeneratedItem { item, links: vec![Link::Claim(self.key.clone())] }
     }
+}
+
+/// The deletion and the operation that marked a deleted volume have ended.
+fn unmark(volume: &mut Tree) {
+    directories::unmark(volume);
+    forget(volume, "/metadata/annotations", &|name| name == LOCK);
 }
 
 fn revival(name: &str) -> String {
@@ -171,12 +187,12 @@ pub(super) fn renew_volume(context: &Context, now: &View, volume: &mut Tree) -> 
         ["namespace", "name", "uid"].map(|part| str_at(&volume["spec"]["claimRef"], part).to_owned());
     let has_claim =
         now.find("persistentvolumeclaims", &namespace, &name).is_some_and(|claim| *claim.object.uid == *uid);
-    if directories::directory(volume).is_some() {
+    if Place::of(volume).is_some() {
         warnings.extend(missing_data(context, now, volume)?.map(|missing| match missing {
             Absence::Gone(why) => format!("has no data, because {why}; {}", start_empty(volume)),
             Absence::Perhaps(text) => text,
         }));
-        directories::unmark(volume);
+        unmark(volume);
         if !uid.is_empty() {
             directories::record_owner(volume, &uid);
         }

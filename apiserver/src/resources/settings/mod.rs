@@ -11,7 +11,7 @@ pub(crate) use tokens::Tokens;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api_objects::directories;
+use api_objects::{copies, directories, volume_backups};
 use jiff::{Span, SpanRelativeTo};
 use kinds::core::pod::admission::TolerationSeconds;
 use kinds::quota::Requirement;
@@ -23,7 +23,7 @@ use schema::Tree;
 pub const NAME: &str = "kontiki-settings";
 
 /// Each setting with its default.
-pub const DEFAULTS: [(&str, &str); 23] = [
+pub const DEFAULTS: [(&str, &str); 25] = [
     ("acme", ""),
     ("api-audiences", ""),
     ("bind-node-names", "false"),
@@ -45,8 +45,10 @@ pub const DEFAULTS: [(&str, &str); 23] = [
     ("service-account-issuer", ""),
     ("service-account-jwks-uri", ""),
     ("service-node-port-range", "30000-32767"),
+    copies::SETTING,
     ("tolerate-not-ready", "300"),
     ("tolerate-unreachable", "300"),
+    volume_backups::SETTING,
 ];
 
 /// The settings that need [`mvcc::Feature::AccessSettings`].
@@ -67,6 +69,8 @@ const MEMORY_BYTES_MIN: u64 = 1 << 20;
 pub(crate) struct Settings {
     /// Whether the annotations of Ingresses have effect.
     pub(crate) applies_annotations: bool,
+    /// Whether volumes are backed up although their claims name no interval.
+    pub(crate) backs_up_volumes: bool,
     /// Whether the name of a node that is not Ready stays reserved for its host.
     pub(crate) binds_node_names: bool,
     /// The resources that are encrypted besides Secrets, by their names in the store.
@@ -82,6 +86,8 @@ pub(crate) struct Settings {
     pub(crate) pod_security: PodSecurity,
     /// What may be used only in namespaces that have a quota for it.
     pub(crate) required_quotas: Vec<Requirement>,
+    /// Whether new volumes are copies with a size.
+    pub(crate) sizes_volumes: bool,
     pub(crate) tokens: Tokens,
     pub(crate) tolerations: TolerationSeconds,
 }
@@ -110,6 +116,7 @@ impl Settings {
         let stored: Tree = stored.unwrap_or_default();
         let mut settings = Self {
             applies_annotations: false,
+            backs_up_volumes: false,
             binds_node_names: false,
             encrypted: BTreeSet::new(),
             extends_tokens: false,
@@ -119,6 +126,7 @@ impl Settings {
             node_ports: (0, 0),
             pod_security: PodSecurity::default(),
             required_quotas: Vec::new(),
+            sizes_volumes: false,
             tokens: Tokens::default(),
             tolerations: TolerationSeconds::default(),
         };
@@ -183,19 +191,20 @@ impl Settings {
             "service-account-issuer" => self.tokens.set_issuers(value)?,
             "service-account-jwks-uri" => self.tokens.set_jwks_uri(value)?,
             "service-node-port-range" => self.node_ports = port_range(value)?,
+            "sized-volumes" => self.sizes_volumes = value.parse().map_err(|_| "must be true or false")?,
             "tolerate-not-ready" => self.tolerations.not_ready = seconds(value)?,
             "tolerate-unreachable" => self.tolerations.unreachable = seconds(value)?,
-            _ => {
-                let names = DEFAULTS.map(|(name, _)| name);
-                let nearest = values::keys::nearest(name, names).unwrap_or_default();
-                return Err(format!(
-                    "is not a setting; there are {}; the nearest is {nearest}",
-                    names.join(", ")
-                ));
-            }
+            "volume-backup-interval" => self.backs_up_volumes = volume_backups::interval(value)?.is_some(),
+            _ => return Err(unknown(name)),
         }
         Ok(())
     }
+}
+
+fn unknown(name: &str) -> String {
+    let names = DEFAULTS.map(|(name, _)| name);
+    let nearest = values::keys::nearest(name, names).unwrap_or_default();
+    format!("is not a setting; there are {}; the nearest is {nearest}", names.join(", "))
 }
 
 /// The leader reads this setting, and shows it in the Secrets of all namespaces.
@@ -312,6 +321,12 @@ mod tests {
                 false,
             ),
             ("required-quotas", "pods", false),
+            ("sized-volumes", "true", true),
+            ("sized-volumes", "yes", false),
+            ("volume-backup-interval", "1m", true),
+            ("volume-backup-interval", "never", true),
+            ("volume-backup-interval", "59s", false),
+            ("volume-backup-interval", "0", false),
             ("tolerate-not-ready", "0", true),
             ("tolerate-not-ready", "-1", false),
             ("tolerate-unreachable", "5m", false),

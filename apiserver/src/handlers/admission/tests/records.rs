@@ -46,6 +46,8 @@ async fn only_an_administrator_of_the_cluster_changes_a_record() {
         (MAPS, "kontiki-encryption-removal", json!({})),
         (MAPS, "kontiki-servers", json!({})),
         (MAPS, "kontiki-signing-keys", json!({})),
+        (MAPS, "kontiki-volume-operation-a", json!({})),
+        (SECRETS, "kontiki-volume-backups", json!({})),
         (SECRETS, "kontiki-server-token", json!({})),
         (SECRETS, "kontiki-invitation-a", json!({})),
         (LEASES, "kontiki-invitation-a", json!({})),

@@ -1,0 +1,98 @@
+//! Opens streams to node agents for the program that embeds the server. No request of a user leads here.
+//!
+//! A node can report the address of another one, so the agent's certificate must also have the name of the node. The
+//! agent knows the server by its certificate and by a header that no proxy passes on.
+
+use super::location::{self, Location};
+use super::transport::Unreachable;
+use super::tunnel::RELAY;
+use crate::resources::storage::objects::Objects;
+use crate::state::State;
+use axum::body::Body;
+use http::header::{CONNECTION, HOST, UPGRADE};
+use http::{Request, Response, StatusCode};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use std::time::Duration;
+
+/// Time limit for the connection, also through a tunnel at another server, and for the response of the agent.
+const OPENING_MAX: Duration = Duration::from_secs(20);
+/// The part of a refusal that is shown.
+const TEXT_BYTES_MAX: usize = 1 << 10;
+
+/// A connection to a node agent, after the upgrade.
+pub type NodeStream = TokioIo<hyper::upgrade::Upgraded>;
+
+/// Why there is no stream to a node agent.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeStreamError {
+    /// The cluster has no such Node.
+    #[error("the node {node} is not in the cluster")]
+    Unknown {
+        /// The name of the node.
+        node: String,
+    },
+    /// The agent does not answer, or has not proved that it is that of the node.
+    #[error("cannot reach the agent of the node {node}: {reason}")]
+    Unreachable {
+        /// The name of the node.
+        node: String,
+        /// The cause.
+        reason: String,
+    },
+    /// The agent has not upgraded the connection. An agent of an earlier version does not know the path.
+    #[error("the agent of the node {node} has refused the request with status {status}: {text}")]
+    Refused {
+        /// The name of the node.
+        node: String,
+        /// The status of the response.
+        status: u16,
+        /// The beginning of its body.
+        text: String,
+    },
+}
+
+pub(crate) async fn open(
+    server: &State,
+    node: &str,
+    path: &str,
+    protocol: &str,
+) -> Result<NodeStream, NodeStreamError> {
+    let unreachable = |reason: String| NodeStreamError::Unreachable { node: node.to_owned(), reason };
+    let object = {
+        let (catalog, view) = (server.catalog(), server.store.view());
+        Objects { codec: &server.codec, catalog: &catalog, view: &view }.core("nodes", "", node)
+    };
+    let object = object.ok_or_else(|| NodeStreamError::Unknown { node: node.to_owned() })?;
+    let location = location::of_node(server, &object, path.to_owned())
+        .map_err(|error| unreachable(error.to_string()))?;
+    let opening = async {
+        let answer = ask(server, &location, node, protocol).await.map_err(|why| unreachable(why.0))?;
+        if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+            let status = answer.status().as_u16();
+            let text = beginning(answer.into_body()).await;
+            return Err(NodeStreamError::Refused { node: node.to_owned(), status, text });
+        }
+        hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(|error| unreachable(error.to_string()))
+    };
+    let opened = tokio::time::timeout(OPENING_MAX, opening).await;
+    opened.unwrap_or_else(|_| Err(unreachable(format!("no response within {OPENING_MAX:?}"))))
+}
+
+async fn ask(
+    server: &State,
+    location: &Location,
+    node: &str,
+    protocol: &str,
+) -> Result<Response<Incoming>, Unreachable> {
+    let request = Request::post(&location.target).header(HOST, location.authority()).header(RELAY, node);
+    let request = request.header(CONNECTION, "upgrade").header(UPGRADE, protocol).body(Body::empty())?;
+    Ok(server.agents.dial_node(location, node).await?.send_request(request).await?)
+}
+
+async fn beginning(mut body: Incoming) -> String {
+    let frame = body.frame().await.and_then(Result::ok);
+    let bytes = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+    String::from_utf8_lossy(&bytes[..bytes.len().min(TEXT_BYTES_MAX)]).trim().to_owned()
+}

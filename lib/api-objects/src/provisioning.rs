@@ -1,0 +1,153 @@
+//! Which claims the built-in provisioner accepts, and the volume that a claim gets.
+//!
+//! The volume controller creates empty volumes. An operation of the servers creates the volume of a claim that
+//! [is filled](is_filled), after the data is on the node.
+
+use json_tree::{Value, json};
+
+use crate::copies::{FILE_SYSTEM, Place, RECOVER};
+use crate::directories::{HOSTNAME, PROVISIONED_BY, PROVISIONER, annotation};
+use crate::tree::{at, entries_at, str_at, strings_at};
+
+/// Annotation of a claim: the scheduler has chosen a node, so that a volume may be created.
+pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+/// Annotation of a claim: the operation that restores a backup into it.
+pub const FILLED_BY: &str = "kontiki.local/filled-by";
+
+/// The parameters of a class, with their values.
+const PARAMETERS: [(&str, &[&str]); 2] =
+    [(FILE_SYSTEM.0, &["ext4", "xfs", "directory"]), (RECOVER, &["true", "false"])];
+
+/// The name of the claim in the same namespace whose data a claim asks for.
+pub fn clone_source(claim: &Value) -> Option<&str> {
+    let source = source(claim)?;
+    let is_claim = str_at(source, "apiGroup").is_empty() && source["kind"] == "PersistentVolumeClaim";
+    let is_near = ["", str_at(claim, "metadata.namespace")].contains(&str_at(source, "namespace"));
+    (is_claim && is_near).then(|| str_at(source, "name"))
+}
+
+fn source(claim: &Value) -> Option<&Value> {
+    at(claim, "spec.dataSourceRef").or(at(claim, "spec.dataSource"))
+}
+
+/// Whether a claim asks for existing data, so that an empty volume must not be bound to it.
+pub fn wants_data(claim: &Value) -> bool {
+    source(claim).is_some() || annotation(claim, FILLED_BY).is_some()
+}
+
+/// Whether an operation creates the volume of a claim.
+pub fn is_filled(claim: &Value) -> bool {
+    clone_source(claim).is_some() || annotation(claim, FILLED_BY).is_some()
+}
+
+/// The reason why a claim gets no volume.
+pub fn refusal(claim: &Value, class: &Value) -> Option<String> {
+    if str_at(claim, "spec.volumeMode") == "Block" {
+        return Some("built-in volumes cannot be block devices; use volumeMode Filesystem".to_owned());
+    }
+    if source(claim).is_some() && clone_source(claim).is_none() {
+        return Some(
+            "the only data source of built-in volumes is a claim in the same namespace; remove the source and copy the \
+             files, or use a CSI driver"
+                .to_owned(),
+        );
+    }
+    entries_at(class, "parameters").into_iter().find_map(|(name, value)| {
+        let problem = match PARAMETERS.iter().find(|(known, _)| *known == name) {
+            Some((_, values)) if values.contains(&value) => return None,
+            Some((_, values)) => format!("is {value:?}, and must be one of {}", values.join(", ")),
+            None => format!("is unknown; there are {} and {RECOVER}", FILE_SYSTEM.0),
+        };
+        Some(format!("the parameter {name} {problem}; create the class again with correct parameters"))
+    })
+}
+
+/// Whether the volumes of a class start elsewhere from their backups when their node is out of service.
+pub fn recovers(class: &Value) -> bool {
+    class["parameters"][RECOVER] == "true"
+}
+
+/// The value with which volumes name a node.
+pub fn hostname(node: &Value) -> &str {
+    node["metadata"]["labels"][HOSTNAME].as_str().unwrap_or(str_at(node, "metadata.name"))
+}
+
+/// A reference to a claim.
+pub fn reference(claim: &Value) -> Value {
+    let mut reference = json!({"kind": "PersistentVolumeClaim", "apiVersion": "v1"});
+    for name in ["namespace", "name", "uid", "resourceVersion"] {
+        reference[name] = json!(str_at(&claim["metadata"], name));
+    }
+    reference
+}
+
+/// The name of the volume for a claim.
+pub fn volume_name(claim: &Value) -> String {
+    format!("pvc-{}", str_at(claim, "metadata.uid"))
+}
+
+/// The volume for a claim. Without a copy, it is a directory of the type hostPath.
+pub fn volume(claim: &Value, class: &Value, hostname: &str, copy: Option<&str>) -> Value {
+    let place = Place { volume: volume_name(claim), copy: copy.map(str::to_owned) };
+    let policy = at(class, "reclaimPolicy").and_then(Value::as_str).unwrap_or("Delete");
+    let mut volume = json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolume",
+        "metadata": { "name": place.volume, "annotations": { PROVISIONED_BY: PROVISIONER } },
+        "spec": {
+            "capacity": { "storage": claim["spec"]["resources"]["requests"]["storage"] },
+            "accessModes": strings_at(claim, "spec.accessModes"),
+            "persistentVolumeReclaimPolicy": policy,
+            "storageClassName": str_at(class, "metadata.name"),
+            "volumeMode": "Filesystem",
+            "claimRef": reference(claim),
+        },
+    });
+    if let Some(file_system) = class["parameters"][FILE_SYSTEM.0].as_str() {
+        volume["metadata"]["annotations"][FILE_SYSTEM.1] = file_system.into();
+    }
+    place.assign(&mut volume, hostname);
+    volume
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::directories;
+
+    #[test]
+    fn a_volume_belongs_to_its_claim_and_node() {
+        let claim = json!({"metadata": {"name": "data", "namespace": "a", "uid": "u"}});
+        let class = json!({"metadata": {"name": "local"}, "parameters": {"fsType": "xfs"}});
+        for (copy, field, path) in [
+            (None, "spec.hostPath.path", "/var/lib/kontiki/volumes/pvc-u"),
+            (Some("first"), "spec.local.path", "/var/lib/kontiki/volumes/pvc-u_first/mount/data"),
+        ] {
+            let volume = volume(&claim, &class, "h", copy);
+            assert_eq!(str_at(&volume, field), path);
+            assert_eq!((directories::claim_uid(&volume), directories::hostname(&volume)), ("u", "h"));
+            assert_eq!(annotation(&volume, FILE_SYSTEM.1), Some("xfs"));
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_provided_is_refused() {
+        let of_claim = json!({"kind": "PersistentVolumeClaim", "name": "old"});
+        let far = json!({"kind": "PersistentVolumeClaim", "name": "old", "namespace": "b"});
+        let custom = json!({"apiGroup": "example.com", "kind": "PersistentVolumeClaim", "name": "old"});
+        for (spec, parameters, expected) in [
+            (json!({"accessModes": ["ReadWriteMany"]}), json!({"fsType": "ext4", RECOVER: "true"}), ""),
+            (json!({"dataSource": of_claim}), json!({}), ""),
+            (json!({"dataSourceRef": far}), json!({}), "in the same namespace"),
+            (json!({"dataSource": custom}), json!({}), "in the same namespace"),
+            (json!({"volumeMode": "Block"}), json!({}), "block devices"),
+            (json!({}), json!({"fsType": "zfs"}), "fsType is \"zfs\", and must be one of ext4, xfs"),
+            (json!({}), json!({RECOVER: "yes"}), "must be one of true, false"),
+            (json!({}), json!({"fstype": "xfs"}), "fstype is unknown"),
+        ] {
+            let claim = json!({"metadata": {"namespace": "a"}, "spec": spec});
+            let found = refusal(&claim, &json!({"parameters": parameters})).unwrap_or_default();
+            assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{claim}: {found}");
+        }
+    }
+}
