@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_objects::directories::annotation;
+use api_objects::provisioning::SELECTED_NODE;
 use runtime::{View as _, failure};
 
 use super::Scheduler;
 use super::storage::VolumeChoice;
 use super::view::Pod;
 use crate::resources;
-use crate::volumes::claim::SELECTED_NODE;
 use crate::volumes::plan;
 
 impl Scheduler {

@@ -229,8 +229,11 @@ fn unschedulable(
     }
     let devices =
         if attempt.devices.is_empty() { "no new claims to deallocate" } else { "still not schedulable" };
+    let of_volumes = attempt.claims.advice(rejected.iter().map(|(node, _, rejection)| (*node, rejection)));
+    plugins.extend(of_volumes.is_some().then_some(Plugin::VolumeBinding));
+    let end = of_volumes.map(|text| format!(" {text}")).unwrap_or_default();
     if !attempt.class.incoming.profile.preempts {
-        return without_eviction(format!("{available} {devices}"), plugins, None);
+        return without_eviction(format!("{available} {devices}{end}"), plugins, None);
     }
     let preemption = candidates(attempt, rejected, tie).map_or_else(std::convert::identity, |all| {
         let best = advice.map_or(&all, |advice| &advice.victims).iter().min_by_key(|victims| victims.cost());
@@ -242,7 +245,7 @@ fn unschedulable(
     let message = match &preemption {
         Preemption::Evict(_) => available,
         Preemption::Useless(why) | Preemption::NotNow(why) => {
-            format!("{available} {devices}, preemption: {why}")
+            format!("{available} {devices}, preemption: {why}{end}")
         }
     };
     Decision::Unschedulable { message, plugins, preemption, misplaced: None }

@@ -202,7 +202,7 @@ impl Scheduler {
         }
         if frees {
             state.pending.on_event(ClusterEvent::Devices, now);
-            if assignment.volumes.iter().any(|choice| choice.volume.is_some()) {
+            if !assignment.volumes.is_empty() {
                 state.pending.on_event(ClusterEvent::Volume, now);
             }
         }

@@ -38,6 +38,7 @@ mod reserve;
 mod rules;
 mod score;
 mod snapshot;
+mod space;
 mod spread;
 mod storage;
 mod victims;
@@ -530,7 +531,9 @@ fn events_of(old: Option<&Node>, new: &Node) -> Vec<ClusterEvent> {
     if old.spec.taints != new.spec.taints || old.spec.unschedulable != new.spec.unschedulable {
         list.push(ClusterEvent::NodeTaints);
     }
-    if old.status.allocatable != new.status.allocatable {
+    let [space_before, space] =
+        [old, new].map(|node| node.metadata.annotations.get(api_objects::copies::SPACE));
+    if old.status.allocatable != new.status.allocatable || space_before != space {
         list.push(ClusterEvent::NodeCapacity);
     }
     if old.status.declared_features != new.status.declared_features {

@@ -46,7 +46,7 @@ pub(crate) enum ClusterEvent {
     NodeLabels,
     /// A node's taints or its field `unschedulable` changed.
     NodeTaints,
-    /// A node's allocatable resources changed.
+    /// A node's allocatable resources or its space for volumes changed.
     NodeCapacity,
     /// A node's declared features changed.
     NodeFeatures,
@@ -94,7 +94,6 @@ impl ClusterEvent {
                     Plugin::TaintToleration | Plugin::NodeUnschedulable | Plugin::PodTopologySpread
                 )
             }
-            // The built-in provisioner takes its space from the node's ephemeral storage.
             ClusterEvent::NodeCapacity if plugin == Plugin::VolumeBinding => true,
             ClusterEvent::NodeCapacity | ClusterEvent::DeviceClass => {
                 matches!(plugin, Plugin::NodeResourcesFit | Plugin::DynamicResources)

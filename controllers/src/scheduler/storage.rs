@@ -8,8 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use api_objects::directories::annotation;
+use api_objects::copies::{self, LOCK};
+use api_objects::directories::{self, PROVISIONER, annotation};
 use api_objects::node_affinity::NodeSelector;
+use api_objects::provisioning::{SELECTED_NODE, volume_name};
 use api_objects::tree::{at, list_at, str_at, strings_at};
 use json_tree::Value;
 use runtime::{Key, LabelSelector, View as _};
@@ -17,15 +19,16 @@ use values::quantity;
 
 use super::node_state::NodeState;
 use super::plugin::{Plugin, Plugins, Rejection};
+use super::space::{self, Taken};
 use super::view::{Attachment, Node, Pod, Volume};
 use crate::ephemeral;
 use crate::views::{Named, WithTree};
-use crate::volumes::claim::SELECTED_NODE;
-use crate::volumes::{plan, provision};
+use crate::volumes::plan;
 
 /// A claim, volume, storage class or CSINode.
 pub(crate) type Object = WithTree<Named>;
 
+const NO_ROOM: &str = "node(s) did not have enough free storage";
 const ZONE: &str = "topology.kubernetes.io/zone";
 const REGION: &str = "topology.kubernetes.io/region";
 /// The labels of a volume, each with the label that counts on a node without it.
@@ -55,6 +58,8 @@ pub(crate) struct Storage {
     users: BTreeMap<Key, usize>,
     /// Names of volumes that were chosen for a claim which does not refer to them yet.
     reserved: BTreeMap<String, Key>,
+    /// The nodes that were chosen for claims whose volumes a provisioner creates. The claims may not name them yet.
+    requested: BTreeMap<Key, String>,
 }
 
 impl Storage {
@@ -120,16 +125,48 @@ impl Storage {
     /// Keeps chosen volumes for their claims until [`Storage::release`].
     pub(crate) fn reserve(&mut self, choices: &[VolumeChoice]) {
         for choice in choices {
-            if let Some(volume) = &choice.volume {
-                self.reserved.insert(volume.metadata.name.clone(), choice.claim.metadata().key());
+            let claim = choice.claim.metadata().key();
+            match &choice.volume {
+                Some(volume) => drop(self.reserved.insert(volume.metadata.name.clone(), claim)),
+                None => drop(self.requested.insert(claim, choice.node.clone())),
             }
         }
     }
 
     pub(crate) fn release(&mut self, choices: &[VolumeChoice]) {
-        for volume in choices.iter().filter_map(|choice| choice.volume.as_ref()) {
-            self.reserved.remove(&volume.metadata.name);
+        for choice in choices {
+            match &choice.volume {
+                Some(volume) => drop(self.reserved.remove(&volume.metadata.name)),
+                None => drop(self.requested.remove(&choice.claim.metadata().key())),
+            }
         }
+    }
+
+    /// The node on which a provisioner may already be creating the volume of a claim.
+    fn selected<'a>(&'a self, claim: &'a Object) -> Option<&'a str> {
+        selected_node(claim).or_else(|| self.requested.get(&claim.metadata().key()).map(String::as_str))
+    }
+
+    /// The size of the volume that the built-in provisioner has yet to create for an unbound claim.
+    fn needed(&self, claim: &Object) -> u64 {
+        let is_local = self.class(claim).is_some_and(|class| class.tree["provisioner"] == PROVISIONER);
+        if !is_local || self.volumes.contains_key(&Key::new("", volume_name(&claim.tree))) {
+            return 0;
+        }
+        u64::try_from(bytes(&claim.tree, "spec.resources.requests.storage")).unwrap_or(0)
+    }
+
+    /// What the built-in volumes take, without those that are yet to be created for the claims `own`.
+    fn taken<'a>(&'a self, own: &[UnboundClaim<'_>]) -> Taken<'a> {
+        let mut taken = Taken::default();
+        for volume in self.volumes.values().filter(|volume| directories::is_own(&volume.tree)) {
+            taken.add_volume(directories::hostname(&volume.tree), copies::bytes(&volume.tree));
+        }
+        let waiting = self.claims.values().filter(|claim| str_at(&claim.tree, "spec.volumeName").is_empty());
+        for claim in waiting.filter(|claim| !own.iter().any(|unbound| Arc::ptr_eq(unbound.claim, claim))) {
+            self.selected(claim).into_iter().for_each(|node| taken.add_claim(node, self.needed(claim)));
+        }
+        taken
     }
 
     /// Whether the volume of a bound claim is known. An error if the node cannot use it.
@@ -167,6 +204,7 @@ pub(crate) struct VolumeChoice {
     pub(crate) claim: Arc<Object>,
     /// `None` if a provisioner creates the volume.
     pub(crate) volume: Option<Arc<Object>>,
+    node: String,
 }
 
 /// A volume with the nodes that can use it.
@@ -199,14 +237,11 @@ struct UnboundClaim<'a> {
     candidates: Vec<Candidate<'a>>,
     /// See [`Storage::room`].
     room: Option<Vec<LabelSelector>>,
+    /// See [`Storage::needed`].
+    needed: u64,
 }
 
 impl<'a> UnboundClaim<'a> {
-    /// Whether the built-in provisioner creates the volume if there is no free one.
-    fn is_local(&self) -> bool {
-        self.class.is_some_and(|class| str_at(&class.tree, "provisioner") == provision::PROVISIONER)
-    }
-
     /// The best volume on a node that is not one of the `choices`.
     fn free(&self, node: &Node, choices: &[VolumeChoice]) -> Option<&Candidate<'a>> {
         self.candidates.iter().find(|candidate| {
@@ -230,8 +265,10 @@ pub(crate) struct Claims<'a> {
     disks: Vec<&'a Volume>,
     /// See [`Storage::handle`].
     handles: Vec<(&'a str, &'a str)>,
-    /// Bytes of the built-in provisioner's volumes on each host. Empty if the pod needs none of them.
-    provisioned: BTreeMap<&'a str, i64>,
+    /// Empty if the pod needs no new volume of the built-in provisioner.
+    taken: Taken<'a>,
+    /// A bound volume that an operation has locked, with the id of that.
+    locked: Option<(&'a Object, &'a str)>,
 }
 
 impl<'a> Claims<'a> {
@@ -245,7 +282,8 @@ impl<'a> Claims<'a> {
             exclusive: Vec::new(),
             disks: pod.spec.volumes.iter().filter(|volume| volume.is_disk()).collect(),
             handles: Vec::new(),
-            provisioned: BTreeMap::new(),
+            taken: Taken::default(),
+            locked: None,
         };
         let mut seen = BTreeSet::new();
         for (key, is_ephemeral) in pod.volume_claims().filter(|claim| seen.insert(claim.clone())) {
@@ -276,12 +314,11 @@ impl<'a> Claims<'a> {
             all.add(claim)?;
         }
         all.unbound.sort_by_key(|unbound| bytes(&unbound.claim.tree, "spec.resources.requests.storage"));
-        if all.unbound.iter().any(UnboundClaim::is_local) {
-            for volume in storage.volumes.values().filter(|volume| provision::is_own(&volume.tree)) {
-                let size = bytes(&volume.tree, "spec.capacity.storage");
-                *all.provisioned.entry(provision::hostname(&volume.tree)).or_default() += size;
-            }
+        if all.unbound.iter().any(|unbound| unbound.needed > 0) {
+            all.taken = storage.taken(&all.unbound);
         }
+        all.locked =
+            all.bound.iter().find_map(|one| Some((&**one.volume, annotation(&one.volume.tree, LOCK)?)));
         Ok(all)
     }
 
@@ -293,14 +330,8 @@ impl<'a> Claims<'a> {
         if rooms.any(|room| !room.iter().any(|nodes| nodes.matches(&node.metadata.labels))) {
             return true;
         }
-        let new = created.filter(|unbound| unbound.is_local());
-        let new: i64 = new.map(|unbound| bytes(&unbound.claim.tree, "spec.resources.requests.storage")).sum();
-        let capacity = (new > 0).then(|| node.status.allocatable.get("ephemeral-storage")).flatten();
-        let Some(capacity) = capacity.and_then(|size| quantity::whole(size)) else {
-            return false;
-        };
-        let hostname = node.metadata.labels.get(provision::HOSTNAME).unwrap_or(&node.metadata.name);
-        self.provisioned.get(hostname.as_str()).copied().unwrap_or(0) + new > capacity
+        let new = created.map(|unbound| unbound.needed).fold(0, u64::saturating_add);
+        new > 0 && self.taken.free(node).is_some_and(|free| free < new)
     }
 
     fn add(&mut self, claim: &'a Arc<Object>) -> Result<(), String> {
@@ -318,7 +349,7 @@ impl<'a> Claims<'a> {
         if !waits || !volume.is_empty() {
             return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
         }
-        let (reserved, selected) = (&self.storage.reserved, annotation(&claim.tree, SELECTED_NODE));
+        let (reserved, selected) = (&self.storage.reserved, self.storage.selected(claim));
         let free = self.storage.volumes.values().filter(|volume| {
             selected.is_none()
                 && reserved.get(&volume.metadata.name).is_none_or(|owner| *owner == claim.metadata().key())
@@ -335,6 +366,7 @@ impl<'a> Claims<'a> {
             selected,
             candidates,
             room: self.storage.room(claim),
+            needed: self.storage.needed(claim),
         });
         Ok(())
     }
@@ -383,13 +415,55 @@ impl<'a> Claims<'a> {
         if self.is_lost {
             return Some("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
         }
+        if self.locked.is_some() {
+            return Some("node(s) unavailable due to a locked volume");
+        }
         if !self.bound.iter().all(|volume| volume.usable(node)) {
             return Some("node(s) didn't match PersistentVolume's node affinity");
         }
         let Some(choices) = self.choose(node) else {
             return Some("node(s) didn't find available persistent volumes to bind");
         };
-        self.is_full(node, &choices).then_some("node(s) did not have enough free storage")
+        self.is_full(node, &choices).then_some(NO_ROOM)
+    }
+
+    /// What the user can do about a built-in volume, given the reasons against the nodes.
+    pub(crate) fn advice<'n>(
+        &self,
+        rejected: impl Iterator<Item = (&'n Node, &'n Rejection)>,
+    ) -> Option<String> {
+        let claim = |volume: &Object| str_at(&volume.tree, "spec.claimRef.name").to_owned();
+        if let Some((volume, operation)) = self.locked {
+            let claim = claim(volume);
+            return Some(format!(
+                "The operation {operation} has locked the volume of the claim {claim}; see: kontiki volume list"
+            ));
+        }
+        let own: Vec<&Object> =
+            self.bound.iter().map(|one| &**one.volume).filter(|one| directories::is_own(&one.tree)).collect();
+        let mut largest = None;
+        for (node, rejection) in rejected.filter(|_| !self.is_empty()) {
+            let name = &node.metadata.name;
+            let mut here = own.iter().filter(|one| directories::hostname(&one.tree) == space::hostname(node));
+            if node.spec.unschedulable
+                && rejection.plugin == Plugin::NodeUnschedulable
+                && let Some(volume) = here.next()
+            {
+                let claim = claim(volume);
+                return Some(format!(
+                    "The volume of the claim {claim} is on the cordoned node {name}; uncordon it, or run: kontiki volume move --from-node {name}"
+                ));
+            }
+            if rejection.reasons.iter().any(|reason| reason == NO_ROOM) {
+                largest = largest.max(self.taken.free(node).map(|free| (free, name)));
+            }
+        }
+        let needed = self.unbound.iter().map(|unbound| unbound.needed).fold(0, u64::saturating_add);
+        let (free, node) = largest.filter(|(free, _)| *free < needed)?;
+        let [needed, free] = [needed, free].map(copies::quantity);
+        Some(format!(
+            "The new volumes need {needed}, and the most room is {free}, on {node}; request less, or free space"
+        ))
     }
 
     fn in_use(&self, claim: &Key, state: &NodeState, original: &NodeState) -> bool {
@@ -435,10 +509,19 @@ impl<'a> Claims<'a> {
                 return None;
             }
             let volume = free.map(|candidate| Arc::clone(candidate.volume));
-            choices.push(VolumeChoice { claim: Arc::clone(unbound.claim), volume });
+            choices.push(VolumeChoice {
+                claim: Arc::clone(unbound.claim),
+                volume,
+                node: node.metadata.name.clone(),
+            });
         }
         Some(choices)
     }
+}
+
+/// The node that a claim names for its new volume.
+pub(super) fn selected_node(claim: &Object) -> Option<&str> {
+    annotation(&claim.tree, SELECTED_NODE)
 }
 
 /// The driver of a volume and its name for the volume.

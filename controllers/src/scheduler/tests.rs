@@ -373,7 +373,7 @@ fn claims_choose_the_node_of_their_volume() {
     assert!(
         result(&waiting, &snapshot).contains("2 node(s) didn't find available persistent volumes to bind")
     );
-    snapshot.storage.classes.insert(key("s"), class(crate::volumes::provision::PROVISIONER));
+    snapshot.storage.classes.insert(key("s"), class(api_objects::directories::PROVISIONER));
     assert_eq!(result(&waiting, &snapshot), "a1");
     snapshot.storage.claims.insert(runtime::Key::new("a", "c"), claim("11Gi"));
     assert!(result(&waiting, &snapshot).contains("2 node(s) did not have enough free storage"));

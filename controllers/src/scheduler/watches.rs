@@ -14,6 +14,7 @@ use super::storage::{self, Storage};
 use super::view::{Attachment, Budget, Node};
 use super::{Scheduler, State};
 use crate::views::{Named, Service};
+use crate::volumes::plan;
 use crate::{DecodedPods, resources};
 
 /// Tasks, and futures that end when the first lists have been read.
@@ -165,10 +166,17 @@ impl Watches<'_> {
     ) {
         self.put::<storage::Object>(resource, move |state, key, object| {
             let known = objects(&mut state.snapshot.storage);
-            match object {
+            let has_room = object.as_deref().and_then(storage::selected_node).is_some();
+            let old = match object {
                 Some(object) => known.insert(object.metadata().key(), object),
                 None => known.remove(&key),
             };
+            if !has_room
+                && old
+                    .is_some_and(|old| plan::is_waiting(&old.tree) && storage::selected_node(&old).is_some())
+            {
+                state.pending.on_event(ClusterEvent::Volume, runtime::clock::now());
+            }
             if event == ClusterEvent::Claim {
                 state.pending.on_claim(&key, runtime::clock::now());
             } else {

@@ -5,13 +5,13 @@ mod extenders;
 mod proxy;
 mod room;
 
+use api_objects::provisioning::SELECTED_NODE;
 use json_tree::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::proxy::Proxy;
 use super::{Api, add_node, pass, using};
 use crate::scheduler::{Config, run};
-use crate::volumes::claim::SELECTED_NODE;
 
 const CLAIMS: &str = "persistentvolumeclaims";
 

@@ -2,7 +2,9 @@
 
 use std::sync::{Arc, Mutex};
 
+use api_objects::copies::{self, Place};
 use api_objects::directories::{PROVISIONED_BY, PROVISIONER, USED};
+use api_objects::provisioning::SELECTED_NODE;
 use api_objects::tree::str_at;
 use json_tree::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -188,6 +190,47 @@ async fn a_claim_says_which_pod_or_which_mode_it_waits_for() {
     pass(10).await;
     assert!(has_event(&api, "data", "waiting for pod db to be scheduled"));
     assert!(["raw", "disk"].iter().all(|name| has_event(&api, name, "due to incompatible volumeMode")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_is_created_and_enlarged_within_the_room_of_its_node() {
+    let api = Api::new();
+    let offer = |gibibytes: u64| {
+        let space = json!({ "bytes": gibibytes << 30, "hasImages": true }).to_string();
+        api.merge("nodes", "n", json!({ "metadata": { "annotations": { copies::SPACE: space } } }));
+    };
+    let request = |name: &str, size: &str| {
+        let spec = json!({ "storageClassName": "local", "resources": { "requests": { "storage": size } } });
+        api.merge(
+            CLAIMS,
+            name,
+            json!({ "metadata": { "annotations": { SELECTED_NODE: "n" } }, "spec": spec }),
+        );
+    };
+    let volume = || api.get(VOLUMES, str_at(&api.get(CLAIMS, "data"), "spec.volumeName"));
+    offer(4);
+    api.merge("storageclasses", "local", crate::local_storage_class());
+    let settings =
+        json!({ "metadata": { "namespace": "kube-system" }, "data": { copies::SETTING.0: "true" } });
+    api.merge("configmaps", "kontiki-settings", settings);
+    let _leading = lead(&api, &[Controller::VolumeBinder]);
+    ["data", "other"].into_iter().for_each(|name| request(name, "2Gi"));
+    pass(10).await;
+    assert_eq!(Place::of(&volume()).and_then(|place| place.copy).as_deref(), Some(copies::FIRST));
+
+    request("data", "3Gi");
+    pass(10).await;
+    assert!(has_event(&api, "data", "the node n has room for 2Gi"));
+    assert_eq!(copies::bytes(&volume()), 2 << 30);
+    offer(5);
+    pass(40).await;
+    let status = api.get(CLAIMS, "data")["status"].take();
+    assert_eq!(copies::bytes(&volume()), 3 << 30);
+    assert_eq!(
+        [&status["capacity"]["storage"], &status["conditions"][0]["type"]],
+        ["2Gi", "FileSystemResizePending"]
+    );
+    assert!(api.get("nodes", "n")["metadata"]["annotations"][copies::RESIZED].is_string());
 }
 
 const LIST_PODS: &str = "GET /api/v1/namespaces/a/pods";

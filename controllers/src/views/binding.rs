@@ -1,7 +1,7 @@
 //! The references between claims and volumes, by which their caches find them.
 
 use runtime::{Key, Metadata, View};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
 /// Annotation of a claim: the references of both sides have been written.
 pub(crate) const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
@@ -19,6 +19,13 @@ pub(crate) struct Binding {
 struct Spec {
     claim_ref: Option<ClaimReference>,
     volume_name: String,
+    #[serde(rename = "nodeAffinity", deserialize_with = "host")]
+    host: String,
+}
+
+fn host<'de, D: Deserializer<'de>>(affinity: D) -> Result<String, D::Error> {
+    let volume = json_tree::json!({ "spec": { "nodeAffinity": json_tree::Value::deserialize(affinity)? } });
+    Ok(api_objects::directories::hostname(&volume).to_owned())
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -36,6 +43,11 @@ impl Binding {
     pub(crate) fn referring_to(other: &Key) -> String {
         format!("to={other}")
     }
+
+    /// Cache group of the volumes whose node affinity begins with this value, as that of built-in volumes does.
+    pub(crate) fn on_host(host: &str) -> String {
+        format!("host={host}")
+    }
 }
 
 impl View for Binding {
@@ -51,7 +63,9 @@ impl View for Binding {
             let volume = Some(&self.spec.volume_name).filter(|name| !name.is_empty());
             (volume.map(|name| Key::new("", name)), !self.metadata.annotations.contains_key(COMPLETED))
         };
-        other.iter().map(Self::referring_to).chain(is_unbound.then(|| Self::UNBOUND.to_owned())).collect()
+        let host = (!self.spec.host.is_empty()).then(|| Self::on_host(&self.spec.host));
+        let unbound = is_unbound.then(|| Self::UNBOUND.to_owned());
+        other.iter().map(Self::referring_to).chain(unbound).chain(host).collect()
     }
 }
 

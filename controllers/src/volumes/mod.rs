@@ -5,9 +5,11 @@
 //!
 //! Upstream: `pkg/controller/volume/persistentvolume`.
 
-pub(crate) mod claim;
+mod built_in;
+mod event;
+mod growth;
 pub(crate) mod plan;
-pub(crate) mod provision;
+mod provision;
 mod reclaim;
 
 use std::sync::Arc;
@@ -21,15 +23,19 @@ use runtime::{
     Severity, Source, View as _, failure,
 };
 
-use self::plan::{ClaimStep, Event, Objects, VolumeStep};
+use self::event::Event;
+use self::plan::{ClaimStep, Objects, VolumeStep};
 pub use self::provision::storage_class as local_storage_class;
 use self::reclaim::Reclaim;
 use crate::protection::{self, Storage};
 use crate::views::pod::using_claim;
-use crate::views::{Binding, Pod, WithTree};
+use crate::views::{Binding, Named, Pod, WithTree};
 use crate::{Starter, resources};
 
 type Object = WithTree<Binding>;
+
+/// The namespace and the name of the ConfigMap with the settings of the cluster.
+const SETTINGS: (&str, &str) = ("kube-system", "kontiki-settings");
 
 /// Interval at which the controller checks whether a node has set aside the data of a volume.
 const RECLAIM_PAUSE: Duration = Duration::from_secs(2);
@@ -46,6 +52,7 @@ struct Binder {
     expander: Recorder,
     storage: Storage,
     classes: Cache<Object>,
+    settings: Cache<WithTree<Named>>,
     pods: Cache<Pod>,
     /// Claims and volumes. Only claims have a namespace.
     queue: Queue,
@@ -66,9 +73,12 @@ pub(crate) fn start(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<P
         }
     });
     starter.follow(&classes, Source::all(&resources::STORAGE_CLASSES));
+    let settings = Cache::<WithTree<Named>>::new();
+    let selector = format!("metadata.namespace={},metadata.name={}", SETTINGS.0, SETTINGS.1);
+    starter.follow(&settings, Source::all(&resources::CONFIG_MAPS).fields(&selector));
     let client = starter.client("persistent-volume-binder");
     let recorder = starter.recorder(&client, "persistentvolume-controller");
-    let ready = vec![storage.claims.synced(), storage.volumes.synced(), classes.synced()];
+    let ready = vec![storage.claims.synced(), storage.volumes.synced(), classes.synced(), settings.synced()];
     let expander = starter.recorder(&client, "volume_expand");
     let nodes = starter.client("node-controller");
     let binder = Binder {
@@ -78,6 +88,7 @@ pub(crate) fn start(starter: &mut Starter<'_>, storage: &Storage, pods: &Cache<P
         recorder,
         storage: storage.clone(),
         classes,
+        settings,
         pods: pods.clone(),
         queue: queue.clone(),
     };
@@ -135,11 +146,7 @@ impl Reconcile for Binder {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
-        let outcome = if key.namespace.is_empty() {
-            self.volume(key).await
-        } else {
-            self.claim(key).await.map(|()| Next::Change)
-        };
+        let outcome = if key.namespace.is_empty() { self.volume(key).await } else { self.claim(key).await };
         match outcome {
             // The cache lags behind, or another client changed or deleted an object.
             Err(error) if failure::is_conflict(&error) || failure::is_not_found(&error) => Ok(Next::Retry),
@@ -149,15 +156,15 @@ impl Reconcile for Binder {
 }
 
 impl Binder {
-    async fn claim(&self, key: &Key) -> Result<(), kube::Error> {
-        let Some(claim) = self.storage.claims.get(key) else { return Ok(()) };
+    async fn claim(&self, key: &Key) -> Result<Next, kube::Error> {
+        let Some(claim) = self.storage.claims.get(key) else { return Ok(Next::Change) };
         if claim.metadata().deleting() && plan::is_waiting(&claim.tree) {
-            return Ok(());
+            return Ok(Next::Change);
         }
         let volumes = match str_at(&claim.tree, "spec.volumeName") {
             "" => self.candidates(key),
             // The claim would count as lost.
-            name if self.storage.volumes.is_unreadable(&Key::new("", name)) => return Ok(()),
+            name if self.storage.volumes.is_unreadable(&Key::new("", name)) => return Ok(Next::Change),
             name => self.storage.volumes.get(&Key::new("", name)).into_iter().collect(),
         };
         let trees: Vec<&Value> = volumes.iter().map(|volume| &volume.tree).collect();
@@ -165,35 +172,31 @@ impl Binder {
         let unscheduled = &self.unscheduled(key);
         match plan::claim_step(&claim.tree, &Objects { volumes: &trees, classes: &classes, unscheduled }) {
             ClaimStep::Bind(name) => {
-                match trees.iter().find(|volume| str_at(volume, "metadata.name") == name) {
-                    Some(volume) => self.bind(&claim, volume).await,
-                    None => Ok(()),
+                if let Some(volume) = trees.iter().find(|volume| str_at(volume, "metadata.name") == name) {
+                    return self.bind(&claim, volume).await;
                 }
             }
             ClaimStep::Write(tree, note) => {
                 self.write(&resources::CLAIMS, &tree, "").await?;
                 self.event(&resources::CLAIMS, &claim, note.as_ref());
-                Ok(())
             }
-            ClaimStep::Provision(node) => self.provision(&claim, &node).await,
+            ClaimStep::Provision(node) => return self.provision(&claim, &node).await,
             ClaimStep::Wait(note) => {
                 if let Some(status) = plan::claim_status(&claim.tree, "Pending", None) {
                     self.write(&resources::CLAIMS, &status, "status").await?;
                 }
                 self.event(&resources::CLAIMS, &claim, note.as_ref());
-                Ok(())
             }
             ClaimStep::Lost(note) => {
-                if let Some(status) = plan::claim_status(&claim.tree, "Lost", None) {
-                    if self.has_volume(&claim).await? {
-                        return Ok(());
-                    }
+                if let Some(status) = plan::claim_status(&claim.tree, "Lost", None)
+                    && !self.has_volume(&claim).await?
+                {
                     self.write(&resources::CLAIMS, &status, "status").await?;
                     self.event(&resources::CLAIMS, &claim, Some(&note));
                 }
-                Ok(())
             }
         }
+        Ok(Next::Change)
     }
 
     /// The volumes that refer to a claim, and the free ones. The free ones are read first, so that a volume which gets the
@@ -228,7 +231,7 @@ impl Binder {
     /// Writes the volume's reference to the claim, the volume's phase, the claim's reference to the volume
     /// and the claim's status, in this order. Completed steps are skipped, so that a later call continues an
     /// interrupted binding.
-    async fn bind(&self, claim: &Object, volume: &Value) -> Result<(), kube::Error> {
+    async fn bind(&self, claim: &Object, volume: &Value) -> Result<Next, kube::Error> {
         let mut volume = volume.clone();
         if let Some(bound) = plan::volume_side(&volume, &claim.tree) {
             volume = self.write(&resources::VOLUMES, &bound, "").await?;
@@ -243,51 +246,14 @@ impl Binder {
         if let Some(status) = plan::claim_status(&tree, "Bound", Some(&volume)) {
             tree = self.write(&resources::CLAIMS, &status, "status").await?;
         }
-        match plan::growth(&tree) {
-            Some(size) => self.expand(claim, (tree, volume), &size).await,
-            None => Ok(()),
-        }
-    }
-
-    /// Enlarges a volume. A directory has no size of its own; a driver enlarges its volumes itself.
-    async fn expand(
-        &self,
-        claim: &Object,
-        (mut tree, mut volume): (Value, Value),
-        size: &str,
-    ) -> Result<(), kube::Error> {
-        if provision::is_own(&volume) {
-            volume["spec"]["capacity"]["storage"] = size.into();
-            self.write(&resources::VOLUMES, &volume, "").await?;
-            tree["status"]["capacity"]["storage"] = size.into();
-            return self.write(&resources::CLAIMS, &tree, "status").await.map(drop);
+        let Some(size) = plan::growth(&tree) else { return Ok(Next::Change) };
+        if directories::is_own(&volume) {
+            return self.enlarge(claim, (tree, volume), &size).await;
         }
         let regarding = Regarding::new(&resources::CLAIMS, claim.metadata());
         let text = "waiting for an external controller to expand this PVC".to_owned();
         self.expander.event(regarding, Severity::Normal, "ExternalExpanding", text);
-        Ok(())
-    }
-
-    /// Creates the volume of a claim on a node. The claim is bound when the cache has the volume.
-    async fn provision(&self, claim: &Object, node: &str) -> Result<(), kube::Error> {
-        let class = self.classes.get(&Key::new("", plan::class_of(&claim.tree)));
-        let node = self.node(&format!("metadata.name={node}"), "fieldSelector").await?;
-        let Some(class) = class else { return Ok(()) };
-        let Some(node) = node else {
-            // The scheduler accepts no other node until its choice is removed.
-            let mut free = claim.tree.clone();
-            free["metadata"]["annotations"].as_object_mut().map(|all| all.remove(claim::SELECTED_NODE));
-            return self.write(&resources::CLAIMS, &free, "").await.map(drop);
-        };
-        let volume = provision::volume(&claim.tree, &class.tree, &node);
-        match self.client.create(&resources::VOLUMES, ("", "", ""), &volume).await {
-            Err(error) if failure::is_already_exists(&error) => return Ok(()),
-            created => created?,
-        };
-        let text = format!("Successfully provisioned volume {}", str_at(&volume, "metadata.name"));
-        let regarding = Regarding::new(&resources::CLAIMS, claim.metadata());
-        self.recorder.event(regarding, Severity::Normal, "ProvisioningSucceeded", text);
-        Ok(())
+        Ok(Next::Change)
     }
 
     /// The node that a selector finds.
@@ -299,7 +265,7 @@ impl Binder {
     /// Takes a step to delete a volume of the built-in provisioner, or to spare it. It relies on no cache.
     async fn reclaim(&self, name: &str) -> Result<Next, kube::Error> {
         let volume: Value = self.client.get(&resources::VOLUMES, "", name).await?;
-        let hostname = format!("{}={}", provision::HOSTNAME, provision::hostname(&volume));
+        let hostname = format!("{}={}", directories::HOSTNAME, directories::hostname(&volume));
         let node = self.node(&hostname, "labelSelector").await?;
         let claim = match plan::claim_key(&volume)
             .filter(|(namespace, name)| !namespace.is_empty() && !name.is_empty())

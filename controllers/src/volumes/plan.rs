@@ -6,13 +6,14 @@
 use std::collections::BTreeSet;
 
 use api_objects::directories::{PROVISIONED_BY, annotation};
+use api_objects::provisioning::{self, SELECTED_NODE, reference, wants_data};
 use api_objects::tree::{at, carry_over, map_at, remove, set, str_at, strings_at};
 use json_tree::{Value, json};
 use kinds::core::claims;
-use runtime::{LabelSelector, Severity};
+use runtime::LabelSelector;
 use values::quantity;
 
-use super::claim::{SELECTED_NODE, has_source, reference};
+use super::event::{Event, normal, warning};
 use super::provision;
 use crate::views::binding::COMPLETED;
 
@@ -22,22 +23,6 @@ const BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 const PROVISIONERS: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
 
-/// An event about an object.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Event {
-    pub(super) severity: Severity,
-    pub(super) reason: &'static str,
-    pub(super) message: String,
-}
-
-fn normal(reason: &'static str, message: impl Into<String>) -> Event {
-    Event { severity: Severity::Normal, reason, message: message.into() }
-}
-
-fn warning(reason: &'static str, message: impl Into<String>) -> Event {
-    Event { severity: Severity::Warning, reason, message: message.into() }
-}
-
 /// The next step for a claim.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum ClaimStep {
@@ -45,7 +30,7 @@ pub(super) enum ClaimStep {
     Bind(String),
     /// Update the claim, which gets a storage class or the name of a provisioner.
     Write(Value, Option<Event>),
-    /// Create a directory on this node as the claim's volume.
+    /// The built-in provisioner provides the claim's volume on this node.
     Provision(String),
     /// The claim stays pending.
     Wait(Option<Event>),
@@ -174,7 +159,7 @@ fn provision(claim: &Value, name: &str, class: Option<&Value>) -> ClaimStep {
         return failed(format!("storageclass.storage.k8s.io {name:?} not found{fix}"));
     };
     if let Some(node) = provision::node_of(claim, class) {
-        return match provision::refusal(claim) {
+        return match provisioning::refusal(claim, class) {
             Some(why) => failed(format!("failed to provision volume with StorageClass {name:?}: {why}")),
             None => ClaimStep::Provision(node.to_owned()),
         };
@@ -222,7 +207,7 @@ pub(crate) fn matching<'a, V: ?Sized>(
     };
     let free = |volume: &Value| {
         at(volume, "spec.claimRef").is_none()
-            && !has_source(claim)
+            && !wants_data(claim)
             && str_at(volume, "status.phase") == "Available"
             && class_of(volume) == class_of(claim)
             && selector.as_ref().is_none_or(|selector| selector.matches(&labels(volume)))

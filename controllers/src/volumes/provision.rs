@@ -1,11 +1,13 @@
-//! Creates volumes that are directories of a node, after the scheduler has chosen the node. Pure functions over JSON trees.
+//! Decides about the volume of a claim of the built-in provisioner, after the scheduler has chosen the node. Pure functions
+//! over JSON trees.
 
-pub(crate) use api_objects::directories::{HOSTNAME, PROVISIONER, hostname, is_own};
-use api_objects::directories::{PROVISIONED_BY, ROOT, annotation};
-use api_objects::tree::{at, str_at, strings_at};
+use api_objects::copies::{self, Place, Space};
+use api_objects::directories::{PROVISIONER, annotation};
+use api_objects::provisioning::{self, FILLED_BY, SELECTED_NODE};
+use api_objects::tree::str_at;
 use json_tree::{Value, json};
 
-use super::claim::{SELECTED_NODE, has_source, reference};
+use super::event::{Event, normal, warning};
 
 /// The default storage class of clusters whose nodes provide the volumes.
 pub fn storage_class() -> Value {
@@ -23,64 +25,115 @@ pub fn storage_class() -> Value {
     })
 }
 
+/// What the volume of a claim depends on.
+pub(super) struct Facts<'a> {
+    pub(super) class: &'a Value,
+    /// The node that the scheduler chose, unless it was deleted.
+    pub(super) node: Option<&'a Value>,
+    /// The size of the other built-in volumes of that node.
+    pub(super) taken: u64,
+    /// The setting [`copies::SETTING`].
+    pub(super) is_sized: bool,
+    /// The volume of the claim that is to be cloned, if that is bound.
+    pub(super) source: Option<&'a Value>,
+}
+
+/// The next step for a claim without a volume.
+#[derive(Debug, PartialEq)]
+pub(super) enum Provision {
+    /// Create this volume.
+    Create(Value),
+    /// Remove the choice of the scheduler, which accepts no other node until then.
+    Reschedule(Option<Event>),
+    /// An operation creates the volume, once it has the data.
+    Wait(Event),
+}
+
 /// The node that the scheduler chose for a claim, if this provisioner creates its volume.
 pub(super) fn node_of<'a>(claim: &'a Value, class: &Value) -> Option<&'a str> {
     annotation(claim, SELECTED_NODE).filter(|_| str_at(class, "provisioner") == PROVISIONER)
 }
 
-/// The volume for a claim.
-pub(super) fn volume(claim: &Value, class: &Value, node: &Value) -> Value {
-    let name = format!("pvc-{}", str_at(claim, "metadata.uid"));
-    let policy = at(class, "reclaimPolicy").and_then(Value::as_str).unwrap_or("Delete");
-    let hostname = node["metadata"]["labels"][HOSTNAME].as_str().unwrap_or(str_at(node, "metadata.name"));
-    let is_there = json!({ "key": HOSTNAME, "operator": "In", "values": [hostname] });
-    json!({
-        "apiVersion": "v1",
-        "kind": "PersistentVolume",
-        "metadata": { "name": name, "annotations": { PROVISIONED_BY: PROVISIONER } },
-        "spec": {
-            "capacity": { "storage": claim["spec"]["resources"]["requests"]["storage"] },
-            "accessModes": strings_at(claim, "spec.accessModes"),
-            "persistentVolumeReclaimPolicy": policy,
-            "storageClassName": str_at(class, "metadata.name"),
-            "volumeMode": "Filesystem",
-            "hostPath": { "path": format!("{ROOT}/{name}"), "type": "DirectoryOrCreate" },
-            "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [is_there] }] } },
-            "claimRef": reference(claim),
-        },
-    })
+pub(super) fn step(claim: &Value, facts: &Facts<'_>) -> Provision {
+    let Some(node) = facts.node else { return Provision::Reschedule(None) };
+    if let Some(operation) = annotation(claim, FILLED_BY) {
+        let text = format!("waiting for the operation {operation} to restore the data");
+        return Provision::Wait(normal("Provisioning", text));
+    }
+    if let Some(name) = provisioning::clone_source(claim) {
+        return Provision::Wait(of_clone(name, facts.source));
+    }
+    let space = Space::of(node).filter(|_| facts.is_sized);
+    let copy = space.map(|_| copies::FIRST);
+    let volume = provisioning::volume(claim, facts.class, provisioning::hostname(node), copy);
+    match space.map(|space| space.free(facts.taken)).filter(|free| *free < copies::bytes(&volume)) {
+        None => Provision::Create(volume),
+        Some(free) => {
+            let (node, free) = (str_at(node, "metadata.name"), copies::quantity(free));
+            let text = format!("the node {node} has only {free} for volumes; the scheduler chooses again");
+            Provision::Reschedule(Some(warning("ProvisioningFailed", text)))
+        }
+    }
 }
 
-/// The reason why a claim gets no volume.
-pub(super) fn refusal(claim: &Value) -> Option<&'static str> {
-    if str_at(claim, "spec.volumeMode") == "Block" {
-        return Some("directories cannot be block devices; use volumeMode Filesystem");
-    }
-    if strings_at(claim, "spec.accessModes").iter().any(|mode| mode.ends_with("Many")) {
-        return Some("the volume exists on one node; use accessMode ReadWriteOnce");
-    }
-    has_source(claim).then_some(
-        "directories cannot be filled from a data source; remove it and copy the files, or use a CSI driver",
-    )
+fn of_clone(name: &str, source: Option<&Value>) -> Event {
+    let why = match source.map(Place::of) {
+        Some(Some(_)) => return normal("Provisioning", format!("waiting for a copy of the claim {name}")),
+        Some(None) => "its volume is not a built-in one; use its storage class, or copy the files",
+        None => "it does not exist or is not bound yet",
+    };
+    warning("ProvisioningFailed", format!("cannot clone the claim {name}: {why}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn outcome(claim: &Value, facts: &Facts<'_>) -> String {
+        match step(claim, facts) {
+            Provision::Create(volume) => format!("create {}", Place::of(&volume).expect("valid").directory()),
+            Provision::Reschedule(event) => {
+                format!("again: {}", event.map_or(String::new(), |one| one.message))
+            }
+            Provision::Wait(event) => format!("wait: {}", event.message),
+        }
+    }
+
+    fn claim() -> Value {
+        json!({"metadata": {"uid": "u"}, "spec": {"resources": {"requests": {"storage": "2Gi"}}}})
+    }
+
     #[test]
-    fn a_volume_belongs_to_its_claim_and_node() {
-        let claim = json!({
-            "metadata": { "name": "data", "namespace": "a", "uid": "u" },
-            "spec": { "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Gi" } } },
-        });
-        let class = json!({ "metadata": { "name": "local" }, "provisioner": PROVISIONER });
-        let node = json!({ "metadata": { "name": "n", "labels": { HOSTNAME: "h" } } });
-        let volume = volume(&claim, &class, &node);
-        assert_eq!(volume["spec"]["hostPath"]["path"], "/var/lib/kontiki/volumes/pvc-u");
-        assert_eq!(volume["spec"]["claimRef"]["uid"], "u");
-        assert_eq!(hostname(&volume), "h");
-        assert_eq!(refusal(&claim), None);
-        assert!(refusal(&json!({ "spec": { "accessModes": ["ReadWriteMany"] } })).is_some());
+    fn a_copy_needs_the_setting_and_a_node_with_room() {
+        let space = format!(r#"{{"bytes": {}, "hasImages": true}}"#, 3_u64 << 30);
+        let (old, new) =
+            (json!({}), json!({"metadata": {"name": "n", "annotations": {copies::SPACE: space}}}));
+        for (node, is_sized, taken, expected) in [
+            (Some(&new), true, 1 << 30, "create pvc-u_first"),
+            (Some(&new), true, 2 << 30, "again: the node n has only 1Gi for volumes"),
+            (Some(&new), false, 2 << 30, "create pvc-u"),
+            (Some(&old), true, 0, "create pvc-u"),
+            (None, true, 0, "again: "),
+        ] {
+            let facts = Facts { class: &storage_class(), node, taken, is_sized, source: None };
+            assert_eq!(outcome(&claim(), &facts).split(';').next(), Some(expected));
+        }
+    }
+
+    #[test]
+    fn a_claim_that_asks_for_data_gets_no_empty_volume() {
+        let (mut clone, mut restored, class) = (claim(), claim(), storage_class());
+        clone["spec"]["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": "old"});
+        restored["metadata"]["annotations"] = json!({FILLED_BY: "a1"});
+        let (own, foreign) = (provisioning::volume(&claim(), &class, "n", None), json!({}));
+        for (claim, source, expected) in [
+            (&clone, Some(&own), "wait: waiting for a copy of the claim old"),
+            (&clone, Some(&foreign), "wait: cannot clone the claim old: its volume is not a built-in one"),
+            (&clone, None, "wait: cannot clone the claim old: it does not exist"),
+            (&restored, None, "wait: waiting for the operation a1"),
+        ] {
+            let facts = Facts { class: &class, node: Some(&foreign), taken: 0, is_sized: true, source };
+            assert!(outcome(claim, &facts).starts_with(expected), "{expected}");
+        }
     }
 }

@@ -3,6 +3,7 @@
 //!
 //! Each step follows from the volume's present reference and policy, and each write requires the version that was read.
 
+use api_objects::copies::Place;
 use api_objects::directories::{self, RECLAIMING, RELEASED, UNUSED, annotation};
 use api_objects::tree::str_at;
 use jiff::{SignedDuration, Timestamp};
@@ -49,7 +50,7 @@ pub(super) fn step(volume: &Value, claim: Option<&Value>, node: Option<&Value>, 
         return if is_recent { Reclaim::Wait } else { Reclaim::Delete };
     };
     // A volume with another name or path has no directory that the node would delete.
-    if directories::directory(volume).is_none() {
+    if Place::of(volume).is_none() {
         return Reclaim::Delete;
     }
     let release = directories::release(volume, str_at(node, "metadata.name"));
@@ -85,10 +86,10 @@ fn listed(node: &Value, name: &str, is_wanted: bool) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
+    use api_objects::provisioning;
     use api_objects::tree::set;
 
     use super::*;
-    use crate::volumes::provision;
 
     fn step(volume: &Value, claim: Option<&Value>, node: Option<&Value>) -> Reclaim {
         super::step(volume, claim, node, Timestamp::constant(60, 0))
@@ -99,7 +100,7 @@ mod tests {
     }
 
     fn released() -> Value {
-        let mut volume = provision::volume(&json!({"metadata": {"uid": "a"}}), &json!({}), &node("1", ""));
+        let mut volume = provisioning::volume(&json!({"metadata": {"uid": "a"}}), &json!({}), "n", None);
         set(&mut volume, "status.phase", "Released");
         volume
     }
@@ -138,6 +139,16 @@ mod tests {
             set(&mut volume, "status.lastPhaseTransitionTime", released);
             assert_eq!(step(&volume, None, None), wanted);
         }
+    }
+
+    #[test]
+    fn the_node_is_told_about_a_copy_but_not_about_a_foreign_path() {
+        let mut volume = released();
+        Place { volume: "pvc-a".to_owned(), copy: Some("a1".to_owned()) }.assign(&mut volume, "n");
+        let (_, marked) = written(&volume, None, &node("1", ""));
+        assert_eq!(written(&marked, None, &node("1", "")).0, Some(json!("pvc-a")));
+        set(&mut volume, "spec.local.path", "/data");
+        assert_eq!(step(&volume, None, Some(&node("1", ""))), Reclaim::Delete);
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! What claims, volumes and disks say against the nodes a1 and b1.
 
+use api_objects::copies::{self, LOCK, SPACE};
+use api_objects::directories::{HOSTNAME, PROVISIONER};
+use api_objects::provisioning::{self, SELECTED_NODE};
 use runtime::Key;
 
 use super::*;
@@ -241,4 +244,72 @@ fn a_claim_whose_volume_is_not_known_counts_for_the_driver_of_its_class() {
     expect(&snapshot, &using("w", &["new"]), "a1");
     snapshot.place(using("x", &["c"]), "a1");
     expect(&snapshot, &using("w", &["new"]), "1 node(s) exceed max volume count");
+}
+
+/// A node with room for this many gibibytes of built-in volumes.
+fn with_space(name: &str, gibibytes: u64, spec: Value) -> Arc<Node> {
+    let space = json!({ "bytes": gibibytes << 30, "hasImages": true }).to_string();
+    node(
+        name,
+        json!({ "metadata": { "labels": { HOSTNAME: name }, "annotations": { SPACE: space } }, "spec": spec }),
+    )
+}
+
+/// The nodes have room for 3Gi and 1Gi, and a1 has the volume pvc-old of the claim `old`, which takes 1Gi.
+fn built_in() -> Snapshot {
+    let mut snapshot = cluster(json!({ "provisioner": PROVISIONER }));
+    [("a1", 3), ("b1", 1)]
+        .into_iter()
+        .for_each(|(name, room)| snapshot.put_node(with_space(name, room, json!({}))));
+    add_claim(&mut snapshot, "old", bound_to("pvc-old"));
+    provide(&mut snapshot, "old", "a1", json!({}));
+    snapshot
+}
+
+fn provide(snapshot: &mut Snapshot, claim: &str, host: &str, change: Value) {
+    let claim = &snapshot.storage.claims[&Key::new("a", claim)].tree;
+    let volume = object(provisioning::volume(claim, &json!({}), host, Some(copies::FIRST)), change);
+    snapshot.storage.volumes.insert(volume.metadata.key(), volume);
+}
+
+#[test]
+fn the_room_of_a_node_counts_each_volume_once_from_the_choice_of_the_node() {
+    let mut snapshot = built_in();
+    let large = json!({ "spec": { "resources": { "requests": { "storage": "2Gi" } } } });
+    ["c", "d"].into_iter().for_each(|name| add_claim(&mut snapshot, name, large.clone()));
+    let (first, second) = (using("w", &["c"]), using("x", &["d"]));
+    let check = |snapshot: &Snapshot| {
+        assert_eq!(result(&first, snapshot), "a1");
+        expect(snapshot, &second, "2 node(s) did not have enough free storage");
+        expect(snapshot, &second, "The new volumes need 2Gi, and the most room is 1Gi, on b1");
+    };
+    let decision =
+        schedule(&first, Memo::default().class(&first, &Arc::default(), &snapshot), &snapshot, None, 0);
+    let Decision::Node(assignment) = decision else { panic!("{decision:?}") };
+    snapshot.storage.reserve(&assignment.volumes);
+    check(&snapshot);
+    snapshot.storage.release(&assignment.volumes);
+    assert_eq!(result(&second, &snapshot), "a1");
+    let mut selected = large;
+    selected["metadata"] = json!({ "annotations": { SELECTED_NODE: "a1" } });
+    add_claim(&mut snapshot, "c", selected);
+    check(&snapshot);
+    provide(&mut snapshot, "c", "a1", json!({}));
+    check(&snapshot);
+}
+
+#[test]
+fn a_pod_waits_for_a_locked_volume_and_follows_it() {
+    let (mut snapshot, pod) = (built_in(), using("w", &["old"]));
+    snapshot.put_node(with_space("a1", 3, json!({ "unschedulable": true })));
+    expect(
+        &snapshot,
+        &pod,
+        "1 node(s) didn't match PersistentVolume's node affinity, 1 node(s) were unschedulable.",
+    );
+    expect(&snapshot, &pod, "cordoned node a1; uncordon it, or run: kontiki volume move --from-node a1");
+    provide(&mut snapshot, "old", "b1", json!({ "metadata": { "annotations": { LOCK: "ab12" } } }));
+    expect(&snapshot, &pod, "The operation ab12 has locked the volume of the claim old");
+    provide(&mut snapshot, "old", "b1", json!({}));
+    assert_eq!(result(&pod, &snapshot), "b1");
 }

@@ -173,17 +173,21 @@ fn the_phase_of_a_volume_follows_its_claim() {
 
 #[test]
 fn a_claim_with_a_data_source_gets_no_empty_volume() {
-    let class = [json!({"metadata": {"name": "x"}, "provisioner": provision::PROVISIONER})];
+    let class = [json!({"metadata": {"name": "x"}, "provisioner": api_objects::directories::PROVISIONER})];
     let mut plain = claim("1Gi", "x");
     annotate(&mut plain, SELECTED_NODE, "n");
     assert_eq!(step(&plain, &[], &class), "provision n");
     for field in ["spec.dataSource", "spec.dataSourceRef"] {
         let mut claim = plain.clone();
         set(&mut claim, field, json!({"kind": "PersistentVolumeClaim", "name": "first"}));
+        assert_eq!(step(&claim, &["free 1Gi class=x"], &class), "provision n");
+        set(&mut claim, field, json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot"}));
         assert_eq!(step(&claim, &[], &class), "wait ProvisioningFailed");
         assert_eq!(step(&claim, &["free 1Gi class=x"], &class), "wait ProvisioningFailed");
         assert_eq!(step(&claim, &["filled 1Gi class=x ref=n/c/u"], &class), "bind filled");
     }
+    annotate(&mut plain, provisioning::FILLED_BY, "a1");
+    assert_eq!(step(&plain, &["free 1Gi class=x"], &class), "provision n");
 }
 
 #[test]

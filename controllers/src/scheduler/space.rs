@@ -1,0 +1,45 @@
+//! The room that the built-in provisioner has for new volumes on each node.
+
+use std::collections::BTreeMap;
+
+use api_objects::copies::{SPACE, Space};
+use api_objects::directories::HOSTNAME;
+use values::quantity;
+
+use super::view::Node;
+
+/// The sizes of the built-in volumes that exist or are about to.
+#[derive(Debug, Default)]
+pub(super) struct Taken<'a> {
+    /// Existing volumes, by the host name label of their node.
+    by_host: BTreeMap<&'a str, u64>,
+    /// Claims that wait for their volume, by the name of their node.
+    by_node: BTreeMap<&'a str, u64>,
+}
+
+impl<'a> Taken<'a> {
+    pub(super) fn add_volume(&mut self, host: &'a str, bytes: u64) {
+        let sum = self.by_host.entry(host).or_default();
+        *sum = sum.saturating_add(bytes);
+    }
+
+    pub(super) fn add_claim(&mut self, node: &'a str, bytes: u64) {
+        let sum = self.by_node.entry(node).or_default();
+        *sum = sum.saturating_add(bytes);
+    }
+
+    /// The room that is left. An agent of an earlier version reports no space, and has its volumes on the disk of its
+    /// ephemeral storage. `None` if that is unknown too.
+    pub(super) fn free(&self, node: &Node) -> Option<u64> {
+        let reported = node.metadata.annotations.get(SPACE).and_then(|text| Space::parse(text));
+        let disk = || u64::try_from(quantity::whole(node.status.allocatable.get("ephemeral-storage")?)?).ok();
+        let total = reported.map(|space| space.bytes).or_else(disk)?;
+        let taken = [self.by_host.get(hostname(node)), self.by_node.get(node.metadata.name.as_str())];
+        Some(taken.into_iter().flatten().fold(total, |free, taken| free.saturating_sub(*taken)))
+    }
+}
+
+/// The value with which built-in volumes name a node.
+pub(super) fn hostname(node: &Node) -> &str {
+    node.metadata.labels.get(HOSTNAME).unwrap_or(&node.metadata.name)
+}

@@ -1,0 +1,141 @@
+//! Creates and enlarges the volumes of the built-in provisioner.
+
+use std::time::Duration;
+
+use api_objects::copies::{self, Place};
+use api_objects::directories::{self, HOSTNAME};
+use api_objects::provisioning::{self, SELECTED_NODE};
+use api_objects::tree::{set, str_at};
+use json_tree::{Value, json};
+use runtime::{Key, Next, PatchKind, Regarding, Severity, View as _, failure};
+
+use super::growth::{self, Growth};
+use super::provision::{self, Facts, Provision};
+use super::{Binder, Object, SETTINGS, plan};
+use crate::resources;
+use crate::views::Binding;
+
+/// Interval at which a claim that waits for room or for data is examined again. The controller does not watch nodes.
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
+
+impl Binder {
+    /// Creates the volume of a claim on a node. The claim is bound when the cache has the volume.
+    pub(super) async fn provision(&self, claim: &Object, node: &str) -> Result<Next, kube::Error> {
+        let class = self.classes.get(&Key::new("", plan::class_of(&claim.tree)));
+        let node = self.node(&format!("metadata.name={node}"), "fieldSelector").await?;
+        let Some(class) = class else { return Ok(Next::Change) };
+        let (own, source) = (provisioning::volume_name(&claim.tree), self.source(claim));
+        let facts = Facts {
+            class: &class.tree,
+            node: node.as_ref(),
+            taken: node.as_ref().map_or(0, |node| self.taken(provisioning::hostname(node), &own)),
+            is_sized: self.is_sized(),
+            source: source.as_ref(),
+        };
+        match provision::step(&claim.tree, &facts) {
+            Provision::Create(volume) => self.create(claim, &volume).await?,
+            Provision::Reschedule(note) => {
+                let mut free = claim.tree.clone();
+                free["metadata"]["annotations"].as_object_mut().map(|all| all.remove(SELECTED_NODE));
+                self.write(&resources::CLAIMS, &free, "").await?;
+                self.event(&resources::CLAIMS, claim, note.as_ref());
+            }
+            Provision::Wait(note) => {
+                self.event(&resources::CLAIMS, claim, Some(&note));
+                return Ok(Next::After(RETRY_PAUSE));
+            }
+        }
+        Ok(Next::Change)
+    }
+
+    async fn create(&self, claim: &Object, volume: &Value) -> Result<(), kube::Error> {
+        match self.client.create(&resources::VOLUMES, ("", "", ""), volume).await {
+            Err(error) if failure::is_already_exists(&error) => return Ok(()),
+            created => created?,
+        };
+        let text = format!("Successfully provisioned volume {}", str_at(volume, "metadata.name"));
+        let regarding = Regarding::new(&resources::CLAIMS, claim.metadata());
+        self.recorder.event(regarding, Severity::Normal, "ProvisioningSucceeded", text);
+        Ok(())
+    }
+
+    /// Enlarges a built-in volume. One of the type hostPath has no size of its own.
+    pub(super) async fn enlarge(
+        &self,
+        claim: &Object,
+        (mut tree, mut volume): (Value, Value),
+        size: &str,
+    ) -> Result<Next, kube::Error> {
+        if Place::of(&volume).is_some_and(|place| place.copy.is_some()) {
+            return self.enlarge_copy(claim, &tree, &volume).await;
+        }
+        set(&mut volume, "spec.capacity.storage", size);
+        self.write(&resources::VOLUMES, &volume, "").await?;
+        set(&mut tree, "status.capacity.storage", size);
+        self.write(&resources::CLAIMS, &tree, "status").await?;
+        Ok(Next::Change)
+    }
+
+    async fn enlarge_copy(&self, claim: &Object, tree: &Value, volume: &Value) -> Result<Next, kube::Error> {
+        if !growth::is_due(tree, volume) {
+            return Ok(Next::Change);
+        }
+        let (host, name) = (directories::hostname(volume), str_at(volume, "metadata.name"));
+        let node = self.node(&format!("{HOSTNAME}={host}"), "labelSelector").await?;
+        let regarding = Regarding::new(&resources::CLAIMS, claim.metadata());
+        match growth::step(tree, volume, node.as_ref(), self.taken(host, name), runtime::clock::now()) {
+            Growth::Begin { volume, claim } => {
+                if let Some(volume) = volume {
+                    self.write(&resources::VOLUMES, &volume, "").await?;
+                }
+                self.write(&resources::CLAIMS, &claim, "status").await?;
+                let text = "Require file system resize of volume on node".to_owned();
+                self.expander.event(regarding, Severity::Normal, "FileSystemResizeRequired", text);
+                if let Some(node) = node {
+                    self.announce(&node, name, str_at(&claim, "status.allocatedResources.storage")).await;
+                }
+                Ok(Next::Change)
+            }
+            Growth::Refuse { claim, message } => {
+                if let Some(claim) = claim {
+                    self.write(&resources::CLAIMS, &claim, "status").await?;
+                    self.expander.event(regarding, Severity::Warning, "VolumeResizeFailed", message);
+                }
+                Ok(Next::After(RETRY_PAUSE))
+            }
+        }
+    }
+
+    /// Makes a node look at its claims now. After a failure, it does so within a minute.
+    async fn announce(&self, node: &Value, volume: &str, size: &str) {
+        let bytes = values::quantity::whole(size).unwrap_or(0);
+        let patch =
+            json!({ "metadata": { "annotations": { copies::RESIZED: format!("{volume}/{bytes}") } } });
+        let place = ("", str_at(node, "metadata.name"), "");
+        if let Err(error) = self.nodes.patch(&resources::NODES, place, PatchKind::Merge, &patch).await {
+            tracing::warn!(volume, error = %failure::message(&error), "cannot tell a node about an enlarged volume");
+        }
+    }
+
+    /// The size of the built-in volumes of a host, apart from one.
+    fn taken(&self, host: &str, except: &str) -> u64 {
+        let volumes = self.storage.volumes.group(&Binding::on_host(host));
+        let others =
+            volumes.iter().filter(|one| one.metadata.name != except && directories::is_own(&one.tree));
+        others.map(|volume| copies::bytes(&volume.tree)).fold(0, u64::saturating_add)
+    }
+
+    /// The volume of the claim that a claim wants to clone.
+    fn source(&self, claim: &Object) -> Option<Value> {
+        let name = provisioning::clone_source(&claim.tree)?;
+        let source = self.storage.claims.get(&Key::new(claim.metadata.namespace.as_str(), name))?;
+        let volume = self.storage.volumes.get(&Key::new("", str_at(&source.tree, "spec.volumeName")))?;
+        (directories::claim_uid(&volume.tree) == source.metadata.uid).then(|| volume.tree.clone())
+    }
+
+    fn is_sized(&self) -> bool {
+        let settings = self.settings.get(&Key::new(SETTINGS.0, SETTINGS.1));
+        settings
+            .is_some_and(|map| map.tree["data"][copies::SETTING.0].as_str().map(str::trim) == Some("true"))
+    }
+}
