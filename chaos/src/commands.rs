@@ -117,7 +117,13 @@ impl Run {
         let seed = self.seed.unwrap_or_else(|| tests::random::seed() % 1_000_000_000);
         let faults = if self.faults.is_empty() { self.scenario.faults() } else { self.faults.clone() };
         let mut workloads = Workload::all();
-        workloads.retain(|workload| self.workloads.is_empty() || self.workloads.contains(workload));
+        // The workload `records` needs most of a small machine, so by default it runs alone.
+        let is_for_volumes =
+            self.scenario == Scenario::Volumes || bug.is_some_and(|bug| bug.breaks().0 == Workload::Records);
+        workloads.retain(|workload| match self.workloads.is_empty() {
+            true => (*workload == Workload::Records) == is_for_volumes,
+            false => self.workloads.contains(workload),
+        });
         Ok(Plan {
             seed,
             servers,
@@ -149,7 +155,10 @@ impl Folders {
         let mut promise = None;
         let mut fails = |plan: &Plan| {
             for _ in 0..tries {
-                let broken = check::broken(&suite::run::run(plan, self.upstream.as_deref(), &attempt)?.0);
+                let broken = match suite::run::run(plan, self.upstream.as_deref(), &attempt) {
+                    Err(error) if error.is::<suite::run::NotExercised>() => Vec::new(),
+                    run => check::broken(&run?.0),
+                };
                 let (faults, workloads) = (plan.steps.len(), plan.workloads.len());
                 println!(
                     "{faults} faults, {workloads} workloads, {} s: broken {broken:?}",

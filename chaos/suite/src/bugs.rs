@@ -2,6 +2,7 @@
 //!
 //! Each affects the namespace of one workload, so that exactly one check must fail.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -12,7 +13,7 @@ use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cluster::{Reply, Request, Servers};
+use crate::cluster::{Commands, DESTINATION, Exit, Reply, Request, Servers};
 use crate::workload::Workload;
 
 /// The comment of a variant says what a cluster with the bug does.
@@ -52,6 +53,12 @@ pub enum Bug {
     LatestByClock,
     /// Acknowledges the policy Retain without storing it.
     RetainIgnored,
+    /// Backs up the second volume of a pod later than the first.
+    BackupTorn,
+    /// Fills the new copy of a move from the last backup.
+    MoveFromBackup,
+    /// Gives a volume to a second pod of a StatefulSet.
+    SecondWriter,
     /// One server never lists again.
     NeverRecovers,
 }
@@ -77,6 +84,9 @@ impl Bug {
             Self::FinalizerIgnored => (Workload::Finalizer, "finalizers hold"),
             Self::LatestByClock => (Workload::Backup, "a restore is complete"),
             Self::RetainIgnored => (Workload::Volume, "a volume keeps its data"),
+            Self::BackupTorn => (Workload::Records, "a backup is a past state"),
+            Self::MoveFromBackup => (Workload::Records, "a move loses nothing"),
+            Self::SecondWriter => (Workload::Records, "a volume has one writer"),
             Self::NeverRecovers => (Workload::Set, "recovers by itself"),
         }
     }
@@ -143,6 +153,9 @@ impl BuggyServers {
             (Bug::RetainIgnored, &Method::PATCH) => {
                 body["spec"]["persistentVolumeReclaimPolicy"] = "Delete".into()
             }
+            (Bug::SecondWriter, &Method::POST) if path.ends_with("statefulsets") => {
+                body["spec"]["replicas"] = 2.into();
+            }
             (Bug::NeverRecovers, &Method::GET) if server == 0 => return Ok((503, Value::Null)),
             _ => {}
         }
@@ -184,5 +197,39 @@ impl Servers for BuggyServers {
                 self.inner.watch(server, path).await?.filter(|event| ready(event["type"] != "BOOKMARK"));
             Some(changes.enumerate().flat_map(spoil).boxed())
         })
+    }
+}
+
+/// Commands with a bug.
+pub struct BuggyCommands<C> {
+    pub inner: C,
+    pub bug: Option<Bug>,
+}
+
+impl<C: Commands> Commands for BuggyCommands<C> {
+    fn run<'a>(&'a self, server: usize, words: &'a [&'a str]) -> BoxFuture<'a, Exit> {
+        Box::pin(async move {
+            let latest = ["restore", "--volumes", "--at", "latest"];
+            match (self.bug, words) {
+                (Some(Bug::BackupTorn), ["restore", "--volumes", "--at", _, rest @ ..])
+                    if rest.contains(&"pvc/second") =>
+                {
+                    self.inner
+                        .run(server, &["backup", "create", &self.shared(DESTINATION).to_string_lossy()])
+                        .await;
+                    self.inner.run(server, &[&latest, rest].concat()).await
+                }
+                (Some(Bug::MoveFromBackup), ["volume", "move", ..]) => {
+                    let exit = self.inner.run(server, words).await;
+                    self.inner.run(server, &[&latest[..], &["-n", &Workload::Records.name()]].concat()).await;
+                    exit
+                }
+                _ => self.inner.run(server, words).await,
+            }
+        })
+    }
+
+    fn shared(&self, name: &str) -> PathBuf {
+        self.inner.shared(name)
     }
 }

@@ -1,5 +1,8 @@
 //! The interfaces through which workloads reach a real or a simulated cluster.
 
+use std::path::PathBuf;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -76,4 +79,37 @@ pub trait Nodes: Send + Sync {
     fn identities(&self) -> Vec<String>;
     /// Sends one request to the Service. Different attempts use different nodes.
     fn visit(&self, attempt: u64) -> BoxFuture<'_, Outcome>;
+    /// The command line, if the nodes are real hosts of Kontiki.
+    fn commands(&self) -> Option<Arc<dyn Commands>> {
+        None
+    }
+}
+
+/// The name of the shared directory to which the servers write the backups of the workload `records`.
+pub const DESTINATION: &str = "destination";
+
+/// The program `kontiki`, as an administrator uses it.
+pub trait Commands: Send + Sync {
+    /// Runs a command against a server, for a limited time.
+    fn run<'a>(&'a self, server: usize, words: &'a [&'a str]) -> BoxFuture<'a, Exit>;
+    /// A path that the machine and all hosts see.
+    fn shared(&self, name: &str) -> PathBuf;
+}
+
+/// The end of a command.
+#[derive(Debug, Default)]
+pub struct Exit {
+    /// `None` if the command did not exit by itself.
+    pub code: Option<i32>,
+    /// The standard output, if it is JSON.
+    pub json: Value,
+    /// The command and its standard error, for the history.
+    pub text: String,
+}
+
+impl Exit {
+    /// An operation can continue after its command has failed.
+    pub fn outcome(&self) -> Outcome {
+        if self.code == Some(0) { Outcome::Ok } else { Outcome::Unknown }
+    }
 }

@@ -44,6 +44,26 @@ pub enum WatchEvent {
     Bookmark(Revision),
 }
 
+/// Consecutive records in a file: the writer, and the numbers of the first and the last one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Records(pub u64, pub u64, pub u64);
+
+/// The log and the head of the first volume, and those of the second. A writer puts each record into them in this order. It
+/// appends to a log, and overwrites a head. A line that is no record counts as one of writer 0.
+pub type Contents = [Vec<Records>; 4];
+
+/// A command of `kontiki` for volumes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Operation {
+    /// A backup, with a unique number.
+    Backup(u64),
+    Move,
+    /// The volumes are taken back to the backup with this number.
+    Restore(u64),
+    /// The volumes of a lost node are started elsewhere from their backups.
+    Recover,
+}
+
 /// What was done or seen. Results are valid only if the outcome is `Ok`. Written values are unique in a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fact {
@@ -122,6 +142,26 @@ pub enum Fact {
     Saved(u64),
     /// These writes in a restored cluster. The entry begins when the old cluster was lost.
     Restored(Vec<u64>),
+    /// A container begins to write records, at some time within the entry.
+    Opened {
+        writer: u64,
+        node: String,
+        found: Contents,
+    },
+    /// A writer acknowledges its records up to this number, at some time within the entry.
+    Synced {
+        writer: u64,
+        number: u64,
+    },
+    /// An operation whose command has failed may continue until the next `Settled`.
+    Operated(Operation),
+    /// No volume is locked, and no move, restore or recovery is unfinished.
+    Settled,
+    /// What new claims hold after a backup was restored into them.
+    Inspected {
+        backup: u64,
+        found: Contents,
+    },
     /// A request that only drives a story.
     Request(String),
     /// A workload ends after the faults. `Failed` if it did not in time.

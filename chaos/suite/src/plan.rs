@@ -11,6 +11,16 @@ use crate::workload::Workload;
 const CALM_MAX_MS: u64 = 60_000;
 /// A fault is installed this often in each lane, unless the previous one is not healed yet.
 const INTERVAL_MS: u64 = 9_000;
+/// The faults of other scenarios that `volumes` includes.
+const ALSO_FOR_VOLUMES: [Fault; 7] = [
+    Fault::PartitionLeader,
+    Fault::Kill,
+    Fault::Pause,
+    Fault::FullDisk,
+    Fault::LostWrites,
+    Fault::AgentKilled,
+    Fault::PacketLoss,
+];
 
 /// The files of [`crate::nemesis`] describe the faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
@@ -40,11 +50,16 @@ pub enum Fault {
     PacketDelay,
     AddressChanged,
     NodeDeleted,
+    HostCutOff,
+    HostPowerCut,
+    HostLost,
+    FullVolumeDisk,
+    FullDestination,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Scenario {
-    /// All faults.
+    /// All faults, except those that only `volumes` has.
     Mixed,
     /// Partitions, packet loss and delay.
     Network,
@@ -58,6 +73,8 @@ pub enum Scenario {
     Members,
     /// Killed agents and container runtimes, and deleted Node objects.
     Nodes,
+    /// Backups, moves and restores of volumes, while hosts are killed, cut off and lost, and disks are full.
+    Volumes,
     /// The faults of `network` and `processes`, which can also be installed on upstream.
     Control,
     /// No faults.
@@ -72,7 +89,13 @@ impl Fault {
     /// Faults run in two lanes at the same time. Mild ones leave all servers running and connected.
     pub fn is_mild(self) -> bool {
         matches!(self, Self::PartitionClients | Self::SlowDisk | Self::PacketLoss | Self::PacketDelay)
+            || matches!(self, Self::FullVolumeDisk | Self::FullDestination)
             || matches!(self.scenario(), Scenario::Clocks | Scenario::Nodes)
+    }
+
+    /// Whether it ends all processes of a host, which may be an agent. No mild fault runs at the same time.
+    pub fn stops_a_host(self) -> bool {
+        matches!(self, Self::HostPowerCut | Self::HostLost)
     }
 
     fn scenario(self) -> Scenario {
@@ -82,6 +105,8 @@ impl Fault {
             Self::SlowDisk | Self::FullDisk | Self::LostWrites => Scenario::Disks,
             Self::Membership | Self::Transfer | Self::AddressChanged => Scenario::Members,
             Self::ContainerdKilled | Self::AgentKilled | Self::NodeDeleted => Scenario::Nodes,
+            Self::HostCutOff | Self::HostPowerCut | Self::HostLost => Scenario::Volumes,
+            Self::FullVolumeDisk | Self::FullDestination => Scenario::Volumes,
             _ => Scenario::Network,
         }
     }
@@ -90,7 +115,9 @@ impl Fault {
 impl Scenario {
     pub fn faults(self) -> Vec<Fault> {
         let belongs = |fault: &Fault| match (self, fault.scenario()) {
-            (Self::Mixed, _) | (Self::Control, Self::Network | Self::Processes) => true,
+            (Self::Mixed, other) => other != Self::Volumes,
+            (Self::Control, Self::Network | Self::Processes) => true,
+            (Self::Volumes, _) if ALSO_FOR_VOLUMES.contains(fault) => true,
             (_, other) => self == other,
         };
         Fault::value_variants().iter().copied().filter(belongs).collect()

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use tests::api::Access;
 use tokio_util::sync::CancellationToken;
 
+use crate::bugs::BuggyCommands;
 use crate::check::{self, Verdict};
 use crate::cluster::Nodes;
 use crate::disaster;
@@ -23,10 +24,29 @@ use crate::testbed::containers::Containers;
 use crate::testbed::remote::Remote;
 use crate::workload::Workload;
 
+/// The error of a run that broke no promise, but in which an operation on volumes never completed during the faults.
+#[derive(Debug)]
+pub struct NotExercised(&'static str);
+
+impl std::fmt::Display for NotExercised {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "the run has no result, because no {} that began during the faults has completed; raise --time",
+            self.0
+        )
+    }
+}
+
 /// Runs a plan, on upstream's programs if their folder is given. Writes plan.json, history.jsonl, report.html and the logs
 /// into `out`, and returns the verdicts and a summary.
 pub fn run(plan: &Plan, upstream: Option<&Path>, out: &Path) -> Result<(Vec<Verdict>, String)> {
     ensure!([3, 5].contains(&plan.servers), "a cluster has 3 or 5 servers, not {}", plan.servers);
+    let has = |workload| plan.workloads.contains(&workload);
+    ensure!(
+        !has(Workload::Records) || !(has(Workload::Backup) || has(Workload::Volume)),
+        "the workload records cannot run with backup or volume, because it sets the schedule and recovers all volumes of a node"
+    );
     std::fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
     std::fs::write(out.join("plan.json"), serde_json::to_string_pretty(plan)?)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -34,7 +54,9 @@ pub fn run(plan: &Plan, upstream: Option<&Path>, out: &Path) -> Result<(Vec<Verd
     let interrupted = stop.clone();
     runtime.spawn(async move { tokio::signal::ctrl_c().await.map(|()| interrupted.cancel()) });
     let bed = Arc::new(Testbed::create(plan.servers, plan.agents, upstream)?);
-    let history = runtime.block_on(load(&bed, plan, &stop));
+    let with_records = bed.kontiki().filter(|_| has(Workload::Records));
+    let equipped = with_records.map_or(Ok(()), |kontiki| bed.add_volume_disks(kontiki));
+    let history = equipped.and_then(|()| runtime.block_on(load(&bed, plan, &stop)));
     drop(runtime);
     bed.save_logs(out)?;
     let history =
@@ -50,6 +72,11 @@ pub fn run(plan: &Plan, upstream: Option<&Path>, out: &Path) -> Result<(Vec<Verd
         report::html(&format!("Seed {}", plan.seed), &history, &verdicts),
     )?;
     ensure!(!stop.is_cancelled(), "interrupted; the results so far are in {}", out.display());
+    if with_records.is_some() && !plan.steps.is_empty() && check::broken(&verdicts).is_empty() {
+        let missing =
+            report::volume_operations(&history).into_iter().take(3).find(|(_, completed, _)| *completed == 0);
+        missing.map_or(Ok(()), |(name, ..)| Err(anyhow::Error::msg(NotExercised(name))))?;
+    }
     let summary = report::text(&history, &verdicts);
     Ok((verdicts, summary))
 }
@@ -62,6 +89,7 @@ async fn load(bed: &Arc<Testbed>, plan: &Plan, stop: &CancellationToken) -> Resu
             cluster: kontiki.name().to_owned(),
             client: bed.clients[0].clone(),
             nodes: bed.nodes().cloned().collect(),
+            commands: Arc::new(BuggyCommands { inner: bed.console(), bug: plan.bug }),
         }),
         None => FakeNodes::start(client.fork(), jiff::Timestamp::now),
     };

@@ -1,7 +1,10 @@
 //! The checks, one file for each promise of docs/reference/guarantees.md. They read only the history. Pure.
 
+mod a_backup_is_a_past_state;
+mod a_move_loses_nothing;
 mod a_restore_is_complete;
 mod a_service_keeps_answering;
+mod a_volume_has_one_writer;
 mod a_volume_keeps_its_data;
 mod a_watch_continues_anywhere;
 mod acknowledged_stays;
@@ -23,6 +26,7 @@ mod tests;
 mod unknown_is_said;
 mod verdict;
 mod watch_loses_nothing;
+mod writers;
 
 pub use a_restore_is_complete::ARCHIVE_DELAY;
 pub use verdict::{Verdict, Violation};
@@ -31,7 +35,7 @@ use crate::history::Entry;
 
 type Check = fn(&[Entry], &mut Verdict);
 
-pub const PROMISES: [(&str, Check); 18] = [
+pub const PROMISES: [(&str, Check); 21] = [
     ("linearizable objects", linearizable_objects::check),
     ("acknowledged stays", acknowledged_stays::check),
     ("unknown is said", unknown_is_said::check),
@@ -49,6 +53,9 @@ pub const PROMISES: [(&str, Check); 18] = [
     ("finalizers hold", finalizers_hold::check),
     ("a restore is complete", a_restore_is_complete::check),
     ("a volume keeps its data", a_volume_keeps_its_data::check),
+    ("a backup is a past state", a_backup_is_a_past_state::check),
+    ("a move loses nothing", a_move_loses_nothing::check),
+    ("a volume has one writer", a_volume_has_one_writer::check),
     ("recovers by itself", recovers_by_itself::check),
 ];
 

@@ -1,6 +1,6 @@
 //! Small histories with known anomalies.
 
-use crate::history::{Entry, Fact, Outcome, Step, WatchEvent};
+use crate::history::{Contents, Entry, Fact, Operation, Outcome, Records, Step, WatchEvent};
 
 fn ok(began: u64, ended: u64, fact: Fact) -> Entry {
     Entry { began, ended, server: Some(0), outcome: Outcome::Ok, fact }
@@ -99,6 +99,83 @@ fn lost_and_foreign_data_of_volumes_is_found() {
     assert_eq!(found(&[pod(0, 1, &[]), unknown, pod(0, 3, &[1]), pod(1, 4, &[])]), "");
     assert!(found(&[pod(0, 1, &[]), pod(0, 2, &[])]).contains("lost"));
     assert!(found(&[pod(0, 1, &[]), pod(1, 2, &[1])]).contains("of another"));
+}
+
+/// The volumes after writer 1 has brought its four files up to these records.
+fn files(last: [u64; 4]) -> Contents {
+    std::array::from_fn(|index| vec![Records(1, if index % 2 == 0 { 1 } else { last[index] }, last[index])])
+}
+
+fn opened(at: u64, writer: u64, found: Contents) -> Entry {
+    ok(at, at + 1, Fact::Opened { writer, node: String::new(), found })
+}
+
+fn synced(at: u64, writer: u64, number: u64) -> Entry {
+    ok(at, at + 1, Fact::Synced { writer, number })
+}
+
+/// Writer 1 acknowledges record 3, backup 7 is made, and it acknowledges the records 5 and 8. Then come these entries.
+fn broken_after_a_backup(entries: &[Entry]) -> Vec<&'static str> {
+    let backup = ok(4, 5, Fact::Operated(Operation::Backup(7)));
+    let start =
+        [opened(0, 1, Contents::default()), synced(2, 1, 3), backup, synced(6, 1, 5), synced(8, 1, 8)];
+    super::broken(&super::all(&[&start, entries].concat()))
+}
+
+#[test]
+fn a_backup_shows_one_instant_of_its_command() {
+    let mut gap = files([4; 4]);
+    gap[0] = vec![Records(1, 1, 2), Records(1, 4, 4)];
+    let wrong = [[5, 5, 3, 3], [4, 4, 5, 5], [5, 4, 5, 5], [2; 4], [6; 4]].map(files);
+    let broken = |found| broken_after_a_backup(&[ok(10, 11, Fact::Inspected { backup: 7, found })]);
+    for found in [[3; 4], [4, 3, 3, 3], [4, 4, 4, 3], [6, 6, 5, 5]].map(files) {
+        assert_eq!(broken(found.clone()), [""; 0], "{found:?}");
+    }
+    for found in wrong.into_iter().chain([gap, Contents::default()]) {
+        assert_eq!(broken(found.clone()), ["a backup is a past state"], "{found:?}");
+    }
+}
+
+#[test]
+fn a_restore_brings_its_backup_back_and_a_recovery_any_past_state() {
+    let broken = |operation, found| {
+        let inspected = ok(6, 7, Fact::Inspected { backup: 7, found: files([4; 4]) });
+        broken_after_a_backup(&[inspected, ok(10, 11, Fact::Operated(operation)), opened(12, 2, found)])
+    };
+    assert_eq!(broken(Operation::Restore(7), files([4; 4])), [""; 0]);
+    assert_eq!(broken(Operation::Restore(7), files([8; 4])), ["a backup is a past state"]);
+    assert_eq!(broken(Operation::Recover, files([2; 4])), [""; 0]);
+    assert_eq!(broken(Operation::Recover, files([4, 4, 2, 2])), ["a backup is a past state"]);
+    assert_eq!(broken(Operation::Recover, Contents::default()), ["a backup is a past state"]);
+}
+
+#[test]
+fn only_a_restore_excuses_the_loss_of_a_synced_record() {
+    let moved = |last| {
+        broken_after_a_backup(&[ok(10, 11, Fact::Operated(Operation::Move)), opened(12, 2, files(last))])
+    };
+    for (last, is_whole) in
+        [([8; 4], true), ([9, 9, 8, 8], true), ([8, 8, 8, 7], false), ([7; 4], false), ([10; 4], false)]
+    {
+        assert_eq!(moved(last), if is_whole { &[][..] } else { &["a move loses nothing"] }, "{last:?}");
+    }
+    let unknown = Entry { outcome: Outcome::Unknown, ..ok(9, 10, Fact::Operated(Operation::Restore(7))) };
+    let (later, loss) = (synced(20, 1, 9), opened(30, 2, files([4; 4])));
+    assert_eq!(broken_after_a_backup(&[unknown.clone(), later.clone(), loss.clone()]), [""; 0]);
+    assert_eq!(
+        broken_after_a_backup(&[unknown, ok(11, 12, Fact::Settled), later, loss]),
+        ["a move loses nothing"]
+    );
+}
+
+#[test]
+fn a_write_after_the_next_writer_has_begun_is_found() {
+    let second = opened(10, 2, files([8; 4]));
+    assert_eq!(broken_after_a_backup(&[second.clone(), synced(12, 2, 1)]), [""; 0]);
+    assert_eq!(
+        broken_after_a_backup(&[second, synced(12, 2, 1), synced(14, 1, 9)]),
+        ["a volume has one writer"]
+    );
 }
 
 #[test]

@@ -5,13 +5,14 @@ use std::time::Duration;
 use anyhow::Result;
 use tests::random::Random;
 
-use crate::history::Effect;
+use crate::history::{Effect, Fact, Recorder};
 use crate::testbed::Testbed;
 use crate::testbed::host::Host;
 use crate::testbed::shell::run;
 
 pub struct Injection<'a> {
     pub bed: &'a Testbed,
+    pub history: &'a Recorder,
     pub random: Random,
     pub lasts: Duration,
     /// What was done, for the history.
@@ -43,6 +44,22 @@ impl<'a> Injection<'a> {
     pub fn agent(&mut self) -> Option<&'a Host> {
         let index = self.random.draw().checked_rem(self.bed.agents.len() as u64)?;
         Some(self.note(&self.bed.agents[index as usize]))
+    }
+
+    /// The host on which the workload `records` has last opened its volumes.
+    pub fn holder(&self) -> Option<&'a Host> {
+        let node = self.history.after(0).into_iter().rev().find_map(|entry| match entry.fact {
+            Fact::Opened { node, .. } => Some(node),
+            _ => None,
+        })?;
+        self.bed.nodes().find(|host| host.name == node)
+    }
+
+    /// The holder, or another host, which may be the target of a move. `None` without the workload `records`.
+    pub fn volume_host(&mut self) -> Option<&'a Host> {
+        let (holder, all) = (self.holder()?, self.bed.nodes().collect::<Vec<_>>());
+        let host = all.get(self.random.below(2 * all.len() as u64) as usize).copied().unwrap_or(holder);
+        Some(self.note(host))
     }
 
     /// Mostly a minority of the servers, often with the leader. Sometimes all of them.

@@ -7,6 +7,7 @@ mod agent_killed;
 mod clock;
 mod containerd_killed;
 mod full_disk;
+mod host;
 mod injection;
 mod kill;
 mod lost_writes;
@@ -50,24 +51,29 @@ impl Nemesis<'_> {
     /// Returns when the time of the plan is over and all faults are healed.
     pub fn run(&self) -> Result<()> {
         let began = Instant::now();
-        let lane = |is_mild| self.lane(began, is_mild).inspect_err(|_| self.stop.cancel());
+        let hosts = Mutex::new(());
+        let lane = |is_mild| self.lane(began, is_mild, &hosts).inspect_err(|_| self.stop.cancel());
         std::thread::scope(|scope| {
             let mild = scope.spawn(|| lane(true));
             lane(false).and(mild.join().ok().context("a nemesis panicked")?)
         })
     }
 
-    fn lane(&self, began: Instant, is_mild: bool) -> Result<()> {
+    /// Mild faults need running hosts, so they share the lock `hosts` with the faults that stop one.
+    fn lane(&self, began: Instant, is_mild: bool, hosts: &Mutex<()>) -> Result<()> {
+        let lock_if = |needs: bool| needs.then(|| hosts.lock().expect("no panic while the lock is held"));
         let end = began + Duration::from_millis(self.plan.time_ms);
         for step in self.plan.steps.iter().filter(|step| step.fault.is_mild() == is_mild) {
             let due = (began + Duration::from_millis(step.at_ms)).max(Instant::now() + RESPITE);
             if due > end || !self.sleep_until(due) {
                 break;
             }
+            let _hosts = lock_if(is_mild || step.fault.stops_a_host());
             self.find_crashes(is_mild)?;
             self.perform(step).with_context(|| format!("fault {}", step.fault.name()))?;
         }
         self.sleep_until(end);
+        let _hosts = lock_if(is_mild);
         self.find_crashes(is_mild)
     }
 
@@ -95,7 +101,8 @@ impl Nemesis<'_> {
     fn perform(&self, step: &Step) -> Result<()> {
         let active = || self.active.lock().expect("no panic while the lock is held");
         let (began, lasts) = (self.history.now(), Duration::from_millis(step.for_ms));
-        let mut injection = Injection { bed: self.bed, random: Random(step.seed), lasts, notes: Vec::new() };
+        let Self { bed, history, .. } = *self;
+        let mut injection = Injection { bed, history, random: Random(step.seed), lasts, notes: Vec::new() };
         active().push(step.fault);
         let effect = nemesis(step.fault)(&mut injection)?;
         active().retain(|fault| *fault != step.fault);
@@ -131,5 +138,10 @@ fn nemesis(fault: Fault) -> fn(&mut Injection<'_>) -> Result<Effect> {
         Fault::PacketDelay => packet_delay::inject,
         Fault::AddressChanged => address_changed::inject,
         Fault::NodeDeleted => node_deleted::inject,
+        Fault::HostCutOff => host::cut_off,
+        Fault::HostPowerCut => host::power_cut,
+        Fault::HostLost => host::lost,
+        Fault::FullVolumeDisk => full_disk::volumes,
+        Fault::FullDestination => full_disk::destination,
     }
 }

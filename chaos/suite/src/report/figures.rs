@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Effect, Entry, Fact, Outcome, SECOND, Time};
+use crate::history::{Effect, Entry, Fact, Operation, Outcome, SECOND, Time};
 
 type Interval = (Time, Time);
 
@@ -15,12 +15,31 @@ pub struct Figures<'a> {
     load: Interval,
 }
 
+/// The commands for volumes that began during the load: their name, how many have completed, and how many there were.
+pub fn volume_operations(history: &[Entry]) -> [(&'static str, usize, usize); 4] {
+    let (mut counts, load) =
+        (["backup", "move", "restore", "recovery"].map(|name| (name, 0, 0)), load(history));
+    for entry in history.iter().filter(|entry| (load.0..load.1).contains(&entry.began)) {
+        let (_, completed, all) = &mut counts[match entry.fact {
+            Fact::Operated(Operation::Backup(_)) => 0,
+            Fact::Operated(Operation::Move) => 1,
+            Fact::Operated(Operation::Restore(_)) => 2,
+            Fact::Operated(Operation::Recover) => 3,
+            _ => continue,
+        }];
+        *completed += usize::from(entry.is_ok());
+        *all += 1;
+    }
+    counts
+}
+
+fn load(history: &[Entry]) -> Interval {
+    history.iter().find(|entry| entry.fact == Fact::Load).map_or((0, 0), |load| (load.began, load.ended))
+}
+
 impl<'a> Figures<'a> {
     pub fn of(history: &'a [Entry]) -> Self {
-        let load = history
-            .iter()
-            .find(|entry| entry.fact == Fact::Load)
-            .map_or((0, 0), |load| (load.began, load.ended));
+        let load = load(history);
         let is_request = |entry: &&Entry| entry.server.is_some() && (load.0..load.1).contains(&entry.began);
         let requests: Vec<&Entry> = history.iter().filter(is_request).collect();
         let mut successes: Vec<Time> =

@@ -4,6 +4,7 @@ mod chart;
 mod figures;
 
 use self::figures::Figures;
+pub use self::figures::volume_operations;
 use crate::check::Verdict;
 use crate::history::{Entry, Fact, SECOND};
 
@@ -20,9 +21,14 @@ fn tables(history: &[Entry], verdicts: &[Verdict]) -> [Table; 3] {
     let figures = Figures::of(history);
     let promises =
         verdicts.iter().map(|one| vec![one.promise.into(), one.word().into(), one.checked.to_string()]);
+    let mut operations = figures.operations();
+    let of_volumes = volume_operations(history).into_iter().filter(|(_, _, all)| *all > 0);
+    operations.extend(
+        of_volumes.map(|(name, ok, all)| vec![format!("{name} completed"), format!("{ok} of {all}")]),
+    );
     [
         table(&["promise", "verdict", "checked"], promises.collect()),
-        table(&["operations", ""], figures.operations()),
+        table(&["operations", ""], operations),
         table(&["fault", "installed", "skipped", "indeterminate", "of calm rate"], figures.faults()),
     ]
 }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::host::Host;
-use crate::cluster::{IDENTITY, NODE_PORT, Nodes};
+use crate::cluster::{Commands, IDENTITY, NODE_PORT, Nodes};
 use crate::history::Outcome;
 
 const VISIT_MAX: Duration = Duration::from_millis(500);
@@ -18,6 +19,7 @@ pub struct Containers {
     pub cluster: String,
     pub client: Host,
     pub nodes: Vec<Host>,
+    pub commands: Arc<dyn Commands>,
 }
 
 impl Containers {
@@ -38,6 +40,10 @@ impl Nodes for Containers {
         // Those that a second look finds again were running at the same time: between the two looks.
         let running: BTreeSet<_> = found.iter().filter_map(|process| self.identity(process)).collect();
         running.into_iter().map(|(pod, _)| pod).collect()
+    }
+
+    fn commands(&self) -> Option<Arc<dyn Commands>> {
+        Some(self.commands.clone())
     }
 
     fn visit(&self, attempt: u64) -> BoxFuture<'_, Outcome> {

@@ -14,9 +14,15 @@ use tests::disk::{Disk, build_sick_library};
 use tests::local::Local;
 
 use super::host::{Host, Processes};
-use super::shell::run;
+use super::shell::{run, wait};
+use crate::cluster::DESTINATION;
 
 const DISK_BYTES: u64 = 1 << 30;
+/// Each move and each restore leaves copies that a node keeps for a minute. The file is sparse.
+const VOLUME_DISK_BYTES: u64 = 4 << 30;
+const MKFS: &str = "mkfs.ext4 -q -m 0 -E lazy_itable_init=0";
+/// The directory with the volumes of a host.
+pub const VOLUMES: &str = "/var/lib/kontiki/volumes";
 /// The files of a host that the libraries read.
 pub const CLOCK: &str = "clock";
 pub const SYNC: &str = "sync";
@@ -77,17 +83,65 @@ impl Kontiki {
     pub fn equip(&self, host: &Host) -> Result<()> {
         self.set(host, CLOCK, "+0")?;
         std::fs::File::create(self.file(host, "disk"))?.set_len(DISK_BYTES)?;
-        self.script(host, "mkfs.ext4 -q -m 0 -E lazy_itable_init=0 -d server disk && mount -o loop disk server && chmod 700 server")
+        self.script(host, &format!("{MKFS} -d server disk && mount -o loop disk server && chmod 700 server"))
+    }
+
+    /// Mounts the image `volumes.disk` on the empty [`VOLUMES`] of a stopped host.
+    pub fn equip_for_volumes(&self, host: &Host) -> Result<()> {
+        std::fs::File::create(self.file(host, "volumes.disk"))?.set_len(VOLUME_DISK_BYTES)?;
+        self.script(
+            host,
+            &format!("{MKFS} volumes.disk && mkdir -p {VOLUMES} && mount -o loop volumes.disk {VOLUMES}"),
+        )
+    }
+
+    /// Mounts one file system on [`DESTINATION`] of several hosts. `mount` reuses the loop device of an image.
+    pub fn share_destination(&self, hosts: &[Host]) -> Result<()> {
+        std::fs::create_dir(self.shared(DESTINATION))?;
+        std::fs::File::create(self.shared("destination.disk"))?.set_len(DISK_BYTES)?;
+        self.script(&hosts[0], &format!("{MKFS} ../destination.disk"))?;
+        let mount = format!("mount -o loop ../destination.disk ../{DESTINATION}");
+        hosts.iter().try_for_each(|host| self.script(host, &mount))
+    }
+
+    /// Kills all processes of a host that has a disk for volumes. Its disks drop what was not synced, and its volumes are unmounted.
+    pub fn cut_power(&self, host: &Host) -> Result<()> {
+        self.local.on_host(&["kill", "--containers"], &host.name)?;
+        // The /proc of the host has ended with its process 1. The next start replaces this one too.
+        self.script_without_init(host, "mount -t proc proc /proc")?;
+        let mut disks = vec![("volumes.disk", VOLUMES)];
+        disks.extend(self.file(host, "disk").exists().then_some(("disk", "server")));
+        let script = |script: String| self.script_without_init(host, &script);
+        disks.iter().try_for_each(|(_, directory)| script(format!("xfs_io -x -c shutdown {directory}")))?;
+        let of_pods =
+            "findmnt -rn -o TARGET,SOURCE | grep '^/var/lib/kubelet/pods/.* /dev/loop' | cut -d' ' -f1";
+        script(format!("{of_pods} | sort -r | xargs -r -n1 umount"))?;
+        for (image, directory) in disks {
+            // The kernel releases the loop devices of the volumes in the background.
+            wait("the disk is unmounted", || {
+                script(format!("umount -R \"$(realpath -ms {directory})\"")).is_ok()
+            })?;
+            wait("the disk is released", || script(format!("[ -z \"$(losetup -j {image})\" ]")).is_ok())?;
+            script(format!("mount -o loop {image} {directory}"))?;
+        }
+        Ok(())
+    }
+
+    fn script_without_init(&self, host: &Host, script: &str) -> Result<()> {
+        let mounts = format!("--mount={}", self.shared("ns").join(&host.name).display());
+        self.script_in(&[&mounts], host, script)
     }
 
     /// Runs a shell script in the folder and the namespaces of a host. `server` is the data directory on the image `disk`.
     pub fn script(&self, host: &Host, script: &str) -> Result<()> {
         let init = std::fs::read_to_string(self.file(host, "init.pid")).context("process 1 of the host")?;
+        self.script_in(&["--mount", "--pid", "-t", &init], host, script)
+    }
+
+    fn script_in(&self, namespaces: &[&str], host: &Host, script: &str) -> Result<()> {
         let script = format!("cd \"$0\" && {script}");
-        run(Command::new("nsenter")
-            .args(["--mount", "--pid", "-t", &init, "sh", "-c", &script])
-            .arg(self.file(host, "")))
-        .map(drop)
+        run(Command::new("nsenter").args(namespaces).args(["sh", "-c", &script]).arg(self.file(host, "")))
+            .map(drop)
     }
 
     pub fn token_file(&self) -> PathBuf {

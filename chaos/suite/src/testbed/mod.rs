@@ -1,5 +1,6 @@
 //! A cluster of real processes in network namespaces: one of `kontiki local`, or upstream's control plane for comparison.
 
+pub mod console;
 pub mod containers;
 pub mod host;
 pub mod local;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use nix::sys::signal::{Signal, kill};
 
+use self::console::Console;
 use self::host::{Host, Processes};
 use self::local::Kontiki;
 use self::upstream::Upstream;
@@ -67,6 +69,18 @@ impl Testbed {
         }
         bed.start(&bed.servers.iter().collect::<Vec<_>>())?;
         Ok(bed)
+    }
+
+    /// Gives each host a disk for its volumes, and the servers a common one for backups. No volume may exist yet.
+    pub fn add_volume_disks(&self, kontiki: &Kontiki) -> Result<()> {
+        self.nodes().try_for_each(|host| self.kill(host).and_then(|()| kontiki.equip_for_volumes(host)))?;
+        kontiki.share_destination(&self.servers)?;
+        self.start(&self.nodes().collect::<Vec<_>>())
+    }
+
+    pub fn console(&self) -> Console {
+        let pairs = self.clients.iter().cloned().zip(self.servers.iter().cloned()).collect();
+        Console { folder: self.processes().folder(), pairs }
     }
 
     /// `None` for upstream, on which the faults of disks, clocks and nodes are skipped.

@@ -9,6 +9,7 @@ mod lease;
 mod orphans;
 mod pods;
 mod quota;
+mod records;
 mod register;
 mod replicaset;
 mod service;
@@ -43,6 +44,7 @@ pub enum Workload {
     Finalizer,
     Backup,
     Volume,
+    Records,
 }
 
 impl Workload {
@@ -52,7 +54,7 @@ impl Workload {
 
     /// Whether it needs the real hosts of Kontiki. The simulator and upstream's control plane run the others.
     pub fn needs_hosts(self) -> bool {
-        matches!(self, Self::Backup | Self::Volume)
+        matches!(self, Self::Backup | Self::Volume | Self::Records)
     }
 
     pub fn name(self) -> String {
@@ -70,6 +72,7 @@ impl Workload {
             Self::Replicaset => replicaset::prepare(client).await,
             Self::Quota => quota::prepare(client).await,
             Self::Service => service::prepare(client, nodes).await,
+            Self::Records => records::prepare(client, nodes).await,
             Self::Set
             | Self::Append
             | Self::Fencing
@@ -95,6 +98,7 @@ impl Workload {
             Self::Service => service::run(client, nodes).await,
             Self::Finalizer => finalizer::run(client).await,
             Self::Backup => backup::run(client).await,
+            Self::Records => records::run(client, nodes).await,
             Self::Volume => drop(join_all((0..2).map(|_| volume::run(client.fork()))).await),
         }
     }

@@ -1,0 +1,57 @@
+//! Faults of a whole host that holds the volumes of the workload `records`, or may get them.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+
+use super::injection::{Injection, Rule, sent_by};
+use crate::cluster::Commands as _;
+use crate::history::{Effect, Fact, Operation, Outcome};
+
+/// A recovery is refused until the node is NotReady, which takes up to a minute.
+const RECOVERY_MAX: Duration = Duration::from_secs(100);
+const RETRY: Duration = Duration::from_secs(3);
+/// The exit code of a recovery that has skipped claims without a backup.
+const INCOMPLETE: i32 = 3;
+
+/// The host reaches no other host of the cluster. Its pods keep running.
+pub fn cut_off(injection: &mut Injection<'_>) -> Result<Effect> {
+    let Some(host) = injection.volume_host() else { return Ok(Effect::Skipped) };
+    let others = || injection.bed.nodes().filter(|other| *other != host);
+    let mut rules: Vec<Rule<'_>> = others().map(|other| (other, sent_by([host]))).collect();
+    rules.push((host, sent_by(others())));
+    injection.dropping(&rules, |injection| Ok(injection.hold()))
+}
+
+/// The host loses power: its containers end, and its disks drop everything that was not synced.
+pub fn power_cut(injection: &mut Injection<'_>) -> Result<Effect> {
+    let Some((kontiki, host)) = injection.bed.kontiki().zip(injection.volume_host()) else {
+        return Ok(Effect::Skipped);
+    };
+    kontiki.cut_power(host)?;
+    let effect = injection.hold();
+    injection.bed.start(&[host]).map(|()| effect)
+}
+
+/// The host with the volumes loses power, and an administrator recovers them elsewhere. Then it returns with its old copies.
+pub fn lost(injection: &mut Injection<'_>) -> Result<Effect> {
+    let Some((kontiki, host)) = injection.bed.kontiki().zip(injection.holder()) else {
+        return Ok(Effect::Skipped);
+    };
+    kontiki.cut_power(injection.note(host))?;
+    let (bed, history) = (injection.bed, injection.history);
+    let server = bed.servers.iter().position(|server| server != host).unwrap_or_default();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (began, deadline, mut outcome) = (history.now(), Instant::now() + RECOVERY_MAX, Outcome::Unknown);
+    while outcome != Outcome::Ok && Instant::now() < deadline {
+        std::thread::sleep(RETRY);
+        let exit =
+            runtime.block_on(bed.console().run(server, &["volume", "recover", "--from-node", &host.name]));
+        outcome = if exit.code == Some(INCOMPLETE) { Outcome::Ok } else { exit.outcome() };
+        history.observe(Fact::Request(exit.text));
+    }
+    history.since(began, outcome, Fact::Operated(Operation::Recover));
+    injection.hold();
+    bed.start(&[host])
+        .map(|()| if outcome == Outcome::Ok { Effect::Installed } else { Effect::Indeterminate })
+}

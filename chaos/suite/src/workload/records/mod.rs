@@ -1,0 +1,266 @@
+//! A pod writes numbered records to two volumes of the default class, syncs and acknowledges them. One client backs the volumes
+//! up and inspects each backup in new claims. Another one moves the volumes, and takes them back to an inspected backup.
+
+mod journal;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{sleep, timeout};
+
+use self::journal::{CLAIMS, Journal};
+use crate::client::{Client, items, name};
+use crate::cluster::{Commands, DESTINATION, Exit, Nodes, Request};
+use crate::history::{Entry, Fact, Operation, Outcome, Time};
+
+const NAMESPACE: &str = "records";
+const CLAIMS_PATH: &str = "/api/v1/namespaces/records/persistentvolumeclaims";
+const PODS: &str = "/api/v1/namespaces/records/pods";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
+const OPERATIONS: &str =
+    "/api/v1/namespaces/kube-system/configmaps?labelSelector=kontiki.local/volume-operation";
+const LOCK: &str = "kontiki.local/locked-by";
+/// The beginning of the names of the claims and pods that inspect a backup.
+const INSPECTION: &str = "inspection";
+/// An inspection is given up after this time, because the host of its claims may be lost.
+const READING_MAX: Duration = Duration::from_secs(40);
+const RETRY: Duration = Duration::from_secs(1);
+
+/// What both clients share.
+struct Story {
+    commands: Arc<dyn Commands>,
+    journal: Journal,
+    /// The number and the time of the last inspected backup. An inspection holds the lock, because a restore of the namespace
+    /// would delete its claims.
+    inspected: Mutex<Option<(u64, String)>>,
+    /// The node of the last writer, and a time before the last acknowledgement.
+    writing: watch::Sender<(String, Time)>,
+}
+
+pub async fn prepare(mut client: Client, nodes: Arc<dyn Nodes>) {
+    let story = Story::new(&*nodes);
+    std::fs::create_dir_all(&story.journal.0).expect("the folder of the cluster is writable");
+    for claim in CLAIMS {
+        let metadata = json!({"name": claim, "annotations": {"kontiki.local/backup-interval": "1m"}});
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "32Mi"}}});
+        client.create(CLAIMS_PATH, json!({"metadata": metadata, "spec": spec})).await;
+    }
+    let labels = json!({"app": "writer"});
+    let template = json!({"metadata": {"labels": labels}, "spec": story.journal.writer()});
+    let spec = json!({"replicas": 1, "selector": {"matchLabels": labels}, "template": template});
+    client
+        .create(
+            "/apis/apps/v1/namespaces/records/statefulsets",
+            json!({"metadata": {"name": "writer"}, "spec": spec}),
+        )
+        .await;
+    // No backup is empty, so an empty volume always means a loss.
+    while !story.journal.lines(0).contains("synced") {
+        sleep(RETRY / 4).await;
+    }
+    let destination = story.destination();
+    for words in [["config", "set", "deleted-volumes-age=1m"], ["backup", "schedule", &destination]] {
+        while story.command(&mut client, &words).await.outcome() != Outcome::Ok {
+            sleep(RETRY).await;
+        }
+    }
+}
+
+pub async fn run(client: Client, nodes: Arc<dyn Nodes>) {
+    let story = Story::new(&*nodes);
+    let see = |entry: &Entry| {
+        story.writing.send_modify(|(holder, time)| match &entry.fact {
+            Fact::Opened { node, .. } => holder.clone_from(node),
+            _ => *time = entry.began,
+        });
+    };
+    tokio::select! {
+        () = story.journal.follow(client.history.clone(), see) => {}
+        () = story.play(client) => {}
+    }
+}
+
+impl Story {
+    fn new(nodes: &dyn Nodes) -> Self {
+        let commands = nodes.commands().expect("the workload runs on real hosts only");
+        let journal = Journal(commands.shared("journal"));
+        Self { commands, journal, inspected: Mutex::default(), writing: watch::Sender::default() }
+    }
+
+    async fn play(&self, mut client: Client) {
+        let mut other = client.fork();
+        let backing_up = async {
+            while other.goes_on(2_000).await {
+                self.back_up(&mut other).await;
+            }
+        };
+        let changing = async {
+            let mut is_restore_due = false;
+            while client.goes_on(2_000).await {
+                if is_restore_due {
+                    self.restore(&mut client).await;
+                } else {
+                    self.move_and_maybe_cancel(&mut client).await;
+                }
+                is_restore_due = !is_restore_due;
+            }
+        };
+        tokio::join!(backing_up, changing);
+        // Without faults, each operation has to work. Each new writer shows what the previous one has left.
+        self.settle(&mut client).await;
+        while !self.back_up(&mut client).await {
+            sleep(RETRY).await;
+        }
+        while !self.move_away(&mut client).await {}
+        while !self.restore(&mut client).await {}
+    }
+
+    /// Makes a backup and inspects it. Returns whether both have completed.
+    async fn back_up(&self, client: &mut Client) -> bool {
+        let (backup, destination) = (client.unique(), self.destination());
+        let exit = self
+            .operate(client, Operation::Backup(backup), &["backup", "create", &destination, "-o", "json"])
+            .await;
+        if exit.outcome() != Outcome::Ok {
+            return false;
+        }
+        let time = instant(&exit.json).expect("a completed backup names the time of its volumes").to_string();
+        let mut inspected = self.inspected.lock().await;
+        let (began, is_read) = (client.history.now(), self.inspect(client, backup, &time).await);
+        if is_read {
+            client.history.since(
+                began,
+                Outcome::Ok,
+                Fact::Inspected { backup, found: self.journal.contents(backup) },
+            );
+            *inspected = Some((backup, time));
+        }
+        for collection in [PODS, CLAIMS_PATH] {
+            while !delete_inspections(client, collection).await {
+                sleep(RETRY / 2).await;
+            }
+        }
+        is_read
+    }
+
+    async fn inspect(&self, client: &mut Client, backup: u64, time: &str) -> bool {
+        let names = CLAIMS.map(|claim| format!("{INSPECTION}-{backup}-{claim}"));
+        for (claim, new) in CLAIMS.iter().zip(&names) {
+            let source = format!("pvc/{claim}");
+            let words = ["restore", "--volumes", "--at", time, &source, "-n", NAMESPACE, "--into", new];
+            if self.command(client, &words).await.outcome() != Outcome::Ok {
+                return false;
+            }
+            client
+                .create(
+                    PODS,
+                    json!({"metadata": {"name": new}, "spec": self.journal.reader(backup, new, claim)}),
+                )
+                .await;
+        }
+        let reading = async {
+            for name in &names {
+                client.until(&format!("{PODS}/{name}"), |pod| pod["status"]["phase"] == "Succeeded").await;
+            }
+        };
+        timeout(READING_MAX, reading).await.is_ok()
+    }
+
+    async fn move_and_maybe_cancel(&self, client: &mut Client) {
+        let (mut other, is_cancelled) = (client.fork(), client.random.below(4) == 0);
+        let cancelling = async {
+            if is_cancelled && other.goes_on(1_500).await {
+                let list = other.drive(Request::get(OPERATIONS)).await.body;
+                for operation in
+                    items(&list).iter().filter(|operation| unfinished(operation) == Some("move".into()))
+                {
+                    let path = format!("{CONFIG_MAPS}/{}", name(operation));
+                    other.drive(Request::patch(&path, json!({"data": {"cancel": "true"}}))).await;
+                }
+            }
+        };
+        tokio::join!(self.move_away(client), cancelling);
+    }
+
+    async fn move_away(&self, client: &mut Client) -> bool {
+        let (nodes, holder) =
+            (client.until("/api/v1/nodes", |_| true).await, self.writing.borrow().0.clone());
+        let others: Vec<&str> = items(&nodes).iter().map(name).filter(|node| *node != holder).collect();
+        let Some(to) = others.get(client.random.below(others.len().max(1) as u64) as usize) else {
+            return false;
+        };
+        let words = ["volume", "move", CLAIMS[0], CLAIMS[1], "-n", NAMESPACE, "--to", to];
+        let exit = self.operate(client, Operation::Move, &words).await;
+        self.settle(client).await;
+        exit.outcome() == Outcome::Ok
+    }
+
+    async fn restore(&self, client: &mut Client) -> bool {
+        let inspected = self.inspected.lock().await;
+        let Some((backup, time)) = &*inspected else { return false };
+        let words = ["restore", "--volumes", "--at", time, "-n", NAMESPACE];
+        let exit = self.operate(client, Operation::Restore(*backup), &words).await;
+        self.settle(client).await;
+        exit.outcome() == Outcome::Ok
+    }
+
+    /// Waits until no operation changes the volumes, none is locked, and a pod writes to them.
+    async fn settle(&self, client: &mut Client) {
+        let began = client.history.now();
+        let is_harmless = |operation: &Value| unfinished(operation).is_none_or(|kind| kind == "backup");
+        client.until(OPERATIONS, |list| items(list).iter().all(is_harmless)).await;
+        let is_unlocked = |volume: &Value| volume["metadata"]["annotations"][LOCK].is_null();
+        client.until("/api/v1/persistentvolumes", |list| items(list).iter().all(is_unlocked)).await;
+        client.history.since(began, Outcome::Ok, Fact::Settled);
+        let (now, mut writing) = (client.history.now(), self.writing.subscribe());
+        writing.wait_for(|(_, time)| *time > now).await.map(drop).expect("the story has the sender");
+    }
+
+    async fn operate(&self, client: &mut Client, operation: Operation, words: &[&str]) -> Exit {
+        let (began, exit) = (client.history.now(), self.command(client, words).await);
+        client.history.since(began, exit.outcome(), Fact::Operated(operation));
+        exit
+    }
+
+    async fn command(&self, client: &mut Client, words: &[&str]) -> Exit {
+        client.move_on();
+        let (began, exit) = (client.history.now(), self.commands.run(client.server, words).await);
+        client.history.since(began, exit.outcome(), Fact::Request(exit.text.clone()));
+        exit
+    }
+
+    fn destination(&self) -> String {
+        self.commands.shared(DESTINATION).display().to_string()
+    }
+}
+
+/// Returns whether the collection had no object of an inspection any more.
+async fn delete_inspections(client: &mut Client, collection: &str) -> bool {
+    let list = client.until(collection, |_| true).await;
+    let names: Vec<&str> =
+        items(&list).iter().map(name).filter(|name| name.starts_with(INSPECTION)).collect();
+    for name in &names {
+        client.drive(Request::delete(&format!("{collection}/{name}"))).await;
+    }
+    names.is_empty()
+}
+
+/// The kind of an operation that has not ended.
+fn unfinished(config_map: &Value) -> Option<Value> {
+    let mut record: Value = serde_json::from_str(config_map["data"]["record"].as_str()?).ok()?;
+    let has_ended = matches!(record["phase"].as_str(), Some("done" | "failed" | "cancelled"));
+    (!has_ended).then(|| record["kind"].take())
+}
+
+/// The latest time that `kontiki backup create` names for one of the two claims.
+fn instant(output: &Value) -> Option<jiff::Timestamp> {
+    let claims = output["operations"]
+        .as_array()?
+        .iter()
+        .filter_map(|operation| operation["claims"].as_array())
+        .flatten();
+    let own = claims.filter(|claim| CLAIMS.iter().any(|name| claim["name"] == *name));
+    own.filter_map(|claim| claim["time"].as_str()?.parse().ok()).max()
+}
